@@ -9,15 +9,15 @@
 //! BBR, nothing is paced, as the transport does that, and the window follows the round trips of each round: it doubles
 //! while they show no queue, and otherwise leaves a queue of a quarter of the path's capacity.
 //!
-//! That is less than the path carries where packets are lost, so larger windows [are tried](headroom), too.
+//! That is less than the path carries where packets are lost, so the window has room for [bursts], too.
 
-mod headroom;
+mod bursts;
 mod rate;
 mod round_trip;
 
 use std::time::Duration;
 
-use headroom::Headroom;
+use bursts::Bursts;
 use rate::{Arrived, Rate};
 use round_trip::RoundTrip;
 
@@ -34,9 +34,11 @@ const DRY: u64 = FRAME + TELL_AFTER;
 /// A queue of this length is acceptable, as in CoDel (RFC 8289). On short paths it is more than their capacity, and
 /// covers the time until tasks are scheduled.
 const QUEUE: Duration = Duration::from_millis(5);
+/// For how many of the largest bursts the window has room: one is held up behind a gap, and one lets the rate grow.
+const BURSTS: u64 = 2;
 /// The longest time for which the window has data, in round trips of the path. With one packet of 20 lost in each
-/// direction, data takes up to five of them.
-const MOST_ROUND_TRIPS: u32 = 5;
+/// direction, data takes up to five of them, and the rate can only grow if there is room for more.
+const MOST_ROUND_TRIPS: u32 = 8;
 
 /// Flow control of one connection. All times count from its start.
 #[derive(Debug)]
@@ -45,7 +47,7 @@ pub(crate) struct Flow {
     received: u64,
     window: u64,
     ceiling: u64,
-    headroom: Headroom,
+    bursts: Bursts,
     rate: Rate,
     round_trip: RoundTrip,
 }
@@ -58,7 +60,7 @@ impl Flow {
             received: 0,
             window: LEAST.min(ceiling),
             ceiling,
-            headroom: Headroom::default(),
+            bursts: Bursts::default(),
             rate: Rate::default(),
             round_trip: RoundTrip::default(),
         }
@@ -86,8 +88,13 @@ impl Flow {
 
     /// How many bytes the connection sends in `time`, at the measured rate. 0 if nothing was measured.
     pub(crate) fn leave_in(&self, time: Duration) -> u64 {
-        let bytes = u128::from(self.rate.highest().unwrap_or(0)) * time.as_micros() / 1_000_000;
-        u64::try_from(bytes).unwrap_or(u64::MAX)
+        bytes_in(time, self.rate.highest().unwrap_or(0))
+    }
+
+    /// After how many bytes a batch ends, with the frame that reaches them. A transport may deliver a batch as a whole,
+    /// which on a slow path would look like data that was [held up](bursts).
+    pub(crate) fn at_once(&self) -> usize {
+        usize::try_from(self.leave_in(QUEUE).max(TELL_AFTER)).unwrap_or(usize::MAX)
     }
 
     /// Records that data was sent.
@@ -111,17 +118,16 @@ impl Flow {
     pub(crate) fn on_received(&mut self, total: u64, now: Duration) -> bool {
         let plausible = total <= self.sent;
         if plausible && total > self.received {
-            self.received = total;
-            if let Some(arrived) = self.rate.on_received(total, now) {
-                let Arrived { round_trip, new_round, is_idle } = arrived;
+            let bytes = total - std::mem::replace(&mut self.received, total);
+            if let Some(Arrived { round_trip, new_round }) = self.rate.on_received(total, now) {
                 let rate = self.rate.highest().unwrap_or(0);
                 self.round_trip.on_data(round_trip, new_round, rate, now);
+                // Data that is not late was not held up. If it arrives in a burst, it was sent in one.
+                if self.round_trip.least().is_some_and(|least| round_trip > least * 3 / 2) {
+                    self.bursts.on_late(bytes, rate, now);
+                }
                 if new_round {
-                    if is_idle || self.round_trip.is_draining() {
-                        self.headroom.on_other_round();
-                    } else {
-                        self.headroom.on_full_round(total, now);
-                    }
+                    self.bursts.on_round();
                 }
                 self.resize();
             }
@@ -136,7 +142,7 @@ impl Flow {
         self.resize();
     }
 
-    /// Computes the window from the measured rate and the shortest round trip.
+    /// Computes the window from the measured rate, the shortest round trip and the largest burst.
     fn resize(&mut self) {
         let (rate, round_trip) = (self.rate.highest(), self.round_trip.least());
         let (Some(rate), Some(round_trip)) = (rate, round_trip) else { return };
@@ -146,10 +152,18 @@ impl Flow {
             window.max(DRY)
         } else {
             let most = self.leave_in(round_trip * MOST_ROUND_TRIPS).saturating_add(FRAME);
-            self.headroom.widen(window.max(LEAST), most)
+            let batch = FRAME.saturating_add(self.at_once() as u64);
+            let held_up = self.bursts.largest().saturating_sub(batch).saturating_mul(BURSTS);
+            let even = window.max(LEAST);
+            even.saturating_add(held_up).min(most).max(even)
         };
         self.window = window.min(self.ceiling);
     }
+}
+
+/// How many bytes pass in `time`, at `rate` bytes per second.
+fn bytes_in(time: Duration, rate: u64) -> u64 {
+    u64::try_from(u128::from(rate) * time.as_micros() / 1_000_000).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -46,8 +46,6 @@ pub(super) struct Arrived {
     pub(super) round_trip: Duration,
     /// The piece was sent after everything of the last round had arrived.
     pub(super) new_round: bool,
-    /// The sender had nothing more to send.
-    pub(super) is_idle: bool,
 }
 
 impl Rate {
@@ -110,7 +108,7 @@ impl Rate {
         let rate = u128::from(total - piece.arrived) * 1_000_000 / micros;
         self.add(u64::try_from(rate).unwrap_or(u64::MAX), piece.idle);
         let round_trip = now.saturating_sub(piece.sent_at);
-        Some(Arrived { round_trip, new_round, is_idle: piece.idle })
+        Some(Arrived { round_trip, new_round })
     }
 
     /// Adds a sample. One that is limited by the sender only counts if it is the highest: it cannot show that the path

@@ -8,6 +8,8 @@ use super::{FRAME, Flow, TELL_AFTER};
 
 /// The length of a frame.
 const LEN: u64 = 66_000;
+/// Up to so many bytes the writer fills a batch.
+const BATCH: usize = 256 * 1024;
 const STEP: Duration = Duration::from_micros(100);
 const HEARTBEAT: Duration = Duration::from_millis(250);
 const BEAT_LEN: u64 = 20;
@@ -122,6 +124,15 @@ impl Sim {
         self.sent += len;
     }
 
+    /// Queues as many frames as flow control allows at once. They arrive as a whole, as in a message of gRPC.
+    fn send_batch(&mut self) {
+        let mut len = LEN;
+        while len < self.flow.at_once().min(BATCH) as u64 && self.flow.available(len) >= FRAME {
+            len += LEN;
+        }
+        self.send(len);
+    }
+
     /// Advances the time by one [`STEP`], and does all that is due: confirmations arrive, frames are queued and sent,
     /// and the peer reads.
     fn step(&mut self) {
@@ -133,7 +144,7 @@ impl Sim {
             }
         }
         while self.greedy && self.flow.available(0) >= FRAME {
-            self.send(LEN);
+            self.send_batch();
         }
         if self.flow.available(0) >= FRAME {
             self.flow.on_idle();

@@ -67,10 +67,10 @@ fn a_clock_that_jumps_does_not_leave_the_window_small() {
 
 #[test]
 fn a_slow_link_is_full_and_heartbeats_hardly_wait() {
-    // On the shortest paths, two frames are all that is in flight, unless a larger window is tried.
-    for (delay, most) in [(1, 150), (20, 120), (60, 145)] {
+    // On the shortest paths, two frames are all that is ever in flight.
+    for (delay, most) in [(1, 106), (20, 100), (60, 110)] {
         let mut sim = Sim::new(10 * MBIT, millis(delay), CEILING);
-        sim.run(secs(10));
+        sim.run(secs(1));
         for _ in 0..6 {
             let seen = sim.run(secs(10));
             assert!(seen.used > 0.9, "{delay} ms: {seen:?}");
@@ -112,13 +112,13 @@ fn the_ceiling_holds() {
 fn changes_of_the_rate_are_followed() {
     let mut sim = Sim::new(100 * MBIT, millis(20), CEILING);
     sim.run(secs(5));
-    for (rate, within) in [(10, 4), (100, 1), (2, 20), (500, 3), (100, 2)] {
+    for (rate, within) in [(10, 4), (100, 1), (2, 20), (500, 1), (100, 2)] {
         sim.rate = rate * MBIT;
         sim.run(secs(within));
         let seen = sim.run(secs(20));
         let frame = Duration::from_micros(1_000_000 * 2 * FRAME / (rate * MBIT));
         assert!(seen.used > 0.9, "{rate} Mbit/s: {seen:?}");
-        assert!(seen.waited < millis(120).max(frame), "{rate} Mbit/s: {seen:?}");
+        assert!(seen.waited < millis(100).max(frame), "{rate} Mbit/s: {seen:?}");
     }
 }
 
@@ -187,11 +187,11 @@ fn a_longer_path_is_noticed() {
     // Until the old round trip is forgotten, the longer one looks like a queue.
     sim.run(secs(13));
     let seen = sim.run(secs(20));
-    assert!(seen.used > 0.9 && seen.waited < millis(120), "{seen:?}");
+    assert!(seen.used > 0.9 && seen.waited < millis(100), "{seen:?}");
     sim.delay = millis(5);
     sim.run(secs(12));
     let seen = sim.run(secs(20));
-    assert!(seen.used > 0.9 && seen.waited < millis(70), "{seen:?}");
+    assert!(seen.used > 0.9 && seen.waited < millis(50), "{seen:?}");
 }
 
 #[test]
@@ -226,12 +226,24 @@ fn a_path_that_loses_packets_is_full() {
 }
 
 #[test]
+fn a_path_that_loses_packets_is_used_from_the_first_seconds_on() {
+    for seed in 0..4 {
+        for (loss, least) in [(0.01, 0.85), (0.05, 0.75)] {
+            let mut sim = Sim::new(300 * MBIT, millis(15), CEILING);
+            (sim.loss, sim.rng) = (loss, Rng::with_seed(seed));
+            let seen = sim.run(secs(3));
+            assert!(seen.used > least, "seed {seed}, {loss} lost: {seen:?}");
+        }
+    }
+}
+
+#[test]
 fn the_window_is_small_again_once_no_more_packets_are_lost() {
     let mut sim = Sim::new(50 * MBIT, millis(15), CEILING);
     sim.loss = 0.05;
     sim.run(secs(10));
     sim.loss = 0.0;
-    sim.run(secs(60));
+    sim.run(secs(3));
     let seen = sim.run(secs(30));
     assert!(seen.used > 0.9 && seen.waited < millis(60), "{seen:?}");
 }

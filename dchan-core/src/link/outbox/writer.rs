@@ -146,16 +146,17 @@ impl Outbox {
             batch.push(frame);
         }
         let before = batch.bytes();
+        let full = before.saturating_add(queues.flow.at_once());
         while batch.bytes() < BATCH {
             let more = (batch.bytes() - before) as u64;
-            let room = queues.flow.available(more);
+            let room = if batch.bytes() < full { queues.flow.available(more) } else { 0 };
             let Some(turn) = queues.ready.next(room) else {
                 queues.note_idle(more);
                 break;
             };
             drop(queues);
             let held = batch.bytes();
-            let polled = turn.lane.poll(self.epoch, batch, held + turn.budget);
+            let polled = turn.lane.poll(self.epoch, batch, full.min(held + turn.budget));
             messages += polled.messages;
             self.backlog.note(polled.waited, polled.waits);
             queues = self.queues.lock();
@@ -178,12 +179,17 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
-    use std::{cell::RefCell, rc::Rc, time::Duration};
+    use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
     use tokio::task::LocalSet;
 
     use super::*;
-    use crate::{Frame, LaneId, wire::Control};
+    use crate::{
+        Frame, LaneId,
+        lane::Epoch,
+        link::{flow::FRAME, outbox::Polled},
+        wire::Control,
+    };
 
     /// How many lanes' credit the writer takes at a time, while receivers add it one by one. `frames`: the size of the
     /// last batch from the peer.
@@ -247,6 +253,40 @@ mod tests {
         assert!(!outbox.has_overflowed());
         outbox.control(Control::Bye);
         assert!(outbox.has_overflowed(), "the rest is bounded as ever");
+    }
+
+    /// A lane that always has another frame of 60 KiB.
+    struct Bulk;
+
+    impl ReadyLane for Bulk {
+        fn poll(&self, _: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled {
+            while batch.bytes() < budget {
+                batch.push(Frame::new(LaneId::FIRST, vec![0; 60 << 10].into()));
+            }
+            Polled { more: true, ..Polled::default() }
+        }
+
+        fn on_room(self: Arc<Self>) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_has_one_frame_on_a_slow_path_and_is_full_on_a_fast_one() {
+        for (millis, expected) in [(1000, 1..FRAME), (1, BATCH as u64..2 * BATCH as u64)] {
+            let (outbox, lane) = (Outbox::new(1, 1 << 20), Arc::new(Bulk));
+            outbox.queues.lock().ready.push(lane);
+            let (mut total, mut most) = (0, 0);
+            for _ in 0..10 {
+                while outbox.has_work() {
+                    let mut batch = FrameBatch::new();
+                    outbox.fill(&mut ControlQueue::default(), &mut batch);
+                    total += batch.bytes() as u64;
+                    most = most.max(batch.bytes() as u64);
+                }
+                tokio::time::advance(Duration::from_millis(millis)).await;
+                assert!(outbox.on_received(total));
+            }
+            assert!(expected.contains(&most), "{most} bytes with a round trip of {millis} ms");
+        }
     }
 
     #[tokio::test(start_paused = true)]
