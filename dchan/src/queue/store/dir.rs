@@ -6,6 +6,8 @@ use std::{
     path::Path,
 };
 
+use tracing::warn;
+
 use super::{
     StoreError,
     disk::{create_dir, write_file},
@@ -18,9 +20,20 @@ const FORMAT_FILE: &str = "format";
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "lock";
 
-/// Makes the directory if there is none, locks it, and makes sure that this version can read it. It is locked while the
-/// returned file is open.
-pub(super) fn open(dir: &Path) -> Result<File, StoreError> {
+/// Keeps a directory locked until it is dropped.
+pub(super) struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Not only closed: a child process that is just being started has a copy of the file.
+        if let Err(error) = self.0.unlock() {
+            warn!(%error, "the directory of the queue may stay locked until this process ends");
+        }
+    }
+}
+
+/// Makes the directory if there is none, locks it, and makes sure that this version can read it.
+pub(super) fn open(dir: &Path) -> Result<Lock, StoreError> {
     create_dir(dir).map_err(StoreError::io(dir))?;
     let lock = lock(dir)?;
     check_format(dir)?;
@@ -28,7 +41,7 @@ pub(super) fn open(dir: &Path) -> Result<File, StoreError> {
 }
 
 /// Locks a directory, and writes the id of this process into the lock file. Fails at once if it is locked already.
-fn lock(dir: &Path) -> Result<File, StoreError> {
+fn lock(dir: &Path) -> Result<Lock, StoreError> {
     let path = dir.join(LOCK_FILE);
     let mut options = OpenOptions::new();
     let opened = options.read(true).write(true).create(true).truncate(false).open(&path);
@@ -49,7 +62,7 @@ fn lock(dir: &Path) -> Result<File, StoreError> {
         .set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| write!(file, "{}", std::process::id()));
-    Ok(file)
+    Ok(Lock(file))
 }
 
 /// Makes sure that this version can read the directory. A new one gets the current format.
@@ -86,4 +99,19 @@ fn has_segments(dir: &Path) -> io::Result<bool> {
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_file_does_not_keep_the_directory_locked() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = open(dir.path()).unwrap();
+        let _of_a_child = lock.0.try_clone().unwrap();
+        assert!(matches!(open(dir.path()), Err(StoreError::InUse { .. })));
+        drop(lock);
+        open(dir.path()).unwrap();
+    }
 }

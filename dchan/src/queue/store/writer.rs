@@ -1,7 +1,6 @@
 //! The thread that writes jobs. It takes all that wait, writes them with one call, and syncs once for all of them.
 
 use std::{
-    fs::File,
     io,
     sync::{
         Arc,
@@ -21,6 +20,7 @@ use super::{
     NewJob, Pushed, StoreError,
     clean::{Next, Sizes},
     clock::Now,
+    dir::Lock,
     log::Log,
     rotate::First,
     segments::file_name,
@@ -113,7 +113,7 @@ impl Shared {
     }
 
     /// Writes jobs until the store is closed. `lock` is held until then.
-    pub(super) fn write_until_closed(self: Arc<Self>, lock: File) {
+    pub(super) fn write_until_closed(self: Arc<Self>, lock: Lock) {
         let _end = End { shared: &self, lock: Some(lock) };
         let mut last = Last::default();
         loop {
@@ -296,7 +296,7 @@ impl Shared {
 /// Ends the store together with the writer thread, even if that panics.
 struct End<'a> {
     shared: &'a Shared,
-    lock: Option<File>,
+    lock: Option<Lock>,
 }
 
 impl Drop for End<'_> {
@@ -306,10 +306,8 @@ impl Drop for End<'_> {
         inbox.is_closing = true;
         // Whoever waits for them gets an error.
         inbox.pushes.clear();
-        // Not only closed: a child process that is just being started has a copy of it.
-        if let Some(Err(error)) = self.lock.take().map(|lock| lock.unlock()) {
-            warn!(%error, "the directory of the queue may stay locked until this process ends");
-        }
+        // First, as whoever waits for the end may open the directory again.
+        drop(self.lock.take());
         self.shared.has_ended.send_replace(true);
     }
 }
