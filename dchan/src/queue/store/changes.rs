@@ -1,14 +1,20 @@
-//! What a queue does with single jobs, besides giving them out.
+//! What a queue does with jobs, besides giving them out.
 
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
+use tokio::time::Instant;
+
 use super::{
-    Store,
+    State, Store,
     clock::Now,
     index::Status,
     log::{Log, stored_delay},
     record::Record,
 };
+
+/// How many jobs a bulk change handles before others get the lock.
+const BATCH: usize = 1000;
 
 impl Store {
     /// How many attempts of a job have begun. `None` if there is no such job.
@@ -59,7 +65,7 @@ impl Store {
     /// Makes a job ready that is delayed or has failed, with all attempts that it had at first. Returns `false` if there is
     /// none.
     pub(crate) fn restart(&self, id: u128) -> bool {
-        let is_there = self.shared.log.lock().restart(id, Now::read());
+        let is_there = self.shared.log.lock().restart(&[id], Now::read()) > 0;
         self.shared.sync_soon();
         self.shared.ready.notify_one();
         is_there
@@ -75,6 +81,48 @@ impl Store {
         drop(log);
         self.shared.sync_soon();
         is_there
+    }
+
+    /// Removes all jobs in a state, and returns their ids. Running jobs are never removed, nor are jobs that are pushed during the
+    /// call. Blocks for a time that grows with the number of jobs.
+    pub(crate) fn discard_all(&self, state: State) -> Vec<u128> {
+        let mut discarded = Vec::new();
+        if state != State::Running {
+            self.in_batches(state, |log, ids| {
+                log.finish(ids);
+                discarded.extend_from_slice(ids);
+            });
+        }
+        discarded
+    }
+
+    /// [Restarts](Self::restart) all jobs in a state, which is delayed or failed, and returns their number. A job that fails again
+    /// during the call is not restarted twice. Blocks for a time that grows with the number of jobs.
+    pub(crate) fn restart_all(&self, state: State) -> usize {
+        let mut restarted = 0;
+        self.in_batches(state, |log, ids| {
+            restarted += log.restart(ids, Now::read());
+            self.shared.ready.notify_one();
+        });
+        restarted
+    }
+
+    /// Calls `change` for the jobs in a state that were pushed before this call, and releases the lock after each batch.
+    fn in_batches(&self, state: State, mut change: impl FnMut(&mut Log, &[u128])) {
+        let (end, mut last) = (self.shared.log.lock().next_number, None);
+        loop {
+            let mut log = self.shared.log.lock();
+            self.promote_due(&mut log, Instant::now());
+            let jobs = log.index.after(state.into(), last).take_while(|job| job.number < end);
+            let jobs = jobs.take(BATCH).inspect(|job| last = Some(job.number));
+            let ids: Vec<u128> = jobs.map(|job| job.id()).collect();
+            if ids.is_empty() {
+                return;
+            }
+            change(&mut log, &ids);
+            MutexGuard::unlock_fair(log);
+            self.shared.sync_soon();
+        }
     }
 }
 
@@ -98,16 +146,26 @@ impl Log {
         self.index.update(id, |job, _| job.attempts = attempts);
     }
 
-    fn restart(&mut self, id: u128, now: Now) -> bool {
-        if !self.is_in(id, &[Status::Delayed, Status::Failed]) {
-            return false;
+    /// Returns how many of these jobs were delayed or had failed.
+    fn restart(&mut self, ids: &[u128], now: Now) -> usize {
+        let (delay, mut records) = (stored_delay(None, now.wall), Vec::new());
+        for &id in ids {
+            if self.is_in(id, &[Status::Delayed, Status::Failed]) {
+                records.push(Record::Retry {
+                    id: id.to_le_bytes(),
+                    attempts: 0,
+                    delay,
+                    reason: "",
+                });
+                self.index.update(id, |job, details| {
+                    (job.status, job.attempts) = (Status::Waiting, 0);
+                    (details.reason, details.delay) = (None, None);
+                });
+            }
         }
-        let delay = stored_delay(None, now.wall);
-        self.append(&[Record::Retry { id: id.to_le_bytes(), attempts: 0, delay, reason: "" }]);
-        self.index.update(id, |job, details| {
-            (job.status, job.attempts) = (Status::Waiting, 0);
-            (details.reason, details.delay) = (None, None);
-        });
-        true
+        if !records.is_empty() {
+            self.append(&records);
+        }
+        records.len()
     }
 }

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::{
     StoreError,
-    disk::{create_dir, write_file},
+    disk::{create_dir, sync_dir, write_file},
     segments,
 };
 
@@ -19,6 +19,8 @@ const FORMAT: u32 = 1;
 const FORMAT_FILE: &str = "format";
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "lock";
+/// The prefix of directories that are being deleted. No queue has such a name, as `%` is followed by hexadecimal digits there.
+const TRASH: &str = "%trash-";
 
 /// Keeps a directory locked until it is dropped.
 pub(super) struct Lock(File);
@@ -38,6 +40,41 @@ pub(super) fn open(dir: &Path) -> Result<Lock, StoreError> {
     let lock = lock(dir)?;
     check_format(dir)?;
     Ok(lock)
+}
+
+/// Deletes the directory of a store that nobody uses. The rename is the moment at which the queue ceases to exist.
+pub(super) fn delete(dir: &Path) -> Result<(), StoreError> {
+    let Some(parent) = dir.parent() else { return Ok(()) };
+    if !dir.try_exists().map_err(StoreError::io(dir))? {
+        return Ok(());
+    }
+    // Not every system renames a directory that has an open file.
+    drop(lock(dir)?);
+    let trash = parent.join(format!("{TRASH}{:016x}", fastrand::u64(..)));
+    fs::rename(dir, trash).and_then(|()| sync_dir(parent)).map_err(StoreError::io(dir))?;
+    if let Err(error) = empty_trash(parent) {
+        warn!(%error, path = ?parent, "the files of a deleted queue stay until the next start");
+    }
+    Ok(())
+}
+
+/// Removes the directories of deleted stores.
+pub(super) fn empty_trash(parent: &Path) -> io::Result<()> {
+    let unless_gone = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotFound => Ok(()),
+        _ => Err(error),
+    };
+    let entries = match fs::read_dir(parent) {
+        Ok(entries) => entries,
+        Err(error) => return unless_gone(error),
+    };
+    for entry in entries {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(TRASH) {
+            fs::remove_dir_all(entry.path()).or_else(unless_gone)?;
+        }
+    }
+    Ok(())
 }
 
 /// Locks a directory, and writes the id of this process into the lock file. Fails at once if it is locked already.

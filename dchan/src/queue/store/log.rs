@@ -22,7 +22,7 @@ use super::{
 /// The most files that are kept open for reading.
 const OPEN_FILES: usize = 8;
 /// The longest reason of a failure that is kept, in bytes.
-const LONGEST_REASON: usize = 4096;
+pub(super) const LONGEST_REASON: usize = 4096;
 
 pub(super) struct Log {
     pub(super) dir: PathBuf,

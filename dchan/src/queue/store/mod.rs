@@ -40,7 +40,7 @@ pub(in crate::queue) use self::disk::{sync_dir, write_file};
 use self::{clean::Sizes, clock::Now, disk::RealDisk, index::Status, log::Attempt, writer::Shared};
 pub(crate) use self::{
     error::StoreError,
-    types::{Begun, Counts, JobInfo, NewJob, Pushed, State},
+    types::{Begun, Counts, JobInfo, NewJob, Preview, Pushed, State},
 };
 
 /// The largest job, in bytes: its body, schema and unique key.
@@ -71,16 +71,36 @@ impl Store {
         Ok(Self { shared, writer })
     }
 
+    /// Deletes the directory of a closed queue with all its jobs. A crash leaves the whole queue or none. Blocks. A directory
+    /// that does not exist is no error, and one that is damaged is deleted like any other.
+    pub(crate) fn delete(dir: &Path) -> Result<(), StoreError> {
+        dir::delete(dir)
+    }
+
+    /// Removes the files that a crash during a [`delete`](Self::delete) has left in `parent`, the directory of all queues. Blocks.
+    pub(crate) fn finish_deletions(parent: &Path) -> Result<(), StoreError> {
+        dir::empty_trash(parent).map_err(StoreError::io(parent))
+    }
+
     /// Stores a job. It is on the disk when this returns, and workers can have it.
     ///
     /// If this is cancelled, the job may be stored or not. To push it again with the same id is safe.
     pub(crate) async fn push(&self, job: NewJob) -> Result<Pushed, StoreError> {
-        let len = job.len();
-        if len > LARGEST_JOB {
-            return Err(StoreError::TooLarge { len, most: LARGEST_JOB });
-        }
-        let answer = self.shared.push(job, Now::read()).ok_or_else(|| self.closed())?;
-        answer.await.unwrap_or_else(|_| Err(self.closed()))
+        self.submit(job).await
+    }
+
+    /// Like [`push`](Self::push), but the job takes its place in the order during this call. It is stored even if the future
+    /// is dropped.
+    pub(crate) fn submit(
+        &self,
+        job: NewJob,
+    ) -> impl Future<Output = Result<Pushed, StoreError>> + Send + use<> {
+        let (len, shared) = (job.len(), self.shared.clone());
+        let answer = match len > LARGEST_JOB {
+            true => Err(StoreError::TooLarge { len, most: LARGEST_JOB }),
+            false => shared.push(job, Now::read()).ok_or_else(|| shared.closed()),
+        };
+        async move { answer?.await.unwrap_or_else(|_| Err(shared.closed())) }
     }
 
     /// Begins the next attempt of the oldest job that is ready. `None` if there is none. After an error, wait a moment
@@ -134,6 +154,25 @@ impl Store {
             (job.attempts, log.reader(job.place)?)
         };
         Ok(Some(Begun::new(id, attempts, reader.read()?)))
+    }
+
+    /// Reads the first `most` bytes of the body of an unfinished job, and at most a few KiB more. The checksum of a job that is
+    /// not read in full is not verified. `None` if there is no job with this id.
+    pub(crate) fn preview(&self, id: u128, most: usize) -> Result<Option<Preview>, StoreError> {
+        let (key_len, reader) = {
+            let mut log = self.shared.log.lock();
+            let Some(place) = log.index.get(id).map(|job| job.place) else { return Ok(None) };
+            let key = log.index.details(id).and_then(|details| details.unique.as_deref());
+            (key.map_or(0, str::len), log.reader(place)?)
+        };
+        reader.preview(key_len, most).map(Some)
+    }
+
+    /// The state of an unfinished job. `None` if there is none with this id, or if its push has not been answered yet.
+    pub(crate) fn state(&self, id: u128) -> Option<State> {
+        let mut log = self.shared.log.lock();
+        self.promote_due(&mut log, Instant::now());
+        log.index.get(id)?.status.state()
     }
 
     /// Up to `most` jobs in a state, in the order of their pushing. `after`: the [`JobInfo::number`] of the last one on
@@ -207,10 +246,6 @@ impl Store {
         if log.index.promote_due(now) {
             self.shared.ready.notify_one();
         }
-    }
-
-    fn closed(&self) -> StoreError {
-        StoreError::Closed { path: self.shared.log.lock().dir.clone() }
     }
 }
 

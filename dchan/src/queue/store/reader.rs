@@ -3,11 +3,15 @@ use std::{io, path::PathBuf, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    StoreError,
+    Preview, StoreError,
     disk::DiskFile,
     index::Place,
+    log::LONGEST_REASON,
     record::{self, JobRecord, Record},
 };
+
+/// The most bytes of a job's record before its body, without its unique key.
+const LONGEST_HEADER: usize = 128 + LONGEST_REASON;
 
 /// Reads the content of one job. It stays readable when the segment is removed in the meantime.
 pub(super) struct Reader {
@@ -31,9 +35,25 @@ impl Reader {
         Ok(Content { schema, body: bytes.slice_ref(job.body) })
     }
 
+    /// Reads up to `most` bytes of the body of a job whose unique key has `key_len` bytes.
+    pub(super) fn preview(self, key_len: usize, most: usize) -> Result<Preview, StoreError> {
+        let wanted = most.saturating_add(LONGEST_HEADER + key_len);
+        let bytes = self.read_start(wanted.min(self.place.len as usize))?;
+        if bytes.len() == self.place.len as usize {
+            self.parse(&bytes)?;
+        }
+        let (schema, len, body) = record::job_start(&bytes).ok_or_else(|| self.damaged())?;
+        let schema = self.schemas.get(schema as usize).cloned().ok_or_else(|| self.damaged())?;
+        Ok(Preview { schema, len, start: Bytes::copy_from_slice(&body[..most.min(body.len())]) })
+    }
+
     /// The bytes of the record.
     pub(super) fn read_record(&self) -> Result<Vec<u8>, StoreError> {
-        let mut bytes = vec![0; self.place.len as usize];
+        self.read_start(self.place.len as usize)
+    }
+
+    fn read_start(&self, len: usize) -> Result<Vec<u8>, StoreError> {
+        let mut bytes = vec![0; len];
         match self.file.read_at(&mut bytes, self.place.offset.into()) {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(self.damaged()),

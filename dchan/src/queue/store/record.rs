@@ -108,6 +108,17 @@ pub(super) fn job_id(start: &[u8]) -> Option<u128> {
     (*kind == 4).then(|| rest.first_chunk().map(|id| u128::from_le_bytes(*id)))?
 }
 
+/// The number of the schema, the length of the body and the first bytes of the body of the job whose record begins with these
+/// bytes. `None` if they end before the body begins.
+pub(super) fn job_start(start: &[u8]) -> Option<(u32, usize, &[u8])> {
+    // The kind, and the fields of a `JobRecord` before its schema.
+    type Skipped<'a> =
+        (u32, [u8; 16], u64, u64, StoredState, u32, Option<&'a str>, Option<&'a str>);
+    let (_, rest) = postcard::take_from_bytes::<Skipped<'_>>(start.get(HEAD..)?).ok()?;
+    let ((schema, len), body) = postcard::take_from_bytes::<(u32, usize)>(rest).ok()?;
+    Some((schema, len, body))
+}
+
 /// Parses the content of a record. `None` if it has a kind that this version does not know.
 pub(super) fn parse(content: &[u8]) -> Option<Record<'_>> {
     postcard::from_bytes(content).ok()

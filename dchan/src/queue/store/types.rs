@@ -56,6 +56,29 @@ impl Begun {
     }
 }
 
+/// The beginning of a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Preview {
+    pub(crate) schema: Bytes,
+    /// The length of the whole body, in bytes.
+    pub(crate) len: usize,
+    /// The first bytes of the body.
+    pub(crate) start: Bytes,
+}
+
+impl Status {
+    /// `None` for a job that is not on the disk yet.
+    pub(super) fn state(self) -> Option<State> {
+        match self {
+            Self::Unsynced => None,
+            Self::Waiting => Some(State::Waiting),
+            Self::Delayed => Some(State::Delayed),
+            Self::Running => Some(State::Running),
+            Self::Failed => Some(State::Failed),
+        }
+    }
+}
+
 impl From<State> for Status {
     fn from(state: State) -> Self {
         match state {

@@ -97,6 +97,11 @@ impl Shared {
         Some(answer)
     }
 
+    /// The error for a push to a store that is closed.
+    pub(super) fn closed(&self) -> StoreError {
+        StoreError::Closed { path: self.log.lock().dir.clone() }
+    }
+
     /// Has the writer thread sync what was written, with the next jobs or within [`SYNC_AFTER`].
     pub(super) fn sync_soon(&self) {
         if !self.is_unsynced.swap(true, Ordering::AcqRel) {

@@ -96,3 +96,73 @@ async fn a_large_job_has_a_file_of_its_own_until_it_is_done() {
     };
     tokio::time::timeout(Duration::from_secs(30), is_gone).await.expect("its file is removed");
 }
+
+#[tokio::test]
+async fn submitted_jobs_keep_their_order_and_change_in_bulk() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let delay = |id| Duration::from_secs(if id < 5000 { 0 } else { 3600 });
+    let submit = |id| store.submit(NewJob { delay: delay(id), ..job(id, "") });
+    let answers: Vec<_> = (0..5010).map(submit).collect();
+    for answer in answers.into_iter().rev() {
+        assert_eq!(answer.await.unwrap(), Pushed::New);
+    }
+    for id in 0..2501 {
+        assert_eq!(store.begin_next().unwrap().unwrap().id, id);
+    }
+    (1..2501).for_each(|id| store.fail(id, "it broke"));
+    let states = [0, 1, 2501, 5000, 5010].map(|id| store.state(id));
+    let expected = [State::Running, State::Failed, State::Waiting, State::Delayed].map(Some);
+    assert_eq!((&states[..4], states[4]), (&expected[..], None));
+    assert_eq!(store.discard_all(State::Waiting), (2501..5000).collect::<Vec<_>>());
+    assert_eq!((store.discard_all(State::Running), store.restart_all(State::Running)), (vec![], 0));
+    assert_eq!(store.restart_all(State::Failed), 2500);
+    drop(store);
+    let store = open(dir.path());
+    assert_eq!(store.counts(), Counts { waiting: 2500, delayed: 10, running: 1, failed: 0 });
+    assert_eq!(store.attempts(2500), Some(0));
+}
+
+#[tokio::test]
+async fn a_preview_reads_only_the_beginning_of_a_job() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let body: Vec<u8> = (0..100_000_u32).map(|byte| (byte / 3) as u8).collect();
+    let unique = Some("k".repeat(10_000).into());
+    store.push(job(1, "short")).await.unwrap();
+    store.push(NewJob { unique, ..job(2, body.clone()) }).await.unwrap();
+    // A read of the whole job fails from now on.
+    let place = store.shared.log.lock().index.get(2).unwrap().place;
+    let file = store.shared.log.lock().file(1).unwrap();
+    file.write_at(b"damage", u64::from(place.offset + place.len) - 6).unwrap();
+    assert!(store.read(2).is_err() && store.preview(2, usize::MAX).is_err());
+    let preview = store.preview(2, 80).unwrap().unwrap();
+    assert_eq!((preview.len, &preview.start[..]), (100_000, &body[..80]));
+    let short = store.preview(1, 80).unwrap().unwrap();
+    assert_eq!(
+        (&short.schema[..], short.len, &short.start[..]),
+        (&b"schema"[..], 5, &b"short"[..])
+    );
+    assert_eq!(store.preview(3, 80).unwrap(), None);
+}
+
+#[tokio::test]
+async fn only_a_closed_queue_is_deleted() {
+    let parent = tempfile::tempdir().unwrap();
+    let (dir, other) = (parent.path().join("mails"), parent.path().join("other"));
+    let (store, _other) = (open(&dir), open(&other));
+    store.push(job(1, "")).await.unwrap();
+    assert!(matches!(Store::delete(&dir), Err(StoreError::InUse { .. })));
+    store.close().await;
+    Store::delete(&dir).unwrap();
+    Store::delete(&dir).unwrap();
+    let entries = || std::fs::read_dir(parent.path()).unwrap().count();
+    assert_eq!(entries(), 1);
+    // A crash after the rename leaves this, which is no queue.
+    let left = "%trash-0123456789abcdef";
+    std::fs::create_dir_all(parent.path().join(left).join("part")).unwrap();
+    assert_eq!(crate::queue::open::name_of(left), None);
+    Store::finish_deletions(parent.path()).unwrap();
+    assert!(entries() == 1 && other.exists());
+    assert_eq!(open(&dir).counts(), Counts::default());
+}
