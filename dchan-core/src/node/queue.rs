@@ -1,5 +1,8 @@
 //! Sending the jobs of durable queues, and finding out what has become of them.
 
+#[cfg(test)]
+mod recorded_tests;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,

@@ -7,6 +7,8 @@ mod channels;
 mod gather;
 mod nodes;
 mod parts;
+#[cfg(test)]
+pub(crate) mod recorded_tests;
 mod recorder;
 pub(crate) mod report;
 mod series;

@@ -19,7 +19,7 @@ pub(crate) type Queues = Arc<crate::queue::Queues>;
 pub(crate) type Queues = ();
 
 /// The number of the service. Nodes of all versions must know it.
-const OVERVIEW: u8 = 17;
+pub(super) const OVERVIEW: u8 = 17;
 
 /// How often a node counts, so that rates are known when somebody looks.
 const STEP: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ const STEPS_A_MINUTE: u32 = 6;
 
 /// What is asked. Fields may be added.
 #[derive(Serialize, Deserialize)]
-struct Question {}
+pub(super) struct Question {}
 
 /// What a node sees of itself, and remembers.
 struct Observer {

@@ -239,13 +239,13 @@ pub(super) fn split_headers(schema: Bytes, body: Bytes) -> Option<(Headers, Stor
     Some((headers.into_iter().collect(), StoredMessage { schema, value }))
 }
 
-fn read_settings(dir: &Path) -> Option<Settings> {
+pub(super) fn read_settings(dir: &Path) -> Option<Settings> {
     let bytes = fs::read(dir.join(SETTINGS)).ok()?;
     let (schema, value) = postcard::from_bytes::<(Vec<u8>, Vec<u8>)>(&bytes).ok()?;
     StoredMessage { schema: schema.into(), value: value.into() }.read().ok()
 }
 
-fn write_settings(dir: &Path, settings: &Settings) -> io::Result<()> {
+pub(super) fn write_settings(dir: &Path, settings: &Settings) -> io::Result<()> {
     let StoredMessage { schema, value } = StoredMessage::new(settings).map_err(io::Error::other)?;
     let bytes = postcard::to_allocvec(&(&schema[..], &value[..])).map_err(io::Error::other)?;
     write_file(dir, SETTINGS, &bytes)

@@ -13,6 +13,8 @@ mod open;
 mod push;
 mod queues;
 mod recent;
+#[cfg(test)]
+mod recorded_tests;
 mod seen;
 mod service;
 mod store;
