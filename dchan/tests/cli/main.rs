@@ -29,6 +29,8 @@ mod progress;
 mod promised;
 mod promised_second;
 #[cfg(unix)]
+mod promised_third;
+#[cfg(unix)]
 mod queues;
 mod secure;
 mod stopping;

@@ -14,10 +14,13 @@
 pub mod by_hand;
 pub mod channel;
 pub mod facade;
+pub mod fourth;
 pub mod membership;
 pub mod metrics;
 pub mod node;
+pub mod overview;
 pub mod own;
+pub mod queues;
 pub mod raft;
 pub mod second;
 pub mod third;
