@@ -35,7 +35,7 @@ pub(crate) trait Upstream: Send + Sync {
     /// Whether the sending node settles jobs by number. `None` if it has not announced its features in this connection
     /// yet.
     fn settles_by_number(&self, epoch: Epoch) -> Option<bool>;
-    /// Reports the outcomes of jobs.
+    /// Reports the outcomes of jobs of a lane that is about to be removed.
     fn report(&self, epoch: Epoch, report: Report);
     /// Gives up a lane whose job has failed and cannot be settled by number: reports the lane as unknown, so that its
     /// sending node gives the job to another worker. `epoch`: the last connection of the lane.

@@ -277,12 +277,13 @@ impl Peer {
                 InEntry::Live(inbox, slot) => (inbox.clone(), *slot),
                 InEntry::Over(_) => return None,
             };
-            // Credit first: it says which jobs have arrived, and reports may only name those.
-            Some(inbox.with(|core| {
-                let credit = core.credit(slot, *id, epoch).map(Control::Credit);
-                let reports = core.reports(slot, *id, epoch).into_iter();
-                let reports = reports.map(|report| Control::Report(report.for_peer(features)));
-                credit.into_iter().chain(reports).collect::<Vec<_>>()
+            let due = inbox.with(|core| core.due(slot, *id, epoch));
+            if due.contains(&Control::Reclaim(*id)) {
+                self.incoming.lock().add_request(epoch, *id, PendingRequest::Credit);
+            }
+            Some(due.into_iter().map(move |control| match control {
+                Control::Report(report) => Control::Report(report.for_peer(features)),
+                other => other,
             }))
         };
         lanes.iter().filter_map(of_lane).flatten()

@@ -8,7 +8,7 @@ use crate::{
     StaticMembership,
     link::{Endpoint, Rank},
     node::tests::node as start,
-    wire::{DataHeader, Flags, HEADER, RECORD_HEADER, put_record_header},
+    wire::{DataHeader, Flags, HEADER, RECORD_HEADER, Want, put_record_header},
 };
 
 const LANE: LaneId = LaneId(17);
@@ -184,4 +184,96 @@ async fn a_sender_that_has_said_its_last_word_owes_no_answer() {
     assert_eq!(receiver.recv().await, Ok(None));
     drop(receiver);
     node.shutdown().await.unwrap();
+}
+
+/// A worker's node, and a peer that settles jobs by number once it has announced its features.
+async fn worker_with_peer() -> (Node, crate::Worker<u8>, Arc<Peer>, Attach) {
+    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+    let node = start(&network, &list, "a:1").await;
+    let worker = node.worker::<u8>("jobs").at_once(2).await.unwrap();
+    let (namespace, receiver) = node.view().borrow().receivers.keys().next().unwrap().clone();
+    let attach = Attach { namespace, receiver, fresh: true, settled: 0, wanting: false };
+    let peer = linked(&node);
+    (node, worker, peer, attach)
+}
+
+/// The inbox of an incoming lane, and its slot there.
+fn live(peer: &Peer, lane: LaneId) -> (Arc<Inbox>, SlotId) {
+    match peer.incoming.lock().get(1, lane) {
+        Some(InEntry::Live(inbox, slot)) => (inbox.clone(), *slot),
+        _ => panic!("lane {lane} is not open"),
+    }
+}
+
+/// The control messages that the writer would send now, if the credit of `due` is due as well.
+fn written(peer: &Peer, due: &[LaneId]) -> Vec<Control> {
+    let mut queue = Default::default();
+    peer.outbox().unwrap().take_control(&mut queue);
+    queue.credit_due.extend(due);
+    queue.credit_due.sort_unstable();
+    queue.credit_due.dedup();
+    queue.controls.into_iter().chain(peer.credit_of(1, &queue.credit_due)).collect()
+}
+
+/// The writer runs on another thread, between a change of the inbox and its notifications.
+#[tokio::test(start_paused = true)]
+async fn credit_never_goes_backwards_while_places_are_reclaimed() {
+    const OTHER: LaneId = LaneId(18);
+    let (_node, _worker, peer, attach) = worker_with_peer().await;
+    peer.outbox().unwrap().on_features(Features::OURS);
+    let (returned_messages, returned_bytes, need_bytes, flush_below) = Default::default();
+    let want = Want { returned_messages, returned_bytes, wanting: true, need_bytes, flush_below };
+    peer.open_incoming(1, LANE, &attach);
+    peer.open_incoming(1, OTHER, &attach);
+    let ((inbox, slot), (_, other)) = (live(&peer, LANE), live(&peer, OTHER));
+    inbox.with(|core| core.on_want(slot, 1, &want)).unwrap();
+    inbox.with(|core| core.on_want(slot, 1, &Want { wanting: false, ..want })).unwrap();
+    written(&peer, &[]);
+
+    // The first lane has all places, the other one asks for some, and a job arrives.
+    inbox.with_deferred_effects(|core| {
+        core.on_want(other, 1, &want).unwrap();
+        let Ok(LaneFrame::Data(header, records)) = LaneFrame::decode(frame(0, 0, &[1])) else {
+            panic!("no data frame");
+        };
+        core.on_data(slot, 1, &header, records, &peer.shared.in_place).unwrap();
+    });
+    // Another thread is still sending the notifications.
+    let effects = inbox.with_deferred_effects(|core| core.take_effects(false));
+    let mut sent = written(&peer, &[LANE]);
+    effects.into_iter().for_each(|effect| effect.run());
+    sent.extend(written(&peer, &[]));
+
+    let settled = sent.iter().filter_map(|control| match control {
+        Control::Credit(credit) if credit.lane == LANE => Some(credit.settled),
+        _ => None,
+    });
+    assert!(settled.clone().is_sorted() && settled.max() == Some(1), "{sent:?}");
+    let reclaim = sent.iter().position(|control| *control == Control::Reclaim(LANE));
+    assert!(matches!(sent[reclaim.unwrap() - 1], Control::Credit(_)), "{sent:?}");
+    tokio::time::advance(2 * peer.shared.config.times.lane).await;
+    assert_eq!(peer.check_reclaims(1).unwrap_err().kind, Breach::Unanswered);
+}
+
+/// Over QUIC, a lane may be attached before the first heartbeat has arrived.
+#[tokio::test(start_paused = true)]
+async fn the_first_reports_of_a_connection_are_not_overtaken() {
+    let (_node, _worker, peer, attach) = worker_with_peer().await;
+    peer.open_incoming(1, LANE, &attach);
+    let (inbox, slot) = live(&peer, LANE);
+    written(&peer, &[]);
+    peer.outbox().unwrap().on_features(Features::OURS);
+    let effects = inbox.with_deferred_effects(|core| {
+        core.on_features(slot, 1, true);
+        core.settle_job(crate::inbox::JobId { slot, number: 0 }, Flags::default(), None, None);
+        core.take_effects(false)
+    });
+    let mut sent = written(&peer, &[LANE]);
+    effects.into_iter().for_each(|effect| effect.run());
+    sent.extend(written(&peer, &[]));
+    let numbers = sent.iter().filter_map(|control| match control {
+        Control::Report(report) => Some(report.number),
+        _ => None,
+    });
+    assert_eq!(numbers.collect::<Vec<_>>(), [0, 1]);
 }

@@ -1,4 +1,8 @@
 //! Credit and reports for the senders.
+//!
+//! The writer of a connection reads the credit and the reports of a lane when it creates the frame: see [`Core::due`].
+//! An [`Effect`] is queued later than it was created, so the writer may overtake it. Therefore an effect carries credit
+//! or a report only before the writer knows of the lane (`Resumed`), or when the lane is removed in the same step.
 
 use std::sync::Arc;
 
@@ -7,15 +11,24 @@ use crate::{
     LaneId,
     inbox::{LocalSender, Source, Upstream},
     lane::{Epoch, SlotId},
-    wire::{Credit, Skipped},
+    wire::{Control, Credit, Skipped},
 };
 
 impl Core {
-    /// The credit frame for the sending node of a lane, which the caller sends: taken messages count as reported from
-    /// now on. `None` if the lane is not in connection `epoch`.
-    pub(crate) fn credit(&mut self, slot: SlotId, id: LaneId, epoch: Epoch) -> Option<Credit> {
-        let lane = self.lanes.get(&slot)?;
-        lane.inbound.is_attached(epoch).then(|| self.credit_of(slot, id))
+    /// The control messages that the sending node of a lane must get next, in this order. The caller sends them: taken
+    /// messages and outcomes count as reported from now on. Empty if the lane is not in connection `epoch`.
+    pub(crate) fn due(&mut self, slot: SlotId, id: LaneId, epoch: Epoch) -> Vec<Control> {
+        let repeated = self.repeated_reports(slot, id, epoch);
+        let mut due: Vec<_> = repeated.into_iter().map(Control::Report).collect();
+        if let Some(lane) = self.lanes.get_mut(&slot).filter(|lane| lane.inbound.is_attached(epoch))
+        {
+            let reclaims = lane.work.take_reclaim();
+            // The credit says which jobs have arrived, and new reports may only name those.
+            due.push(Control::Credit(self.credit_of(slot, id)));
+            due.extend(reclaims.then_some(Control::Reclaim(id)));
+        }
+        due.extend(self.reports(slot, id, epoch).into_iter().map(Control::Report));
+        due
     }
 
     /// The credit frame for the sending node of a lane, which the caller sends: taken messages count as reported from
@@ -90,12 +103,15 @@ impl Core {
             match source.clone() {
                 Source::Remote { lane, upstream, .. } => {
                     let epoch = inbound.epoch();
-                    if self.is_worker {
+                    if let Some(InLane { work, .. }) =
+                        self.lanes.get_mut(&slot).filter(|_| self.is_worker)
+                    {
                         // A place that was lent a moment ago must not arrive after the request to return it.
-                        let credit = self.credit_of(slot, lane);
-                        self.effects.push(Effect::Credit(upstream.clone(), epoch, credit));
+                        work.reclaim_after_credit();
+                        self.effects.push(Effect::SendCredit(upstream, epoch, lane));
+                    } else {
+                        self.effects.push(Effect::Reclaim(upstream, epoch, lane));
                     }
-                    self.effects.push(Effect::Reclaim(upstream, epoch, lane));
                 }
                 Source::Local { sender, .. } => {
                     given_back |= self.reclaim_local(slot, &sender);

@@ -41,9 +41,13 @@ enum Settling {
 #[derive(Default)]
 pub(super) struct Work {
     settling: Settling,
-    /// The sending node has announced in this connection that it settles by number, and unconfirmed reports were
-    /// repeated. A later one must not overtake them: its confirmation covers all before it.
+    /// The sending node has announced in this connection that it settles by number.
     may_report: bool,
+    /// Unconfirmed reports must be repeated in this connection. A later one must not overtake them: its confirmation
+    /// covers all before it.
+    must_repeat: bool,
+    /// The sending node must be asked for unused places, after its next credit.
+    must_reclaim: bool,
     /// The sending node wanted credit in its `Attach`.
     wants: bool,
     /// How many jobs have arrived and are not settled.
@@ -113,9 +117,19 @@ impl Work {
         self.origin = origin;
     }
 
-    /// Whether there are outcomes that were not reported yet. Reports that are only unconfirmed do not count.
+    /// Whether there are outcomes that were not reported in this connection yet.
     pub(super) fn has_unsent(&self) -> bool {
-        self.reports.has_unsent()
+        self.must_repeat || self.reports.has_unsent()
+    }
+
+    /// Has the sending node asked for unused places, after its next credit.
+    pub(super) fn reclaim_after_credit(&mut self) {
+        self.must_reclaim = true;
+    }
+
+    /// Whether the sending node must be asked for unused places now. The caller does that.
+    pub(super) fn take_reclaim(&mut self) -> bool {
+        std::mem::take(&mut self.must_reclaim)
     }
 }
 

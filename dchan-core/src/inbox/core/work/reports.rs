@@ -23,7 +23,8 @@ impl Core {
         let Some(lane) = self.lanes.get_mut(&slot).filter(|_| self.is_worker) else { return };
         let Source::Remote { upstream, .. } = &lane.source else { return };
         (lane.work.wants, lane.work.report_queued) = (wants, false);
-        lane.work.may_report = false;
+        (lane.work.may_report, lane.work.must_repeat, lane.work.must_reclaim) =
+            (false, false, false);
         if let Some(by_number) = upstream.settles_by_number(epoch) {
             self.on_features(slot, epoch, by_number);
         }
@@ -37,19 +38,12 @@ impl Core {
         if !self.is_worker || !lane.inbound.is_attached(epoch) {
             return;
         }
-        let Source::Remote { lane: id, upstream, .. } = &lane.source else { return };
         // A node that settles by number learns from the first report that this is a worker, and requests a place if a
         // message waits.
         let (wants, is_open) = (lane.work.wants && !by_number, !lane.ended);
         lane.work.settling = if by_number { Settling::ByNumber } else { Settling::InOrder };
-        lane.work.may_report = by_number;
-        if by_number {
-            let first = Report { lane: *id, number: 0, done: Vec::new(), nacked: Vec::new() };
-            let again = lane.work.reports.unacked().cloned();
-            for report in std::iter::once(first).chain(again) {
-                self.effects.push(Effect::Report(upstream.clone(), epoch, report));
-            }
-        } else {
+        (lane.work.may_report, lane.work.must_repeat) = (by_number, by_number);
+        if !by_number {
             self.window.limit_to_one_place(slot);
         }
         if self.state == State::Open && is_open {
@@ -59,9 +53,30 @@ impl Core {
         self.send_credit(slot);
     }
 
+    /// The reports with which a lane begins in connection `epoch`, if they were not sent yet: an empty one, and all
+    /// unconfirmed ones. The caller sends them before the [new ones](Self::reports).
+    pub(in crate::inbox::core) fn repeated_reports(
+        &mut self,
+        slot: SlotId,
+        id: LaneId,
+        epoch: Epoch,
+    ) -> Vec<Report> {
+        let Some(lane) = self.lanes.get_mut(&slot) else { return Vec::new() };
+        if !lane.inbound.is_attached(epoch) || !std::mem::take(&mut lane.work.must_repeat) {
+            return Vec::new();
+        }
+        let first = Report { lane: id, number: 0, done: Vec::new(), nacked: Vec::new() };
+        std::iter::once(first).chain(lane.work.reports.unacked().cloned()).collect()
+    }
+
     /// The new reports for a lane, which the caller sends. Empty if the lane is not in connection `epoch`, or if its
     /// sending node has not announced there that it settles by number.
-    pub(crate) fn reports(&mut self, slot: SlotId, id: LaneId, epoch: Epoch) -> Vec<Report> {
+    pub(in crate::inbox::core) fn reports(
+        &mut self,
+        slot: SlotId,
+        id: LaneId,
+        epoch: Epoch,
+    ) -> Vec<Report> {
         let Some(lane) = self.lanes.get_mut(&slot) else { return Vec::new() };
         lane.work.report_queued = false;
         if !lane.inbound.is_attached(epoch) || !lane.work.may_report {
@@ -77,13 +92,15 @@ impl Core {
             let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else { continue };
             let Source::Remote { lane, upstream, .. } = source.clone() else { continue };
             let epoch = inbound.epoch();
+            let effect = |report| Effect::Report(upstream.clone(), epoch, report);
+            let repeated = self.repeated_reports(slot, lane, epoch);
+            self.effects.extend(repeated.into_iter().map(effect));
             let reports = self.reports(slot, lane, epoch);
             if !reports.is_empty() {
                 // Credit first: it says which jobs have arrived, and reports may only name those.
                 let credit = self.credit_of(slot, lane);
                 self.effects.push(Effect::Credit(upstream.clone(), epoch, credit));
             }
-            let effect = |report| Effect::Report(upstream.clone(), epoch, report);
             self.effects.extend(reports.into_iter().map(effect));
             self.note_uncounted(slot);
         }
