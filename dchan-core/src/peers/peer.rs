@@ -51,6 +51,8 @@ use presumption::Presumption;
 /// not wait for these locks: a sender finds the outbox, and a task waits for the next connection.
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
+    /// When this node first heard of the peer.
+    known_since: Instant,
     pub(super) shared: Arc<Shared>,
     pub(super) others: Weak<dyn OtherPeers>,
     pub(super) state: Mutex<PeerState>,
@@ -175,6 +177,7 @@ impl Peer {
         let span = info_span!(parent: &shared.span, "peer", %id);
         Arc::new(Self {
             id,
+            known_since: Instant::now(),
             shared,
             others,
             state: Mutex::default(),
@@ -411,7 +414,7 @@ impl Peer {
             version: state.last_heartbeat.version,
             round_trip: state.last_heartbeat.round_trip,
         };
-        drop(state);
+        // Under the lock, so that an older state cannot replace a newer one.
         self.shared.publish(self.id, link);
     }
 

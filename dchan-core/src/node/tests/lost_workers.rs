@@ -215,3 +215,69 @@ async fn a_shutdown_waits_for_the_letter_of_a_job_that_fails_meanwhile() {
         "{stopped:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_job_begins_again_within_two_seconds_at_a_new_worker_with_the_same_address() {
+    for tells in [true, false] {
+        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+        let producer = node(&network, &list, "p:1").await;
+        let sender = producer.sender::<u64>("jobs").at_least_once().await.unwrap();
+        let mut running = node(&network, &list, "w:1").await;
+        let mut worker = running.worker::<u64>("jobs").await.unwrap();
+        soon("a worker", sender.send(1)).await.unwrap();
+        let mut job = next(&mut worker).await;
+        // The earlier processes stay in the view.
+        for attempt in 2..5 {
+            sleep(Duration::from_secs(1)).await;
+            if !tells {
+                network.half_open(running.addr(), producer.addr());
+            }
+            kill(&running).await;
+            let killed = tokio::time::Instant::now();
+            sleep(Duration::from_millis(20)).await;
+            running = node(&network, &list, "w:1").await;
+            worker = running.worker::<u64>("jobs").await.unwrap();
+            job = tokio::time::timeout(Duration::from_secs(60), worker.recv())
+                .await
+                .unwrap()
+                .unwrap()
+                .unwrap();
+            let took = killed.elapsed();
+            assert!(took < Duration::from_secs(2), "{tells}, attempt {attempt}: {took:?}");
+            assert_eq!(job.attempt(), attempt);
+        }
+        assert!(job.done().await);
+    }
+}
+
+/// As behind a load balancer, which leads to the other process from some time on.
+#[tokio::test(start_paused = true)]
+async fn an_answer_at_a_shared_address_does_not_take_a_job_from_its_worker() {
+    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+    let producer = node(&network, &list, "p:1").await;
+    let shared: Addr = "w:1".parse().unwrap();
+    let behind = async |name: &str| {
+        let mut options = NodeOptions::new(name.parse().unwrap());
+        options.advertise = Some(shared.clone());
+        let transport = network.transport(&options.listen);
+        Node::start(options, transport, list.member()).await.unwrap()
+    };
+    let (hidden, other) = (behind("hidden:1").await, behind("w:1").await);
+    // The hidden node makes the connection.
+    let _receiver = producer.receiver::<u64>("n").await.unwrap();
+    let _connects = hidden.sender::<u64>("n").await.unwrap();
+    let mut first = hidden.worker::<u64>("jobs").await.unwrap();
+    let sender = producer.sender::<u64>("jobs").at_least_once().await.unwrap();
+    soon("a worker", sender.send(1)).await.unwrap();
+    let job = next(&mut first).await;
+    let mut second = other.worker::<u64>("jobs").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let real: Addr = "hidden:1".parse().unwrap();
+    network.partition(&real, producer.addr());
+    network.cut(&real, producer.addr());
+    let again = tokio::time::timeout(Duration::from_secs(10), second.recv()).await;
+    assert!(again.is_err(), "the job runs twice");
+    assert!(producer.metrics().peers[&hidden.id()].dials_failed.contains_key("other_node"));
+    network.heal_all();
+    assert!(job.done().await);
+}

@@ -3,6 +3,8 @@
 //! Only a new process of the same node would prove it: proxies, port forwarding and moved hosts refuse connections,
 //! too. So this is only a reason to send messages again that may be delivered twice. It is more if the port was
 //! [open](Port) to this node before: then the process counts as lost.
+//!
+//! A new node that answers at the peer's address counts as a closed port, unless several processes share that address.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,6 +16,7 @@ use crate::{
     Boot,
     lane::Epoch,
     peers::dial::{DialError, Found},
+    wire::Hello,
 };
 
 /// The peer must be silent for so long, which is more than a quick restart.
@@ -124,11 +127,15 @@ impl Peer {
         last.is_some_and(|last| last != process) || state.is_lost()
     }
 
-    /// Records the result of dialling the peer. If its port is closed, the peer is [presumed gone](Self::presume_gone)
-    /// once it has been silent for long enough.
+    /// Records the result of dialling the peer. If its port is closed, or has a new owner, the peer is
+    /// [presumed gone](Self::presume_gone) once it has been silent for long enough.
     pub(in crate::peers) fn on_dialled(self: &Arc<Self>, failed: Option<&DialError>) {
+        let found = failed.map(|failed| match &failed.found {
+            Found::Node(other) if self.is_replaced_by(other) => &Found::ClosedPort,
+            found => found,
+        });
         let mut state = self.state.lock();
-        match failed.map(|failed| &failed.found) {
+        match found {
             Some(Found::Nothing) => return,
             Some(Found::ClosedPort) if state.connection.is_none() || state.suspect => {}
             Some(Found::ClosedPort) => return,
@@ -152,6 +159,41 @@ impl Peer {
                 peer.presume_gone();
             });
         }
+    }
+
+    /// Whether the node that has answered a dial of the peer has taken over the peer's address. Behind a load balancer
+    /// or a name with several hosts, processes share an address, and the answer of one says nothing about the others.
+    /// An address counts as shared if a running node had it while the peer was still heard.
+    fn is_replaced_by(&self, other: &Hello) -> bool {
+        let state = self.state.lock();
+        let (Some(known), Some(heard)) = (&state.hello, self.last_heard(&state)) else {
+            return false;
+        };
+        let is_successor = other.node != self.id
+            && other.addr == known.addr
+            && other.cluster_name == known.cluster_name;
+        if !is_successor || state.port == Port::Unreachable || other.addr == self.shared.me.addr {
+            return false;
+        }
+        drop(state);
+        let Some(peers) = self.others.upgrade() else { return false };
+        let view = self.shared.view.borrow().clone();
+        let listed =
+            view.nodes.iter().filter(|(id, entry)| **id != self.id && entry.addr == other.addr);
+        let running = listed.filter_map(|(id, _)| peers.get(*id)).filter(|peer| peer.is_heard());
+        !running.chain(peers.get(other.node)).any(|peer| peer.known_since <= heard)
+    }
+
+    /// When the last heartbeat or handshake of the peer arrived. `None` if it was never connected.
+    fn last_heard(&self, state: &PeerState) -> Option<Instant> {
+        let arrived = |(_, micros)| self.shared.started + Duration::from_micros(micros);
+        state.last_heartbeat.last.map(arrived).max(state.connected_at)
+    }
+
+    /// Whether the peer is connected, and not silent.
+    fn is_heard(&self) -> bool {
+        let state = self.state.lock();
+        state.connection.is_some() && !state.suspect
     }
 
     /// Presumes the peer gone if it has been silent for long enough and its port was closed. Then notifies the owners of
