@@ -80,6 +80,14 @@ breaches! {
     Unread => "unread",
 }
 
+impl Breach {
+    /// Whether this is a violation within an established connection. No fault of the network or of a process makes a
+    /// correct peer commit one.
+    pub(crate) fn is_violation(self) -> bool {
+        self >= Self::Undecodable
+    }
+}
+
 impl fmt::Display for Breach {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())

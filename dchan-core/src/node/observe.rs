@@ -21,6 +21,17 @@ impl Node {
     pub fn metrics(&self) -> Metrics {
         self.inner().metrics()
     }
+
+    /// How often peers have violated the protocol within established connections, by kind. Test clusters check that
+    /// this is empty.
+    #[doc(hidden)]
+    pub fn violations(&self) -> BTreeMap<&'static str, u64> {
+        let mut counts = self.inner().shared.counters.breaches.read();
+        counts.retain(|name, _| {
+            Breach::ALL.iter().any(|kind| kind.is_violation() && kind.name() == *name)
+        });
+        counts
+    }
 }
 
 impl Inner {

@@ -37,6 +37,7 @@ async fn who_looks_for_a_node_that_is_gone_leaves_the_next_one_at_its_address_al
 
 #[tokio::test(start_paused = true)]
 async fn channels_beyond_the_limit_wait_and_the_others_go_on() {
+    crate::node::tests::expect_violations();
     const MOST: usize = 20;
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let a = start(&network, &list, "a:1").await;

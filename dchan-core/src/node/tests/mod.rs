@@ -1,4 +1,4 @@
-use std::{sync::Arc, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 mod acknowledgements;
 mod attempts;
@@ -48,6 +48,29 @@ use futures::future::select_all;
 
 use super::*;
 use crate::{MemoryNetwork, Receiver, RecvError, Sender, StaticMembership};
+
+thread_local! {
+static EXPECTS_VIOLATIONS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Lets the test on this thread provoke violations of the protocol.
+pub(crate) fn expect_violations() {
+    EXPECTS_VIOLATIONS.set(true);
+}
+
+/// Fails each test of this crate in which a node sees a violation of the protocol, unless it
+/// [expects](expect_violations) that.
+impl Drop for Node {
+    fn drop(&mut self) {
+        if !std::thread::panicking() && !EXPECTS_VIOLATIONS.get() {
+            let violations = self.violations();
+            assert!(
+                violations.is_empty(),
+                "a peer of {self:?} has violated the protocol: {violations:?}"
+            );
+        }
+    }
+}
 
 pub(crate) async fn node(
     network: &MemoryNetwork,
@@ -310,4 +333,11 @@ async fn credit_that_rests_in_this_process_goes_to_a_sender_in_another() {
     drop((resting, receiver));
     a.shutdown().await.unwrap();
     b.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic = "has violated the protocol"]
+async fn a_violation_of_the_protocol_fails_a_test() {
+    let (_network, a, _b) = two().await;
+    a.inner().shared.counters.breaches.count(crate::Breach::Order.name());
 }
