@@ -19,6 +19,8 @@ mod headers;
 mod id;
 mod inbox;
 mod inline_polled;
+#[doc(hidden)]
+pub mod internal;
 mod lane;
 mod link;
 mod log;

@@ -1,10 +1,12 @@
 use std::{
-    fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Read, Seek, Write},
+    fs, io,
     path::{Path, PathBuf},
 };
 
-use dchan_core::{Incarnation, NodeId};
+use dchan_core::{
+    Incarnation, NodeId,
+    internal::files::{self as durable, DirLock, LockError},
+};
 use parking_lot::Mutex;
 
 use super::{DataDirError, checksum, files, watermark};
@@ -24,7 +26,7 @@ enum Location {
     Memory,
     Disk {
         path: PathBuf,
-        _lock: File,
+        _lock: DirLock,
         // Removes the directory when dropped. After the lock, which is a file in the directory.
         temporary: Option<tempfile::TempDir>,
     },
@@ -99,7 +101,7 @@ impl DataDir {
     /// Opens and locks the directory, or makes it if there is none, and raises the incarnation of the node. `temporary`
     /// removes the directory when it is dropped.
     fn open_at(path: PathBuf, temporary: Option<tempfile::TempDir>) -> Result<Self, DataDirError> {
-        files::create_dir(&path).map_err(DataDirError::io(&path))?;
+        durable::create_dir(&path).map_err(DataDirError::io(&path))?;
         let lock = lock(&path)?;
         let identity = path.join(files::IDENTITY);
         let is_new = !identity.try_exists().map_err(DataDirError::io(&identity))?;
@@ -122,30 +124,12 @@ fn random_id() -> NodeId {
     NodeId(fastrand::u64(1..))
 }
 
-/// Locks a directory, and writes the id of this process into the lock file. Fails at once if it is locked already.
-fn lock(dir: &Path) -> Result<File, DataDirError> {
-    let path = dir.join(files::LOCK);
-    let mut options = OpenOptions::new();
-    let opened = options.read(true).write(true).create(true).truncate(false).open(&path);
-    let mut file = opened.map_err(DataDirError::io(&path))?;
-    match file.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            let mut holder = String::new();
-            // An error only makes the holder unknown.
-            let _ = (&mut file).take(20).read_to_string(&mut holder);
-            let is_known = holder.trim().parse::<u32>().is_ok();
-            let holder = if is_known { holder.trim().into() } else { "unknown".into() };
-            return Err(DataDirError::InUse { path: dir.into(), holder });
-        }
-        Err(TryLockError::Error(error)) => return Err(DataDirError::io(&path)(error)),
-    }
-    let written = file
-        .set_len(0)
-        .and_then(|()| file.rewind())
-        .and_then(|()| write!(file, "{}", std::process::id()));
-    written.map_err(DataDirError::io(&path))?;
-    Ok(file)
+/// Locks a directory. Fails at once if it is locked already.
+fn lock(dir: &Path) -> Result<DirLock, DataDirError> {
+    DirLock::acquire(dir).map_err(|error| match error {
+        LockError::InUse { holder } => DataDirError::InUse { path: dir.into(), holder },
+        LockError::Io { path, source } => DataDirError::Io { path, source },
+    })
 }
 
 /// Makes sure that this version can read the directory. A new one gets the current format.
@@ -175,7 +159,7 @@ fn ensure_watermark(dir: &Path, is_new: bool) -> Result<(), DataDirError> {
     match path.try_exists().map_err(DataDirError::io(&path))? {
         true => Ok(()),
         false if is_new => {
-            files::replace(&path, &watermark::initial_bytes()).map_err(DataDirError::io(&path))
+            durable::replace(&path, &watermark::initial_bytes()).map_err(DataDirError::io(&path))
         }
         false => Err(DataDirError::damaged(&path, "it is missing")),
     }
@@ -231,9 +215,9 @@ fn read(path: &Path) -> Result<Option<String>, DataDirError> {
     }
 }
 
-/// Replaces a file in one step, as [`files::replace`] does, with an error that names the file.
+/// Replaces a file in one step, as [`durable::replace`] does, with an error that names the file.
 fn replace(path: &Path, text: &str) -> Result<(), DataDirError> {
-    files::replace(path, text.as_bytes()).map_err(DataDirError::io(path))
+    durable::replace(path, text.as_bytes()).map_err(DataDirError::io(path))
 }
 
 /// The beginning of a text, short enough for an error.

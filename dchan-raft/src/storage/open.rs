@@ -5,6 +5,7 @@
 
 use std::{fs::OpenOptions, io, path::Path};
 
+use dchan_core::internal::files::sync_dir;
 use openraft::entry::RaftEntry;
 use redb::{
     Database, ReadableDatabase, ReadableTable, StorageBackend, TableError, backends::FileBackend,
@@ -33,7 +34,7 @@ pub(crate) fn backend(dir: &DataDir) -> Result<FileBackend> {
     let path = dir.path().join(files::LOG);
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).create(true).truncate(false).open(&path);
-    let file = file.and_then(|file| files::sync_dir(dir.path()).map(|()| file));
+    let file = file.and_then(|file| sync_dir(dir.path()).map(|()| file));
     let file = file.map_err(DataDirError::io(&path))?;
     FileBackend::new(file).map_err(|error| DataDirError::from_database(&path, error.into()))
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use dchan_core::internal::files as durable;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -74,7 +75,7 @@ impl SnapshotStore {
                 return Ok(());
             }
             let bytes = encode(&SnapshotFile { meta, data }).map_err(io::Error::other)?;
-            files::replace(&path, &checksum::append(files::SNAPSHOT.as_bytes(), bytes.into()))?;
+            durable::replace(&path, &checksum::append(files::SNAPSHOT.as_bytes(), bytes.into()))?;
             *saved = last;
             Ok(())
         })
