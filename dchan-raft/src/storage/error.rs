@@ -37,9 +37,9 @@ pub enum DataDirError {
     /// A file does not hold what was written to it. The node must not start with it: it could have forgotten a vote or
     /// an entry that other nodes rely on.
     #[error(
-        "{path} is damaged: {reason}. Move the whole data directory away, except `queues`, and start the \
-         node with an empty one: it joins as a new node, which is safe for a founder as long as a majority of the \
-         founders is healthy. Do not bring back an older copy"
+        "{path} is damaged: {reason}. Move everything out of the data directory except `queues` and \
+         `queue-copies`, which hold jobs. For the cluster you then start the node with an empty one: it joins as \
+         a new node, which is safe for a founder as long as a majority of the founders is healthy. Do not bring back an older copy"
     )]
     Damaged {
         /// The file.
@@ -104,7 +104,7 @@ impl DataDirError {
     }
 
     /// Converts an error of the database in that file. Only damage may become [`DataDirError::Damaged`], whose text
-    /// tells the user to move the directory away: a founder then loses its vote.
+    /// tells the user to move its files away: a founder then loses its vote.
     pub(super) fn from_database(path: &Path, error: redb::Error) -> Self {
         use redb::Error as E;
         match error {
@@ -141,6 +141,7 @@ mod tests {
         let text = |error| DataDirError::from_database(Path::new("raft.redb"), error).to_string();
         let damaged = text(redb::Error::Corrupted("a page".into()));
         assert!(damaged.contains("is damaged: DB corrupted: a page"), "{damaged}");
+        assert!(damaged.contains("except `queues` and `queue-copies`"), "{damaged}");
         let others = [
             (redb::Error::LockProtocolMismatch, "end that program"),
             (redb::Error::UpgradeRequired(2), "start the version that wrote it"),
