@@ -95,7 +95,7 @@ pub use node::Node;
 #[cfg(feature = "queue")]
 pub use queue::{
     JobState, OpenQueue, OpenQueueError, Push, PushError, Queue, QueueAt, QueueChange, QueueJob,
-    QueueStatus,
+    QueueStatus, salvage,
 };
 
 /// The interfaces for writing a transport or a membership.

@@ -33,6 +33,7 @@ pub use self::{
     open::{OpenQueue, OpenQueueError},
     push::{Push, PushError},
     service::{QueueAt, QueueChange, QueueStatus},
+    store::salvage,
 };
 pub(crate) use self::{
     keeper::{FOR_ALL, OWN, QUEUES_TAG},

@@ -8,6 +8,7 @@ use super::{
     log::{Log, stored_delay},
     push,
     record::{self, JobRecord, Record, StoredDelay, StoredState},
+    reserve::Reserve,
     scan::Scan,
 };
 
@@ -27,6 +28,8 @@ pub(super) struct Sizes {
     /// How much room jobs must leave in the last segment for begun attempts and outcomes. These leave a quarter of it
     /// for the cleaning.
     pub(super) room: u64,
+    /// How much of the disk jobs must leave free: see [`reserve`](super::reserve).
+    pub(super) reserve: u64,
 }
 
 impl Sizes {
@@ -37,7 +40,16 @@ impl Sizes {
         idle_slack: 256 << 10,
         batch: 4 << 20,
         room: 64 << 10,
+        reserve: 0,
     };
+
+    /// The sizes for a disk of `total` bytes. A small disk has small segments, so that its reserve holds eight of them.
+    pub(super) fn on_disk_of(total: u64) -> Self {
+        let reserve = Reserve::on_disk_of(total);
+        let segment = (reserve / 8).clamp(256 << 10, Self::NORMAL.segment);
+        let (step, batch) = (Self::NORMAL.step.min(segment / 4), (segment / 4) as usize);
+        Self { segment, step, slack: 2 * segment, batch, reserve, ..Self::NORMAL }
+    }
 }
 
 /// How far the oldest segment is copied.
@@ -47,6 +59,8 @@ pub(super) struct Cleaning {
     at: u64,
     /// Jobs were copied, and are not synced yet.
     pub(super) is_unsynced: bool,
+    /// The disk is nearly full: what no job needs must go, even if far more must be copied for that.
+    pub(super) is_urgent: bool,
     /// The next job, if it is so large that others would have to wait for its copy.
     large: Option<u128>,
 }
@@ -86,7 +100,11 @@ impl Log {
             return Ok(if is_unsynced { Next::Sync } else { Next::Remove(number) });
         }
         let slack = if is_idle { self.sizes.idle_slack } else { self.sizes.slack };
-        if self.segments.len() <= 2 * self.segments.live() + slack {
+        let mut most = 2 * self.segments.live() + slack;
+        if self.cleaning.is_urgent {
+            most = most.min(self.segments.live() + self.sizes.slack);
+        }
+        if self.segments.len() <= most {
             return Ok(Next::Rest);
         }
         let longest = if can_rotate { self.sizes.segment } else { 8 * self.sizes.segment };

@@ -1,45 +1,67 @@
 //! The directory of a store: who uses it, and which format it has.
 
-use std::{
-    fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Read, Seek, Write},
-    path::Path,
-};
+use std::{fs, io, path::Path, sync::Arc};
 
+use dchan_core::internal::files::{DirLock, LockError, create_dir};
 use tracing::warn;
 
 use super::{
     StoreError,
-    disk::{create_dir, sync_dir, write_file},
+    clean::Sizes,
+    clock::Now,
+    disk::{self, RealDisk, sync_dir, write_file},
+    log::Log,
+    replay,
+    reserve::Reserve,
     segments,
+    watermark::Watermark,
 };
 
 const FORMAT: u32 = 1;
 /// Holds the version of the directory's format.
-const FORMAT_FILE: &str = "format";
-/// Locked by the process that uses the directory.
-const LOCK_FILE: &str = "lock";
+pub(super) const FORMAT_FILE: &str = "format";
+/// The note in the lock file while the watermark is complete. A release that knows no watermark removes old segments without
+/// writing that down, but it also erases this note.
+const KEEPS_WATERMARK: &[u8] = b"keeps the watermark\n";
 /// The prefix of directories that are being deleted. No queue has such a name, as `%` is followed by hexadecimal digits there.
 const TRASH: &str = "%trash-";
 
-/// Keeps a directory locked until it is dropped.
-pub(super) struct Lock(File);
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // Not only closed: a child process that is just being started has a copy of the file.
-        if let Err(error) = self.0.unlock() {
-            warn!(%error, "the directory of the queue may stay locked until this process ends");
+/// Makes the directory if there is none, and locks it.
+pub(super) fn create_and_lock(dir: &Path) -> Result<DirLock, StoreError> {
+    if !dir.is_dir() {
+        let space = dir.ancestors().find_map(disk::space);
+        if space.is_some_and(|space| space.free < Reserve::floor(Reserve::on_disk_of(space.total)))
+        {
+            return Err(StoreError::io(dir)(io::ErrorKind::StorageFull.into()));
         }
+        create_dir(dir).map_err(StoreError::io(dir))?;
     }
+    lock(dir)
 }
 
-/// Makes the directory if there is none, locks it, and makes sure that this version can read it.
-pub(super) fn open(dir: &Path) -> Result<Lock, StoreError> {
-    create_dir(dir).map_err(StoreError::io(dir))?;
-    let lock = lock(dir)?;
+/// Reads the log in a locked directory, or begins one.
+pub(super) fn load(dir: &Path, lock: &DirLock) -> Result<(Log, Watermark), StoreError> {
     check_format(dir)?;
-    Ok(lock)
+    let (disk, sizes) = real_disk(dir);
+    let is_kept = is_watermark_kept(dir, lock)?;
+    let (log, mut watermark) = replay::open(dir, disk, sizes, is_kept, Now::read())?;
+    let noted = || if is_kept { Ok(()) } else { lock.set_note(KEEPS_WATERMARK) };
+    // A full disk must not keep workers from the jobs.
+    if let Err(error) = watermark.flush().and_then(|()| noted()) {
+        warn!(%error, ?dir, "cannot write the watermark of a queue: the loss of one of its files may not be detected");
+    }
+    Ok((log, watermark))
+}
+
+/// The files in a directory, and the sizes that suit its disk.
+pub(super) fn real_disk(dir: &Path) -> (Arc<RealDisk>, Sizes) {
+    let sizes = disk::space(dir).map_or(Sizes::NORMAL, |space| Sizes::on_disk_of(space.total));
+    (Arc::new(RealDisk { dir: dir.into(), floor: Reserve::floor(sizes.reserve) }), sizes)
+}
+
+/// Whether all processes have kept the watermark up to date since it was written.
+pub(super) fn is_watermark_kept(dir: &Path, lock: &DirLock) -> Result<bool, StoreError> {
+    Ok(lock.note().map_err(StoreError::io(dir))? == KEEPS_WATERMARK)
 }
 
 /// Deletes the directory of a store that nobody uses. The rename is the moment at which the queue ceases to exist.
@@ -69,37 +91,31 @@ pub(super) fn empty_trash(parent: &Path) -> io::Result<()> {
         Err(error) => return unless_gone(error),
     };
     for entry in entries {
-        let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(TRASH) {
-            fs::remove_dir_all(entry.path()).or_else(unless_gone)?;
+        let path = entry?.path();
+        if is_trash(&path) {
+            fs::remove_dir_all(path).or_else(unless_gone)?;
         }
     }
     Ok(())
 }
 
-/// Locks a directory, and writes the id of this process into the lock file. Fails at once if it is locked already.
-fn lock(dir: &Path) -> Result<Lock, StoreError> {
-    let path = dir.join(LOCK_FILE);
-    let mut options = OpenOptions::new();
-    let opened = options.read(true).write(true).create(true).truncate(false).open(&path);
-    let mut file = opened.map_err(StoreError::io(&path))?;
-    match file.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            let mut holder = String::new();
-            // An error only makes the holder unknown.
-            let _ = (&mut file).take(20).read_to_string(&mut holder);
-            let holder = holder.trim().parse::<u32>().map_or("unknown".into(), |id| id.to_string());
-            return Err(StoreError::InUse { path: dir.into(), holder });
-        }
-        Err(TryLockError::Error(error)) => return Err(StoreError::io(&path)(error)),
-    }
-    // It only helps to find the process. A full disk does not take it, and must not stop the queue.
-    let _ = file
-        .set_len(0)
-        .and_then(|()| file.rewind())
-        .and_then(|()| write!(file, "{}", std::process::id()));
-    Ok(Lock(file))
+/// Whether this is the directory of a deleted store.
+pub(super) fn is_trash(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TRASH))
+}
+
+/// Locks a directory. Fails at once if it is locked already.
+pub(super) fn lock(dir: &Path) -> Result<DirLock, StoreError> {
+    DirLock::acquire(dir).map_err(|error| match error {
+        LockError::InUse { holder } => StoreError::InUse { path: dir.into(), holder },
+        LockError::Io { path, source } => StoreError::io(&path)(source),
+    })
+}
+
+/// Writes the file with the version of the format.
+pub(super) fn write_format(dir: &Path) -> Result<(), StoreError> {
+    let written = write_file(dir, FORMAT_FILE, FORMAT.to_string().as_bytes());
+    written.map_err(StoreError::io(&dir.join(FORMAT_FILE)))
 }
 
 /// Makes sure that this version can read the directory. A new one gets the current format.
@@ -111,8 +127,7 @@ fn check_format(dir: &Path) -> Result<(), StoreError> {
             if has_segments(dir).map_err(StoreError::io(dir))? {
                 return Err(StoreError::damaged(&path, "it is missing, though there are jobs"));
             }
-            let written = write_file(dir, FORMAT_FILE, FORMAT.to_string().as_bytes());
-            return written.map_err(StoreError::io(&path));
+            return write_format(dir);
         }
         Err(error) => return Err(StoreError::io(&path)(error)),
     };
@@ -136,19 +151,4 @@ fn has_segments(dir: &Path) -> io::Result<bool> {
         }
     }
     Ok(false)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_copy_of_the_file_does_not_keep_the_directory_locked() {
-        let dir = tempfile::tempdir().unwrap();
-        let lock = open(dir.path()).unwrap();
-        let _of_a_child = lock.0.try_clone().unwrap();
-        assert!(matches!(open(dir.path()), Err(StoreError::InUse { .. })));
-        drop(lock);
-        open(dir.path()).unwrap();
-    }
 }

@@ -2,20 +2,34 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
+
+use dchan_core::internal::files::replace;
+pub(in crate::queue) use dchan_core::internal::files::sync_dir;
+use parking_lot::Mutex;
+
+/// A file may always grow to this length, in bytes: the cleaning must be able to begin a segment.
+const FIRST_BLOCK: u64 = 4096;
 
 /// A directory.
 pub(super) trait Disk: Send + Sync {
     /// The names of the files.
     fn names(&self) -> io::Result<Vec<String>>;
-    /// Opens a file to read and write it. Makes an empty one if there is none.
+    /// Opens a file to read and write it.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
+    /// Does the same, and makes an empty file if there is none.
+    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Flushes the names: until then, a loss of power may undo that a file was made or removed.
     fn sync_names(&self) -> io::Result<()>;
+    /// The free space in bytes. `None` if the system does not tell.
+    fn free(&self) -> Option<u64>;
 }
 
 pub(super) trait DiskFile: Send + Sync {
@@ -27,11 +41,40 @@ pub(super) trait DiskFile: Send + Sync {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Flushes content and length.
     fn sync(&self) -> io::Result<()>;
+    /// Closes the descriptor until the file is used again. The file must not be removed in between.
+    fn release(&self);
 }
 
 /// A directory of the file system.
 pub(super) struct RealDisk {
     pub(super) dir: PathBuf,
+    /// A write that would leave fewer free bytes fails as on a full disk.
+    pub(super) floor: u64,
+}
+
+struct RealFile {
+    path: PathBuf,
+    floor: u64,
+    /// The length, as far as this process has changed it.
+    len: AtomicU64,
+    /// `None` while it is released.
+    file: Mutex<Option<Arc<File>>>,
+}
+
+/// The size of a file system and what an ordinary user may still take of it, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Space {
+    pub(super) total: u64,
+    pub(super) free: u64,
+}
+
+impl RealDisk {
+    fn open_file(&self, name: &str, may_create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        let path = self.dir.join(name);
+        let file = open(&path, may_create)?;
+        let (len, file) = (file.metadata()?.len().into(), Mutex::new(Some(Arc::new(file))));
+        Ok(Arc::new(RealFile { path, floor: self.floor, len, file }))
+    }
 }
 
 impl Disk for RealDisk {
@@ -42,9 +85,11 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
-        let options = options.read(true).write(true).create(true).truncate(false);
-        Ok(Arc::new(options.open(self.dir.join(name))?))
+        self.open_file(name, false)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        self.open_file(name, true)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -54,93 +99,118 @@ impl Disk for RealDisk {
     fn sync_names(&self) -> io::Result<()> {
         sync_dir(&self.dir)
     }
+
+    fn free(&self) -> Option<u64> {
+        space(&self.dir).map(|space| space.free)
+    }
 }
 
-impl DiskFile for File {
+impl RealFile {
+    fn file(&self) -> io::Result<Arc<File>> {
+        let mut file = self.file.lock();
+        match &*file {
+            Some(file) => Ok(file.clone()),
+            None => Ok(file.insert(Arc::new(open(&self.path, false)?)).clone()),
+        }
+    }
+}
+
+impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.metadata()?.len())
+        Ok(self.file()?.metadata()?.len())
     }
 
-    #[cfg(unix)]
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        std::os::unix::fs::FileExt::read_exact_at(self, buffer, offset)
+        read_at(&*self.file()?, buffer, offset)
     }
 
-    #[cfg(unix)]
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        std::os::unix::fs::FileExt::write_all_at(self, bytes, offset)
-    }
-
-    #[cfg(windows)]
-    fn read_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
-        while !buffer.is_empty() {
-            match std::os::windows::fs::FileExt::seek_read(self, buffer, offset) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(read) => {
-                    buffer = &mut buffer[read..];
-                    offset += read as u64;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
+        let end = offset + bytes.len() as u64;
+        let growth = end.saturating_sub(self.len.load(Relaxed).max(FIRST_BLOCK));
+        if growth > 0 && space(&self.path).is_some_and(|space| space.free < self.floor + growth) {
+            return Err(io::ErrorKind::StorageFull.into());
         }
-        Ok(())
-    }
-
-    #[cfg(windows)]
-    fn write_at(&self, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
-        while !bytes.is_empty() {
-            match std::os::windows::fs::FileExt::seek_write(self, bytes, offset) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => {
-                    bytes = &bytes[written..];
-                    offset += written as u64;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
+        write_at(&*self.file()?, bytes, offset)?;
+        self.len.fetch_max(end, Relaxed);
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        File::set_len(self, len)
+        self.file()?.set_len(len)?;
+        self.len.store(len, Relaxed);
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        self.file()?.sync_data()
+    }
+
+    fn release(&self) {
+        *self.file.lock() = None;
     }
 }
 
-/// Creates a directory and its missing parents, and flushes their names.
-pub(super) fn create_dir(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
-    let parent = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    create_dir(parent)?;
-    match fs::create_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => sync_dir(parent),
-    }
+/// The space of the file system that has this path. `None` if it does not tell.
+#[cfg(unix)]
+pub(super) fn space(path: &Path) -> Option<Space> {
+    let found = rustix::fs::statvfs(path).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+    let (total, free) = (bytes(found.f_blocks), bytes(found.f_bavail));
+    (total > 0).then_some(Space { total, free })
+}
+
+#[cfg(not(unix))]
+pub(super) fn space(_: &Path) -> Option<Space> {
+    None
 }
 
 /// Writes a small file in one step: a crash leaves what was there before, or all of these bytes.
 pub(in crate::queue) fn write_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let new = dir.join(format!("{name}.new"));
-    let mut file = File::create(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    drop(file);
-    fs::rename(&new, dir.join(name))?;
-    sync_dir(dir)
+    replace(&dir.join(name), bytes)
 }
 
-/// Flushes the names in a directory, on Unix only.
-pub(in crate::queue) fn sync_dir(path: &Path) -> io::Result<()> {
-    // Not every system can open a directory.
-    if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
+fn open(path: &Path, may_create: bool) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create(may_create).truncate(false).open(path)
+}
+
+#[cfg(unix)]
+fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    std::os::unix::fs::FileExt::read_exact_at(file, buffer, offset)
+}
+
+#[cfg(unix)]
+fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    std::os::unix::fs::FileExt::write_all_at(file, bytes, offset)
+}
+
+#[cfg(windows)]
+fn read_at(file: &File, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+    while !buffer.is_empty() {
+        match std::os::windows::fs::FileExt::seek_read(file, buffer, offset) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(read) => {
+                buffer = &mut buffer[read..];
+                offset += read as u64;
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(windows)]
+fn write_at(file: &File, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match std::os::windows::fs::FileExt::seek_write(file, bytes, offset) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => {
+                bytes = &bytes[written..];
+                offset += written as u64;
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }

@@ -29,22 +29,26 @@ pub(crate) enum StoreError {
     NewerRecord { path: PathBuf },
     /// A file does not hold what was written to it.
     #[error(
-        "{path} is damaged: {reason}. Jobs may be lost. Restore the whole directory from a copy; or move it \
-         away, and start with an empty queue"
+        "{path} is damaged: {reason}. Keep the files: `dchan salvage {}` rebuilds the queue with all jobs that can \
+         be read",
+        path.parent().unwrap_or(path).display()
     )]
     Damaged { path: PathBuf, reason: String },
-    /// The disk, or the quota of the user, is full. Jobs that are stored go on.
-    #[error("the disk of {path} is full: make room, then push the job again")]
-    Full { path: PathBuf, source: Arc<io::Error> },
+    /// The disk, or the quota of the user, is full, or only the reserve is left. Jobs that are stored go on.
+    #[error("the disk of {path} is full: make room, then push the job again ({cause})")]
+    Full { path: PathBuf, cause: Arc<io::Error> },
     /// A file could not be read or written.
-    #[error("cannot read or write {path}: make sure that the disk is healthy and writable")]
-    Io { path: PathBuf, source: Arc<io::Error> },
+    #[error("cannot read or write {path}: {cause}{}", advice(cause))]
+    Io { path: PathBuf, cause: Arc<io::Error> },
     /// A sync has failed earlier. What the operating system still had to write may be lost, and it does not say what.
     #[error(
-        "the queue directory {path} takes no more jobs, as the disk failed to store some: make sure that it \
-         is healthy, then restart this process"
+        "the queue directory {path} takes no more jobs, as the disk failed to store some: {cause}. Make sure that \
+         it is healthy, then restart this process"
     )]
-    Failed { path: PathBuf, source: Arc<io::Error> },
+    Failed { path: PathBuf, cause: Arc<io::Error> },
+    /// The thread that writes jobs could not be started.
+    #[error("cannot start a thread that writes the queue: {cause}")]
+    NoThread { cause: Arc<io::Error> },
     /// The job is too large.
     #[error("the job has {len} bytes, and a queue takes up to {most}: store the content elsewhere")]
     TooLarge { len: usize, most: usize },
@@ -58,9 +62,17 @@ impl StoreError {
     pub(super) fn io(path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_owned();
         move |source| match is_full(&source) {
-            true => Self::Full { path, source: Arc::new(source) },
-            false => Self::Io { path, source: Arc::new(source) },
+            true => Self::Full { path, cause: Arc::new(source) },
+            false => Self::Io { path, cause: Arc::new(source) },
         }
+    }
+
+    /// The error for a push that would take from the reserve, which has so many bytes.
+    pub(super) fn only_reserve_left(dir: &Path, reserve: u64) -> Self {
+        let mib = reserve as f64 / f64::from(1 << 20);
+        let reason =
+            format!("the last {mib:.1} MiB are reserved, so that workers can drain the queue");
+        Self::io(dir)(io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 
     /// The error for a file that does not hold what was written to it. `reason` says what is wrong with the file.
@@ -73,4 +85,39 @@ impl StoreError {
 pub(super) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
+}
+
+/// Whether a file was not opened because the process or the system has too many open ones.
+pub(super) fn is_out_of_files(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    let codes =
+        [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE].map(|code| code.raw_os_error());
+    // ERROR_TOO_MANY_OPEN_FILES
+    #[cfg(not(unix))]
+    let codes = [4];
+    error.raw_os_error().is_some_and(|code| codes.contains(&code))
+}
+
+/// Whether the device could not read or write.
+pub(super) fn is_device_error(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    let code = rustix::io::Errno::IO.raw_os_error();
+    // ERROR_CRC
+    #[cfg(not(unix))]
+    let code = 23;
+    error.raw_os_error() == Some(code)
+}
+
+/// What helps against an error, as a sentence to append. Empty if the system's reason is all that is known.
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        _ if is_out_of_files(error) => {
+            ". Raise the limit of open files (`ulimit -n`, or `LimitNOFILE` of systemd)"
+        }
+        _ if is_device_error(error) => ". Make sure that the disk is healthy",
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+            ". Make sure that this user may write there"
+        }
+        _ => "",
+    }
 }

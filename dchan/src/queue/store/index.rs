@@ -235,6 +235,11 @@ impl Index {
         found.into_iter().map(Job::id).collect()
     }
 
+    /// The number of jobs in all states.
+    pub(super) fn len(&self) -> usize {
+        self.ids.len()
+    }
+
     pub(super) fn count(&self, status: Status) -> usize {
         self.by_status[status as usize].len()
     }

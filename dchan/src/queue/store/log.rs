@@ -12,11 +12,13 @@ use super::{
     clean::{Cleaning, Sizes},
     clock::{Delay, Now},
     disk::{Disk, DiskFile},
+    error::is_out_of_files,
     index::{Index, Job, Place, Status},
     reader::Reader,
     record::{self, Record, StoredDelay},
     segments::{self, Segments, file_name},
     tail::Tail,
+    watermark::Synced,
 };
 
 /// The most files that are kept open for reading.
@@ -35,6 +37,8 @@ pub(super) struct Log {
     pub(super) last_pushed: Vec<u128>,
     /// Why the log takes no more jobs.
     pub(super) failure: Option<StoreError>,
+    /// The first damage that was found after the store was opened.
+    pub(super) damage: Option<StoreError>,
     pub(super) sizes: Sizes,
     pub(super) cleaning: Cleaning,
     /// The last files that were read.
@@ -57,7 +61,12 @@ impl Log {
         let Some(job) = self.index.after(Status::Waiting, None).next().copied() else {
             return Ok(None);
         };
-        let reader = self.reader(job.place)?;
+        let reader = self.reader(job.place).inspect_err(|error| {
+            if matches!(error, StoreError::Damaged { .. }) {
+                // Otherwise it would hold up all jobs behind it.
+                self.fail(job.id(), &error.to_string());
+            }
+        })?;
         let (id, attempts) = (job.id, job.attempts.saturating_add(1));
         self.append(&[Record::Begun { id, attempts }]);
         let id = u128::from_le_bytes(id);
@@ -125,8 +134,39 @@ impl Log {
     /// Closes the log: after a failed sync, the operating system does not say which bytes are on the disk.
     pub(super) fn fail_sync(&mut self, error: io::Error) -> StoreError {
         error!(%error, path = ?self.dir, "the disk failed to store jobs: the queue takes no more");
-        let failure = StoreError::Failed { path: self.dir.clone(), source: Arc::new(error) };
+        let failure = StoreError::Failed { path: self.dir.clone(), cause: Arc::new(error) };
         self.failure.insert(failure).clone()
+    }
+
+    /// Like [`fail_sync`](Self::fail_sync), for a sync that may have to open its file first: if that has failed, nothing is lost.
+    pub(super) fn fail_open_or_sync(&mut self, error: io::Error) -> StoreError {
+        if is_out_of_files(&error) {
+            StoreError::io(&self.dir)(error)
+        } else {
+            self.fail_sync(error)
+        }
+    }
+
+    /// Remembers an error if it is the first damage.
+    pub(super) fn note_damage(&mut self, error: &StoreError) {
+        if matches!(error, StoreError::Damaged { .. }) {
+            self.damage.get_or_insert_with(|| error.clone());
+        }
+    }
+
+    /// What will be on the disk after a sync that begins now.
+    pub(super) fn end(&self) -> Synced {
+        let Tail { segment, salt, len, .. } = self.tail;
+        Synced { segment, salt, len, jobs: self.index.len() }
+    }
+
+    /// Closes the files of an idle log. The last segment stays open while a job runs, as its outcome must not depend on a free
+    /// descriptor, and while a reader has it, which may outlast the file.
+    pub(super) fn release_files(&mut self) {
+        self.open_files.clear();
+        if self.index.count(Status::Running) == 0 && Arc::strong_count(&self.tail.file) == 1 {
+            self.tail.file.release();
+        }
     }
 
     /// Writes the outcomes that the disk did not take earlier.
@@ -154,12 +194,17 @@ impl Log {
     /// Writes nothing any more: the directory is unlocked next.
     pub(super) fn close(&mut self) {
         self.failure = Some(StoreError::Closed { path: self.dir.clone() });
+        self.release_files();
     }
 
     /// Where a job can be read.
     pub(super) fn reader(&mut self, place: Place) -> Result<Reader, StoreError> {
         let path = self.path(place.segment);
-        let file = self.file(place.segment).map_err(StoreError::io(&path))?;
+        let file = self.file(place.segment).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => StoreError::damaged(&path, "it is missing"),
+            _ => StoreError::io(&path)(error),
+        });
+        let file = file.inspect_err(|error| self.note_damage(error))?;
         let schemas = self.segments.entry(place.segment).schemas.clone();
         Ok(Reader { path, file, schemas, place })
     }

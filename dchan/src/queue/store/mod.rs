@@ -3,7 +3,8 @@
 //! All that happens to jobs is appended to a log of segments: files of some 16 MiB, see [`record`] and [`rotate`].
 //! Memory holds where each unfinished job is and what state it is in, see [`index`], but not its content. One thread
 //! writes jobs, see [`writer`]; begun attempts and outcomes are written by their callers, without a sync. Old segments
-//! are removed, see [`clean`]. A start reads all segments, see [`replay`].
+//! are removed, see [`clean`]. A start reads all segments, see [`replay`], and compares them with the
+//! [`watermark`]. Pushes leave a [`reserve`] on the disk.
 //!
 //! - A job is on the disk before a worker can get it.
 //! - An attempt is in the file before the worker gets the job, so that it is counted even if the job ends the process.
@@ -22,22 +23,24 @@ mod push;
 mod reader;
 mod record;
 mod replay;
+mod reserve;
 mod rotate;
+pub mod salvage;
 mod scan;
 mod segments;
 mod tail;
 #[cfg(test)]
 mod tests;
 mod types;
+mod watermark;
 mod writer;
 
-use std::{path::Path, sync::Arc, thread, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 pub(in crate::queue) use self::disk::{sync_dir, write_file};
-use self::{clean::Sizes, clock::Now, disk::RealDisk, index::Status, log::Attempt, writer::Shared};
+use self::{clock::Now, index::Status, log::Attempt, writer::Shared};
 pub(crate) use self::{
     error::StoreError,
     types::{Begun, Counts, JobInfo, NewJob, Preview, Pushed, State},
@@ -51,24 +54,17 @@ const UNREADABLE_FOR: Duration = Duration::from_secs(1);
 /// The jobs of a queue in a directory, which is locked until [`close`](Self::close) returns or the store is dropped.
 pub(crate) struct Store {
     shared: Arc<Shared>,
-    /// The thread that writes jobs.
-    writer: Mutex<Option<thread::JoinHandle<()>>>,
 }
 
 impl Store {
     /// Opens the queue in a directory, or makes it if there is none. Blocks: it reads all files of the queue, some
     /// 100 MB for a million small jobs.
     pub(crate) fn open(dir: &Path) -> Result<Self, StoreError> {
-        let lock = dir::open(dir)?;
-        let disk = Arc::new(RealDisk { dir: dir.into() });
-        let shared = Arc::new(Shared::new(replay::open(dir, disk, Sizes::NORMAL, Now::read())?));
-        let thread = thread::Builder::new().name("dchan queue".into());
-        let writer = thread.spawn({
-            let shared = shared.clone();
-            move || shared.write_until_closed(lock)
-        });
-        let writer = Mutex::new(Some(writer.map_err(StoreError::io(dir))?));
-        Ok(Self { shared, writer })
+        let lock = dir::create_and_lock(dir)?;
+        let (log, watermark) = dir::load(dir, &lock)?;
+        let shared = Arc::new(Shared::new(log, watermark, Some(lock)));
+        shared.release_files();
+        Ok(Self { shared })
     }
 
     /// Deletes the directory of a closed queue with all its jobs. A crash leaves the whole queue or none. Blocks. A directory
@@ -98,7 +94,7 @@ impl Store {
         let (len, shared) = (job.len(), self.shared.clone());
         let answer = match len > LARGEST_JOB {
             true => Err(StoreError::TooLarge { len, most: LARGEST_JOB }),
-            false => shared.push(job, Now::read()).ok_or_else(|| shared.closed()),
+            false => shared.push(job, Now::read()),
         };
         async move { answer?.await.unwrap_or_else(|_| Err(shared.closed())) }
     }
@@ -109,13 +105,15 @@ impl Store {
         let attempt = {
             let mut log = self.shared.log.lock();
             log.index.promote_due(Instant::now());
-            log.begin_next()?
+            log.begin_next()
         };
-        let Some(Attempt { id, number, reader }) = attempt else { return Ok(None) };
+        let Some(attempt) = attempt.transpose() else { return Ok(None) };
         self.shared.sync_soon();
+        let Attempt { id, number, reader } = attempt?;
         match reader.read() {
             Ok(content) => Ok(Some(Begun::new(id, number, content))),
             Err(error) => {
+                self.shared.log.lock().note_damage(&error);
                 match error {
                     StoreError::Damaged { .. } => self.fail(id, &error.to_string()),
                     _ => self.retry_after(id, UNREADABLE_FOR, &error.to_string(), false),
@@ -153,7 +151,7 @@ impl Store {
             let Some(job) = log.index.get(id).copied() else { return Ok(None) };
             (job.attempts, log.reader(job.place)?)
         };
-        Ok(Some(Begun::new(id, attempts, reader.read()?)))
+        Ok(Some(Begun::new(id, attempts, self.after_reading(reader.read())?)))
     }
 
     /// Reads the first `most` bytes of the body of an unfinished job, and at most a few KiB more. The checksum of a job that is
@@ -165,7 +163,7 @@ impl Store {
             let key = log.index.details(id).and_then(|details| details.unique.as_deref());
             (key.map_or(0, str::len), log.reader(place)?)
         };
-        reader.preview(key_len, most).map(Some)
+        self.after_reading(reader.preview(key_len, most)).map(Some)
     }
 
     /// The state of an unfinished job. `None` if there is none with this id, or if its push has not been answered yet.
@@ -202,6 +200,15 @@ impl Store {
             running: count(Status::Running),
             failed: count(Status::Failed),
         }
+    }
+
+    /// What is wrong with the files of this open store: a failed sync, or the first damage that was found. Both last until it
+    /// is closed.
+    pub(crate) fn fault(&self) -> Option<StoreError> {
+        let log = self.shared.log.lock();
+        let failure =
+            log.failure.as_ref().filter(|error| !matches!(error, StoreError::Closed { .. }));
+        failure.or(log.damage.as_ref()).cloned()
     }
 
     /// When the next delay is over. [`changed`](Self::changed) resolves then.
@@ -241,6 +248,12 @@ impl Store {
         let _ = has_ended.wait_for(|ended| *ended).await;
     }
 
+    /// Notes damage, and sees to it that the file which was read is closed again.
+    fn after_reading<T>(&self, read: Result<T, StoreError>) -> Result<T, StoreError> {
+        self.shared.release_files_soon();
+        read.inspect_err(|error| self.shared.log.lock().note_damage(error))
+    }
+
     /// Lets jobs wait whose delay is over.
     fn promote_due(&self, log: &mut log::Log, now: Instant) {
         if log.index.promote_due(now) {
@@ -253,10 +266,6 @@ impl Drop for Store {
     /// Waits until the thread has synced, so that the directory can be opened again.
     fn drop(&mut self) {
         self.shared.close();
-        if let Some(writer) = self.writer.lock().take()
-            && writer.join().is_err()
-        {
-            tracing::error!("the thread that writes the queue has panicked");
-        }
+        self.shared.wait_until_closed();
     }
 }

@@ -15,6 +15,7 @@ use super::{
     scan::{self, CHUNK, Scan},
     segments::{self, Segments, file_name},
     tail::Tail,
+    watermark::{self, Mark, Synced, Watermark},
 };
 
 type Result<T> = std::result::Result<T, StoreError>;
@@ -34,6 +35,8 @@ struct Replay<'a> {
     now: Now,
     /// The jobs that were pushed lately, and are done.
     last_done: Vec<u128>,
+    /// What the watermark says is on the disk.
+    synced: Option<Synced>,
 }
 
 /// The length and the checksum of a segment.
@@ -56,19 +59,19 @@ struct Read {
     marked: u64,
 }
 
-/// Reads the log in a directory, or begins one. `dir` is for the text of errors.
-pub(super) fn open(dir: &Path, disk: Arc<dyn Disk>, sizes: Sizes, now: Now) -> Result<Log> {
-    // First, as the last process may have removed files without that: a loss of power could bring back any of them.
-    let names = disk.sync_names().and_then(|()| disk.names()).map_err(StoreError::io(dir))?;
-    let mut numbers: Vec<u32> = names.iter().filter_map(|name| segments::number(name)).collect();
-    numbers.sort_unstable();
-    if let Some(gap) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
-        return Err(StoreError::damaged(&segments::path(dir, gap[0] + 1), "it is missing"));
-    }
-    remove_unbegun(dir, &*disk, &mut numbers)?;
+/// Reads the log in a directory, or begins one. `dir` is for the text of errors. `is_kept`: no process has used the directory
+/// without keeping its watermark. The caller flushes the new watermark.
+pub(super) fn open(
+    dir: &Path,
+    disk: Arc<dyn Disk>,
+    sizes: Sizes,
+    is_kept: bool,
+    now: Now,
+) -> Result<(Log, Watermark)> {
+    let (numbers, synced) = find_segments(dir, &*disk, is_kept)?;
     let (index, segments) = (Index::default(), Segments::default());
     let last_done = Vec::new();
-    let mut replay = Replay { dir, index, segments, next_number: 0, now, last_done };
+    let mut replay = Replay { dir, index, segments, next_number: 0, now, last_done, synced };
     let (last, older) = numbers.split_last().map_or((1, &[][..]), |(last, older)| (*last, older));
     let mut previous = None;
     for number in older {
@@ -86,25 +89,60 @@ pub(super) fn open(dir: &Path, disk: Arc<dyn Disk>, sizes: Sizes, now: Now) -> R
     let Replay { mut index, segments, next_number, last_done: mut last_pushed, .. } = replay;
     last_pushed.extend(index.pushed_since(since));
     index.interrupt_running();
-    Ok(Log {
+    let log = Log {
         dir: dir.into(),
-        disk,
+        disk: disk.clone(),
         index,
         segments,
         tail,
         next_number,
         last_pushed,
         failure: None,
+        damage: None,
         sizes,
         cleaning: Cleaning::default(),
         open_files: VecDeque::new(),
-    })
+    };
+    let mark = Mark { oldest: older.first().copied().unwrap_or(last), synced: log.end() };
+    Ok((log, Watermark::new(disk, mark)))
+}
+
+/// The numbers of the segments, of which none may be missing, and how much of them must be readable.
+fn find_segments(dir: &Path, disk: &dyn Disk, is_kept: bool) -> Result<(Vec<u32>, Option<Synced>)> {
+    // First, as the last process may have removed files without that: a loss of power could bring back any of them.
+    let names = disk.sync_names().and_then(|()| disk.names()).map_err(StoreError::io(dir))?;
+    let mut numbers = segments::numbers(&names);
+    let missing = |number| Err(StoreError::damaged(&segments::path(dir, number), "it is missing"));
+    if let Some(gap) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
+        return missing(gap[0] + 1);
+    }
+    let mark = Mark::read(disk).map_err(StoreError::io(&dir.join(watermark::FILE)))?;
+    match mark {
+        Some(Mark { synced, .. }) if numbers.last().is_none_or(|last| *last < synced.segment) => {
+            return missing(synced.segment);
+        }
+        Some(Mark { oldest, .. }) if is_kept && numbers[0] > oldest => return missing(oldest),
+        None if is_kept => {
+            warn!(?dir, "the watermark of the queue is missing or damaged: it is written again");
+        }
+        _ => {}
+    }
+    let synced = mark.map(|mark| mark.synced);
+    remove_unbegun(dir, disk, &mut numbers, synced)?;
+    Ok((numbers, synced))
 }
 
 /// Removes the last segments if they do not follow the ones before yet: these may have been written to since they
 /// began.
-fn remove_unbegun(dir: &Path, disk: &dyn Disk, numbers: &mut Vec<u32>) -> Result<()> {
-    while let [.., _, last] = numbers[..] {
+fn remove_unbegun(
+    dir: &Path,
+    disk: &dyn Disk,
+    numbers: &mut Vec<u32>,
+    synced: Option<Synced>,
+) -> Result<()> {
+    while let [.., _, last] = numbers[..]
+        && synced.is_none_or(|synced| last > synced.segment)
+    {
         let path = segments::path(dir, last);
         let file = disk.open(&file_name(last)).map_err(StoreError::io(&path))?;
         if has_begun(&*file).map_err(StoreError::io(&path))? {
@@ -135,11 +173,23 @@ fn has_begun(file: &dyn DiskFile) -> io::Result<bool> {
     }
 }
 
+/// Makes sure that the segment which the watermark names has all that was on the disk. `len` bytes of it can be read.
+fn check_synced(path: &Path, synced: Synced, salt: Option<[u8; 8]>, len: u64) -> Result<()> {
+    if len < synced.len {
+        let reason = format!("{} bytes were on the disk, and only {len} can be read", synced.len);
+        return Err(StoreError::damaged(path, reason));
+    }
+    if salt != Some(synced.salt) {
+        return Err(StoreError::damaged(path, "it is not the file that was written"));
+    }
+    Ok(())
+}
+
 impl Replay<'_> {
     /// Reads the last segment, cuts off what a crash has left at its end, and makes sure that the rest is on the disk.
     fn tail(&mut self, number: u32, previous: Option<End>, disk: &dyn Disk) -> Result<Tail> {
         let path = segments::path(self.dir, number);
-        let file = disk.open(&file_name(number)).map_err(StoreError::io(&path))?;
+        let file = disk.create(&file_name(number)).map_err(StoreError::io(&path))?;
         let file_len = file.len().map_err(StoreError::io(&path))?;
         let read = self.segment(number, previous, &*file)?;
         let end = read.end.len;
@@ -229,6 +279,9 @@ impl Replay<'_> {
             }
             checksum.update(found.bytes);
             len = found.at + found.bytes.len() as u64;
+        }
+        if let Some(synced) = self.synced.filter(|synced| synced.segment == number) {
+            check_synced(&path, synced, salt, len)?;
         }
         self.segments.entry(number).len = len;
         let end = End { len, checksum: checksum.clone().finalize() };

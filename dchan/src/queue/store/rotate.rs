@@ -77,14 +77,14 @@ impl Shared {
             let number = log.tail.segment + 1;
             (log.disk.clone(), number, log.path(number))
         };
-        let begin = || disk.open(&file_name(number)).and_then(|file| Tail::begin(number, file));
+        let begin = || disk.create(&file_name(number)).and_then(|file| Tail::begin(number, file));
         let next = begin().or_else(|error| {
             let can_retry = is_full(&error) && self.log.lock().give_back_room();
             if can_retry { begin() } else { Err(error) }
         });
         let mut next = next.map_err(StoreError::io(&path))?;
-        let synced = next.file.sync().and_then(|()| disk.sync_names());
-        synced.map_err(|error| self.log.lock().fail_sync(error))?;
+        next.file.sync().map_err(|error| self.log.lock().fail_sync(error))?;
+        disk.sync_names().map_err(|error| self.log.lock().fail_open_or_sync(error))?;
         let written = write(&mut next).map_err(StoreError::io(&path)).and_then(|written| {
             let synced = next.file.sync();
             synced.map_err(|error| self.log.lock().fail_sync(error))?;

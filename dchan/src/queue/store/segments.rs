@@ -89,3 +89,10 @@ pub(super) fn number(file_name: &str) -> Option<u32> {
     let number = file_name.strip_suffix(".log")?.parse().ok()?;
     (self::file_name(number) == file_name).then_some(number)
 }
+
+/// The numbers of the segments among these files, in ascending order.
+pub(super) fn numbers(file_names: &[String]) -> Vec<u32> {
+    let mut numbers: Vec<u32> = file_names.iter().filter_map(|name| number(name)).collect();
+    numbers.sort_unstable();
+    numbers
+}

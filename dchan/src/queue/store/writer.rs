@@ -1,4 +1,5 @@
-//! The thread that writes jobs. It takes all that wait, writes them with one call, and syncs once for all of them.
+//! The thread that writes jobs. It takes all that wait, writes them with one call, and syncs once for all of them (group
+//! commit). It is started when there is work, and ends when the store has been idle for a while.
 
 use std::{
     io,
@@ -6,9 +7,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    thread,
     time::Duration,
 };
 
+use dchan_core::internal::files::DirLock;
 use parking_lot::{Condvar, Mutex};
 use tokio::{
     sync::{Notify, oneshot, watch},
@@ -20,27 +23,33 @@ use super::{
     NewJob, Pushed, StoreError,
     clean::{Next, Sizes},
     clock::Now,
-    dir::Lock,
     log::Log,
+    reserve::Reserve,
     rotate::First,
     segments::file_name,
+    watermark::{self, Watermark},
 };
 
 /// How long outcomes may wait for a sync.
 const SYNC_AFTER: Duration = Duration::from_secs(1);
+/// How long the thread waits for work before it closes the files and ends.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the writer thread shares with the callers of the store. The lock of `inbox` is never held together with that of
 /// `log`.
 pub(super) struct Shared {
     pub(super) log: Mutex<Log>,
     pub(super) sizes: Sizes,
+    watermark: Mutex<Watermark>,
+    reserve: Reserve,
     inbox: Mutex<Inbox>,
+    /// Wakes the writer thread or, once that has closed the store, whoever drops the store.
     woken: Condvar,
     /// Begins or outcomes were written since the last sync.
     is_unsynced: AtomicBool,
     /// A job has become ready.
     pub(super) ready: Notify,
-    /// Whether the writer thread has ended, and the directory is unlocked.
+    /// Whether the store is closed, and the directory is unlocked.
     pub(super) has_ended: watch::Sender<bool>,
 }
 
@@ -50,6 +59,9 @@ struct Inbox {
     /// The writer thread waits for so many.
     wanted: usize,
     is_closing: bool,
+    /// Held until the store is closed. No thread is started without it.
+    lock: Option<DirLock>,
+    has_thread: bool,
 }
 
 /// What the last batch was like.
@@ -66,11 +78,14 @@ pub(super) struct Push {
 }
 
 impl Shared {
-    pub(super) fn new(log: Log) -> Self {
+    /// Without a `lock`, the caller must do the work of the thread.
+    pub(super) fn new(log: Log, watermark: Watermark, lock: Option<DirLock>) -> Self {
         Self {
             sizes: log.sizes,
+            reserve: Reserve::new(log.disk.clone(), log.sizes.reserve),
             log: Mutex::new(log),
-            inbox: Mutex::default(),
+            watermark: Mutex::new(watermark),
+            inbox: Mutex::new(Inbox { lock, ..Inbox::default() }),
             woken: Condvar::new(),
             is_unsynced: AtomicBool::new(false),
             ready: Notify::new(),
@@ -78,23 +93,24 @@ impl Shared {
         }
     }
 
-    /// Hands a job to the writer thread. The receiver gets the answer once the job is on the disk. `None` if the store
-    /// is closed.
+    /// Hands a job to the writer thread. The receiver gets the answer once the job is on the disk.
     pub(super) fn push(
-        &self,
+        self: &Arc<Self>,
         job: NewJob,
         now: Now,
-    ) -> Option<oneshot::Receiver<Result<Pushed, StoreError>>> {
+    ) -> Result<oneshot::Receiver<Result<Pushed, StoreError>>, StoreError> {
         let (reply, answer) = oneshot::channel();
         let mut inbox = self.inbox.lock();
         if inbox.is_closing {
-            return None;
+            drop(inbox);
+            return Err(self.closed());
         }
+        self.ensure_thread(&mut inbox)?;
         inbox.pushes.push(Push { job: (job, now), reply });
         if inbox.pushes.len() == inbox.wanted.max(1) {
             self.woken.notify_one();
         }
-        Some(answer)
+        Ok(answer)
     }
 
     /// The error for a push to a store that is closed.
@@ -103,33 +119,96 @@ impl Shared {
     }
 
     /// Has the writer thread sync what was written, with the next jobs or within [`SYNC_AFTER`].
-    pub(super) fn sync_soon(&self) {
+    pub(super) fn sync_soon(self: &Arc<Self>) {
         if !self.is_unsynced.swap(true, Ordering::AcqRel) {
-            // With the lock, as the thread may be about to sleep.
-            let _inbox = self.inbox.lock();
+            // With the lock, as the thread may be about to sleep or to end.
+            let mut inbox = self.inbox.lock();
+            if let Err(error) = self.ensure_thread(&mut inbox) {
+                warn!(%error, "the outcomes of jobs are not synced yet");
+                // So that the next call tries again.
+                self.is_unsynced.store(false, Ordering::Release);
+            }
             self.woken.notify_one();
         }
     }
 
-    /// Lets the writer thread end, once it has written all that it was given.
-    pub(super) fn close(&self) {
-        self.inbox.lock().is_closing = true;
-        self.woken.notify_one();
+    /// Has the writer thread close the files that a reader has opened, once the store is idle.
+    pub(super) fn release_files_soon(self: &Arc<Self>) {
+        if let Err(error) = self.ensure_thread(&mut self.inbox.lock()) {
+            debug!(%error, "the files of the queue stay open");
+        }
     }
 
-    /// Writes jobs until the store is closed. `lock` is held until then.
-    pub(super) fn write_until_closed(self: Arc<Self>, lock: Lock) {
-        let _end = End { shared: &self, lock: Some(lock) };
+    /// Has the writer thread write all that it was given, and unlock the directory.
+    pub(super) fn close(self: &Arc<Self>) {
+        let mut inbox = self.inbox.lock();
+        inbox.is_closing = true;
+        self.woken.notify_one();
+        if let Err(error) = self.ensure_thread(&mut inbox) {
+            debug!(%error, "the caller closes the queue");
+            inbox.has_thread = true;
+            drop(inbox);
+            self.work();
+        }
+    }
+
+    /// Blocks until the directory is unlocked. Call [`close`](Self::close) first.
+    pub(super) fn wait_until_closed(&self) {
+        self.woken.wait_while(&mut self.inbox.lock(), |inbox| inbox.lock.is_some());
+    }
+
+    /// Closes all files that an idle store does not need.
+    pub(super) fn release_files(&self) {
+        self.log.lock().release_files();
+        self.watermark.lock().release_file();
+    }
+
+    /// Starts the writer thread, unless it runs or the store is closed.
+    fn ensure_thread(self: &Arc<Self>, inbox: &mut Inbox) -> Result<(), StoreError> {
+        if !inbox.has_thread && inbox.lock.is_some() {
+            let shared = self.clone();
+            let started =
+                thread::Builder::new().name("dchan queue".into()).spawn(move || shared.work());
+            started.map_err(|error| StoreError::NoThread { cause: Arc::new(error) })?;
+            inbox.has_thread = true;
+        }
+        Ok(())
+    }
+
+    /// Writes jobs until the store is idle or closed.
+    fn work(&self) {
+        let mut end = End { shared: self, closes: true };
         let mut last = Last::default();
-        loop {
+        while last.pushes > 0 || self.wait_for_work() {
             let (pushes, is_closing) = self.next_batch(last);
             let (count, start) = (pushes.len(), Instant::now());
             self.turn(pushes);
             last = Last { pushes: count, took: start.elapsed() };
             if is_closing {
-                return self.sync_all();
+                self.sync_all();
+                if let Err(error) = self.watermark.lock().flush() {
+                    debug!(%error, "the watermark of the queue may not be on the disk");
+                }
+                return;
             }
         }
+        end.closes = false;
+    }
+
+    /// Waits for something to do. Returns `false` if nothing came: then the thread counts as ended, and must do no more.
+    fn wait_for_work(&self) -> bool {
+        let is_idle = |inbox: &mut Inbox| {
+            inbox.pushes.is_empty()
+                && !inbox.is_closing
+                && !self.is_unsynced.load(Ordering::Acquire)
+        };
+        if !self.woken.wait_while_for(&mut self.inbox.lock(), is_idle, IDLE_TIMEOUT).timed_out() {
+            return true;
+        }
+        self.release_files();
+        let mut inbox = self.inbox.lock();
+        inbox.has_thread = !is_idle(&mut inbox);
+        inbox.has_thread
     }
 
     /// Writes and syncs jobs, and cleans a little. Without jobs: syncs outcomes, and cleans all.
@@ -137,12 +216,18 @@ impl Shared {
         if pushes.is_empty() {
             self.sync_all();
             if let Err(error) = self.clean_idle() {
+                self.log.lock().note_damage(&error);
                 warn!(%error, "old files of the queue stay for now");
             }
         } else {
             let bytes = pushes.iter().map(|push| push.job.0.len()).sum();
-            self.write(pushes);
+            if self.reserve.admits(bytes) {
+                self.write(pushes);
+            } else {
+                self.refuse(pushes);
+            }
             if let Err(error) = self.clean_beside(bytes) {
+                self.log.lock().note_damage(&error);
                 debug!(%error, "old files of the queue stay for now");
             }
         }
@@ -153,9 +238,7 @@ impl Shared {
         let mut inbox = self.inbox.lock();
         let expected = inbox.pushes.len() + last.pushes;
         while inbox.pushes.is_empty() && !inbox.is_closing {
-            if last.pushes == 0 && !self.is_unsynced.load(Ordering::Acquire) {
-                self.woken.wait(&mut inbox);
-            } else if self.woken.wait_for(&mut inbox, SYNC_AFTER).timed_out() {
+            if self.woken.wait_for(&mut inbox, SYNC_AFTER).timed_out() {
                 break;
             }
         }
@@ -198,6 +281,21 @@ impl Shared {
         }
     }
 
+    /// Answers pushes for which the disk has no room. A repeated push is answered as always: its job is stored.
+    fn refuse(&self, pushes: Vec<Push>) {
+        // Outcomes rely on the sync of the next batch, and refused pushes may follow each other without a pause.
+        if self.is_unsynced.load(Ordering::Acquire) {
+            self.sync_all();
+        }
+        let log = self.log.lock();
+        let full = StoreError::only_reserve_left(&log.dir, self.sizes.reserve);
+        for Push { job: (job, _), reply } in pushes {
+            let known = log.known(&job).and_then(|known| known.ok_or_else(|| full.clone()));
+            // The caller may have stopped waiting.
+            let _ = reply.send(known.map(Pushed::Known));
+        }
+    }
+
     fn write_and_sync(&self, jobs: &[(NewJob, Now)]) -> Result<Vec<Pushed>, StoreError> {
         if let [(job, now)] = jobs
             && job.len() > self.sizes.batch
@@ -216,7 +314,7 @@ impl Shared {
     pub(super) fn sync(&self) -> Result<(), StoreError> {
         // First, as what is written from now on may miss this sync.
         self.is_unsynced.store(false, Ordering::Release);
-        let (file, len, failed_writes) = {
+        let (file, end, failed_writes) = {
             let mut log = self.log.lock();
             if let Some(failure) = &log.failure {
                 return Err(failure.clone());
@@ -225,12 +323,14 @@ impl Shared {
                 debug!(%error, "the disk still does not take all outcomes of jobs");
                 self.is_unsynced.store(true, Ordering::Release);
             }
-            (log.tail.file.clone(), log.tail.len, log.tail.failed_writes)
+            (log.tail.file.clone(), log.end(), log.tail.failed_writes)
         };
         let synced = file.sync();
         let mut log = self.log.lock();
-        synced.map_err(|error| log.fail_sync(error))?;
-        log.tail.note_synced(len, failed_writes);
+        synced.map_err(|error| log.fail_open_or_sync(error))?;
+        log.tail.note_synced(end.len, failed_writes);
+        drop(log);
+        self.watermark.lock().advance(end);
         Ok(())
     }
 
@@ -265,7 +365,13 @@ impl Shared {
 
     /// Takes one step of cleaning. Returns which.
     fn clean_step(&self, is_idle: bool) -> Result<Next, StoreError> {
-        let next = self.log.lock().clean(is_idle, true)?;
+        // Urgent cleaning may copy the whole queue, which must not delay a shutdown.
+        let is_urgent = self.reserve.is_low() && !self.inbox.lock().is_closing;
+        let next = {
+            let mut log = self.log.lock();
+            log.cleaning.is_urgent = is_urgent;
+            log.clean(is_idle, true)?
+        };
         match next {
             Next::Rest | Next::Step => {}
             Next::Rotate => {
@@ -280,39 +386,53 @@ impl Shared {
                 self.sync()?;
                 self.log.lock().copies_are_synced();
             }
-            Next::Remove(segment) => {
-                let (disk, path) = {
-                    let log = self.log.lock();
-                    (log.disk.clone(), log.path(segment))
-                };
-                match disk.remove(&file_name(segment)) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        return Err(StoreError::io(&path)(error));
-                    }
-                    _ => disk.sync_names().map_err(|error| self.log.lock().fail_sync(error))?,
-                }
-                self.log.lock().removed(segment);
-            }
+            Next::Remove(segment) => self.remove(segment)?,
         }
         Ok(next)
     }
+
+    /// Removes the oldest segment.
+    fn remove(&self, segment: u32) -> Result<(), StoreError> {
+        let (disk, path) = {
+            let log = self.log.lock();
+            (log.disk.clone(), log.path(segment))
+        };
+        let allowed = self.watermark.lock().set_oldest(segment + 1);
+        allowed.map_err(StoreError::io(&path.with_file_name(watermark::FILE)))?;
+        match disk.remove(&file_name(segment)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(StoreError::io(&path)(error));
+            }
+            _ => disk.sync_names().map_err(|error| self.log.lock().fail_open_or_sync(error))?,
+        }
+        self.log.lock().removed(segment);
+        Ok(())
+    }
 }
 
-/// Ends the store together with the writer thread, even if that panics.
+/// Closes the store when the writer thread ends, even by a panic, unless it ends because the store is idle.
 struct End<'a> {
     shared: &'a Shared,
-    lock: Option<Lock>,
+    closes: bool,
 }
 
 impl Drop for End<'_> {
     fn drop(&mut self) {
+        if !self.closes {
+            return;
+        }
+        if thread::panicking() {
+            tracing::error!("the thread that writes the queue has panicked");
+        }
         self.shared.log.lock().close();
+        self.shared.watermark.lock().release_file();
         let mut inbox = self.shared.inbox.lock();
         inbox.is_closing = true;
         // Whoever waits for them gets an error.
         inbox.pushes.clear();
         // First, as whoever waits for the end may open the directory again.
-        drop(self.lock.take());
+        inbox.lock = None;
         self.shared.has_ended.send_replace(true);
+        self.shared.woken.notify_all();
     }
 }

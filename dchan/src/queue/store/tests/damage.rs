@@ -30,6 +30,7 @@ fn one_damaged_byte_is_found_or_does_no_harm() {
     drop(store);
     assert_eq!(whole, Counts { waiting: 88, running: 1, ..Counts::default() });
     let mut files = disk.files();
+    assert_eq!(files.pop().unwrap().0, "watermark");
     assert!(files.len() > 2, "{files:?}");
     // Zeros follow.
     files.last_mut().unwrap().1 = last_len;
@@ -44,7 +45,10 @@ fn one_damaged_byte_is_found_or_does_no_harm() {
                 }
                 Err(error @ StoreError::Damaged { .. }) => {
                     let text = error.to_string();
-                    assert!(text.contains(&name) && text.contains("Restore"), "{text}");
+                    assert!(
+                        text.contains(&name) && text.contains("`dchan salvage queue`"),
+                        "{text}"
+                    );
                 }
                 Err(error) => panic!("byte {at} of {name}: {error}"),
             }
@@ -60,11 +64,14 @@ async fn the_cut_off_end_of_the_last_write_is_removed() {
     let store = open(dir.path());
     store.push(job(1, "first")).await.unwrap();
     let before = store.shared.log.lock().tail.len as usize;
+    // The crash comes before the sync of the second job, after which the watermark would be written.
+    let watermark = fs::read(dir.path().join("watermark")).unwrap();
     store.push(job(2, "second")).await.unwrap();
     drop(store);
     let whole = fs::read(&path).unwrap();
     for len in before..before + 60 {
         fs::write(&path, &whole[..len]).unwrap();
+        fs::write(dir.path().join("watermark"), &watermark).unwrap();
         let store = open(dir.path());
         assert_eq!(store.counts().waiting, 1, "{len} bytes");
         store.push(job(3, "third")).await.unwrap();

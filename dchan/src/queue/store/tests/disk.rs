@@ -15,16 +15,30 @@ use crate::queue::store::{
 };
 
 /// Small, so that a few jobs fill several segments.
-const SIZES: Sizes =
-    Sizes { segment: 2000, step: 300, slack: 3000, idle_slack: 500, batch: 150, room: 800 };
+pub(super) const SIZES: Sizes = Sizes {
+    segment: 2000,
+    step: 300,
+    slack: 3000,
+    idle_slack: 500,
+    batch: 150,
+    room: 800,
+    reserve: 0,
+};
 
 /// What the disk loses or keeps as a whole, in bytes. Small, so that records are torn in many ways.
 const SECTOR: usize = 16;
 
 /// Opens a store without its thread: the test does what that does.
 pub(super) fn open(disk: &FaultyDisk) -> Result<Store, StoreError> {
-    let log = replay::open(Path::new("queue"), Arc::new(disk.clone()), SIZES, Now::read())?;
-    Ok(Store { shared: Arc::new(Shared::new(log)), writer: Mutex::new(None) })
+    open_with(disk, SIZES)
+}
+
+pub(super) fn open_with(disk: &FaultyDisk, sizes: Sizes) -> Result<Store, StoreError> {
+    let (dir, disk) = (Path::new("queue"), Arc::new(disk.clone()));
+    let (log, mut watermark) = replay::open(dir, disk, sizes, true, Now::read())?;
+    // A store opens even if this fails.
+    let _flushed = watermark.flush();
+    Ok(Store { shared: Arc::new(Shared::new(log, watermark, None)) })
 }
 
 /// Writes all jobs that wait, as the thread does.
@@ -222,6 +236,16 @@ impl Disk for FaultyDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        let exists = self.0.lock().names.contains_key(name);
+        if exists { self.create(name) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
+    fn free(&self) -> Option<u64> {
+        let used = self.len();
+        Some(self.0.lock().room.saturating_sub(used) as u64)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.0.lock();
         if !state.names.contains_key(name) {
             state.step()?;
@@ -292,6 +316,8 @@ impl DiskFile for FaultyFile {
         self.content.lock().change(Change::SetLen(usize::try_from(len).unwrap()));
         Ok(())
     }
+
+    fn release(&self) {}
 
     fn sync(&self) -> io::Result<()> {
         let during = self.disk.0.lock().during_sync.clone();

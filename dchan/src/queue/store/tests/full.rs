@@ -4,7 +4,7 @@ use super::{
     disk::{FaultyDisk, write_all},
     *,
 };
-use crate::queue::store::clock::Now;
+use crate::queue::store::{clean::Sizes, clock::Now};
 
 /// Pushes a job without a thread.
 fn push(store: &Store, job: NewJob) -> Result<Pushed, StoreError> {
@@ -91,4 +91,47 @@ async fn a_job_that_is_too_large_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let error = open(dir.path()).push(job(1, vec![0; (1 << 30) + 1])).await.unwrap_err();
     assert!(matches!(error, StoreError::TooLarge { .. }), "{error}");
+}
+
+#[test]
+fn pushes_leave_a_reserve_in_which_jobs_fail_and_are_drained() {
+    let (disk, room, reserve) = (FaultyDisk::new(1), 100_000, 32_000);
+    disk.set_room(room);
+    let store = disk::open_with(&disk, Sizes { reserve, ..disk::SIZES }).unwrap();
+    let new = |id| job(id, vec![1; 100]);
+    let pushed = (0..).find(|id| push(&store, new(*id)).is_err()).unwrap();
+    let error = push(&store, new(pushed)).unwrap_err();
+    assert!(
+        matches!(error, StoreError::Full { .. }) && error.to_string().contains("reserved"),
+        "{error}"
+    );
+    assert!((30_000..32_200).contains(&(room - disk.len())), "{}", disk.len());
+    assert_eq!(push(&store, new(0)).unwrap(), Pushed::Known(0), "a repeated push is no new job");
+    // Their attempts take several times the reserve, and no job ends.
+    for attempt in 0..2000 {
+        let begun = store.begin_next().unwrap().unwrap();
+        store.retry_after(begun.id, Duration::ZERO, "not yet", true);
+        if attempt % 50 == 0 {
+            store.shared.turn(Vec::new());
+        }
+        assert!(room - disk.len() > 8000, "attempt {attempt}: {} bytes", disk.len());
+    }
+    assert_eq!(store.discard_all(State::Waiting).len() as u128, pushed);
+    store.shared.turn(Vec::new());
+    assert_eq!(push(&store, new(pushed)).unwrap(), Pushed::New);
+}
+
+#[cfg(unix)]
+#[test]
+fn an_error_names_the_reason_of_the_system() {
+    let text =
+        |errno: rustix::io::Errno| StoreError::io(Path::new("mails"))(errno.into()).to_string();
+    let files = text(rustix::io::Errno::MFILE);
+    assert!(
+        files.contains("Too many open files")
+            && files.contains("ulimit -n")
+            && !files.contains("healthy"),
+        "{files}"
+    );
+    assert!(text(rustix::io::Errno::IO).contains("healthy"));
 }

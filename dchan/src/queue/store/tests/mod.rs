@@ -10,8 +10,10 @@ mod delays;
 mod disk;
 mod full;
 mod kill;
+mod lost_files;
 mod model;
 mod recorded;
+mod salvage;
 mod store;
 
 /// A job with this id, ready at once.

@@ -166,3 +166,34 @@ async fn only_a_closed_queue_is_deleted() {
     assert!(entries() == 1 && other.exists());
     assert_eq!(open(&dir).counts(), Counts::default());
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn an_idle_store_has_no_thread_and_only_its_lock_file_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().canonicalize().unwrap();
+    let store = open(&path);
+    let is_idle = || {
+        let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+        let files = descriptors.filter_map(|entry| std::fs::read_link(entry.path()).ok());
+        // A thread would share the store.
+        files.filter(|file| file.starts_with(&path)).eq([path.join("lock")])
+            && std::sync::Arc::strong_count(&store.shared) == 1
+    };
+    let becomes_idle = || {
+        tokio::time::timeout(Duration::from_secs(60), async {
+            while !is_idle() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        })
+    };
+    assert!(is_idle());
+    store.push(job(1, "first")).await.unwrap();
+    becomes_idle().await.unwrap();
+    assert_eq!(store.read(1).unwrap().unwrap().body, "first");
+    becomes_idle().await.unwrap();
+    store.finish(&[1]);
+    store.push(job(2, "second")).await.unwrap();
+    store.close().await;
+    assert_eq!(open(&path).begin_next().unwrap().unwrap().body, "second");
+}

@@ -1,0 +1,113 @@
+//! Reads the records of a damaged segment: repairs a flipped bit, and finds the next record behind anything worse.
+
+use std::borrow::Cow;
+
+use crate::queue::store::record::{self, HEAD, Record};
+
+/// The longest content in which a flipped bit is searched, in bytes. CRC-32 tells one flipped bit from two up to 11 KiB; the
+/// time of the search, and the chance that worse damage passes for one bit, grow with the length.
+const MAX_REPAIRED_LEN: usize = 4096;
+
+/// A part of a segment.
+pub(super) enum Piece<'a> {
+    /// The content of a record, which matches its checksum, and where the record begins.
+    Record { at: usize, content: Cow<'a, [u8]> },
+    /// Bytes that are no record.
+    Unreadable(&'a [u8]),
+}
+
+/// The pieces of a segment, up to the zeros at its end.
+pub(super) struct Pieces<'a> {
+    bytes: &'a [u8],
+    at: usize,
+    /// Where the zeros at the end begin.
+    end: usize,
+}
+
+impl<'a> Pieces<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Self {
+        let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        Self { bytes, at: 0, end }
+    }
+
+    /// Where the next piece begins.
+    pub(super) fn at(&self) -> usize {
+        self.at
+    }
+
+    /// Where the first record behind a damaged one begins. The body of a job may itself contain records, so the length of the
+    /// damaged record is followed if anything confirms it.
+    fn next_record(&self) -> usize {
+        let rest = &self.bytes[self.at..];
+        let len = HEAD + record::content_len(rest);
+        let stated = self.at.saturating_add(len);
+        let is_confirmed = record::job_start(rest).is_some_and(|(_, body_len, body)| {
+            len.checked_sub(body_len) == Some(rest.len() - body.len())
+        });
+        if is_confirmed || (len > HEAD && self.is_record_at(stated)) {
+            return stated.min(self.bytes.len());
+        }
+        (self.at + 1..self.end).find(|at| self.is_record_at(*at)).unwrap_or(self.end)
+    }
+
+    fn is_record_at(&self, at: usize) -> bool {
+        let Some(framed) = self.bytes.get(at..).and_then(framed) else { return false };
+        // Parsing comes first: it rejects random bytes without reading as many as they state.
+        let parsed = postcard::take_from_bytes::<Record<'_>>(&framed[HEAD..]);
+        parsed.is_ok_and(|(_, rest)| rest.is_empty()) && record::content(framed).is_some()
+    }
+}
+
+impl<'a> Iterator for Pieces<'a> {
+    type Item = Piece<'a>;
+
+    fn next(&mut self) -> Option<Piece<'a>> {
+        let at = self.at;
+        let rest = self.bytes.get(at..).filter(|_| at < self.end)?;
+        let intact = framed(rest).and_then(record::content).or_else(|| with_wrong_length(rest));
+        if let Some(content) = intact.map(Cow::Borrowed).or_else(|| repair(rest).map(Cow::Owned)) {
+            self.at += HEAD + content.len();
+            return Some(Piece::Record { at, content });
+        }
+        self.at = self.next_record();
+        Some(Piece::Unreadable(&self.bytes[at..self.at]))
+    }
+}
+
+/// The record at the beginning of `bytes`, by the length that it states.
+fn framed(bytes: &[u8]) -> Option<&[u8]> {
+    let len = record::content_len(bytes);
+    bytes.get(..HEAD.checked_add(len)?).filter(|_| len > 0)
+}
+
+fn checksum(record: &[u8]) -> Option<u32> {
+    Some(u32::from_le_bytes(*record.get(4..)?.first_chunk()?))
+}
+
+/// The content of a record of which only the length is damaged.
+fn with_wrong_length(bytes: &[u8]) -> Option<&[u8]> {
+    let rest = bytes.get(HEAD..)?;
+    let (_, behind) = postcard::take_from_bytes::<Record<'_>>(rest).ok()?;
+    let content = &rest[..rest.len() - behind.len()];
+    (crc32fast::hash(content) == checksum(bytes)?).then_some(content)
+}
+
+/// The content of a record that has one flipped bit, in its content or in its checksum.
+fn repair(bytes: &[u8]) -> Option<Vec<u8>> {
+    let (content, expected) = (&framed(bytes)?[HEAD..], checksum(bytes)?);
+    if content.len() > MAX_REPAIRED_LEN {
+        return None;
+    }
+    let mut content = content.to_vec();
+    if (crc32fast::hash(&content) ^ expected).is_power_of_two() {
+        return Some(content);
+    }
+    for bit in 0..8 * content.len() {
+        content[bit / 8] ^= 1 << (bit % 8);
+        if crc32fast::hash(&content) == expected {
+            return Some(content);
+        }
+        content[bit / 8] ^= 1 << (bit % 8);
+    }
+    None
+}
