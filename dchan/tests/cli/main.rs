@@ -31,6 +31,8 @@ mod promised_second;
 #[cfg(unix)]
 mod promised_third;
 #[cfg(unix)]
+mod queue_files;
+#[cfg(unix)]
 mod queues;
 mod secure;
 mod stopping;

@@ -127,6 +127,11 @@ pub(crate) enum Command {
     /// Prints the address of the page, which is for programs on this machine alone, and shows it until it is stopped.
     #[command(after_help = help::WEB)]
     Web(WebArgs),
+    /// Rebuild damaged queues with all jobs that can be read
+    ///
+    /// Works on the files, and joins no cluster. The damaged files are kept, in `damaged` in the data directory.
+    #[command(after_help = crate::salvage::HELP)]
+    Salvage(crate::salvage::SalvageArgs),
     /// Make the certificates that nodes know each other by
     #[command(subcommand, after_help = help::CERTS)]
     Certs(CertsCommand),

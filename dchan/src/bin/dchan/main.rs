@@ -28,6 +28,7 @@ mod progress;
 mod push;
 mod received;
 mod recv;
+mod salvage;
 mod send;
 #[cfg(unix)]
 mod serve;
@@ -108,6 +109,7 @@ async fn run(command: Command) -> Result<Exit, Failure> {
         Command::Founders(args) => founders::run(args, stop).await,
         Command::Top(args) => top::run(args, stop).await,
         Command::Web(args) => web::run(args, stop).await,
+        Command::Salvage(args) => salvage::run(args, stop).await,
         Command::Certs(command) => certs::run(&command, &stop).await,
     }
 }

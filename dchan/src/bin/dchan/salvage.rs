@@ -1,0 +1,100 @@
+//! `dchan salvage`: rebuilds damaged queues in a data directory.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use dchan::salvage::{self, SalvageError, Salvaged};
+
+use crate::{
+    exit::{Exit, Failure},
+    output::write_to_stdout,
+    stop::Stop,
+};
+
+/// What `--help` says below the options.
+pub(crate) const HELP: &str = "\
+Examples:
+  dchan salvage /var/lib/dchan
+      checks all queues and copies of a node that is stopped, and rebuilds the damaged ones
+  dchan salvage /var/lib/dchan/queues/mails
+      rebuilds a queue that its node could not open; the node may run
+
+Exit codes:
+  0    all queues can be opened, and nothing was unreadable
+  1    all queues can be opened, but jobs may be lost, or may run again
+  2    wrong usage: DIR is no data directory and no queue, or belongs to another user
+  3    a queue is open in a node, and was not checked
+  4    reading or writing failed, or a newer version has written a queue
+  130  stopped: run it again";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SalvageArgs {
+    /// The data directory of a stopped node, or the directory of one queue in it
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+}
+
+/// Runs `dchan salvage`. A queue that cannot be salvaged does not stop the others.
+pub(crate) async fn run(args: SalvageArgs, stop: Stop) -> Result<Exit, Failure> {
+    let dirs = salvage::queue_dirs(&args.dir).map_err(failure)?;
+    if dirs.is_empty() {
+        write_to_stdout(format!("{}: there are no queues\n", args.dir.display()), &stop).await?;
+    }
+    let mut worst = Exit::Done;
+    for dir in dirs {
+        let salvaging = tokio::task::spawn_blocking({
+            let dir = dir.clone();
+            move || salvage::queue(dir)
+        });
+        let salvaged = tokio::select! {
+            salvaged = salvaging => salvaged.map_err(|error| Failure::new(Exit::Broken, error))?,
+            () = stop.requested() => {
+                let error = anyhow!("stopped at {}: run the command again", dir.display());
+                return Err(Failure::new(Exit::Interrupted, error));
+            }
+        };
+        let (text, exit) = match salvaged {
+            Ok(None) => (format!("{}: intact\n", dir.display()), Exit::Done),
+            Ok(Some(salvaged)) => report(&dir, &salvaged),
+            Err(error) => {
+                worst = worst.max(failure(error).report());
+                continue;
+            }
+        };
+        write_to_stdout(text, &stop).await?;
+        worst = worst.max(exit);
+    }
+    Ok(worst)
+}
+
+fn report(dir: &Path, salvaged: &Salvaged) -> (String, Exit) {
+    let Salvaged {
+        damage, jobs, guessed, lost, unreadable_bytes, missing_files, set_aside, ..
+    } = salvaged;
+    let mut text = format!(
+        "{}: rebuilt: jobs={jobs} lost={lost} unreadable-bytes={unreadable_bytes} missing-files={missing_files}\n  \
+         The damage was in {damage}.\n  \
+         The old files are in {}.\n",
+        dir.display(),
+        set_aside.display()
+    );
+    let is_complete = *lost + *guessed + *missing_files == 0 && *unreadable_bytes == 0;
+    if !is_complete {
+        text += "  More jobs may be lost than could be counted, and jobs whose outcomes were lost run again.\n";
+    }
+    if *guessed > 0 {
+        text += &format!(
+            "  The type of {guessed} jobs was lost, so they are kept as failed ones: check them with `dchan jobs`, then retry them.\n"
+        );
+    }
+    (text, if is_complete { Exit::Done } else { Exit::NotAllTaken })
+}
+
+fn failure(error: SalvageError) -> Failure {
+    let exit = match error {
+        SalvageError::NotAQueue { .. } | SalvageError::OtherOwner { .. } => Exit::Usage,
+        SalvageError::InUse { .. } => Exit::Start,
+        _ => Exit::Broken,
+    };
+    Failure::new(exit, error)
+}

@@ -1,0 +1,153 @@
+//! The files of queues: `dchan salvage`, and a queue that fills the disk of a founder.
+
+use std::{
+    fs::{self, File},
+    path::Path,
+    process::Stdio,
+};
+
+use crate::{
+    founders::Founders,
+    process::{Process, program, until},
+};
+
+/// The only founder of a cluster, which keeps its queues in `data`.
+fn founder(founders: &Founders, data: &Path) -> Process {
+    let (mut command, at) = (program(&founders.path("home")), &founders.all[0]);
+    command.args(["node", "--listen", at, "--peers", at, "--data"]).arg(data);
+    founders.spawn(&mut command, Stdio::null(), Stdio::null()).ready()
+}
+
+fn one_founder() -> Founders {
+    let mut founders = Founders::new();
+    founders.all.truncate(1);
+    founders
+}
+
+/// Runs `dchan push` to its end.
+fn push(founders: &Founders, lines: &str) -> Process {
+    let input = founders.path("input");
+    fs::write(&input, lines).unwrap();
+    let mut push =
+        founders.joiner(&["push", "jobs"], File::open(input).unwrap().into(), Stdio::null());
+    push.wait();
+    push
+}
+
+/// Runs a worker until it has printed the first five bytes of so many jobs, and returns these.
+fn work(founders: &Founders, jobs: usize) -> Vec<String> {
+    let to = founders.path("done");
+    let args =
+        ["work", "jobs", "--at-once", "1", "--listen", "127.0.0.1:0", "--peers", &founders.all[0]];
+    let mut command = program(&founders.path("home"));
+    command.args(args).args(["--", "cut", "-c", "1-5"]);
+    let mut worker = founders.spawn(&mut command, Stdio::null(), File::create(&to).unwrap().into());
+    let done = || fs::read_to_string(&to).unwrap().lines().map(String::from).collect::<Vec<_>>();
+    until("the jobs are done", || done().len() >= jobs);
+    worker.signal("-TERM");
+    worker.ends_with(0);
+    let mut done = done();
+    done.sort();
+    done
+}
+
+/// Runs `dchan salvage`, and returns its exit code and all that it has written.
+fn salvage(founders: &Founders, dir: &Path) -> (i32, String) {
+    let output = program(&founders.path("home")).arg("salvage").arg(dir).output().unwrap();
+    (
+        output.status.code().unwrap(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
+}
+
+#[test]
+fn a_queue_that_does_not_open_is_salvaged_while_its_node_runs() {
+    let founders = one_founder();
+    let (data, queue) = (founders.data(0), founders.data(0).join("queues/jobs"));
+    let node = founder(&founders, &data);
+    push(&founders, "job 1\njob 2 is damaged\njob 3\n").ends_with(0);
+    let (code, said) = salvage(&founders, &data);
+    assert!(code == 3 && said.contains(&format!("open in process {}", node.child.id())), "{said}");
+    drop(node);
+    assert_eq!(salvage(&founders, &data), (0, format!("{}: intact\n", queue.display())));
+    assert_eq!(salvage(&founders, &founders.path("home")).0, 2);
+
+    let segment = queue.join("0000000001.log");
+    let mut bytes = fs::read(&segment).unwrap();
+    let at = bytes.windows(7).position(|found| found == b"damaged").unwrap();
+    bytes[at..at + 7].fill(0);
+    fs::write(&segment, &bytes).unwrap();
+    let node = founder(&founders, &data);
+    let advice = format!("`dchan salvage {}`", queue.display());
+    until("it names the command", || node.stderr().contains(&advice));
+    let (code, said) = salvage(&founders, &queue);
+    assert!(code == 1 && said.contains("jobs=2 lost=1 "), "{said}");
+    assert!(fs::read(data.join("damaged/1/queues/jobs/0000000001.log")).unwrap() == bytes);
+    push(&founders, "job 4\n").ends_with(0);
+    assert_eq!(work(&founders, 3), ["job 1", "job 3", "job 4"]);
+}
+
+#[cfg(target_os = "linux")]
+mod small_disk {
+    use std::{
+        io::{BufRead, BufReader},
+        path::PathBuf,
+        process::Command,
+    };
+
+    use super::*;
+    use crate::process::plainly;
+
+    /// A disk of 16 MiB, which exists as long as the process. `None` if this user may not mount.
+    fn mount(at: &Path) -> Option<(Process, PathBuf)> {
+        fs::create_dir(at).unwrap();
+        ["-m", "-rm"].into_iter().find_map(|apart| {
+            let script = "mount -t tmpfs -o size=16m tmpfs \"$0\" && echo && exec cat";
+            let mut command = Command::new("unshare");
+            command.args([apart, "sh", "-c", script]).arg(at);
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+            let mut holder = Process::unwatched(command.spawn().ok()?);
+            BufReader::new(holder.child.stdout.take()?).lines().next()?.ok()?;
+            let path = format!("/proc/{}/root{}", holder.child.id(), at.display());
+            Some((holder, path.into()))
+        })
+    }
+
+    /// Pushes smaller and smaller jobs until each size is refused. Returns how many were taken.
+    #[tokio::main]
+    async fn fill(founders: &Founders) -> usize {
+        let node =
+            dchan::Node::builder("127.0.0.1:0").peers(&founders.all).join().start().await.unwrap();
+        let (jobs, mut pushed) = (node.queue::<String>("jobs").await.unwrap(), 0);
+        for len in [200_000, 10_000, 1000] {
+            let refusal = loop {
+                match jobs.push("x".repeat(len)).await {
+                    Ok(_) => pushed += 1,
+                    Err(error) => break error.to_string(),
+                }
+            };
+            assert!(refusal.contains("the last 4.0 MiB are reserved"), "{refusal}");
+        }
+        node.shutdown().await.unwrap();
+        pushed
+    }
+
+    #[test]
+    fn a_founder_whose_disk_a_queue_has_filled_restarts_and_is_drained() {
+        let founders = one_founder();
+        let Some((_holder, data)) = mount(&founders.data(0)) else {
+            return plainly(
+                "mounting is not permitted here: the reserve is tested only on a disk in memory",
+            );
+        };
+        let node = founder(&founders, &data);
+        let pushed = fill(&founders);
+        assert!(pushed > 50, "{pushed}");
+        assert!(!node.stderr().contains("Raft has failed"), "{}", node.stderr());
+        drop(node);
+        let node = founder(&founders, &data);
+        assert_eq!(work(&founders, pushed).len(), pushed);
+        until("there is room again", || push(&founders, &"x".repeat(1_000_000)).wait().success());
+        assert!(!node.stderr().contains("Raft has failed"), "{}", node.stderr());
+    }
+}
