@@ -2,11 +2,14 @@
 
 use std::{
     fs::{self, File},
-    io::{PipeReader, PipeWriter, Read, Write, pipe},
+    io::{BufRead, BufReader, PipeReader, PipeWriter, Read, Write, pipe},
     process::Stdio,
 };
 
-use crate::process::{Cluster, Process, until};
+use crate::{
+    process::{Cluster, Process, until},
+    work::{first_line, send},
+};
 
 /// A pipe that has no room.
 fn full_pipe() -> (PipeReader, PipeWriter) {
@@ -33,6 +36,40 @@ fn a_node_whose_log_is_not_read_goes_on_and_stops_when_it_is_told_to() {
     assert_eq!(fs::read_to_string(to).unwrap(), "one\ntwo\n");
     recv.signal("-TERM");
     assert_eq!(recv.wait().code(), Some(0));
+}
+
+/// The reason is complete only if the worker has read the command's stderr to its end, instead of waiting until it gave up.
+#[test]
+fn a_failing_job_does_not_wait_for_the_stderr_of_its_worker() {
+    const JOBS: usize = 40;
+    let cluster = Cluster::start();
+    let (_unread, stderr) = full_pipe();
+    let mut work = cluster.program();
+    work.args(["work", "jobs", "--cluster", "test", "--peers", &cluster.founder]);
+    // All jobs together write more than a worker keeps for a blocked stderr.
+    work.args(["--at-once", "4", "--", "sh", "-c", "seq 8000 >&2; echo no paper >&2; exit 1"]);
+    let _work = Process::unwatched(work.stdin(Stdio::null()).stderr(stderr).spawn().unwrap());
+    let (to, count) = (cluster.path("letters"), JOBS.to_string());
+    let recv = ["recv", "failed", "--dead-letters", "--count", &count];
+    let mut recv = cluster.run(&recv, Stdio::null(), File::create(&to).unwrap().into()).ready();
+    let _send = send(&cluster, &["--dead-letters", "failed"], &"job\n".repeat(JOBS));
+    recv.ends_with(0);
+    assert_eq!(fs::read_to_string(to).unwrap().matches("no paper").count(), JOBS);
+}
+
+#[test]
+fn a_slow_stderr_gets_all_output_of_a_running_command() {
+    let cluster = Cluster::start();
+    let (unread, stderr) = full_pipe();
+    let mut work = cluster.program();
+    work.args(["work", "jobs", "--cluster", "test", "--peers", &cluster.founder]);
+    work.args(["--", "sh", "-c", "echo; seq 500000 >&2"]).stdout(Stdio::piped());
+    let mut work = Process::unwatched(work.stdin(Stdio::null()).stderr(stderr).spawn().unwrap());
+    let _send = send(&cluster, &[], "job\n");
+    first_line(&mut work);
+    let lines = BufReader::new(unread).lines().map(Result::unwrap);
+    let lines = lines.inspect(|line| assert!(!line.contains("lost"), "{line}"));
+    assert!(lines.filter_map(|line| line.parse::<u32>().ok()).take(500_000).eq(1..=500_000));
 }
 
 #[test]

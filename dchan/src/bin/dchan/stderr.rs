@@ -12,11 +12,15 @@ use std::{
 };
 
 use parking_lot::{Condvar, Mutex};
+use tokio::sync::Notify;
 
 use crate::pipe::Blocking;
 
 /// How many bytes of log lines may wait, apart from those that are being written.
 const MAX_WAITING: usize = 1 << 20;
+/// While so many bytes wait, the output of commands is held back. The rest of the room is for log lines.
+#[cfg(unix)]
+const MAX_FORWARDED: usize = MAX_WAITING / 4;
 /// How long a blocked stderr may delay the end of the process.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -55,6 +59,23 @@ pub(crate) fn print_if_idle(text: &str) {
     QUEUE.push_if_idle(text.as_bytes());
 }
 
+/// Prints the output of a command, and waits for room if stderr is slow or blocked. Cancel safe: nothing is printed then.
+#[cfg(unix)]
+pub(crate) async fn forward(output: &[u8]) {
+    loop {
+        let taken = QUEUE.taken.notified();
+        if QUEUE.try_forward(output) {
+            return;
+        }
+        taken.await;
+    }
+}
+
+/// Prints lines or, while stderr is blocked and many lines wait, counts them as lost.
+pub(crate) fn print_if_room(lines: &[u8]) {
+    QUEUE.push_if_room(lines);
+}
+
 /// Holds back all texts until the result is dropped, as the terminal shows something else. Before that, waits as
 /// [`flush`] does.
 pub(crate) fn hold_back() -> HeldBack {
@@ -85,7 +106,7 @@ pub(crate) struct LogWriter;
 
 impl Write for LogWriter {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        QUEUE.push_if_room(lines);
+        print_if_room(lines);
         Ok(lines.len())
     }
 
@@ -110,6 +131,8 @@ fn print_panic(panic: &PanicHookInfo<'_>) {
 struct Queue {
     waiting: Mutex<Waiting>,
     changed: Condvar,
+    /// Notified when the thread has taken what waited.
+    taken: Notify,
 }
 
 struct Waiting {
@@ -133,7 +156,7 @@ impl Queue {
             is_writing: false,
             is_held: false,
         };
-        Self { waiting: Mutex::new(waiting), changed: Condvar::new() }
+        Self { waiting: Mutex::new(waiting), changed: Condvar::new(), taken: Notify::const_new() }
     }
 
     fn push(&self, text: &[u8]) {
@@ -161,6 +184,17 @@ impl Queue {
         }
     }
 
+    /// Adds the output of a command if few bytes wait. Returns whether it has.
+    #[cfg(unix)]
+    fn try_forward(&self, output: &[u8]) -> bool {
+        let mut waiting = self.waiting.lock();
+        let has_room = waiting.text.len() < MAX_FORWARDED;
+        if has_room {
+            self.push_to(&mut waiting, output);
+        }
+        has_room
+    }
+
     /// Adds log lines, or counts them as lost: if there is no room, and until the thread has taken what waits. That
     /// keeps the lines in order.
     fn push_if_room(&self, lines: &[u8]) {
@@ -173,7 +207,7 @@ impl Queue {
             waiting.text.extend_from_slice(lines);
             self.changed.notify_all();
         } else {
-            waiting.lost += memchr::memchr_iter(b'\n', lines).count();
+            waiting.lost += memchr::memchr_iter(b'\n', lines).count().max(1);
         }
     }
 
@@ -208,6 +242,7 @@ impl Queue {
         waiting.report_lost();
         waiting.is_writing = true;
         std::mem::swap(text, &mut waiting.text);
+        self.taken.notify_waiters();
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a command writes, where that is not left to this process's stdout and stderr.
 
 use std::{
-    io::{self, Write},
+    io,
     os::fd::OwnedFd,
     process::{ChildStderr, ChildStdout},
     sync::Arc,
@@ -13,11 +13,12 @@ use parking_lot::Mutex;
 use tokio::{
     io::AsyncReadExt,
     net::unix::pipe,
-    task::{JoinHandle, spawn_blocking},
+    task::JoinHandle,
     time::{Instant, timeout},
 };
+use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::pipe::Blocking;
+use crate::stderr;
 
 /// How much of a command's output is read at once, in bytes.
 const READ_SIZE: usize = 8192;
@@ -29,9 +30,8 @@ const LATEST: Duration = Duration::from_secs(5);
 const KEPT: usize = 2048;
 /// How long a process that has left the command's group, and still holds its stderr, may delay a failure.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Held to write to this process's stderr: while that is blocked, it takes one thread, and not one for each command.
-static STDERR_TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// The most bytes that a command can leave in the pipe of its stderr when it ends.
+const PIPE_CAPACITY: usize = 1 << 20;
 
 /// What a command has written to stdout, if that is a pipe to this process.
 #[derive(Debug, Default)]
@@ -92,33 +92,46 @@ impl CapturedStdout {
 }
 
 /// Copies a command's stderr to that of this process, and keeps the end of it.
+///
+/// A slow stderr slows down a running command. What a command leaves in its pipe is treated as log lines are: it is never
+/// waited for, so that an ended command holds neither a place nor a file.
 #[derive(Debug)]
 pub(super) struct ForwardedStderr {
     kept: Arc<Mutex<Vec<u8>>>,
     /// Goes on if this is dropped: processes that the command has left behind may write more.
     forwarding: JoinHandle<io::Result<()>>,
+    /// Dropped when the command has ended.
+    running: DropGuard,
 }
 
 impl ForwardedStderr {
     /// Begins to copy the stderr of a command, which was started with a pipe.
     pub(super) fn start(stderr: ChildStderr) -> Self {
         let kept = Arc::new(Mutex::new(Vec::new()));
-        let forwarding = tokio::spawn(forward(stderr, kept.clone()));
-        Self { kept, forwarding }
+        let ended = CancellationToken::new();
+        let forwarding = tokio::spawn(forward(stderr, kept.clone(), ended.clone()));
+        Self { kept, forwarding, running: ended.drop_guard() }
     }
 
     /// Returns the last lines of stderr as the end of an error text: with a colon before them, or empty if there are
-    /// none. To be called when the command has ended.
-    pub(super) async fn last_lines(self) -> String {
+    /// none. The lines have at most `most` bytes. To be called when the command has ended.
+    pub(super) async fn last_lines(self, most: usize) -> String {
+        drop(self.running);
         // What cannot be read is missing.
         let _ended = timeout(STDERR_TIMEOUT, self.forwarding).await;
-        last_lines(&self.kept.lock())
+        last_lines(&self.kept.lock(), most.min(KEPT))
     }
 }
 
 /// Copies stderr to its end, and keeps the last bytes.
-async fn forward(stderr: ChildStderr, kept: Arc<Mutex<Vec<u8>>>) -> io::Result<()> {
+async fn forward(
+    stderr: ChildStderr,
+    kept: Arc<Mutex<Vec<u8>>>,
+    ended: CancellationToken,
+) -> io::Result<()> {
     let mut stderr = pipe::Receiver::from_owned_fd(OwnedFd::from(stderr))?;
+    // What comes beyond this is from processes that the command has left behind, which can wait.
+    let mut left_in_pipe = PIPE_CAPACITY;
     loop {
         let mut read = Vec::with_capacity(READ_SIZE);
         if stderr.read_buf(&mut read).await? == 0 {
@@ -130,17 +143,24 @@ async fn forward(stderr: ChildStderr, kept: Arc<Mutex<Vec<u8>>>) -> io::Result<(
             let excess = kept.len().saturating_sub(KEPT + 1);
             kept.drain(..excess);
         }
-        // This waits for as long as nobody reads a full pipe. If that is closed, the caller may still read the end.
-        let _turn = STDERR_TURN.lock().await;
-        let _closed = spawn_blocking(move || Blocking(io::stderr()).write_all(&read)).await?;
+        tokio::select! {
+            biased;
+            () = stderr::forward(&read) => {}
+            () = ended.cancelled(), if left_in_pipe > 0 => {
+                left_in_pipe = left_in_pipe.saturating_sub(read.len());
+                stderr::print_if_room(&read);
+            }
+        }
     }
 }
 
-/// Returns the last lines as the end of an error: one line behind a colon, or several below it. `kept` has more than
-/// [`KEPT`] bytes if stderr had more before them, so that the first line may be incomplete.
-fn last_lines(kept: &[u8]) -> String {
+/// Returns the last lines as the end of an error: one line behind a colon, or several below it. They are taken from the
+/// last `most` bytes of `kept`.
+fn last_lines(kept: &[u8], most: usize) -> String {
     let mut lines = kept;
-    if kept.len() > KEPT {
+    if kept.len() > most {
+        // The byte before them tells whether they begin with a whole line.
+        let kept = &kept[kept.len() - most - 1..];
         // Whole lines, if there is one.
         let start = memchr::memchr(b'\n', kept).map_or(1, |at| at + 1);
         lines = if start < kept.len() { &kept[start..] } else { &kept[1..] };
@@ -159,6 +179,9 @@ mod tests {
 
     #[test]
     fn a_failure_ends_with_the_last_whole_lines() {
+        assert_eq!(last_lines(b"one\ntwo\nend\n", 8), ":\ntwo\nend");
+        assert_eq!(last_lines(b"one\ntwo\nend\n", 7), ": end");
+        let last_lines = |kept: &[u8]| last_lines(kept, KEPT);
         assert_eq!(last_lines(b""), "");
         assert_eq!(last_lines(b" \n\n"), "");
         assert_eq!(last_lines(b"no such picture\n"), ": no such picture");

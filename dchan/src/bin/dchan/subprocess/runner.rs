@@ -24,6 +24,9 @@ use super::{
     watchdog::Watchdog,
 };
 
+/// How many bytes of a reason [`dchan::Job::fail`] keeps. It drops the end, where the last line of stderr is.
+const MAX_JOB_REASON: usize = 1000;
+
 /// Runs the command for jobs.
 #[derive(Debug)]
 pub(crate) struct JobRunner {
@@ -81,7 +84,7 @@ impl JobRunner {
         match self.start(job, variables, [Stdio::inherit, stderr], given_up).await {
             Ok(started) => {
                 let stdout = |_: &mut Child| CapturedStdout::default();
-                self.supervise_with_stderr(started, job, stdout, pending()).await
+                self.supervise_with_stderr(started, job, stdout, MAX_JOB_REASON, pending()).await
             }
             Err(outcome) => outcome,
         }
@@ -104,22 +107,27 @@ impl JobRunner {
             Err(outcome) => return outcome,
         };
         let stdout = |child: &mut Child| CapturedStdout::new(child.stdout.take(), limit);
-        self.supervise_with_stderr(started, job, stdout, cancelled).await
+        self.supervise_with_stderr(started, job, stdout, usize::MAX, cancelled).await
     }
 
-    /// As [`supervise`](Self::supervise). A failure ends with the last lines of the command's stderr, if that is a pipe.
+    /// As [`supervise`](Self::supervise). A failure ends with the last lines of the command's stderr, if that is a pipe,
+    /// as far as they fit into a reason of `max_reason` bytes.
     async fn supervise_with_stderr(
         &self,
         (mut child, child_exits): Started,
         job: &[u8],
         stdout: impl FnOnce(&mut Child) -> CapturedStdout,
+        max_reason: usize,
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let stderr = child.stderr.take().map(ForwardedStderr::start);
         let stdout = stdout(&mut child);
         match self.supervise((child, child_exits), job, stdout, cancelled).await {
             Outcome::Failed(reason) => Outcome::Failed(match stderr {
-                Some(stderr) => reason + &stderr.last_lines().await,
+                Some(stderr) => {
+                    let room = max_reason.saturating_sub(reason.len() + ": ".len());
+                    reason + &stderr.last_lines(room).await
+                }
                 None => reason,
             }),
             outcome => outcome,
