@@ -21,6 +21,8 @@ mod founders;
 #[cfg(unix)]
 mod headers;
 #[cfg(unix)]
+mod input;
+#[cfg(unix)]
 mod json;
 mod list;
 mod process;

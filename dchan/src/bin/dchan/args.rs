@@ -1,11 +1,13 @@
 //! The arguments of each command.
 
+mod addr;
 mod call;
 mod capacity;
 mod duration;
 mod founders;
 mod help;
 mod node;
+mod path;
 mod queue;
 #[cfg(unix)]
 mod serve;
@@ -157,7 +159,7 @@ pub(crate) enum CertsCommand {
 #[derive(Debug, clap::Args)]
 pub(crate) struct CertsDir {
     /// Where the files are; nothing in it is overwritten
-    #[arg(long = "dir", value_name = "DIR", default_value = "certs")]
+    #[arg(long = "dir", value_name = "DIR", default_value = "certs", value_parser = path::path())]
     pub(crate) path: PathBuf,
 }
 
@@ -178,7 +180,7 @@ pub(crate) struct RecvArgs {
     #[arg(short = '0', long)]
     pub(crate) null: bool,
     /// Write a message to each of these files, as it is, and stop after the last one; `-` is stdout
-    #[arg(long = "file", value_name = "FILE", num_args = 1.., conflicts_with_all = ["null", "count"])]
+    #[arg(long = "file", value_name = "FILE", value_parser = path::path(), num_args = 1.., conflicts_with_all = ["null", "count"])]
     pub(crate) files: Vec<PathBuf>,
     /// Receive dead letters: write the attempts, the reason and the message, with tabs between them
     ///
@@ -276,17 +278,21 @@ pub(crate) struct SendArgs {
     pub(crate) headers: Vec<(String, String)>,
     /// Messages are JSON: a program gets each one as a value of its own type, as from `serde_json`
     ///
-    /// What is no JSON is not sent, and counts as returned.
+    /// Values may be pretty-printed, or one in each line. Empty lines and byte order marks are skipped, and UTF-16 is
+    /// converted. What is no JSON is not sent, and counts as returned.
     #[arg(long)]
     pub(crate) json: bool,
     /// With --json: messages with an equal field go to one receiver, in order. `customer.id` is a field in another one
     #[arg(long, value_name = "FIELD", requires = "json", conflicts_with = "broadcast")]
     pub(crate) keyed: Option<String>,
+    /// Lines are text, as Windows saves it: convert UTF-16 to UTF-8, and strip byte order marks and the CR of CRLF
+    #[arg(long, conflicts_with_all = ["null", "files"])]
+    pub(crate) text: bool,
     /// Messages on stdin end with a NUL byte instead of a newline
     #[arg(short = '0', long)]
     pub(crate) null: bool,
     /// Send each of these files as one message, as it is, instead of the lines of stdin; `-` is all of stdin
-    #[arg(long = "file", value_name = "FILE", num_args = 1.., conflicts_with = "null")]
+    #[arg(long = "file", value_name = "FILE", value_parser = path::path(), num_args = 1.., conflicts_with = "null")]
     pub(crate) files: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,

@@ -13,7 +13,7 @@ use crate::{
     args::CallArgs,
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
-    input::Source,
+    input::{Format, Source},
     json::JsonAnswer,
     lines::Line,
     node::{shut_down, start},
@@ -40,7 +40,7 @@ impl<A: Into<Answer> + DeserializeOwned + Send + 'static> IntoAnswer for A {}
 
 /// Runs `dchan call`.
 pub(crate) async fn run(args: CallArgs, stop: Stop) -> Result<Exit, Failure> {
-    let request = read_request(&stop).await?;
+    let request = read_request(Format::new(args.json, false), &stop).await?;
     if !args.json {
         return run_as::<Answer>(args, Payload::Bytes(request), stop).await;
     }
@@ -68,17 +68,17 @@ async fn run_as<A: IntoAnswer>(
 }
 
 /// Reads all of stdin.
-async fn read_request(stop: &Stop) -> Result<Bytes, Failure> {
+async fn read_request(format: Format, stop: &Stop) -> Result<Bytes, Failure> {
     let limit = largest_payload();
     let reading = async {
-        let mut input = Source::Files(vec!["-".into()]).read(limit, |_| {})?;
+        let mut input = Source::Files(vec!["-".into()]).read(format, limit, |_| {})?;
         let read = input.recv().await.unwrap_or_else(|| Ok(Vec::new()))?;
         read.into_iter().next().ok_or_else(|| anyhow!("nothing was read from stdin"))
     };
     let reading = report_while_waiting(reading, || "reads the request from stdin".into());
     match stop.unless_requested(reading).await? {
-        Ok(Line::Whole(request)) => Ok(request),
-        Ok(Line::TooLong(size)) => {
+        Ok((_, Line::Whole(request))) => Ok(request),
+        Ok((_, Line::TooLong(size))) => {
             let error = anyhow!("the request has {size} bytes: expected at most {limit}");
             Err(Failure::new(Exit::Usage, error))
         }

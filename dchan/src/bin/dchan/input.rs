@@ -1,3 +1,11 @@
+//! Reads the messages of `send`, `push` and `call` from stdin or from files.
+
+mod encoding;
+mod json;
+mod messages;
+#[cfg(test)]
+mod tests;
+
 use std::{
     fs::File,
     io::{self, IsTerminal, Read, Seek},
@@ -8,6 +16,8 @@ use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 
+pub(crate) use self::encoding::BOM;
+use self::{encoding::to_utf8, messages::Messages};
 use crate::{
     lines::{Line, LineSplitter},
     pipe::Blocking,
@@ -29,8 +39,33 @@ pub(crate) enum Source {
     Files(Vec<PathBuf>),
 }
 
+/// What the input consists of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// Arbitrary bytes, which stay as they are.
+    Bytes,
+    /// Lines of text, which become UTF-8 without byte order marks and carriage returns.
+    Text,
+    /// JSON values, which become UTF-8. A value may span several lines.
+    Json,
+}
+
+impl Format {
+    /// The format that the options `--json` and `--text` choose.
+    pub(crate) fn new(json: bool, text: bool) -> Self {
+        match (json, text) {
+            (true, _) => Self::Json,
+            (false, true) => Self::Text,
+            (false, false) => Self::Bytes,
+        }
+    }
+}
+
+/// A message, and the number of the line in which it begins, or of its file: see [`Source::name`].
+pub(crate) type Message = (u64, Line);
+
 /// Messages, in batches.
-pub(crate) type Input = mpsc::Receiver<anyhow::Result<Vec<Line>>>;
+pub(crate) type Input = mpsc::Receiver<anyhow::Result<Vec<Message>>>;
 
 impl Source {
     /// These files or, if there are none, stdin. `null`: its messages end with a NUL byte instead of a newline.
@@ -46,22 +81,23 @@ impl Source {
     /// the length is kept. Calls `count` with the number of messages in each batch.
     pub(crate) fn read(
         self,
+        format: Format,
         limit: u64,
         count: impl Fn(u64) + Send + 'static,
     ) -> io::Result<Input> {
         let batches = if let Self::Stdin { .. } = self { MAX_BATCHES } else { 1 };
         let (sender, input) = mpsc::channel(batches);
         std::thread::Builder::new().name("input".into()).spawn(move || {
-            let send = |lines: Vec<Line>| {
-                count(lines.len() as u64);
-                sender.blocking_send(Ok(lines)).is_ok()
+            let send = |messages: Vec<Message>| {
+                count(messages.len() as u64);
+                sender.blocking_send(Ok(messages)).is_ok()
             };
             let ended = match self {
                 Self::Stdin { end } => {
                     let stdin = Blocking(io::stdin().lock());
-                    read_lines(stdin, end, limit, send).context("cannot read stdin")
+                    read_lines(stdin, format, end, limit, send).context("cannot read stdin")
                 }
-                Self::Files(files) => read_files(&files, limit, send),
+                Self::Files(files) => read_files(&files, format, limit, send),
             };
             if let Err(error) = ended {
                 // The command may have stopped reading.
@@ -121,17 +157,20 @@ fn size_of_file(path: &Path) -> Option<u64> {
     Some(known.len())
 }
 
-/// Passes the lines of `from` to `send`, until there are no more or `send` returns `false`. Lines end with the byte
-/// `end`. Of a line with more than `limit` bytes, only the length is passed.
+/// Passes the messages in the lines of `from` to `send`, until there are no more or `send` returns `false`. Lines end with
+/// the byte `end`. Of a message with more than `limit` bytes, only the length is passed.
 fn read_lines(
-    mut from: impl Read,
+    from: impl Read,
+    format: Format,
     end: u8,
     limit: u64,
-    mut send: impl FnMut(Vec<Line>) -> bool,
+    mut send: impl FnMut(Vec<Message>) -> bool,
 ) -> io::Result<()> {
-    let mut lines = LineSplitter::new(end, limit);
-    let mut buffer = BytesMut::new();
-    loop {
+    let mut from = if format == Format::Bytes { Box::new(from) } else { to_utf8(from, Some(end))? };
+    let (mut splitter, mut messages) =
+        (LineSplitter::new(end, limit), Messages::new(format, end, limit));
+    let (mut buffer, mut lines) = (BytesMut::new(), Vec::new());
+    while !messages.has_ended() {
         if buffer.len() < MIN_BUFFER {
             buffer = BytesMut::zeroed(BUFFER_SIZE);
         }
@@ -141,14 +180,17 @@ fn read_lines(
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(error),
         };
-        let mut found = Vec::new();
-        lines.push(buffer.split_to(len).freeze(), &mut found);
+        splitter.push(buffer.split_to(len).freeze(), &mut lines);
+        let mut found = Vec::with_capacity(lines.len());
+        lines.drain(..).for_each(|line| messages.push(line, &mut found));
         if !found.is_empty() && !send(found) {
             return Ok(());
         }
     }
-    if let Some(last) = lines.finish() {
-        send(vec![last]);
+    let mut found = Vec::new();
+    messages.finish(splitter.finish(), &mut found);
+    if !found.is_empty() {
+        send(found);
     }
     Ok(())
 }
@@ -157,21 +199,31 @@ fn read_lines(
 /// bytes, only its length is passed.
 fn read_files(
     files: &[PathBuf],
+    format: Format,
     limit: u64,
-    mut send: impl FnMut(Vec<Line>) -> bool,
+    mut send: impl FnMut(Vec<Message>) -> bool,
 ) -> anyhow::Result<()> {
-    for path in files {
+    for (number, path) in (1..).zip(files) {
         let read = if is_standard(path) {
-            read_whole(Blocking(io::stdin().lock()), limit)
+            read_file(Blocking(io::stdin().lock()), format, limit)
         } else {
-            File::open(path).and_then(|file| read_whole(file, limit))
+            File::open(path).and_then(|file| read_file(file, format, limit))
         };
         let message = read.with_context(|| format!("cannot read {}", path.display()))?;
-        if !send(vec![message]) {
+        if !send(vec![(number, message)]) {
             return Ok(());
         }
     }
     Ok(())
+}
+
+/// As [`read_whole`], and converts JSON to UTF-8.
+fn read_file(from: impl Read, format: Format, limit: u64) -> io::Result<Line> {
+    if format == Format::Json {
+        read_whole(to_utf8(from, None)?, limit)
+    } else {
+        read_whole(from, limit)
+    }
 }
 
 /// Reads everything as one message. Does not keep one that is longer than `limit`.
@@ -195,31 +247,4 @@ pub(crate) fn largest_message() -> u64 {
 /// Whether a path stands for stdin or stdout.
 pub(crate) fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_size_of_files_is_known_before_they_are_read() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("file");
-        std::fs::write(&file, "four").unwrap();
-        let size =
-            |files: &[&Path]| Source::Files(files.iter().map(PathBuf::from).collect()).size();
-        assert_eq!(size(&[&file, &file]), Some(10));
-        assert_eq!(size(&[&file, Path::new("-")]), None);
-        assert_eq!(size(&[&file, &dir.path().join("none")]), None);
-    }
-
-    #[test]
-    fn a_file_is_one_message_up_to_the_limit() {
-        let bytes: Vec<u8> = (0..=255).collect();
-        let read = |limit| read_whole(&*bytes, limit).unwrap();
-        assert_eq!(read(256), Line::Whole(Bytes::from(bytes.clone())));
-        assert_eq!(read(255), Line::TooLong(256));
-        assert_eq!(read(3), Line::TooLong(256));
-        assert_eq!(read_whole(io::empty(), 3).unwrap(), Line::Whole(Bytes::new()));
-    }
 }

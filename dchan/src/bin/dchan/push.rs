@@ -11,7 +11,7 @@ use crate::{
     args::PushArgs,
     escape::Escaped,
     exit::{Exit, Failure},
-    input::{Input, Source, largest_message},
+    input::{Format, Input, Source, largest_message},
     input_counts::InputCounts,
     lines::Line,
     log::TARGET,
@@ -49,10 +49,10 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let counts = Arc::new(InputCounts::default());
     let counted = counts.clone();
     let count = move |read| _ = counted.read.fetch_add(read, Ordering::Relaxed);
-    let limit = largest_message();
+    let (format, limit) = (Format::new(args.json, args.text), largest_message());
     let mut pushing =
         Pushing { queue, args, headers, source: source.clone(), number: 0, pushed: 0, known: 0 };
-    let done = match source.read(limit, count) {
+    let done = match source.read(format, limit, count) {
         Ok(input) => pushing.push_all(input, &stop).await,
         Err(error) => Err(error.into()),
     };
@@ -123,8 +123,8 @@ impl Pushing {
                 messages = input.recv() => messages,
             };
             let Some(messages) = messages else { return Ok(()) };
-            for message in messages? {
-                self.number += 1;
+            for (number, message) in messages? {
+                self.number = number;
                 open.extend(self.begin(message));
                 if open.len() >= AT_ONCE
                     && let Some(answered) = open.next().await

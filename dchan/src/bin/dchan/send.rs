@@ -16,7 +16,7 @@ use crate::{
     dead_letters::DeadLetterSender,
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
-    input::{Input, Source, is_standard, largest_message},
+    input::{Format, Input, Source, is_standard, largest_message},
     input_counts::InputCounts,
     lines::Line,
     log::TARGET,
@@ -73,7 +73,7 @@ pub(crate) async fn run(args: SendArgs, stop: Stop) -> Result<Exit, Failure> {
         stalls: AbortOnDropHandle::new(tokio::spawn(stalls.run())),
     };
     let count = move |read| _ = counts.read.fetch_add(read, Ordering::Relaxed);
-    let copied = match source.read(limit, count) {
+    let copied = match source.read(Format::new(args.json, args.text), limit, count) {
         Ok(input) => sending.send_all(input, limit, &stop).await,
         Err(error) => Err(error.into()),
     };
@@ -172,8 +172,8 @@ impl SendSession {
                 messages = input.recv() => messages,
             };
             let Some(messages) = messages else { return Ok(InputRead::All) };
-            for message in messages? {
-                self.number += 1;
+            for (number, message) in messages? {
+                self.number = number;
                 let message = match message {
                     Line::Whole(message) => message,
                     Line::TooLong(size) => {

@@ -1,22 +1,37 @@
 use std::time::Duration;
 
-/// Parses a time above 0, such as `500ms`, `30s`, `5m` or `2h`. A number without a unit is in seconds.
+/// The longest time. Clocks can count so far.
+const MAX: Duration = Duration::from_millis(u64::MAX);
+
+const EXPECTED: &str = "expected a time such as 30s, 500ms, 5m, 1.5h, 1h30m, 2d or 1w";
+
+/// Parses a time above 0, as [`delay`] does.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.len() - text.trim_start_matches(|char: char| char.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let milliseconds = match unit {
-        "ms" => 1,
-        "" | "s" => 1000,
-        "m" => 60 * 1000,
-        "h" => 3600 * 1000,
-        "d" => 24 * 3600 * 1000,
-        _ => return Err("expected a number with ms, s, m, h or d behind it, such as 30s".into()),
-    };
-    let number: u64 = number.parse().map_err(|_| "expected a number, such as in 30s")?;
-    match number.checked_mul(milliseconds) {
-        Some(0) => Err("expected more than that".into()),
-        Some(time) => Ok(Duration::from_millis(time)),
-        None => Err("expected less than that".into()),
+    match delay(text)? {
+        Duration::ZERO => Err("expected a time above 0".into()),
+        time => Ok(time),
+    }
+}
+
+/// Parses a time, such as `0`, `500ms`, `5 min`, `1.5h` or `1h30m`. A number without a unit is in seconds.
+pub(super) fn delay(text: &str) -> Result<Duration, String> {
+    let text = text.trim();
+    if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("`M` is ambiguous: write `m` for minutes, or `months`".into());
+    }
+    // humantime would read `1 30m` as `130m`.
+    let is_number = |char: char| char.is_ascii_digit() || char == '.';
+    let words: Vec<_> = text.split_whitespace().collect();
+    if words.windows(2).any(|pair| pair[0].ends_with(is_number) && pair[1].starts_with(is_number)) {
+        return Err(format!("each number needs a unit: {EXPECTED}"));
+    }
+    let unit = if text.chars().all(is_number) { "s" } else { "" };
+    match humantime::parse_duration(&format!("{text}{unit}")) {
+        Ok(time) if time <= MAX => Ok(time),
+        Ok(_) | Err(humantime::DurationError::NumberOverflow) => {
+            Err("expected a shorter time, or one with fewer decimals".into())
+        }
+        Err(_) => Err(EXPECTED.into()),
     }
 }
 
@@ -31,18 +46,27 @@ mod tests {
             ["30", "30s", "500ms", "5m", "2h", "1d"].map(seconds),
             [30., 30., 0.5, 300., 7200., 86400.]
         );
-        for wrong in [
-            "",
-            "s",
-            "0s",
-            "-1s",
-            "1.5s",
-            "1w",
-            "99999999999999999999s",
-            "9999999999999999999h",
-            "1 s",
-        ] {
+        assert_eq!(
+            ["1h30m", "1.5h", "1 hour 30 min", "5 min", "1w", "0.5", " 007\r"].map(seconds),
+            [5400., 5400., 5400., 300., 604_800., 0.5, 7.]
+        );
+        for wrong in ["", "s", "0s", "-1s", "99999999999999999999s", "9999999999999999999h"] {
             assert!(duration(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_time_is_refused() {
+        for wrong in ["5M", "1h30", "1 30m", "1 30", "1,500s", "1:30", "18446744073709552s"] {
+            assert!(delay(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_a_delay_may_be_zero() {
+        for zero in ["0", "0s", "0.0", "0 min"] {
+            assert_eq!(delay(zero), Ok(Duration::ZERO));
+            assert!(duration(zero).is_err(), "{zero}");
         }
     }
 }

@@ -35,7 +35,7 @@ On one machine, in three terminals:
   dchan recv lines
   seq 10 | dchan send lines
 
-`dchan help COMMAND` has more examples.
+`dchan help COMMAND` has more examples. A TIME is written as 500ms, 30s, 5 min, 1.5h, 1h30m, 2d or 1w.
 
 "
 );
@@ -82,6 +82,8 @@ Examples:
   dchan send photos --file *.jpg
   echo widget | dchan send orders --header shop=eu
   echo '{\"item\": \"tea\"}' | dchan send orders --json
+  jq '.orders[]' export.json | dchan send orders --json
+  dchan send names --text < saved-on-windows.txt
   echo debug | dchan send log-level --broadcast
 
 "
@@ -92,6 +94,8 @@ pub(super) const PUSH: &str = with_exit_codes!(
 Examples:
   ls *.png | dchan push pictures
   dchan work pictures -- convert {} -resize 50% small/{}
+  jq '.orders[]' export.json | dchan push orders --json
+  dchan push pictures --text < saved-on-windows.txt
   echo 17 | dchan push invoices --after 2h --unique 'invoice 17'
 
 "

@@ -9,6 +9,10 @@ use dchan::{
     tls::{Tls, TlsError},
 };
 
+use super::{
+    addr::{AddrList, trimmed},
+    path::path,
+};
 use crate::exit::{Exit, Failure};
 
 /// The address of a node that is started without options, and the founder that other commands join by default.
@@ -20,7 +24,7 @@ const ANY_PORT: &str = "127.0.0.1:0";
 #[command(next_help_heading = "Options of the node")]
 pub(crate) struct NodeArgs {
     /// Where to listen; port 0 is any free port [default: 127.0.0.1:0, and 127.0.0.1:7001 for a bare `dchan node`]
-    #[arg(long, env = "DCHAN_LISTEN", value_name = "HOST:PORT")]
+    #[arg(long, env = "DCHAN_LISTEN", value_name = "HOST:PORT", value_parser = trimmed)]
     listen: Option<Addr>,
     /// The founders of the cluster, the same list everywhere [default: 127.0.0.1:7001]
     ///
@@ -31,18 +35,18 @@ pub(crate) struct NodeArgs {
         visible_alias = "founders",
         env = "DCHAN_PEERS",
         value_name = "HOST:PORT,…",
-        value_delimiter = ','
+        value_parser = AddrList::parse
     )]
-    peers: Vec<Addr>,
+    peers: Vec<AddrList>,
     /// The name of the cluster
     #[arg(long, env = "DCHAN_CLUSTER", value_name = "NAME", default_value = "dchan")]
     pub(crate) cluster: String,
     /// Where others can reach this node, if that is not where it listens
-    #[arg(long, env = "DCHAN_ADVERTISE", value_name = "HOST:PORT")]
+    #[arg(long, env = "DCHAN_ADVERTISE", value_name = "HOST:PORT", value_parser = trimmed)]
     advertise: Option<Addr>,
     /// The directory for the node's identity and its Raft log [default: only in memory, and
     /// ~/.local/state/dchan/CLUSTER for a bare `dchan node`]
-    #[arg(long, env = "DCHAN_DATA", value_name = "DIR")]
+    #[arg(long, env = "DCHAN_DATA", value_name = "DIR", value_parser = path())]
     pub(crate) data: Option<PathBuf>,
     /// The longest round trip between founders, such as 300ms: above 75ms, give it to all nodes
     ///
@@ -75,15 +79,15 @@ enum Transport {
 #[derive(Debug, clap::Args)]
 struct CertificateArgs {
     /// The certificate of the cluster's authority: nodes without a certificate from it are refused
-    #[arg(long, env = "DCHAN_CA", value_name = "FILE", requires_all = ["cert", "key"])]
+    #[arg(long, env = "DCHAN_CA", value_name = "FILE", value_parser = path(), requires_all = ["cert", "key"])]
     ca: Option<PathBuf>,
     /// The certificate of this node, for the host of the address that it advertises
-    #[arg(long, env = "DCHAN_CERT", value_name = "FILE", requires = "ca")]
+    #[arg(long, env = "DCHAN_CERT", value_name = "FILE", value_parser = path(), requires = "ca")]
     cert: Option<PathBuf>,
     /// The key of this node's certificate
     ///
     /// `dchan certs` makes all three. When the files change, the node reads them again.
-    #[arg(long, env = "DCHAN_KEY", value_name = "FILE", requires = "ca")]
+    #[arg(long, env = "DCHAN_KEY", value_name = "FILE", value_parser = path(), requires = "ca")]
     key: Option<PathBuf>,
 }
 
@@ -123,7 +127,10 @@ impl NodeArgs {
 
     /// The founders of the cluster: only the [default address](DEFAULT_NODE) if none are given.
     pub(crate) fn founders(&self) -> Vec<Addr> {
-        if self.peers.is_empty() { vec![addr(DEFAULT_NODE)] } else { self.peers.clone() }
+        if self.peers.is_empty() {
+            return vec![addr(DEFAULT_NODE)];
+        }
+        self.peers.iter().flat_map(|list| list.0.clone()).collect()
     }
 
     /// Whether the node's address is among the founders, in the same spelling. `false` can also mean a founder that is

@@ -5,15 +5,15 @@ use std::{path::PathBuf, time::Duration};
 use clap::ValueEnum;
 use dchan::{JobId, Namespace};
 
-use super::{NodeArgs, duration::duration, header};
+use super::{NodeArgs, duration::delay, header, path::path};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PushArgs {
     /// The name of the queue, and of the channel whose workers get the jobs
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) queue: Namespace,
-    /// Let no worker have the jobs before that time is over, such as 30s, 5m or 2h
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    /// Let no worker have the jobs before that time is over, such as 0, 30s, 5m or 1h30m
+    #[arg(long, value_name = "TIME", value_parser = delay)]
     pub(crate) after: Option<Duration>,
     /// Push nothing while a job with this key is in the queue
     #[arg(long, value_name = "KEY")]
@@ -29,14 +29,18 @@ pub(crate) struct PushArgs {
     pub(crate) headers: Vec<(String, String)>,
     /// Jobs are JSON: a program gets each one as a value of its own type, as from `serde_json`
     ///
-    /// What is no JSON is not pushed, and counts as returned.
+    /// Values may be pretty-printed, or one in each line. Empty lines and byte order marks are skipped, and UTF-16 is
+    /// converted. What is no JSON is not pushed, and counts as returned.
     #[arg(long)]
     pub(crate) json: bool,
+    /// Lines are text, as Windows saves it: convert UTF-16 to UTF-8, and strip byte order marks and the CR of CRLF
+    #[arg(long, conflicts_with_all = ["null", "files"])]
+    pub(crate) text: bool,
     /// Jobs on stdin end with a NUL byte instead of a newline
     #[arg(short = '0', long)]
     pub(crate) null: bool,
     /// Push each of these files as one job, as it is, instead of the lines of stdin; `-` is all of stdin
-    #[arg(long = "file", value_name = "FILE", num_args = 1.., conflicts_with = "null")]
+    #[arg(long = "file", value_name = "FILE", value_parser = path(), num_args = 1.., conflicts_with = "null")]
     pub(crate) files: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,

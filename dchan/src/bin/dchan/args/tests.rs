@@ -31,6 +31,18 @@ fn who_is_in_the_list_founds() {
 }
 
 #[test]
+fn a_list_of_founders_may_have_spaces() {
+    let expected = ["a:1", "b:2"].map(|addr| addr.parse().unwrap());
+    for list in ["a:1,b:2", "a:1, b:2", " a:1 b:2\r", "a:1,\nb:2,\n"] {
+        assert_eq!(node(&["list", "--peers", list]).founders(), expected, "{list:?}");
+    }
+    assert_eq!(node(&["list", "--peers", "a:1", "--peers", "b:2"]).founders(), expected);
+    for wrong in ["", " ", ",", "a:1, b"] {
+        assert!(parse(&["list", "--peers", wrong]).is_err(), "{wrong:?}");
+    }
+}
+
+#[test]
 fn on_one_machine_all_find_the_first_node() {
     let first = node(&["node"]);
     assert!(first.is_founder());

@@ -10,7 +10,7 @@ pub(crate) struct PlainNodeArgs {
     ///
     /// The page at / is there at loopback addresses, and elsewhere only over https, for browsers with a certificate of the
     /// cluster.
-    #[arg(long, env = "DCHAN_HTTP", value_name = "HOST:PORT")]
+    #[arg(long, env = "DCHAN_HTTP", value_name = "HOST:PORT", value_parser = super::addr::trimmed)]
     pub(crate) http: Option<Addr>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,

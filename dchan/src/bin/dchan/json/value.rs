@@ -4,18 +4,28 @@ use serde::{
 };
 use serde_json::Value;
 
+use crate::input::BOM;
+
 /// A value for a receiver of any type that fits, as with `serde_json`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Json(Value);
 
 impl Json {
-    /// Reads a message. An error says what is wrong, and where in the message.
+    /// Reads a message, which may begin with a byte order mark. An error says what is wrong, and where in the message.
     pub(crate) fn read(message: &[u8]) -> Result<Self, String> {
+        let message = message.strip_prefix(BOM).unwrap_or(message);
         if message.trim_ascii().is_empty() {
             return Err("it is empty".into());
         }
         serde_json::from_slice(message).map(Self).map_err(|error| {
             let (why, line, column) = (error.to_string(), error.line(), error.column());
+            if let Err(error) = str::from_utf8(message) {
+                let byte = message[error.valid_up_to()];
+                return format!(
+                    "it is not UTF-8, as it has the byte {byte:#04x}: if it is Windows-1252 or Latin-1, convert it with \
+                     `iconv -f WINDOWS-1252 -t UTF-8`"
+                );
+            }
             let why = why.split(" at line ").next().unwrap_or_default();
             match line {
                 0 | 1 => format!("{why} at column {column}"),
@@ -56,6 +66,23 @@ mod tests {
         assert_eq!(why("{\n\"a\" 1}"), "expected `:` at column 5 of its line 2");
         assert_eq!(why(" "), "it is empty");
         assert_eq!(why("1 2"), "trailing characters at column 3");
+    }
+
+    #[test]
+    fn an_error_names_another_encoding() {
+        let why = Json::read(b"\"K\xe4se\"").unwrap_err();
+        assert!(why.starts_with("it is not UTF-8, as it has the byte 0xe4: "), "{why}");
+    }
+
+    #[test]
+    fn doubles_are_exact() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let any = std::iter::repeat_with(|| f64::from_bits(random.u64(..)));
+        let known = [-18.183216676054286, 94.95886283158103, f64::MAX, f64::MIN_POSITIVE, 5e-324];
+        for number in any.filter(|number| number.is_finite()).take(5000).chain(known) {
+            let Json(read) = Json::read(format!("{number:?}").as_bytes()).unwrap();
+            assert_eq!(read.as_f64().map(f64::to_bits), Some(number.to_bits()), "{number:?}");
+        }
     }
 
     #[test]

@@ -1,0 +1,163 @@
+//! Detects UTF-16 and UTF-32, and converts them to UTF-8.
+
+use std::{
+    collections::VecDeque,
+    fmt,
+    io::{self, Cursor, Read},
+};
+
+/// The byte order mark (BOM) in UTF-8.
+pub(crate) const BOM: &[u8] = "\u{feff}".as_bytes();
+
+/// How many bytes are converted at once.
+const CHUNK: usize = 64 << 10;
+
+/// An encoding of Unicode whose code units have several bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct WideEncoding {
+    /// The bytes of a code unit: 2 or 4.
+    width: usize,
+    is_big_endian: bool,
+}
+
+impl WideEncoding {
+    /// The encoding of a text that begins with `head`, by its BOM or by the NUL bytes in its first characters, as in RFC
+    /// 4627.
+    pub(super) fn detect(head: &[u8]) -> Option<Self> {
+        let (width, is_big_endian) = match head {
+            [1..=255, 0, 0, 0, ..] => (4, false),
+            [0, 0, 0, 1..=255, ..] => (4, true),
+            [1..=255, 0, 1..=255, 0, ..] | [1..=255, 0] => (2, false),
+            [0, 1..=255, 0, 1..=255, ..] | [0, 1..=255] => (2, true),
+            _ => return Self::by_bom(head),
+        };
+        Some(Self { width, is_big_endian })
+    }
+
+    fn by_bom(head: &[u8]) -> Option<Self> {
+        let (width, is_big_endian) = match head {
+            [0xff, 0xfe, 0, 0, ..] => (4, false),
+            [0, 0, 0xfe, 0xff, ..] => (4, true),
+            [0xff, 0xfe, ..] => (2, false),
+            [0xfe, 0xff, ..] => (2, true),
+            _ => return None,
+        };
+        Some(Self { width, is_big_endian })
+    }
+
+    /// The first character of `bytes`, and its length. `None` if more bytes are needed.
+    fn first_char(self, bytes: &[u8]) -> io::Result<Option<(char, usize)>> {
+        let append = |unit: u32, byte: &u8| (unit << 8) | u32::from(*byte);
+        let mut units = bytes.chunks_exact(self.width).map(|unit| {
+            if self.is_big_endian {
+                unit.iter().fold(0, append)
+            } else {
+                unit.iter().rfold(0, append)
+            }
+        });
+        let (code, len) = match (self.width, units.next(), units.next()) {
+            (_, None, _) | (2, Some(0xd800..0xdc00), None) => return Ok(None),
+            (2, Some(high @ 0xd800..0xdc00), Some(low @ 0xdc00..0xe000)) => {
+                (0x10000 + ((high - 0xd800) << 10) + (low - 0xdc00), 4)
+            }
+            (width, Some(unit), _) => (unit, width),
+        };
+        match char::from_u32(code) {
+            Some(char) => Ok(Some((char, len))),
+            None => Err(self.invalid(format_args!("has the invalid code {code:#x}"))),
+        }
+    }
+
+    fn invalid(self, why: impl fmt::Display) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, format!("it begins as {self}, but {why}"))
+    }
+}
+
+impl fmt::Display for WideEncoding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "UTF-{}{}", self.width * 8, if self.is_big_endian { "BE" } else { "LE" })
+    }
+}
+
+/// Returns a reader that converts `from` to UTF-8 if it is UTF-16 or UTF-32. A BOM stays.
+///
+/// `end` is the byte that ends a message, if there is one. Detection does not wait for bytes beyond it. If it is NUL, only a
+/// BOM tells the encoding.
+pub(super) fn to_utf8<'a>(
+    mut from: impl Read + 'a,
+    end: Option<u8>,
+) -> io::Result<Box<dyn Read + 'a>> {
+    let (mut head, mut has_ended) = (Vec::new(), false);
+    while head.len() < 4 && !has_ended && end.is_none_or(|end| !head.contains(&end)) {
+        has_ended = read_more(&mut from, &mut head)? == 0;
+    }
+    let detect = if end == Some(0) { WideEncoding::by_bom } else { WideEncoding::detect };
+    let encoding = detect(&head);
+    // A terminal reports its end only once.
+    let from = Cursor::new(head).chain(from.take(if has_ended { 0 } else { u64::MAX }));
+    Ok(match encoding {
+        Some(encoding) => {
+            Box::new(Transcoder { from, encoding, wide: Vec::new(), utf8: VecDeque::new() })
+        }
+        None => Box::new(from),
+    })
+}
+
+/// Appends the bytes of one read, and returns their number.
+fn read_more(from: &mut impl Read, to: &mut Vec<u8>) -> io::Result<usize> {
+    let mut chunk = vec![0; CHUNK];
+    loop {
+        match from.read(&mut chunk) {
+            Ok(len) => {
+                to.extend_from_slice(&chunk[..len]);
+                return Ok(len);
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Reads a wide encoding as UTF-8. An invalid character is an error, which comes after all characters before it.
+struct Transcoder<R> {
+    from: R,
+    encoding: WideEncoding,
+    /// Bytes that are not converted yet.
+    wide: Vec<u8>,
+    /// Converted bytes that are not read yet.
+    utf8: VecDeque<u8>,
+}
+
+impl<R> Transcoder<R> {
+    /// Converts the complete characters up to the first invalid one. Fails if the first one is invalid.
+    fn convert(&mut self) -> io::Result<()> {
+        let mut done = 0;
+        loop {
+            match self.encoding.first_char(&self.wide[done..]) {
+                Ok(Some((char, len))) => {
+                    self.utf8.extend(char.encode_utf8(&mut [0; 4]).as_bytes());
+                    done += len;
+                }
+                Err(error) if done == 0 => return Err(error),
+                Ok(None) | Err(_) => break,
+            }
+        }
+        self.wide.drain(..done);
+        Ok(())
+    }
+}
+
+impl<R: Read> Read for Transcoder<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.utf8.is_empty() {
+            self.convert()?;
+            if self.utf8.is_empty() && read_more(&mut self.from, &mut self.wide)? == 0 {
+                if self.wide.is_empty() {
+                    return Ok(0);
+                }
+                return Err(self.encoding.invalid("ends within a character"));
+            }
+        }
+        self.utf8.read(buffer)
+    }
+}
