@@ -25,6 +25,8 @@ mod input;
 #[cfg(unix)]
 mod json;
 mod list;
+#[cfg(target_os = "linux")]
+mod open_files;
 mod process;
 #[cfg(target_os = "linux")]
 mod progress;

@@ -21,6 +21,8 @@ mod list;
 mod log;
 mod missed;
 mod node;
+#[cfg(unix)]
+mod open_files;
 mod output;
 mod payload;
 mod pipe;
@@ -76,6 +78,8 @@ fn main() -> ExitCode {
     }
     let args = Args::read();
     log::init(args.verbose);
+    #[cfg(unix)]
+    open_files::raise_limit(&args.command);
     block_on(run(args.command))
 }
 

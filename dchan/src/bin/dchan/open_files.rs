@@ -1,0 +1,35 @@
+//! Raises the soft limit of open files (`RLIMIT_NOFILE`), which is often 1,024 for the sake of programs that use `select`.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tracing::debug;
+
+use crate::{args::Command, log::TARGET};
+
+/// A limit that macOS accepts even if it refuses the hard limit (`OPEN_MAX`).
+const PORTABLE_LIMIT: u64 = 10_240;
+/// The files that `work` and `serve` need for their node.
+const FOR_NODE: u64 = 256;
+/// The files that they need for each running command: its stdin, stdout and stderr.
+const FOR_EACH_COMMAND: u64 = 3;
+
+/// Raises the soft limit to the hard one. The commands of `work` and `serve` inherit the limit, so these raise it only as far
+/// as `--at-once` requires.
+pub(crate) fn raise_limit(command: &Command) {
+    let for_commands = |at_once| FOR_NODE + FOR_EACH_COMMAND * u64::from(at_once);
+    let wanted = match command {
+        Command::Work(args) => for_commands(args.at_once),
+        Command::Serve(args) => for_commands(args.at_once),
+        _ => u64::MAX,
+    };
+    // `None` is unlimited.
+    let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return };
+    let wanted = wanted.min(maximum.unwrap_or(u64::MAX));
+    for limit in [wanted, wanted.min(PORTABLE_LIMIT)].into_iter().filter(|limit| *limit > current) {
+        match setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum }) {
+            Ok(()) => return,
+            Err(error) => {
+                debug!(target: TARGET, limit, %error, "cannot raise the limit of open files")
+            }
+        }
+    }
+}
