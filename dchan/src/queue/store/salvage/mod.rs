@@ -140,6 +140,8 @@ pub fn queue(dir: impl AsRef<Path>) -> Result<Option<Salvaged>, SalvageError> {
         remove_id(dir).map_err(StoreError::io(dir))
     })?;
     dir::write_format(dir)?;
+    // The rebuilt log has no watermark yet, which is no reason for a warning.
+    lock.set_note(&[]).map_err(StoreError::io(dir))?;
     dir::load(dir, &lock)?;
     let Tally { jobs, guessed, lost, unreadable_bytes, missing_files } = tally;
     Ok(Some(Salvaged { damage, jobs, guessed, lost, unreadable_bytes, missing_files, set_aside }))

@@ -75,8 +75,11 @@ fn a_salvage_that_is_interrupted_is_repeated_and_no_part_of_it_opens() {
         let mut jobs = all_jobs(&store);
         jobs.retain(|job| job.id != 30);
         overwrite(&disk, place.segment, place.offset + place.len - 9, b"garbage");
+        let mut operations = 0;
         let store = loop {
-            disk.end_in(rng.u32(1..60));
+            // Each rebuild has the files of the one before to remove, too.
+            operations += 50;
+            disk.end_in(rng.u32(1..operations));
             let _interrupted = rebuild(&disk, true);
             disk.restart();
             if rng.bool() {
