@@ -100,6 +100,7 @@ fn a_list_from_windows_causes_one_warning_unless_it_is_read_as_text() {
     for (input, seen) in [
         (b"a.png\nb.png\r\nc.png\r\n".to_vec(), "line 2 ends with a carriage return"),
         ("\u{feff}a.png\nb.png\nc.png\n".into(), "line 1 begins with a byte order mark"),
+        (b"a.png\rb.png\rc.png".to_vec(), "line 1 has a carriage return"),
         (utf_16("a.png\nb.png\nc.png\n"), "line 1 looks like UTF-16LE"),
     ] {
         let (got, said) = sent(&cluster, &[], &input, 0);

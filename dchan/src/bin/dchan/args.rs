@@ -285,7 +285,7 @@ pub(crate) struct SendArgs {
     /// With --json: messages with an equal field go to one receiver, in order. `customer.id` is a field in another one
     #[arg(long, value_name = "FIELD", requires = "json", conflicts_with = "broadcast")]
     pub(crate) keyed: Option<String>,
-    /// Lines are text, as Windows saves it: convert UTF-16 to UTF-8, and strip byte order marks and the CR of CRLF
+    /// Lines are text, as Windows saves it: convert UTF-16, strip byte order marks and the CR of CRLF, skip blank lines
     #[arg(long, conflicts_with_all = ["null", "files"])]
     pub(crate) text: bool,
     /// Messages on stdin end with a NUL byte instead of a newline

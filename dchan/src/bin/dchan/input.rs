@@ -44,7 +44,7 @@ pub(crate) enum Source {
 pub(crate) enum Format {
     /// Arbitrary bytes, which stay as they are.
     Bytes,
-    /// Lines of text, which become UTF-8 without byte order marks and carriage returns.
+    /// Lines of text, which become UTF-8 without byte order marks and carriage returns. Blank lines are skipped.
     Text,
     /// JSON values, which become UTF-8. A value may span several lines.
     Json,

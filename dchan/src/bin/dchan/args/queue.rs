@@ -33,7 +33,7 @@ pub(crate) struct PushArgs {
     /// converted. What is no JSON is not pushed, and counts as returned.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Lines are text, as Windows saves it: convert UTF-16 to UTF-8, and strip byte order marks and the CR of CRLF
+    /// Lines are text, as Windows saves it: convert UTF-16, strip byte order marks and the CR of CRLF, skip blank lines
     #[arg(long, conflicts_with_all = ["null", "files"])]
     pub(crate) text: bool,
     /// Jobs on stdin end with a NUL byte instead of a newline

@@ -24,7 +24,7 @@ enum Mode {
     Unchanged,
     /// As `Unchanged`. The first line that looks like text from Windows causes a warning.
     Watched,
-    /// Each line is a message, without a BOM and without a carriage return at its end.
+    /// Each line that is not blank is a message, without a BOM and without carriage returns.
     Text,
     Json(JsonSplitter),
 }
@@ -42,11 +42,16 @@ impl Messages {
     }
 
     /// Takes the next line, and adds the messages that it completes to `found`.
-    pub(super) fn push(&mut self, mut line: Line, found: &mut Vec<Message>) {
+    pub(super) fn push(&mut self, line: Line, found: &mut Vec<Message>) {
         self.number += 1;
-        match (&mut self.mode, &mut line) {
-            (Mode::Watched, Line::Whole(bytes)) => {
-                if let Some(seen) = sign_of_text(self.number, bytes) {
+        match (&mut self.mode, line) {
+            (Mode::Json(values), Line::Whole(line)) => {
+                values.push(self.number, Line::Whole(strip(line)), found)
+            }
+            (Mode::Json(values), line) => values.push(self.number, line, found),
+            (Mode::Text, Line::Whole(line)) => self.push_text(&strip(line), found),
+            (Mode::Watched, Line::Whole(line)) => {
+                if let Some(seen) = sign_of_text(self.number, &line) {
                     warn!(
                         target: TARGET,
                         "line {} {seen}. Messages are the bytes of the lines as they are: add --text to get UTF-8 without byte \
@@ -55,13 +60,19 @@ impl Messages {
                     );
                     self.mode = Mode::Unchanged;
                 }
+                found.push((self.number, Line::Whole(line)));
             }
-            (Mode::Text | Mode::Json(_), Line::Whole(bytes)) => strip(bytes),
-            _ => {}
+            (_, line) => found.push((self.number, line)),
         }
-        match &mut self.mode {
-            Mode::Json(values) => values.push(self.number, line, found),
-            _ => found.push((self.number, line)),
+    }
+
+    /// A carriage return alone ends a line, too, as in exports of spreadsheets on macOS.
+    fn push_text(&mut self, text: &Bytes, found: &mut Vec<Message>) {
+        for (number, line) in (self.number..).zip(text.split(|byte| *byte == b'\r')) {
+            self.number = number;
+            if !line.trim_ascii().is_empty() {
+                found.push((number, Line::Whole(text.slice_ref(line))));
+            }
         }
     }
 
@@ -72,9 +83,7 @@ impl Messages {
 
     /// Takes the last line if nothing ends it, and adds the remaining messages to `found`.
     pub(super) fn finish(mut self, last: Option<Line>, found: &mut Vec<Message>) {
-        // An empty file may have a BOM.
-        let is_empty = |line: &Line| matches!((&self.mode, line), (Mode::Text, Line::Whole(bytes)) if bytes == BOM);
-        if let Some(last) = last.filter(|last| !is_empty(last)) {
+        if let Some(last) = last {
             self.push(last, found);
         }
         let Mode::Json(mut values) = self.mode else { return };
@@ -90,13 +99,14 @@ impl Messages {
 }
 
 /// Removes a BOM and carriage returns. Any line can have a BOM if files were concatenated.
-fn strip(line: &mut Bytes) {
+fn strip(mut line: Bytes) -> Bytes {
     if line.starts_with(BOM) {
         line.advance(BOM.len());
     }
     while line.ends_with(b"\r") {
         line.truncate(line.len() - 1);
     }
+    line
 }
 
 /// Says what [`Format::Text`] would change in a line, unless the line looks like binary data.
@@ -109,8 +119,9 @@ fn sign_of_text(number: u64, line: &[u8]) -> Option<String> {
     let is_binary =
         || line.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
     let seen = match (line.starts_with(BOM), line.ends_with(b"\r")) {
-        (false, false) => return None,
+        (false, false) if number > 1 || !line.contains(&b'\r') => return None,
         _ if is_binary() => return None,
+        (false, false) => "has a carriage return",
         (true, true) => "begins with a byte order mark and ends with a carriage return (CRLF)",
         (true, false) => "begins with a byte order mark",
         (false, true) => "ends with a carriage return (CRLF)",

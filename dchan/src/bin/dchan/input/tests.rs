@@ -148,7 +148,7 @@ fn json_and_text_are_the_same_in_each_encoding() {
     // The bytes of `Ċ` in UTF-16 include a newline.
     for input in encodings("{\"a\": \"äĊ🦀\"}\r\n\r\n\u{feff}2\r\n") {
         assert_eq!(messages(&input, Format::Json), [r#"1 {"a":"äĊ🦀"}"#, "3 2"]);
-        assert_eq!(messages(&input, Format::Text), [r#"1 {"a": "äĊ🦀"}"#, "2 ", "3 2"]);
+        assert_eq!(messages(&input, Format::Text), [r#"1 {"a": "äĊ🦀"}"#, "3 2"]);
     }
     for input in encodings("") {
         assert_eq!([messages(&input, Format::Json), messages(&input, Format::Text)], [[""; 0]; 2]);
@@ -158,6 +158,11 @@ fn json_and_text_are_the_same_in_each_encoding() {
         assert_eq!(Json::read(&text), Json::read(b"7"));
         assert_eq!(read_file(&*input, Format::Bytes, 99).unwrap(), Line::Whole(input.into()));
     }
+}
+
+#[test]
+fn text_has_any_line_ends_and_no_blank_lines() {
+    assert_eq!(messages("a\rb \r\r \n\nc\r\nd\r", Format::Text), ["1 a", "2 b ", "6 c", "7 d"]);
 }
 
 #[test]

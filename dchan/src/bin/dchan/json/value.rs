@@ -27,9 +27,10 @@ impl Json {
                 );
             }
             let why = why.split(" at line ").next().unwrap_or_default();
+            let hint = hint(message, line, column).unwrap_or_default();
             match line {
-                0 | 1 => format!("{why} at column {column}"),
-                _ => format!("{why} at column {column} of its line {line}"),
+                0 | 1 => format!("{why} at column {column}{hint}"),
+                _ => format!("{why} at column {column} of its line {line}{hint}"),
             }
         })
     }
@@ -40,6 +41,19 @@ impl Json {
             Value::Array(items) => items.get(name.parse::<usize>().ok()?),
             value => value.get(name),
         })
+    }
+}
+
+/// Names what other languages allow and JSON does not, if that is at the position of an error. Positions begin at 1.
+fn hint(message: &[u8], line: usize, column: usize) -> Option<&'static str> {
+    let line = message.split(|byte| *byte == b'\n').nth(line.checked_sub(1)?)?;
+    match line.get(column.checked_sub(1)?..)? {
+        rest if rest.starts_with(b"NaN") || rest.starts_with(b"Infinity") => {
+            Some(" (JSON has no NaN or Infinity)")
+        }
+        [b'#', ..] | [b'/', b'/' | b'*', ..] => Some(" (JSON has no comments)"),
+        [b'\'', ..] => Some(" (strings in JSON have double quotes)"),
+        _ => None,
     }
 }
 
@@ -66,6 +80,20 @@ mod tests {
         assert_eq!(why("{\n\"a\" 1}"), "expected `:` at column 5 of its line 2");
         assert_eq!(why(" "), "it is empty");
         assert_eq!(why("1 2"), "trailing characters at column 3");
+    }
+
+    #[test]
+    fn an_error_names_what_only_other_languages_allow() {
+        for (text, named) in [
+            ("[1,\n NaN]", "NaN"),
+            ("-Infinity", "Infinity"),
+            ("# orders", "comments"),
+            ("[1 // one\n]", "comments"),
+            ("{'a': 1}", "double quotes"),
+        ] {
+            let why = Json::read(text.as_bytes()).unwrap_err();
+            assert!(why.contains(named), "{why}");
+        }
     }
 
     #[test]
