@@ -21,7 +21,8 @@ pub(crate) async fn ensure_single_instance(shared: &Shared) -> Result<(), Member
 /// The error for a node whose identity another process has.
 pub(super) fn duplicate_identity(id: NodeId, at: &Addr) -> String {
     format!(
-        "node {id} runs at {at} already: was its data directory copied? Give each node an empty directory of its own"
+        "node {id} runs at {at} already: was its data directory copied? Give each node an empty directory of its own, \
+         but keep `queues` and `queue-copies` if they hold jobs that no other node has"
     )
 }
 

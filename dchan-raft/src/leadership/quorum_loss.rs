@@ -49,8 +49,8 @@ impl QuorumLossReporter {
             Some(lost) => tracing::error!(
                 target: targets::QUORUM,
                 ?silent,
-                "{lost}: the cluster cannot recover. Stop all of its nodes, move their data \
-                 directories away, and start them anew"
+                "{lost}: the cluster cannot recover. Stop all of its nodes, move everything out of \
+                 their data directories except `queues` and `queue-copies`, which hold jobs, and start them again"
             ),
             None if most_answer => tracing::warn!(
                 target: targets::QUORUM,

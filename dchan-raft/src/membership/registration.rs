@@ -206,7 +206,7 @@ fn raise_incarnation(shared: &Shared) -> bool {
 async fn give_up(shared: &Shared) {
     let reason = format!(
         "a later process of node {} has registered: was its data directory copied? Give each node an empty \
-         directory of its own",
+         directory of its own, but keep `queues` and `queue-copies` if they hold jobs that no other node has",
         shared.me.id
     );
     tracing::error!(target: targets::LEASE, reason, "this node is removed from the cluster, and has no vote");
