@@ -301,17 +301,19 @@ impl Requeued {
     }
 
     /// The size at which the message counts towards limits of memory, in bytes: that of its encoding and a header, even
-    /// if it is not encoded.
+    /// if it is not encoded. A message with a key counts with this struct, as millions of small ones may wait for one job.
     pub(crate) fn held(&self) -> u64 {
-        match &self.body {
-            RequeuedBody::Encoded(pieces) => {
-                let headers = self.receipt.as_ref().map_or(0, |receipt| receipt.headers_size());
-                let pieces = pieces.iter().chain(&self.schema);
-                let pieces = pieces.map(|piece| piece.len() as u64).sum::<u64>();
-                RECORD_HEADER as u64 + headers + pieces
+        let overhead = if self.key.is_some() { size_of::<Self>() as u64 } else { 0 };
+        overhead
+            + match &self.body {
+                RequeuedBody::Encoded(pieces) => {
+                    let headers = self.receipt.as_ref().map_or(0, |receipt| receipt.headers_size());
+                    let pieces = pieces.iter().chain(&self.schema);
+                    let pieces = pieces.map(|piece| piece.len() as u64).sum::<u64>();
+                    RECORD_HEADER as u64 + headers + pieces
+                }
+                RequeuedBody::Value(value) => RECORD_HEADER as u64 + value.size(),
             }
-            RequeuedBody::Value(value) => RECORD_HEADER as u64 + value.size(),
-        }
     }
 }
 

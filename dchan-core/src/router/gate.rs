@@ -8,7 +8,7 @@ use super::{Router, State, selection::Unassigned};
 use crate::budget::Allowance;
 
 const OPEN: u8 = 0;
-/// Messages that have failed, and wait for another attempt, take all memory.
+/// Jobs that wait for their key, or for another attempt, take all memory.
 const FULL: u8 = 1;
 const CLOSED: u8 = 2;
 

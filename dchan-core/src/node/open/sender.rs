@@ -165,9 +165,10 @@ impl<T> OpenSender<T> {
     /// process, so a job may send others with its own key. They count towards `limits.retained`; only if that is used up,
     /// `send` waits.
     ///
-    /// When a receiver is opened or closed, only the keys move that it gets or had. The order holds for the messages of
-    /// each node: two nodes may send messages with the same key at the same time. Keys are compared by their encoding,
-    /// so `7u32` equals `7u64`. [Broadcasts](Sender::broadcast) ignore them.
+    /// When a receiver is opened or closed, only the keys move that it gets or had. The order holds among the senders of
+    /// one node that choose their receivers alike. Jobs with the same key may run at the same time if they come from two
+    /// nodes, or from senders that differ in [`only`](Self::only) or [`pick`](Self::pick). Keys are compared by their
+    /// encoding, so `7u32` equals `7u64`. [Broadcasts](Sender::broadcast) ignore them.
     ///
     /// ```
     /// # use dchan_core::Node;

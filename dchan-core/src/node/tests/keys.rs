@@ -382,3 +382,48 @@ async fn only_the_keys_move_that_must_when_workers_come_and_go() {
     assert!(moves * 10 < must * 12, "{moves} of {must}");
     working.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn jobs_behind_a_busy_key_take_no_more_memory_than_the_limit() {
+    const LIMIT: usize = 1 << 20;
+    for (size, is_local) in [(10_000, false), (10_000, true), (1, false)] {
+        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+        let a =
+            node_with(&network, &list, "a:1", |config| config.limits.retained = LIMIT as u64).await;
+        let b = node(&network, &list, "b:1").await;
+        let at = if is_local { &a } else { &b };
+        let mut worker = at.worker::<String>("jobs").at_once(4).await.unwrap();
+        let sender = a.sender::<String>("jobs").keyed(|_| 0).await.unwrap();
+        // A small job takes more memory than its encoding.
+        let most = LIMIT / size.max(64) + 2;
+        let mut accepted = 0;
+        while timeout(Duration::from_secs(5), sender.send("x".repeat(size))).await.is_ok() {
+            accepted += 1;
+            assert!(accepted <= most, "{accepted} jobs of {size} bytes were accepted");
+        }
+        assert!(accepted > LIMIT / (size + 1000), "{accepted} jobs of {size} bytes");
+        assert_eq!(a.metrics().retained.bytes, 0, "plain channels keep their memory");
+        for _ in 0..10 {
+            soon("a job", worker.recv()).await.unwrap().unwrap().done();
+        }
+        soon("room", sender.send("x".repeat(size))).await.unwrap();
+    }
+}
+
+/// As the documentation says: the order of a key holds among the senders of one node that choose alike.
+#[tokio::test(start_paused = true)]
+async fn jobs_of_one_key_overlap_only_if_their_senders_differ() {
+    for (is_other_node, picks, overlap) in
+        [(false, false, false), (false, true, true), (true, false, true)]
+    {
+        let (_network, a, b) = two().await;
+        let mut worker = b.worker::<u64>("jobs").at_once(4).await.unwrap();
+        let first = a.sender::<u64>("jobs").keyed(|key| *key).await.unwrap();
+        let second = if is_other_node { &b } else { &a }.sender::<u64>("jobs").keyed(|key| *key);
+        let second = if picks { second.pick(crate::Pick::Random) } else { second }.await.unwrap();
+        soon("room", first.send(7)).await.unwrap();
+        soon("room", second.send(7)).await.unwrap();
+        let _running = next(&mut worker).await;
+        assert_eq!(timeout(Duration::from_secs(10), worker.recv()).await.is_ok(), overlap);
+    }
+}

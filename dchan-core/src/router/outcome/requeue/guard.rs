@@ -29,6 +29,9 @@ impl RequeueGuard<'_> {
     pub(in crate::router) fn publish(&mut self) {
         let Self { router, state } = self;
         state.requeued.shrink_loan();
+        if router.has_workers.load(Ordering::Relaxed) {
+            state.requeued.hold_as_jobs(&router.peers.shared.job_budget);
+        }
         router.update_gate(state);
         router.publish_keyed(state);
         let (excluded, left) = (state.requeued.excluded(), state.requeued.without_key());
