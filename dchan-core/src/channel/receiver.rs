@@ -219,7 +219,7 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         self.yield_to_local_sender().await;
         let next = poll_fn(|cx| self.poll_with_budget(cx, Delivery::new)).await?;
         Ok(next.map(|delivery| Delivery {
-            missed: self.take_missed(),
+            missed: self.take_missed_before(),
             channel: trace_context::is_used().then(|| self.namespace().clone()),
             ..delivery
         }))

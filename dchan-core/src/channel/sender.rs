@@ -195,7 +195,8 @@ impl<T> Sender<T> {
     /// Waits until all messages that this node has accepted for this channel so far are settled.
     ///
     /// Asks receivers to acknowledge messages as soon as they are taken, so this takes one round trip after the last
-    /// one is. With a [receipt](Self::send_tracked), receivers do so without being asked.
+    /// one is. With a [receipt](Self::send_tracked), receivers do so without being asked. Does not wait for broadcasts to
+    /// receivers that [may miss](crate::OpenReceiver::may_miss) some.
     ///
     /// # Errors
     ///

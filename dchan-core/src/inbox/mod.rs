@@ -7,6 +7,7 @@ mod announced_type;
 mod core;
 mod finished;
 mod in_place;
+mod missed;
 mod source;
 mod undecodable;
 
@@ -36,6 +37,7 @@ pub(crate) use self::{
     core::{Arrived, Core, JobBody, JobId, Next, NextJob, State, Verdict},
     finished::FinishedJobs,
     in_place::InPlace,
+    missed::{MOST_STREAMS, MissedNotices, Stream},
     source::{AckUrgency, LocalSender, Source, Upstream},
     undecodable::{DecodeError, UndecodableMessages},
 };
@@ -51,6 +53,7 @@ pub(crate) struct Inbox {
     returns_jobs: AtomicBool,
     /// Shared by all receivers of the channel in this process.
     pub(crate) undecodable: Arc<UndecodableMessages>,
+    pub(crate) missed: MissedNotices,
     /// The calls that a server has handled. Unset for all others.
     pub(crate) calls: OnceLock<Arc<CallTimes>>,
     /// Notified after each change, for tasks that wait for some state.
@@ -139,6 +142,7 @@ impl Inbox {
             progress: Progress::default(),
             returns_jobs: AtomicBool::new(false),
             undecodable,
+            missed: MissedNotices::default(),
             calls: OnceLock::new(),
             changed: Changes::default(),
         })

@@ -3,6 +3,7 @@
 //! [`Outbound`] is the sending side and [`Inbound`] the receiving side. [`Window`] divides the credit of a receiver
 //! among the lanes that lead to it. Comments cite the rules of `docs/protocol.md` as "protocol rule 1".
 
+mod copied;
 mod copy_mark;
 mod destination;
 mod fault;
@@ -18,6 +19,7 @@ mod requeued;
 mod send_buffer;
 mod window;
 
+pub(crate) use copied::Copied;
 pub(crate) use copy_mark::CopyMark;
 pub(crate) use destination::Destination;
 pub(crate) use fault::LaneFault;

@@ -10,7 +10,7 @@ use std::{
     fmt,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -23,7 +23,7 @@ pub(crate) use self::{backlog::Backlog, control_queue::ControlQueue, writer::Wak
 use self::queues::Queues;
 use super::inline_task::Drive;
 use crate::{
-    Frame, FrameBatch, LaneId,
+    Frame, FrameBatch, LaneId, Version,
     lane::Epoch,
     metrics::QueueMetrics,
     wire::{Control, Features},
@@ -90,6 +90,8 @@ pub(crate) struct Outbox {
     /// The peer's features, once its first heartbeat has arrived. They hold for this connection only, as the peer may
     /// come back as an older version.
     features: OnceLock<Features>,
+    /// The version of the peer's membership view, as of its last heartbeat.
+    peer_view: AtomicU64,
 }
 
 impl fmt::Debug for Outbox {
@@ -112,6 +114,7 @@ impl Outbox {
             answers_several: AtomicBool::new(false),
             backlog: Arc::new(Backlog::new(WAITING_DATA.0 * ceiling)),
             features: OnceLock::new(),
+            peer_view: AtomicU64::new(0),
         }
     }
 
@@ -128,6 +131,16 @@ impl Outbox {
     /// As [`features`](Self::features), but `None` before the peer's first heartbeat.
     pub(crate) fn heard_features(&self) -> Option<Features> {
         self.features.get().copied()
+    }
+
+    /// Records the version of the peer's membership view.
+    pub(crate) fn on_peer_view(&self, version: Version) {
+        self.peer_view.store(version.0, Relaxed);
+    }
+
+    /// The version that the peer's membership view has at least.
+    pub(crate) fn peer_view(&self) -> Version {
+        Version(self.peer_view.load(Relaxed))
     }
 
     /// Queues a control message.

@@ -69,6 +69,20 @@ impl Node {
         self.inner().activity()
     }
 
+    /// The receivers that hold up broadcasts of this node: the channel, the receiver, its node, and for how long it has
+    /// taken nothing since a broadcast first had to wait for it. A slow receiver is listed, too, with a short time. Locks
+    /// the router of each channel briefly.
+    #[doc(hidden)]
+    pub fn stalled_broadcasts(&self) -> Vec<(Namespace, ReceiverId, crate::NodeId, Duration)> {
+        let mut stalled = Vec::new();
+        for router in self.inner().all_routers() {
+            for (at, waited) in router.stalls() {
+                stalled.push((router.namespace.clone(), at.receiver, at.node, waited));
+            }
+        }
+        stalled
+    }
+
     /// Waits until the node begins to close its channels, or has stopped. For tasks that must end with it.
     #[doc(hidden)]
     pub async fn closing(&self) {

@@ -131,6 +131,7 @@ impl Inner {
                 with_new_tags.iter().for_each(|node| router.on_tags_changed(new, *node));
             }
         }
+        self.shared.view_sync.on_applied(new.version);
         differs
     }
 

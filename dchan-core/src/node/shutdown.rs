@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
 use super::{Inner, Node};
@@ -97,7 +97,8 @@ impl Node {
         let _late = timeout_at(finished_by, inner.finish_work()).await;
         let before = inner.close_channels();
         inner.leave_queued_jobs();
-        let _late = timeout_at(settled_by, inner.settle_all()).await;
+        let mut missable = 0;
+        let _late = timeout_at(settled_by, inner.settle_all(&mut missable)).await;
         inner.give_up_rest();
         let _late = timeout_at(settled_by, inner.end_lanes()).await;
         let left = left_by.saturating_duration_since(Instant::now());
@@ -107,7 +108,7 @@ impl Node {
         inner.stop_tasks().await;
         let after = inner.total_ledger();
         info!(node = %inner.shared.me.id, "node stopped");
-        let unknown = after.unknown - before.unknown;
+        let unknown = (after.unknown - before.unknown).saturating_sub(missable);
         let dropped = after.dropped.for_senders() - before.dropped.for_senders();
         if unknown + dropped > 0 {
             return Err(ShutdownError::Astray { unknown, dropped });
@@ -182,8 +183,8 @@ impl Inner {
     }
 
     /// Waits until all accepted messages are settled. Drops those without a receiver, and gives up those that lost
-    /// processes have.
-    async fn settle_all(&self) {
+    /// processes have. Adds to `missable` how many copies it has given up that their receivers may miss.
+    async fn settle_all(&self, missable: &mut u64) {
         let settling = async {
             // Again, as a message that fails becomes a dead letter of another channel.
             while self.has_in_flight() {
@@ -195,6 +196,21 @@ impl Inner {
         tokio::select! {
             () = settling => {}
             () = self.give_up_lost() => {}
+            () = self.give_up_missable(missable) => {}
+        }
+    }
+
+    /// Gives receivers that may miss broadcasts `times.suspect` to take their copies, and then stops waiting for them. Adds
+    /// to `unknown` how many of these the ledger of the node counts as unknown. Never returns.
+    async fn give_up_missable(&self, unknown: &mut u64) {
+        loop {
+            sleep(self.shared.config.times.suspect).await;
+            for router in self.all_routers() {
+                let abandoned = router.abandon_missable();
+                if !router.namespace.is_internal() {
+                    *unknown += abandoned;
+                }
+            }
         }
     }
 

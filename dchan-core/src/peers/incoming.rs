@@ -18,8 +18,8 @@ use crate::{
     lane::{Epoch, LaneFault, SlotId},
     link::ProtocolError,
     wire::{
-        Attach, Closed, Control, Credit, Features, LaneFrame, ReceiverKind, Report, ReportAck,
-        Resumed, Skipped,
+        Attach, Closed, Control, Credit, Features, LaneFrame, Notice, ReceiverKind, Report,
+        ReportAck, Resumed, Skipped,
     },
 };
 
@@ -71,6 +71,10 @@ impl Peer {
                 self.fewer_lanes.notify_waiters();
                 return Ok(0);
             }
+            LaneFrame::Notice(notice) => {
+                self.on_notice(epoch, id, notice);
+                return Ok(0);
+            }
             _ => {}
         }
         let mut incoming = self.incoming.lock();
@@ -107,10 +111,22 @@ impl Peer {
                 core.on_schema(slot, epoch, &schema);
                 Ok(())
             }
-            LaneFrame::Attach(_) | LaneFrame::ClosedAck => Ok(()),
+            LaneFrame::Attach(_) | LaneFrame::ClosedAck | LaneFrame::Notice(_) => Ok(()),
         });
         handled.map_err(|fault| self.fail_incoming(epoch, id, &inbox, slot, &fault))?;
         Ok(messages)
+    }
+
+    /// Handles a notice in a lane. One about missed broadcasts is ignored if the lane has ended.
+    fn on_notice(&self, epoch: Epoch, id: LaneId, notice: Notice) {
+        match notice {
+            Notice::View(version) => self.shared.view_sync.on_required(self.id, version),
+            Notice::Missed { stream, next } => {
+                if let Some(InEntry::Live(inbox, _)) = self.incoming.lock().get(epoch, id) {
+                    inbox.missed.record((self.id, stream), next);
+                }
+            }
+        }
     }
 
     /// Ignores the `Fin` of a lane that was given up, and frames of an earlier connection or of a lane that this node
@@ -234,7 +250,7 @@ impl Peer {
             self.on_used();
         }
         if opened && is_watched {
-            self.state.lock().has_watched_lanes = true;
+            self.watch_port();
         }
         if !opened {
             let (settled, skipped) = (0, Skipped::default());

@@ -21,4 +21,4 @@ pub(crate) use peer::{LATE_JOBS_KEPT, Peer, stop_lane};
 pub(crate) use registry::Peers;
 #[cfg(feature = "fuzzing")]
 pub(crate) use requests::RequestTable;
-pub(crate) use shared::Shared;
+pub(crate) use shared::{AwaitedView, Shared};

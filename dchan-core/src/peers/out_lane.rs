@@ -19,11 +19,11 @@ use tokio::time::sleep;
 
 use self::{admission::CountedCredit, connection_slot::ConnectionSlot, load::KnownLoad};
 pub(crate) use self::{admission::Missing, ahead::Ahead};
-use super::Peer;
+use super::{Peer, shared::ViewSync};
 use crate::{
     LaneId, NodeId, ReceiverId,
     budget::{Allowance, Budget},
-    lane::{Epoch, Outbound, ReceiptCell, Requeued, Volume},
+    lane::{Copied, Epoch, Outbound, ReceiptCell, Requeued},
     link::Outbox,
     wire::ReceiverKind,
 };
@@ -73,6 +73,7 @@ pub(crate) struct OutLane {
     pub(crate) open_calls: AtomicUsize,
     pub(crate) ahead: Ahead,
     known_load: KnownLoad,
+    view_sync: Arc<ViewSync>,
 }
 
 /// The part of a lane that its lock guards.
@@ -83,8 +84,7 @@ pub(crate) struct OutLaneState {
     pub(crate) lane: Outbound,
     allowance: Allowance,
     me: Weak<OutLane>,
-    /// How much the lane had accepted with the last copy of a broadcast.
-    copied: Volume,
+    copied: Copied,
     /// The lane is in the list of idle lanes, whose memory is released at the next heartbeat.
     pub(super) resting: bool,
 }
@@ -149,7 +149,19 @@ impl OutLane {
                 OutLaneState { counted, slot, lane, allowance, me: me.clone(), copied, resting };
             let (state, open_calls) = (Mutex::new(state), AtomicUsize::new(0));
             let (ahead, known_load) = Default::default();
-            Self { id, receiver, node, peer, owner, state, open_calls, ahead, known_load }
+            let view_sync = shared.view_sync.clone();
+            Self {
+                id,
+                receiver,
+                node,
+                peer,
+                owner,
+                state,
+                open_calls,
+                ahead,
+                known_load,
+                view_sync,
+            }
         })
     }
 
@@ -161,6 +173,11 @@ impl OutLane {
     /// Whether the last attempt to connect to the receiver's node has failed, and there was no connection since.
     pub(crate) fn is_unreachable(&self) -> bool {
         self.peer().is_some_and(|peer| peer.has_failed())
+    }
+
+    /// Whether the receiver's process has ended (protocol rule 3).
+    pub(crate) fn is_lost(&self) -> bool {
+        self.peer().is_some_and(|peer| peer.is_lost())
     }
 
     /// What the receiver is. `None` if it has not answered yet.

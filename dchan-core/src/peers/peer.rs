@@ -122,7 +122,8 @@ pub(super) struct PeerState {
     goodbye: Epoch,
     presumption: Presumption,
     pub(super) port: Port,
-    /// A receiver here that must know when the peer's process has ended has got a lane from it.
+    /// This node must know when the peer's process has ended: a receiver here that must know this has got a lane from
+    /// it, or broadcasts wait for one of its receivers.
     pub(super) has_watched_lanes: bool,
     /// A shutdown waits until all lanes have ended.
     is_ending: bool,

@@ -1,3 +1,5 @@
+mod view_sync;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -17,6 +19,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, Span, info_span};
 
+pub(crate) use self::view_sync::{AwaitedView, ViewSync};
 use crate::{
     Addr, Config, Incarnation, LaneId, LinkState, Links, LogLimit, Me, NodeId, Question,
     ReceiverId, Timers, Transport, View,
@@ -33,6 +36,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) view_sync: Arc<ViewSync>,
     pub(crate) links: watch::Sender<Links>,
     pub(crate) questions: mpsc::Sender<Question>,
     pub(crate) timers: Timers,
@@ -90,6 +94,7 @@ impl Shared {
             config,
             transport,
             view,
+            view_sync: Arc::default(),
             links: watch::Sender::new(Links::new()),
             questions,
             timers: Timers::default(),
@@ -204,6 +209,11 @@ impl Shared {
     /// Microseconds since the node started.
     pub(crate) fn now_micros(&self) -> u64 {
         self.started.elapsed().as_micros() as u64
+    }
+
+    /// An id that is above those of all lanes so far, and not above that of any later one.
+    pub(crate) fn peek_lane(&self) -> LaneId {
+        LaneId(self.next_lane.load(Ordering::Relaxed))
     }
 
     /// Whether this process may have opened a lane with this id. If `false`, it has not.

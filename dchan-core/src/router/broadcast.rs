@@ -5,6 +5,8 @@
 //! broadcast waited until all lanes had credit, others would use that up in the meantime.
 
 mod kept;
+mod missed;
+mod stalls;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -12,16 +14,19 @@ use std::{
 };
 
 use serde::Serialize;
+use tracing::warn;
 
-pub(super) use self::kept::Kept;
+pub(super) use self::{kept::Kept, stalls::Stalls};
 use super::{
     LocalItem, Route, Router, State,
     admission::Waiting,
     selection::{Outgoing, Unassigned},
 };
 use crate::{
+    LaneId,
     lane::{CopyMark, EncodeFault, ReceiptCell},
-    peers::{OutLane, OutLaneState},
+    peers::{AwaitedView, OutLane, OutLaneState},
+    timers::in_runtime,
     wire::{Flags, ReceiverKind},
 };
 
@@ -31,7 +36,8 @@ enum Admission {
     Admitted,
     /// Its lane must first cover the last copy, or the receiver has not answered yet.
     Wait,
-    /// It is a worker, is closing, may miss copies and has no room, or has never answered and cannot be reached.
+    /// It is a worker or is closing. Or it has no room, and may miss copies or its process is lost. Or it has never
+    /// answered, and cannot be reached or has come after the broadcast began.
     LeftOut,
 }
 
@@ -46,12 +52,21 @@ impl Router {
     ) -> Result<usize, Unassigned> {
         message.check_not_encoding()?;
         let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
+        let shared = &self.peers.shared;
+        let current = shared.view.borrow().version;
+        let awaited = shared.view_sync.awaited(current);
+        // Later lanes are not waited for: while receivers keep coming, there is always one that has not answered.
+        let mut first_new = shared.peek_lane();
         let _next = self.broadcasts.next.acquire().await.map_err(|_| Unassigned::Closed)?;
+        if let Some(awaited) = awaited {
+            in_runtime(&shared.runtime, Box::pin(self.wait_for_view(awaited))).await;
+            first_new = shared.peek_lane();
+        }
         let (mut copies, mut values) = (None, Vec::new());
         let _waiting = Waiting::begin(self);
         let is_over = || {
             if !self.is_closed() && !self.gate.is_full() && self.has_turn(&self.broadcasts) {
-                copies = self.put_copies(message, bytes, &mut values, keeps_last);
+                copies = self.put_copies(message, bytes, &mut values, keeps_last, first_new);
             }
             copies.is_some() || self.is_closed()
         };
@@ -64,15 +79,31 @@ impl Router {
         }
     }
 
+    /// Waits until the router has lanes to the receivers of a version of the membership view, or is closed. Logs if the
+    /// version does not come in time.
+    async fn wait_for_view(&self, awaited: AwaitedView) {
+        let shared = &self.peers.shared;
+        let is_in_time = tokio::select! {
+        biased;
+        is_in_time = shared.view_sync.wait_for(awaited) => is_in_time,
+        () = self.closed() => true,
+        };
+        if !is_in_time && let Some(held) = shared.log.pass("view behind") {
+            let (version, suppressed) = (awaited.version.0, held.lines());
+            warn!(namespace = %self.namespace, version, suppressed, "the membership view is behind that of a peer: broadcasts leave out its newest receivers");
+        }
+    }
+
     /// Puts a copy into each lane if all may accept one, and returns their number. If a receiver accepts only smaller
     /// messages, none gets a copy, and the message has a [fault](Outgoing::fault). `values`: clones for receivers in this
-    /// process that an earlier call has made.
+    /// process that an earlier call has made. `first_new`: lanes from this id on are left out until they are answered.
     fn put_copies<T: Serialize + Clone + Send + 'static>(
         &self,
         message: &mut Outgoing<T>,
         bytes: u32,
         values: &mut Vec<T>,
         keeps_last: bool,
+        first_new: LaneId,
     ) -> Option<usize> {
         let mut state = loop {
             // The user's `Clone` may send messages, and so must not run with the state locked.
@@ -83,8 +114,8 @@ impl Router {
                 break state;
             }
         };
-        let mark = self.next_mark(&state, keeps_last.then(now));
-        let copies = self.put_all(&mut state, message, bytes, mark, values);
+        let mark = self.next_mark(&state, keeps_last.then(|| state.next_kept_time()));
+        let copies = self.put_all(&mut state, message, bytes, mark, values, first_new);
         let mut before = None;
         if copies.is_some() && message.fault.is_none() {
             state.next_copy += 1;
@@ -106,8 +137,13 @@ impl Router {
         bytes: u32,
         mark: CopyMark,
         values: &mut Vec<T>,
+        first_new: LaneId,
     ) -> Option<usize> {
-        let admissions: Vec<_> = state.lanes.values().map(Route::admit_copy_or_ask).collect();
+        let admit = |route: &Route| route.admit_copy_or_ask(first_new);
+        let admissions: Vec<_> = state.lanes.values().map(admit).collect();
+        let blocking =
+            state.lanes.values().zip(&admissions).filter(|(_, it)| **it == Admission::Wait);
+        state.stalls.update(blocking.map(|(route, _)| route));
         if admissions.contains(&Admission::Wait) {
             return None;
         }
@@ -137,7 +173,7 @@ impl Router {
                 }),
             };
             if is_put {
-                route.ahead().next_copy.store(mark.number + 1, Ordering::Relaxed);
+                route.on_copied(mark);
                 copies += 1;
             }
         }
@@ -179,6 +215,13 @@ impl Router {
 }
 
 impl State {
+    /// The time for the mark of the next kept broadcast. It is later than that of the last one, whatever the clock does:
+    /// receivers leave out a kept broadcast unless it is the newest.
+    fn next_kept_time(&self) -> u64 {
+        let last = self.kept.as_ref().and_then(|kept| kept.mark().time);
+        now().max(last.map_or(0, |time| time.saturating_add(1)))
+    }
+
     fn local_receivers(&self) -> impl Iterator<Item = &Route> {
         self.lanes.values().filter(|route| route.is_local_receiver())
     }
@@ -202,32 +245,54 @@ impl Route {
         Some(mark.receipt_with(headers.map(|receipt| &**receipt)))
     }
 
-    /// Whether the lane may accept a copy. If it lacks credit for that, requests some.
-    fn admit_copy_or_ask(&self) -> Admission {
+    /// Records that the lane has accepted a copy of the last broadcast. The caller holds the lock of the router's state.
+    fn on_copied(&self, mark: CopyMark) {
+        let is_first = self.ahead().next_copy.swap(mark.number + 1, Ordering::Relaxed) == 0;
+        self.ahead().has_missed.store(false, Ordering::Release);
+        if is_first && let Self::Remote(lane) = self {
+            lane.peer().inspect(|peer| peer.watch_port());
+        }
+    }
+
+    /// Whether the lane may accept a copy. If it lacks credit for that, requests some. `first_new`: lanes from this id on
+    /// are left out until they are answered.
+    fn admit_copy_or_ask(&self, first_new: LaneId) -> Admission {
         match (self.kind(), self) {
             _ if !self.is_open() => Admission::LeftOut,
             (Some(ReceiverKind::Worker), _) => Admission::LeftOut,
             (Some(ReceiverKind::MayMiss), _) if self.admit_missable_or_ask() => Admission::Admitted,
             (Some(ReceiverKind::MayMiss), _) => Admission::LeftOut,
-            (Some(ReceiverKind::Plain), Self::Local(lane)) if lane.admit_copy_or_ask() => {
-                Admission::Admitted
+            (Some(ReceiverKind::Plain), _) if self.admit_ahead_or_ask() => Admission::Admitted,
+            (None, Self::Remote(lane)) if lane.id >= first_new || lane.is_unreachable() => {
+                Admission::LeftOut
             }
-            (Some(ReceiverKind::Plain), Self::Remote(lane))
-                if lane.update(OutLaneState::admit_copy_or_ask) =>
-            {
-                Admission::Admitted
+            (_, Self::Remote(lane)) if lane.is_lost() => {
+                lane.ahead.has_missed.store(true, Ordering::Release);
+                Admission::LeftOut
             }
-            (None, Self::Remote(lane)) if lane.is_unreachable() => Admission::LeftOut,
             _ => Admission::Wait,
         }
     }
 
-    /// Whether the lane may accept a copy that the receiver may miss. If it has no credit, requests some.
-    pub(super) fn admit_missable_or_ask(&self) -> bool {
+    /// Whether the lane has credit for a copy, or for all copies before it. If not, requests some.
+    fn admit_ahead_or_ask(&self) -> bool {
         match self {
+            Self::Remote(lane) => lane.update(OutLaneState::admit_copy_or_ask),
+            Self::Local(lane) => lane.admit_copy_or_ask(),
+        }
+    }
+
+    /// Whether the lane may accept a copy that the receiver may miss. If it has no credit, requests some. The caller holds
+    /// the lock of the router's state.
+    pub(super) fn admit_missable_or_ask(&self) -> bool {
+        // Set before the lane is checked, so that credit which comes right after a refusal finds it set.
+        let had_missed = self.ahead().has_missed.swap(true, Ordering::AcqRel);
+        let is_admitted = match self {
             Self::Remote(lane) => lane.update(OutLaneState::admit_missable_or_ask),
             Self::Local(lane) => lane.admit_missable_or_ask(),
-        }
+        };
+        self.ahead().has_missed.store(had_missed || !is_admitted, Ordering::Release);
+        is_admitted
     }
 
     /// The largest message that the receiver accepts, in bytes, if it is in another process.

@@ -28,7 +28,7 @@ use crate::{
     NodeId, ReceiverId,
     id::JobOrigin,
     inbox::{AckUrgency, Body, Core, Inbox, LocalSender},
-    lane::{Ledger, Outcome, Requeued, SlotId, Volume},
+    lane::{Copied, Ledger, Outcome, Requeued, SlotId},
     peers::Ahead,
     wire::ReceiverKind,
 };
@@ -48,8 +48,8 @@ pub(crate) struct LocalLane {
     /// How many calls in it are not answered.
     pub(super) open_calls: AtomicUsize,
     pub(super) ahead: Ahead,
-    /// How much the receiver had got through this lane with the last copy of a broadcast.
-    copied: Mutex<Volume>,
+    /// Changed under the lock of the inbox.
+    copied: Mutex<Copied>,
     types: LocalTypes,
 }
 
@@ -258,22 +258,25 @@ impl LocalLane {
     /// The caller has checked that there is [`credit`](Self::credit), holds the lock of the router's state, and wakes
     /// the receiver with [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
     pub(super) fn put_requeued(&self, message: Requeued) -> Result<(), Box<Requeued>> {
-        self.inbox.with_deferred_effects(|core| {
-            if !core.takes_local(self.slot) {
-                return Err(Box::new(message));
-            }
-            let message = message.with_schema();
-            let (outcome, receipt) = (message.outcome_if_dropped(), message.receipt.as_ref());
-            let mut account = self.account.lock();
-            account.add(self.leads_to_worker(), outcome, receipt);
-            message.key.inspect(|key| account.hold_key(self.leads_to_worker(), *key));
-            drop(account);
-            let announced_type = self.describe(core, &message);
-            let (bytes, body) = body_of(message);
-            let mut body = Some(body);
-            core.put_local(self.slot, bytes, announced_type, |_, _| body.take());
-            Ok(())
-        })
+        self.inbox.with_deferred_effects(|core| self.put_requeued_in(core, message))
+    }
+
+    /// As [`put_requeued`](Self::put_requeued). `core`: the state of the inbox, which is locked.
+    fn put_requeued_in(&self, core: &mut Core, message: Requeued) -> Result<(), Box<Requeued>> {
+        if !core.takes_local(self.slot) {
+            return Err(Box::new(message));
+        }
+        let message = message.with_schema();
+        let (outcome, receipt) = (message.outcome_if_dropped(), message.receipt.as_ref());
+        let mut account = self.account.lock();
+        account.add(self.leads_to_worker(), outcome, receipt);
+        message.key.inspect(|key| account.hold_key(self.leads_to_worker(), *key));
+        drop(account);
+        let announced_type = self.describe(core, &message);
+        let (bytes, body) = body_of(message);
+        let mut body = Some(body);
+        core.put_local(self.slot, bytes, announced_type, |_, _| body.take());
+        Ok(())
     }
 
     /// Ends the lane: it accepts no more messages, and is removed when all are settled.

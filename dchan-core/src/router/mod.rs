@@ -41,7 +41,7 @@ use tokio::time::Instant;
 use self::{
     admission::{Line, Restricted},
     breaker::{Breaker, count_failures},
-    broadcast::Kept,
+    broadcast::{Kept, Stalls},
     gate::Gate,
     keys::{Keys, SlotLanes},
     outcome::{DelayedMessages, Flushes, RequeuedMessages},
@@ -181,6 +181,7 @@ struct State {
     next_copy: u64,
     /// The last broadcast, if new receivers get it.
     kept: Option<Arc<dyn Kept>>,
+    stalls: Stalls,
     /// The sum of the ledgers of lanes that have ended.
     retired: Ledger,
     /// All lanes were told to end, and no more are opened.
@@ -221,6 +222,7 @@ impl Router {
             flushes,
             next_copy,
             kept,
+            stalls: Stalls::default(),
             retired,
             ended,
             handles,
@@ -309,6 +311,9 @@ impl LaneOwner for Router {
         if lane.ahead.next_copy.load(Ordering::Relaxed) == 0 {
             self.give_kept();
         }
+        if lane.ahead.has_missed.load(Ordering::Acquire) {
+            self.catch_up(&Route::Remote(lane.clone()));
+        }
         self.readiness.on_change();
     }
 
@@ -367,6 +372,8 @@ impl LaneOwner for Router {
         if self.namespace.is_service() || may_give_up {
             lane.peer().inspect(|peer| peer.give_up_lane(lane));
         }
+        // Broadcasts do not wait for a process that is lost.
+        self.readiness.on_change();
     }
 
     fn done_late(&self, receipts: &[Arc<ReceiptCell>]) -> Vec<bool> {

@@ -36,6 +36,9 @@ impl Features {
     /// Passes on frames between two nodes that cannot dial each other, and gets such frames.
     pub(crate) const RELAY: Self = Self(256);
 
+    /// Accepts [`Notice`](super::Notice) frames.
+    pub(crate) const NOTICES: Self = Self(512);
+
     /// No channel uses this connection. Unlike the others, each heartbeat says this anew. If the last ones of both ends do,
     /// heartbeats come seldom.
     pub(crate) const IDLE: Self = Self(1 << 14);
@@ -50,7 +53,8 @@ impl Features {
             | Self::HEADERS.0
             | Self::KINDS.0
             | Self::SCHEMAS.0
-            | Self::RELAY.0,
+            | Self::RELAY.0
+            | Self::NOTICES.0,
     );
 
     /// The features that a peer has announced as these bits. Unknown ones are kept.

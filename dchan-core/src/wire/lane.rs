@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Flags, Records, WireError, encode};
 use crate::{
-    Namespace, ReceiverId,
+    Namespace, ReceiverId, Version,
     codec::{schema::MOST_LOG, trace},
 };
 
@@ -21,6 +21,7 @@ const FIN: u8 = 5;
 const CLOSED_ACK: u8 = 6;
 const MESSAGE_TYPE: u8 = 7;
 const TYPE_SCHEMA: u8 = 8;
+const NOTICE: u8 = 9;
 
 /// A frame of a data lane, from the sending node.
 #[derive(Clone, Debug)]
@@ -41,6 +42,18 @@ pub(crate) enum LaneFrame {
     MessageType(MessageType),
     /// The same, for a receiver that reads other types than its own.
     TypeSchema(TypeSchema),
+    /// A fact that is in order with the messages of the lane.
+    Notice(Notice),
+}
+
+/// A fact that is in order with the messages of a lane. It has no frame number, and uses no credit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Notice {
+    /// The sending node had opened a receiver before it sent the messages that follow. The membership view has that
+    /// receiver from this version on (protocol rule 39).
+    View(Version),
+    /// The receiver has missed the broadcasts of `stream` between its last one and the number `next` (protocol rule 40).
+    Missed { stream: u64, next: u64 },
 }
 
 /// The type of the messages that follow in this lane, until the next frame of this kind.
@@ -198,7 +211,8 @@ impl LaneFrame {
             | Self::Fin
             | Self::ClosedAck
             | Self::MessageType(_)
-            | Self::TypeSchema(_) => 0,
+            | Self::TypeSchema(_)
+            | Self::Notice(_) => 0,
         }
     }
 
@@ -207,6 +221,7 @@ impl LaneFrame {
         let encoded = match self {
             Self::Attach(attach) => encode(attach, vec![ATTACH]),
             Self::Want(want) => encode(want, vec![WANT]),
+            Self::Notice(notice) => encode(notice, vec![NOTICE]),
             Self::Fin => vec![FIN],
             Self::ClosedAck => vec![CLOSED_ACK],
             Self::MessageType(message_type) => {
@@ -237,6 +252,7 @@ impl LaneFrame {
                 Ok(Self::Chunk(header, Chunk::take(payload)?))
             }
             WANT => Ok(Self::Want(decode_all("want", &payload)?)),
+            NOTICE => Ok(Self::Notice(decode_all("notice", &payload)?)),
             FIN => Ok(Self::Fin),
             CLOSED_ACK => Ok(Self::ClosedAck),
             MESSAGE_TYPE => {
@@ -269,5 +285,24 @@ fn decode_all<'a, T: Deserialize<'a>>(what: &'static str, from: &'a [u8]) -> Res
     match postcard::take_from_bytes(from) {
         Ok((value, [])) => Ok(value),
         _ => Err(WireError::Undecodable { what, len: from.len() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notices_have_the_documented_bytes() {
+        let missed = Notice::Missed { stream: 5, next: 300 };
+        for (notice, bytes) in
+            [(Notice::View(Version(7)), &[9, 0, 7][..]), (missed, &[9, 1, 5, 0xac, 2])]
+        {
+            let encoded = LaneFrame::Notice(notice).encode_plain().unwrap();
+            assert_eq!(encoded, bytes);
+            assert!(
+                matches!(LaneFrame::decode(encoded), Ok(LaneFrame::Notice(found)) if found == notice)
+            );
+        }
     }
 }

@@ -18,7 +18,7 @@ pub(crate) use control::{Closed, Control, Credit, Hello, ReceiverKind, Refusal, 
 pub(crate) use features::Features;
 pub(crate) use heartbeat::Heartbeat;
 pub(crate) use lane::{
-    Attach, Chunk, DataHeader, HEADER, LaneFrame, MessageType, TypeSchema, Want,
+    Attach, Chunk, DataHeader, HEADER, LaneFrame, MessageType, Notice, TypeSchema, Want,
 };
 pub(crate) use record::{
     Flags, RECORD_HEADER, Record, Records, check_headers, put_record_header, withdraw_record,

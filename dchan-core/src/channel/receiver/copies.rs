@@ -8,19 +8,14 @@ use super::Receiver;
 use crate::{
     NodeId,
     channel::decode::Item,
+    inbox::{MOST_STREAMS, Stream},
     lane::{CopyMark, ReceiptCell, SlotId},
 };
-
-/// From how many routers a receiver counts broadcasts. With more, it forgets those with the oldest lanes.
-const MOST_STREAMS: usize = 4096;
-
-/// The broadcasts of one router, which are numbered together: its node, and the [stream](CopyMark::stream).
-type Stream = (NodeId, u64);
 
 /// The broadcasts that a receiver has had.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    /// The stream of each lane.
+    /// The stream of each lane. With more than [`MOST_STREAMS`], those with the oldest lanes are forgotten.
     lanes: BTreeMap<SlotId, Stream>,
     /// The number of the next broadcast of each stream.
     next: BTreeMap<Stream, u64>,
@@ -38,6 +33,14 @@ impl Copies {
         }
     }
 
+    /// Counts the broadcasts of a stream as missed that are between its last one and the number `next`.
+    fn skip_to(&mut self, stream: Stream, next: u64) {
+        if let Some(known) = self.next.get_mut(&stream) {
+            self.missed = self.missed.saturating_add(next.saturating_sub(*known));
+            *known = next.max(*known);
+        }
+    }
+
     /// Counts a copy that has a mark. Returns whether the receiver must get it: not if it has had that one or a newer one,
     /// and is only taken for a new receiver.
     fn on_marked(&mut self, lane: SlotId, from: NodeId, mark: CopyMark) -> bool {
@@ -47,28 +50,44 @@ impl Copies {
             // The node of an honest peer never does this.
             self.next.remove(&before);
         }
-        let next = self.next.entry(stream).or_insert(number);
-        if is_late && (number < *next || time.is_some_and(|time| time <= self.newest)) {
-            *next = number.saturating_add(1).max(*next);
-            return false;
+        let is_known = self.next.get(&stream).is_some_and(|next| number < *next);
+        let is_needed = !is_late || !is_known && time.is_none_or(|time| time > self.newest);
+        let next = number.saturating_add(1);
+        if is_needed {
+            self.skip_to(stream, number);
+            self.next.insert(stream, next);
+            self.newest = self.newest.max(time.unwrap_or_default());
+        } else {
+            self.skip_to(stream, next);
+            self.next.entry(stream).or_insert(next);
         }
-        self.missed = self.missed.saturating_add(number.saturating_sub(*next));
-        *next = number.saturating_add(1);
-        self.newest = self.newest.max(time.unwrap_or_default());
         if self.lanes.len() > MOST_STREAMS
             && let Some((_, oldest)) = self.lanes.pop_first()
             && !self.lanes.values().any(|stream| *stream == oldest)
         {
             self.next.remove(&oldest);
         }
-        true
+        is_needed
     }
 }
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Returns how many broadcasts were [missed](crate::Delivery::missed) before the last message, and have not been told
-    /// yet, by this or by [`recv_delivery`](Self::recv_delivery).
+    /// Returns how many broadcasts were [missed](crate::Delivery::missed) and have not been told yet, by this or by
+    /// [`recv_delivery`](Self::recv_delivery). Those after the last message count, too, as soon as their sending node has
+    /// learnt that this receiver has taken all of its messages: after a round trip and up to one heartbeat (250 ms).
     pub fn take_missed(&mut self) -> u64 {
+        if let Some(copies) = &mut self.copies {
+            self.inbox
+                .missed
+                .take()
+                .into_iter()
+                .for_each(|(stream, next)| copies.skip_to(stream, next));
+        }
+        self.take_missed_before()
+    }
+
+    /// As [`take_missed`](Self::take_missed), without those after the last message.
+    pub(super) fn take_missed_before(&mut self) -> u64 {
         self.copies.as_mut().map_or(0, |copies| std::mem::take(&mut copies.missed))
     }
 }

@@ -23,11 +23,15 @@ impl<T: Serialize + Clone + Send + 'static> Sender<T> {
     ///
     /// Waits until each receiver can take one more message, and so for the slowest. All of them get the broadcasts of
     /// one node in the same order, and each gets them in order with the other messages of this sender. A receiver that
-    /// this node has never reached is left out.
+    /// this node has never reached is left out, and so is one without room whose process has ended.
+    ///
+    /// A receiver gets the broadcast if it was opened before by this node, or by a node that has sent a message, a call or
+    /// an answer to this one since. The broadcast waits up to 2 s for the membership view to have such a receiver.
     ///
     /// A copy is for one receiver: if that leaves before it has taken the copy, no other one gets it, whatever the
-    /// options of the sender. [`flush`](Self::flush) waits for the copies. It reports those whose receiver's process was
-    /// lost, and not those whose receiver was closed.
+    /// options of the sender. [`flush`](Self::flush) waits for the copies, except those for receivers that
+    /// [may miss](crate::OpenReceiver::may_miss) some. It reports those whose receiver's process was lost, and not those
+    /// whose receiver was closed.
     ///
     /// # Errors
     ///

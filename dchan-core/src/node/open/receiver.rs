@@ -197,7 +197,10 @@ impl Inner {
             applied = self.membership.apply(vec![change]) => applied,
             () = self.shared.stopping.cancelled() => return Err(OpenError::NodeStopped),
         };
-        applied?;
+        let version = applied?;
+        if !inbox.read(|core| core.is_worker()) {
+            self.shared.view_sync.on_opened(version);
+        }
         self.registered.lock().insert(inbox.id);
         if !self.shared.view.borrow().receivers.contains_key(&inbox.key()) {
             // The receiver may have been removed from the view before it was in `registered`.

@@ -120,3 +120,28 @@ async fn a_receiver_gets_a_value_again_only_if_it_is_newer() {
         assert_eq!(seen, if newer { vec![2] } else { Vec::new() });
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_that_may_miss_some_ends_with_the_last_value() {
+    const LAST: u64 = 3000;
+    for is_local in [false, true] {
+        let (_network, a, b) = two().await;
+        let at = if is_local { &a } else { &b };
+        let mut receiver = at.receiver::<u64>("settings").capacity(4).may_miss().await.unwrap();
+        let settings = publisher(&a).await;
+        for n in 1..=LAST {
+            soon("a broadcast", settings.broadcast(n)).await.unwrap();
+        }
+        soon("flush", settings.flush()).await.unwrap();
+        let (mut last, mut missed) = (0, 0);
+        while let Ok(next) = timeout(Duration::from_secs(5), receiver.recv_delivery()).await {
+            let next = next.unwrap().unwrap();
+            assert_eq!(next.value, last + next.missed + 1);
+            (last, missed) = (next.value, missed + next.missed);
+        }
+        assert!(last == LAST && missed > 1000, "{last}, {missed} missed");
+        assert_eq!(receiver.take_missed(), 0);
+        let ledger = settings.ledger();
+        assert!(ledger.balances() && ledger.in_flight == 0, "{ledger}");
+    }
+}

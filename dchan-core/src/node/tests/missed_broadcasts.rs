@@ -7,6 +7,7 @@ use tokio::{
 };
 
 use super::{broadcasts::Cluster, jobs::soon, *};
+use crate::wire::Features;
 
 /// Takes broadcasts, which are numbered without gaps, and checks that each tells what is missing. Ends when none has come
 /// for two minutes. Returns the last number, and how many were missed.
@@ -102,4 +103,93 @@ async fn a_tap_counts_what_it_has_missed() {
     soon("a broadcast", sender.broadcast(9001)).await.unwrap();
     let (last, missed) = tap.await.unwrap();
     assert!(last == 9001 && missed > 100, "{last} {missed}");
+}
+
+/// Takes messages until none has come for five seconds. Returns their number.
+async fn drain(receiver: &mut Receiver<u64>) -> u64 {
+    let mut taken = 0;
+    while let Ok(next) = timeout(Duration::from_secs(5), receiver.recv()).await {
+        taken += u64::from(next.unwrap().is_some());
+    }
+    taken
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_missed_broadcasts_are_counted_without_a_further_message() {
+    const BURST: u64 = 3000;
+    for (is_local, is_tap) in [(false, false), (true, false), (false, true), (true, true)] {
+        let (_network, a, b) = two().await;
+        let at = if is_local { &a } else { &b };
+        let opening = if is_tap { at.tap::<u64>("n") } else { at.receiver("n").may_miss() };
+        let mut receiver = opening.capacity(4).await.unwrap();
+        let sender = a.sender::<u64>("n").await.unwrap();
+        for _ in 0..2 {
+            for n in 0..BURST {
+                soon("a broadcast", sender.broadcast(n)).await.unwrap();
+            }
+            let (taken, missed) = (drain(&mut receiver).await, receiver.take_missed());
+            assert!(taken + missed == BURST && missed > 0, "{taken} taken, {missed} missed");
+        }
+        soon("a broadcast", sender.broadcast(0)).await.unwrap();
+        let next = soon("a message", receiver.recv_delivery()).await.unwrap().unwrap();
+        assert_eq!(next.missed, 0, "none is counted twice");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_of_an_earlier_release_learns_of_missed_broadcasts_with_the_next_one() {
+    let (_network, a, b) = two().await;
+    b.inner().shared.features.set(Features::OURS.without(Features::NOTICES)).unwrap();
+    let mut receiver = b.receiver::<u64>("n").capacity(4).may_miss().await.unwrap();
+    let sender = a.sender::<u64>("n").await.unwrap();
+    for n in 0..3000 {
+        soon("a broadcast", sender.broadcast(n)).await.unwrap();
+    }
+    let taken = drain(&mut receiver).await;
+    assert_eq!(receiver.take_missed(), 0, "it cannot decode the notice");
+    soon("a broadcast", sender.broadcast(0)).await.unwrap();
+    let next = soon("a message", receiver.recv_delivery()).await.unwrap().unwrap();
+    assert_eq!(taken + next.missed, 3000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_waits_for_no_copy_that_may_be_missed_but_for_other_messages() {
+    for is_local in [false, true] {
+        let (_network, a, b) = two().await;
+        let at = if is_local { &a } else { &b };
+        let sender = a.sender::<u64>("n").keep_last().await.unwrap();
+        soon("a broadcast", sender.broadcast(0)).await.unwrap();
+        let mut receiver = at.receiver::<u64>("n").capacity(10).may_miss().await.unwrap();
+        sender.wait_for_receivers(1).await.unwrap();
+        soon("a broadcast", sender.broadcast(1)).await.unwrap();
+        soon("flush", sender.flush()).await.unwrap();
+
+        soon("room", sender.send(2)).await.unwrap();
+        soon("a broadcast", sender.broadcast(3)).await.unwrap();
+        let mut flush = std::pin::pin!(sender.flush());
+        for expected in 0..=2 {
+            assert!(
+                timeout(Duration::from_secs(5), &mut flush).await.is_err(),
+                "before {expected}"
+            );
+            assert_eq!(soon("a message", receiver.recv()).await, Ok(Some(expected)));
+        }
+        soon("flush", flush).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_only_briefly_for_copies_that_may_be_missed() {
+    for is_tap in [false, true] {
+        let (_network, a, b) = two().await;
+        let opening = if is_tap { b.tap::<u64>("n") } else { b.receiver("n").may_miss() };
+        let mut receiver = opening.capacity(4).await.unwrap();
+        let sender = a.sender::<u64>("n").await.unwrap();
+        for n in 0..100 {
+            soon("a broadcast", sender.broadcast(n)).await.unwrap();
+        }
+        let stopped = timeout(Duration::from_secs(2), a.shutdown()).await;
+        stopped.expect("the shutdown waits").unwrap();
+        assert_eq!(drain(&mut receiver).await, 4, "what has arrived is delivered");
+    }
 }

@@ -1,7 +1,7 @@
 //! Whether a lane may accept one more message, and what it lacks if not.
 
 use super::OutLaneState;
-use crate::lane::Volume;
+use crate::{lane::Volume, wire::Notice};
 
 /// How many unsent bytes a lane may add before its connection must count them: at least this, or half of those that it
 /// has.
@@ -78,7 +78,7 @@ impl OutLaneState {
     /// before it is covered: other messages may go ahead all the time.
     pub(crate) fn admit_copy_or_ask(&mut self) -> bool {
         let lacks_credit = self.admission() == Err(Missing::Credit);
-        if lacks_credit && self.lane.is_open() && self.lane.covers(self.copied) {
+        if lacks_credit && self.lane.is_open() && self.lane.covers(self.copied.end()) {
             self.lane.request_credit();
             return true;
         }
@@ -98,7 +98,20 @@ impl OutLaneState {
 
     /// Records that the message which was accepted last is a copy of a broadcast.
     pub(crate) fn on_copied(&mut self) {
-        self.copied = self.lane.accepted();
+        self.copied.on_copy(self.lane.accepted());
+    }
+
+    /// The number of the message after the last one that is no copy of a broadcast.
+    pub(crate) fn end_of_others(&self) -> u64 {
+        self.copied.end_of_others(self.lane.accepted().messages)
+    }
+
+    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`. Does
+    /// nothing while messages are unsettled: the receiver must have counted its last one.
+    pub(crate) fn tell_missed(&mut self, stream: u64, next: u64) {
+        if self.lane.is_attached() && self.lane.is_open() && self.lane.unsettled() == 0 {
+            self.slot.tell_missed(self.lane.id, Notice::Missed { stream, next });
+        }
     }
 
     /// Whether the lane has credit for more than `others` messages, as far as [`count_credit`](Self::count_credit) has

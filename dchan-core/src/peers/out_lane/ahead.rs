@@ -1,4 +1,4 @@
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use tokio::sync::Semaphore;
 
@@ -12,6 +12,8 @@ pub(crate) struct Ahead {
     /// The number of the broadcast after the last one that has gone into the lane. 0: none did. Changed under the lock of
     /// the router's state.
     pub(crate) next_copy: AtomicU64,
+    /// The receiver may have missed the last broadcast. Changed under the same lock.
+    pub(crate) has_missed: AtomicBool,
 }
 
 impl Default for Ahead {
@@ -20,6 +22,7 @@ impl Default for Ahead {
             next: Semaphore::new(1),
             line_served: AtomicU64::new(0),
             next_copy: AtomicU64::new(0),
+            has_missed: AtomicBool::new(false),
         }
     }
 }

@@ -1,8 +1,10 @@
 use std::sync::{Arc, Weak};
 
 use crate::{
+    Frame, LaneId, Version,
     lane::Epoch,
     link::{Backlog, Outbox, ReadyLane},
+    wire::{Features, LaneFrame, Notice},
 };
 
 /// What a sending lane knows of the connection that it sends through. Guarded by the lock of the lane.
@@ -24,6 +26,10 @@ pub(super) struct ConnectionSlot {
     counted: u64,
     /// The lane waits for the outbox to report room.
     pub(super) waits_for_room: bool,
+    /// The last [`Notice::View`] that the peer has got in this lane, or has not needed.
+    told_view: Version,
+    /// The last [`Notice::Missed`].
+    told_missed: Option<Notice>,
 }
 
 impl ConnectionSlot {
@@ -67,6 +73,26 @@ impl ConnectionSlot {
         std::mem::replace(&mut self.counted, unsent)
     }
 
+    /// The frame that must precede the next messages of the lane, so that the peer waits for this version of the
+    /// membership view. `None` if the peer has that version, was told of it, or does not understand notices.
+    #[inline]
+    pub(super) fn view_notice(&mut self, lane: LaneId, version: Version) -> Option<Frame> {
+        if std::mem::replace(&mut self.told_view, version) >= version {
+            return None;
+        }
+        let outbox = self.outbox.upgrade().filter(|outbox| outbox.peer_view() < version)?;
+        notice_frame(&outbox, lane, Notice::View(version))
+    }
+
+    /// Queues a notice of missed broadcasts, unless it is the last one again or the peer does not understand notices.
+    pub(super) fn tell_missed(&mut self, lane: LaneId, missed: Notice) {
+        if self.told_missed.replace(missed) != Some(missed)
+            && let Some(outbox) = self.outbox.upgrade()
+        {
+            outbox.frames(notice_frame(&outbox, lane, missed));
+        }
+    }
+
     /// Asks the outbox to call [`ReadyLane::on_room`] when the connection has room.
     pub(super) fn wait_for_room(&mut self, lane: Weak<dyn ReadyLane>) {
         if !std::mem::replace(&mut self.waits_for_room, true)
@@ -87,4 +113,12 @@ impl ConnectionSlot {
     pub(super) fn on_credit_used(&mut self) {
         self.admitted = false;
     }
+}
+
+/// Encodes a notice. `None` if the peer does not understand it.
+fn notice_frame(outbox: &Outbox, lane: LaneId, notice: Notice) -> Option<Frame> {
+    let payload = LaneFrame::Notice(notice)
+        .encode_plain()
+        .filter(|_| outbox.features().has(Features::NOTICES))?;
+    Some(Frame::new(lane, payload))
 }

@@ -28,6 +28,12 @@ impl ReadyLane for OutLane {
         if state.slot.epoch != epoch {
             return Polled::default();
         }
+        if state.lane.is_attached()
+            && state.lane.unsent().messages > 0
+            && let Some(notice) = state.slot.view_notice(self.id, self.view_sync.opened())
+        {
+            batch.push(notice);
+        }
         let before = state.lane.sent();
         let more = state.lane.poll(epoch, batch, budget);
         let waits = if more { state.lane.unsent_bytes() } else { 0 };

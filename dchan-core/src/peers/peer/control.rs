@@ -145,6 +145,7 @@ impl Peer {
         drop(state);
         if let Some(outbox) = self.outbox_of(epoch) {
             round_trip.inspect(|took| outbox.on_heartbeat(*took));
+            outbox.on_peer_view(heartbeat.version);
             if outbox.on_features(features.without(Features::IDLE)) {
                 debug!(peer = %self.id, features = ?outbox.features(), "the peer announced its features");
                 self.announce_features(epoch);

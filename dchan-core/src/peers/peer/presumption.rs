@@ -268,6 +268,12 @@ impl Peer {
         });
     }
 
+    /// Has this node find out soon whether the peer's port is open to it, so that it can tell later that the process is
+    /// [lost](Self::is_lost).
+    pub(crate) fn watch_port(&self) {
+        self.state.lock().has_watched_lanes = true;
+    }
+
     /// Whether a receiver or a shutdown waits for the peer or for its end, and a closed port would show that.
     pub(super) fn must_notice_loss(&self, state: &PeerState) -> bool {
         let is_watched = state.has_watched_lanes && state.port == Port::Open;

@@ -68,32 +68,32 @@ impl Router {
         state.kept.replace(Arc::new(KeptValue { value, bytes, headers, mark }))
     }
 
-    /// Gives the last broadcast to receivers that have come since. Called when a lane was opened or answered, without
-    /// any lock.
+    /// Gives the last broadcast to receivers that have come since or have missed it, if they have room. Called without any
+    /// lock.
     pub(in crate::router) fn give_kept(&self) {
         while self.has_kept.load(Ordering::Acquire) {
             let (kept, count) = {
                 let state = self.state.lock();
-                let count = state.lanes.values().filter(|route| route.lacks_copies()).count();
-                (state.kept.clone(), count)
+                (state.kept.clone(), state.ready_for_kept().count())
             };
-            let Some(kept) = kept.filter(|_| count > 0) else { return };
+            let Some(kept) = kept.filter(|_| count > 0) else { break };
             let mut copies: Vec<_> = (0..count).map(|_| kept.copy()).collect();
             let mut state = self.state.lock();
             if !state.kept.as_ref().is_some_and(|now| Arc::ptr_eq(now, &kept)) {
                 continue;
             }
-            let lacking: Vec<_> =
-                state.lanes.values().filter(|route| route.lacks_copies()).cloned().collect();
+            let lacking: Vec<_> = state.ready_for_kept().cloned().collect();
             for route in lacking {
                 let Some(copy) = copies.pop() else { break };
                 if self.put_kept(&route, copy) {
                     state.retired.accepted += 1;
-                    route.ahead().next_copy.store(kept.mark().number + 1, Ordering::Relaxed);
+                    route.on_copied(kept.mark());
                 }
             }
-            drop(state);
-            return self.routes.load().iter().for_each(Route::run_deferred_effects);
+            break;
+        }
+        if self.has_kept.load(Ordering::Acquire) {
+            self.routes.load().iter().for_each(Route::run_deferred_effects);
         }
     }
 
@@ -101,23 +101,41 @@ impl Router {
     fn put_kept(&self, route: &Route, copy: Requeued) -> bool {
         match route {
             Route::Remote(lane) => lane.update(|out| {
-                let is_put = out.admit_copy_or_ask()
-                    && out.lane.accept_requeued(&copy, self.max_message).is_ok();
+                let is_put =
+                    out.lane.is_open() && out.lane.accept_requeued(&copy, self.max_message).is_ok();
                 if is_put {
                     out.on_copied();
                     out.on_more();
                 }
                 is_put
             }),
-            Route::Local(lane) => lane.admit_copy_or_ask() && lane.put_requeued(copy).is_ok(),
+            Route::Local(lane) => lane.put_kept(copy).is_ok(),
         }
     }
 }
 
+impl State {
+    /// The lanes that lack the kept broadcast, and may accept it now. Those without room request credit.
+    fn ready_for_kept(&self) -> impl Iterator<Item = &Route> {
+        self.lanes.values().filter(|route| self.lacks_kept(route) && route.admit_kept_or_ask())
+    }
+
+    /// Whether the lane leads to a receiver that has answered, and has had neither the kept broadcast nor a later one.
+    pub(super) fn lacks_kept(&self, route: &Route) -> bool {
+        let next = route.ahead().next_copy.load(Ordering::Relaxed);
+        let is_behind = self.kept.as_ref().is_some_and(|kept| next <= kept.mark().number);
+        is_behind && route.has_answered() && route.is_open() && !route.leads_to_worker()
+    }
+}
+
 impl Route {
-    /// Whether the lane leads to a plain receiver that has answered, and has had no copy of a broadcast yet.
-    fn lacks_copies(&self) -> bool {
-        let is_new = self.ahead().next_copy.load(Ordering::Relaxed) == 0;
-        is_new && self.has_answered() && self.is_open() && !self.leads_to_worker()
+    /// Whether the lane may accept the kept broadcast. The first copy of a lane always goes ahead of the credit.
+    fn admit_kept_or_ask(&self) -> bool {
+        let is_first = self.ahead().next_copy.load(Ordering::Relaxed) == 0;
+        if !is_first && self.may_miss() {
+            self.admit_missable_or_ask()
+        } else {
+            self.admit_ahead_or_ask()
+        }
     }
 }

@@ -1,9 +1,16 @@
 //! Copies of broadcasts for a receiver in the same process.
 
+use std::sync::{Arc, atomic::Ordering};
+
 use serde::Serialize;
 
 use super::LocalLane;
-use crate::{router::LocalItem, wire::ReceiverKind};
+use crate::{
+    inbox::Stream,
+    lane::Requeued,
+    router::{LocalItem, Route, Router},
+    wire::ReceiverKind,
+};
 
 impl LocalLane {
     /// What the receiver is.
@@ -27,7 +34,7 @@ impl LocalLane {
     /// [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
     pub(in crate::router) fn admit_copy_or_ask(&self) -> bool {
         self.inbox.with_deferred_effects(|core| {
-            let is_covered = core.covers_local(self.slot, *self.copied.lock());
+            let is_covered = core.covers_local(self.slot, self.copied.lock().end());
             let admits = self.free(core) > 0 || is_covered;
             if !admits {
                 core.request_local_credit(self.slot);
@@ -47,8 +54,41 @@ impl LocalLane {
                 return Err(item);
             }
             self.append(core, item);
-            *self.copied.lock() = core.local_received(self.slot);
+            self.copied.lock().on_copy(core.local_received(self.slot));
             Ok(())
         })
+    }
+
+    /// As [`put_copy`](Self::put_copy), for the kept broadcast.
+    pub(in crate::router) fn put_kept(&self, copy: Requeued) -> Result<(), Box<Requeued>> {
+        self.inbox.with_deferred_effects(|core| {
+            self.put_requeued_in(core, copy)?;
+            self.copied.lock().on_copy(core.local_received(self.slot));
+            Ok(())
+        })
+    }
+
+    /// The number of the message after the last one that is no copy of a broadcast.
+    pub(in crate::router) fn end_of_others(&self) -> u64 {
+        self.inbox
+            .read(|core| self.copied.lock().end_of_others(core.local_received(self.slot).messages))
+    }
+
+    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`. Returns
+    /// `false`, and does nothing, while messages are unsettled: the receiver must have counted its last one.
+    pub(in crate::router) fn tell_missed(&self, stream: Stream, next: u64) -> bool {
+        let is_settled = self.ledger().in_flight == 0;
+        if is_settled {
+            self.inbox.missed.record(stream, next);
+        }
+        is_settled
+    }
+
+    /// Lets the receiver [catch up](Router::catch_up) if it has missed the last broadcast.
+    #[inline]
+    pub(super) fn catch_up(self: &Arc<Self>, router: &Router) {
+        if self.ahead.has_missed.load(Ordering::Acquire) {
+            router.catch_up(&Route::Local(self.clone()));
+        }
     }
 }

@@ -19,6 +19,7 @@ impl LocalSender for Handle {
             let Some(router) = lane.router.upgrade() else { return };
             router.place_requeued();
             lane.credit_changed(&router);
+            lane.catch_up(&router);
         }
     }
 
@@ -65,6 +66,7 @@ impl LocalSender for Handle {
         if let Some(router) = lane.router.upgrade() {
             router.on_settled();
             lane.credit_changed(&router);
+            lane.catch_up(&router);
         }
     }
 

@@ -54,7 +54,7 @@ impl Router {
         let mut state = self.state.lock();
         let target = |route: &Route| {
             route.settle_early();
-            LaneTarget { route: route.clone(), settled: route.accepted() }
+            LaneTarget { route: route.clone(), settled: route.flush_target() }
         };
         let lanes = state.all().map(target).collect();
         let State { requeued, delayed, .. } = &mut *state;

@@ -1,0 +1,124 @@
+//! Causal consistency between opening a receiver and broadcasts (protocol rule 39).
+//!
+//! The membership view reaches nodes at different times, so a message may arrive before the view has a receiver that
+//! its sending node had opened earlier. That node therefore names the version with its newest receiver, and broadcasts
+//! wait until the routers have lanes for this version.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
+
+use crate::{NodeId, Version};
+
+/// How long broadcasts wait for a version. This node may be cut off from the founders, and a peer may name a version
+/// that does not exist.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// With so many peers, those for which no broadcast waits are forgotten.
+const PURGE_AT: usize = 1024;
+
+/// The versions of the membership view that this node needs, and the one that it has.
+#[derive(Debug, Default)]
+pub(crate) struct ViewSync {
+    /// The version with the newest receiver of this node.
+    opened: AtomicU64,
+    /// The version that all routers have.
+    applied: watch::Sender<Version>,
+    required: Mutex<BTreeMap<NodeId, Required>>,
+}
+
+/// The versions that one peer has named and the routers lack.
+#[derive(Clone, Copy, Debug)]
+struct Required {
+    /// Once its deadline has passed, no broadcast waits for any version of this peer until this one is there.
+    oldest: AwaitedView,
+    newest: AwaitedView,
+}
+
+/// A version of the membership view that a broadcast waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AwaitedView {
+    pub(crate) version: Version,
+    deadline: Instant,
+}
+
+impl AwaitedView {
+    fn new(version: Version) -> Self {
+        Self { version, deadline: Instant::now() + TIMEOUT }
+    }
+}
+
+impl Required {
+    /// Forgets the versions up to `applied`. Returns whether others are left.
+    fn advance(&mut self, applied: Version) -> bool {
+        if self.oldest.version <= applied {
+            self.oldest = self.newest;
+        }
+        self.newest.version > applied
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.oldest.deadline <= Instant::now()
+    }
+}
+
+impl ViewSync {
+    /// Records that this node has opened a receiver, which the view has from `version` on.
+    pub(crate) fn on_opened(&self, version: Version) {
+        self.opened.fetch_max(version.0, SeqCst);
+    }
+
+    /// The version that peers need in order to know all receivers of this node.
+    pub(crate) fn opened(&self) -> Version {
+        Version(self.opened.load(SeqCst))
+    }
+
+    /// Records that a peer has opened a receiver, which the view has from `version` on.
+    pub(crate) fn on_required(&self, peer: NodeId, version: Version) {
+        let applied = self.applied();
+        if version <= applied {
+            return;
+        }
+        let (new, mut required) = (AwaitedView::new(version), self.required.lock());
+        if required.len() >= PURGE_AT {
+            required.retain(|_, known| known.advance(applied) && !known.is_overdue());
+        }
+        let known = required.entry(peer).or_insert(Required { oldest: new, newest: new });
+        if version > known.newest.version {
+            known.newest = new;
+        }
+    }
+
+    /// Records that all routers have lanes to the receivers of this version.
+    pub(crate) fn on_applied(&self, version: Version) {
+        self.applied.send_replace(version);
+    }
+
+    /// The version that a broadcast which begins now must wait for. `None` if the routers have it. `current`: the version
+    /// of this node's view.
+    pub(crate) fn awaited(&self, current: Version) -> Option<AwaitedView> {
+        let (applied, mut required) = (self.applied(), self.required.lock());
+        required.retain(|_, known| known.advance(applied));
+        let named = required.values().filter(|known| !known.is_overdue()).map(|known| known.newest);
+        named.chain((current > applied).then(|| AwaitedView::new(current))).max()
+    }
+
+    /// Waits until the routers have this version. Returns `false` if its deadline passes before.
+    pub(crate) async fn wait_for(&self, awaited: AwaitedView) -> bool {
+        let mut applied = self.applied.subscribe();
+        let applied = applied.wait_for(|version| *version >= awaited.version);
+        timeout_at(awaited.deadline, applied).await.is_ok()
+    }
+
+    fn applied(&self) -> Version {
+        *self.applied.borrow()
+    }
+}
