@@ -131,3 +131,43 @@ async fn a_shutdown_that_is_dropped_frees_the_data_directory() {
     again.shutdown().await.unwrap();
     drop(kept);
 }
+
+/// The processor time of all threads of this process, in clock ticks.
+#[cfg(target_os = "linux")]
+fn processor_ticks() -> u64 {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
+    // `utime` and `stime` are the fields 14 and 15. The name, in parentheses, is the second.
+    let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
+    fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+}
+
+/// Each channel has a receiver on one of three nodes, and a sender on the next.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "measures processor time: run it alone. DCHAN_CHANNELS sets another number than 100,000"]
+#[expect(clippy::print_stderr, reason = "the figures of the measurement")]
+async fn the_last_of_many_channels_cost_no_more_to_open_than_the_first() {
+    use futures::StreamExt;
+
+    let total = std::env::var("DCHAN_CHANNELS").map_or(100_000, |count| count.parse().unwrap());
+    let first = Node::builder("127.0.0.1:0").start().await.unwrap();
+    let join =
+        async || Node::builder("127.0.0.1:0").peers([first.addr()]).join().start().await.unwrap();
+    let nodes = [join().await, join().await, first];
+    let open = async |user: usize| {
+        let name = format!("user {user}");
+        let receiver = nodes[user % 3].receiver::<u64>(&name).await.unwrap();
+        let sender = nodes[(user + 1) % 3].sender::<u64>(&name).await.unwrap();
+        sender.wait_for_receivers(1).await.unwrap();
+        (sender, receiver)
+    };
+    let (mut channels, mut ticks) = (Vec::with_capacity(total), Vec::new());
+    for tenth in 0..10 {
+        let (users, before) = (tenth * total / 10..(tenth + 1) * total / 10, processor_ticks());
+        let opening = futures::stream::iter(users).map(&open).buffer_unordered(16);
+        channels.extend(opening.collect::<Vec<_>>().await);
+        ticks.push(processor_ticks() - before);
+    }
+    eprintln!("clock ticks for each tenth of {total} channels: {ticks:?}");
+    assert!(2 * ticks[9] <= 3 * ticks[0], "{ticks:?}");
+}

@@ -10,6 +10,7 @@ mod in_place;
 mod missed;
 mod source;
 mod undecodable;
+mod undecodable_index;
 
 use std::{
     collections::VecDeque,
@@ -40,6 +41,7 @@ pub(crate) use self::{
     missed::{MOST_STREAMS, MissedNotices, Stream},
     source::{AckUrgency, LocalSender, Source, Upstream},
     undecodable::{DecodeError, UndecodableMessages},
+    undecodable_index::UndecodableIndex,
 };
 
 /// The messages that have arrived for one receiver, and the lanes that they come through.

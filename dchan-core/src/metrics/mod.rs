@@ -13,7 +13,7 @@ use crate::{Addr, Ledger, MembershipStatus, Namespace, NodeId, Version};
 
 pub use call_times::CallCounts;
 pub(crate) use call_times::CallTimes;
-pub(crate) use counters::{NodeCounters, PeerCounters};
+pub(crate) use counters::{NodeCounters, PeerCounters, Tally};
 pub use round_trips::{Histogram, RoundTrips};
 
 /// The metrics of a node at one moment: see [`Node::metrics`](crate::Node::metrics).

@@ -22,15 +22,12 @@ impl Node {
         self.inner().metrics()
     }
 
-    /// How often peers have violated the protocol within established connections, by kind. Test clusters check that
-    /// this is empty.
+    /// Returns a function that tells how often peers have violated the protocol within established connections, by kind. It
+    /// does not keep the node. Test clusters check that there are no violations.
     #[doc(hidden)]
-    pub fn violations(&self) -> BTreeMap<&'static str, u64> {
-        let mut counts = self.inner().shared.counters.breaches.read();
-        counts.retain(|name, _| {
-            Breach::ALL.iter().any(|kind| kind.is_violation() && kind.name() == *name)
-        });
-        counts
+    pub fn violations(&self) -> Box<dyn Fn() -> BTreeMap<&'static str, u64> + Send + Sync> {
+        let violations = self.inner().shared.violations.clone();
+        Box::new(move || violations.read())
     }
 }
 

@@ -36,6 +36,8 @@ pub(super) struct InLanes {
     entries: BTreeMap<LaneId, InEntry>,
     /// The number of open lanes to each receiver.
     live: HashMap<ReceiverId, usize>,
+    /// Their sum, which each heartbeat needs.
+    all_live: usize,
     /// The size of the lists of closed lanes, in bytes.
     listed: usize,
     /// Lanes whose sending node has not answered a request.
@@ -83,8 +85,7 @@ impl InLanes {
 
     /// The number of open lanes, and of closed ones.
     pub(super) fn count(&self) -> (usize, usize) {
-        let live = self.live.values().sum();
-        (live, self.entries.len() - live)
+        (self.all_live, self.entries.len() - self.all_live)
     }
 
     /// The entry of a lane that the peer names in the connection `epoch`. `None` if the lane was never opened, or was
@@ -125,6 +126,7 @@ impl InLanes {
     ) -> bool {
         if self.is_current(epoch) {
             *self.live.entry(inbox.id).or_default() += 1;
+            self.all_live += 1;
             self.put(id, Some(InEntry::Live(inbox, slot)));
         }
         self.is_current(epoch)
@@ -262,6 +264,7 @@ impl InLanes {
             Some(InEntry::Live(inbox, _)) => {
                 if let Some(live) = self.live.get_mut(&inbox.id) {
                     *live -= 1;
+                    self.all_live -= 1;
                     if *live == 0 {
                         self.live.remove(&inbox.id);
                     }

@@ -24,8 +24,8 @@ use crate::{
     Addr, Config, Incarnation, LaneId, LinkState, Links, LogLimit, Me, NodeId, Question,
     ReceiverId, Timers, Transport, View,
     budget::Budget,
-    inbox::{FinishedJobs, InPlace, Inbox},
-    metrics::NodeCounters,
+    inbox::{FinishedJobs, InPlace, Inbox, UndecodableIndex},
+    metrics::{NodeCounters, Tally},
     wire::{Features, Hello, VERSION},
 };
 
@@ -53,6 +53,8 @@ pub(crate) struct Shared {
     /// Peers about which log lines were suppressed.
     pub(crate) noisy: Mutex<BTreeSet<NodeId>>,
     pub(crate) counters: NodeCounters,
+    /// The [violations](crate::Breach::is_violation) among the breaches. Test clusters read them after the node is gone.
+    pub(crate) violations: Arc<Tally>,
     pub(crate) span: Span,
     /// The name of a critical task that has ended before the node stopped.
     ended: Mutex<Option<&'static str>>,
@@ -66,6 +68,8 @@ pub(crate) struct Shared {
     /// Notified when it may be possible to remove a peer.
     pub(crate) idle: Notify,
     pub(crate) inboxes: Mutex<BTreeMap<ReceiverId, Arc<Inbox>>>,
+    /// Locked after `inboxes`.
+    pub(crate) undecodable: Mutex<UndecodableIndex>,
     /// What has become of the jobs of other processes' queues.
     pub(crate) finished_jobs: Arc<FinishedJobs>,
     /// The features that this node announces. Tests set those of older nodes.
@@ -105,11 +109,13 @@ impl Shared {
             log: LogLimit::default(),
             noisy: Mutex::default(),
             counters: NodeCounters::default(),
+            violations: Arc::default(),
             span,
             ended: Mutex::new(None),
             process_lost: Notify::new(),
             idle: Notify::new(),
             inboxes: Mutex::new(BTreeMap::new()),
+            undecodable: Mutex::default(),
             finished_jobs: Arc::default(),
             features: OnceLock::new(),
             next_lane: AtomicU64::new(LaneId::FIRST.0),

@@ -17,6 +17,9 @@ use crate::Node;
 #[cfg(feature = "queue")]
 use crate::queue::{FOR_ALL, QUEUES_TAG};
 
+/// If this variable is set, as in the tests of dchan itself, a test fails when one of its nodes has violated the protocol.
+const STRICT: &str = "DCHAN_TEST_STRICT";
+
 /// The process of a node, or its last one if that was killed.
 pub(super) struct Process {
     pub(super) node: Node,
@@ -118,6 +121,11 @@ impl Drop for Process {
         self.member.kill();
         self.node.abort();
         self.tasks.iter().chain(&self.removal).for_each(AbortHandle::abort);
+        let violations = self.node.violations()();
+        if !violations.is_empty() && std::env::var_os(STRICT).is_some() && !std::thread::panicking()
+        {
+            panic!("a peer of node {} has violated the protocol: {violations:?}", self.node.id());
+        }
     }
 }
 

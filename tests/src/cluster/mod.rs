@@ -7,6 +7,7 @@ mod proxy;
 mod slow;
 mod steps;
 mod usage;
+mod violations;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -17,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::seed;
 use net::{Net, Place};
+use violations::Violations;
 
 pub use calls::calls_keep_their_order;
 pub use net::Kind;
@@ -38,6 +40,7 @@ pub struct Cluster {
     /// The list, unless nodes have a membership of their own.
     pub list: Arc<StaticMembership>,
     net: Net,
+    violations: Arc<Violations>,
 }
 
 /// A place that a node can be started at.
@@ -68,13 +71,20 @@ impl Cluster {
 
     /// The same, with a seed that comes from elsewhere.
     pub fn with_seed(kind: Kind, real: Arc<dyn Transport>, seed: u64) -> Self {
-        Self { kind, seed, list: StaticMembership::new(), net: Net::new(kind, real, seed) }
+        let net = Net::new(kind, real, seed);
+        Self { kind, seed, list: StaticMembership::new(), net, violations: Arc::default() }
     }
 
     /// Another one of the same kind.
     pub fn again(other: &Self) -> Arc<Self> {
         let seed = other.seed.wrapping_add(1 << 32);
-        Arc::new(Self::with_seed(other.kind, other.net.real(), seed))
+        let violations = other.violations.clone();
+        Arc::new(Self { violations, ..Self::with_seed(other.kind, other.net.real(), seed) })
+    }
+
+    /// Lets the test provoke violations of the protocol. Otherwise [`run`] fails if any node has seen one.
+    pub fn expect_violations(&self) {
+        self.violations.expect();
     }
 
     /// A place for a node.
@@ -112,7 +122,8 @@ impl Cluster {
         (options.id, options.incarnation) = (id, incarnation);
         options.config.seed = self.seed.wrapping_add(id.0);
         set(&mut options.config);
-        Node::start(options, spot.place.transport.clone(), membership).await
+        let started = Node::start(options, spot.place.transport.clone(), membership).await;
+        started.inspect(|node| self.violations.watch(node))
     }
 
     /// Cuts the connections between two nodes.
@@ -157,7 +168,7 @@ impl Cluster {
     }
 }
 
-/// Runs a test, and says which seed it had if it fails or hangs.
+/// Runs a test, and says which seed it had if it fails or hangs. It also fails if a node has violated the protocol.
 pub async fn run<F: Future<Output = ()>>(cluster: Cluster, test: impl FnOnce(Arc<Cluster>) -> F) {
     struct Blame(u64);
     impl Drop for Blame {
@@ -174,7 +185,10 @@ pub async fn run<F: Future<Output = ()>>(cluster: Cluster, test: impl FnOnce(Arc
     // The long form of a test takes its time.
     let long = std::env::var("DCHAN_TEST_SECS").ok().and_then(|secs| secs.parse().ok());
     let limit = long.map_or(limit, Duration::from_secs);
+    let violations = cluster.violations.clone();
+    violations.begin();
     tokio::time::timeout(limit, test(Arc::new(cluster))).await.expect("the test ends in time");
+    violations.check();
 }
 
 /// Waits until something is so.

@@ -44,6 +44,7 @@ impl Pair {
     }
 
     pub(crate) async fn start_with(cluster: &Cluster, set: impl Fn(&mut Config)) -> Self {
+        cluster.expect_violations();
         let a = cluster.node().await;
         let b = cluster.node_with(&set).await;
         let oracle = Arc::new(Oracle::new());

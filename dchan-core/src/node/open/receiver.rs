@@ -174,12 +174,7 @@ impl Inner {
         let counter = self.next_receiver.fetch_add(1, Ordering::Relaxed);
         let id = ReceiverId { boot: self.shared.me.boot, counter };
         let max_message = self.shared.config.limits.message;
-        let counts_with = |other: &&Arc<Inbox>| {
-            other.namespace == namespace
-                || (other.namespace.is_unlisted() && namespace.is_unlisted())
-        };
-        let undecodable = inboxes.values().find(counts_with).map(|other| other.undecodable.clone());
-        let undecodable = undecodable.unwrap_or_default();
+        let undecodable = self.shared.undecodable.lock().of(&namespace);
         let inbox = Inbox::new(id, namespace, capacity, max_message, report_lost, undecodable);
         inboxes.insert(id, inbox.clone());
         Ok(inbox)

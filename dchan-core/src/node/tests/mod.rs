@@ -65,7 +65,7 @@ pub(crate) fn expect_violations() {
 impl Drop for Node {
     fn drop(&mut self) {
         if !std::thread::panicking() && !EXPECTS_VIOLATIONS.get() {
-            let violations = self.violations();
+            let violations = self.violations()();
             assert!(
                 violations.is_empty(),
                 "a peer of {self:?} has violated the protocol: {violations:?}"
@@ -340,6 +340,10 @@ async fn credit_that_rests_in_this_process_goes_to_a_sender_in_another() {
 #[tokio::test(start_paused = true)]
 #[should_panic = "has violated the protocol"]
 async fn a_violation_of_the_protocol_fails_a_test() {
-    let (_network, a, _b) = two().await;
-    a.inner().shared.counters.breaches.count(crate::Breach::Order.name());
+    let (_network, a, b) = two().await;
+    let _receiver = b.receiver::<u8>("n").await.unwrap();
+    let _sender = a.sender::<u8>("n").await.unwrap();
+    let (peer, unknown) = (a.inner().peers.peer(b.id(), None), crate::LaneId(9999));
+    peer.outbox().unwrap().control(crate::wire::Control::Stop(unknown));
+    peer.watch_up().changed().await.unwrap();
 }

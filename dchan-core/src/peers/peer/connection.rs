@@ -241,6 +241,9 @@ impl Peer {
     pub(in crate::peers) fn count_breach(&self, kind: Breach) {
         self.counters.protocol_errors.count(kind.name());
         self.shared.counters.breaches.count(kind.name());
+        if kind.is_violation() {
+            self.shared.violations.count(kind.name());
+        }
     }
 
     /// Logs the end of a connection: a warning only after a protocol violation. `has_left`: the peer has shut down.
