@@ -70,7 +70,7 @@ pub use metrics::{
     QueueMetrics, RetainedMetrics, RoundTrips, Traffic,
 };
 pub use node::{
-    ActivityKind, Health, JobOutcome, JobState, Node, NodeOptions, NotReady, OpenClient,
+    ActivityKind, Health, JobOutcome, JobState, LentJob, Node, NodeOptions, NotReady, OpenClient,
     OpenReceiver, OpenSender, OpenServer, OpenWorker, QueueSender, QueuedJob, ReceiverActivity,
     ShutdownError, StartError, TagError, WorkerActivity,
 };

@@ -19,7 +19,8 @@ use litemap::LiteMap;
 
 pub(crate) use self::work::{Arrived, JobBody, JobId, NextJob, Verdict};
 use super::{
-    Batch, Body, FinishedJobs, Inbox, LocalSender, Source, Upstream, announced_type::AnnouncedTypes,
+    Batch, Body, Inbox, LocalSender, QueueOutcomes, Source, Upstream,
+    announced_type::AnnouncedTypes,
 };
 use crate::{
     LaneId, NodeId,
@@ -77,7 +78,7 @@ pub(crate) struct Core {
     uncounted: work::Uncounted,
     activity: activity::Activity,
     /// Remembers the outcomes of jobs that queues keep.
-    finished: Option<Arc<FinishedJobs>>,
+    finished: Option<QueueOutcomes>,
 }
 
 /// The receiving end of a lane.

@@ -1,12 +1,17 @@
 //! The outcomes of jobs that a queue keeps until they are done.
 //!
-//! If the process of the queue ends, its next one asks what has become of the jobs that workers had.
+//! If the process of the queue ends, its next one asks what has become of the jobs that workers had. An id alone does not
+//! name a job: each queue has its own ids, and an id is free again when its job is over.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 
-use crate::{JobId, wire::NackReason};
+use crate::{JobId, Namespace, wire::NackReason};
 
 /// How many finished jobs are remembered. A queue that works has written their outcomes down long before.
 const DONE: usize = 64 * 1024;
@@ -19,29 +24,91 @@ pub(crate) struct FinishedJobs(Mutex<Finished>);
 
 #[derive(Debug, Default)]
 struct Finished {
-    done: VecDeque<JobId>,
-    failed: VecDeque<(JobId, NackReason)>,
+    done: VecDeque<(QueueKey, StampedJob)>,
+    failed: VecDeque<((QueueKey, StampedJob), NackReason)>,
+}
+
+/// The hash of the name of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct QueueKey(u64);
+
+/// A job within its queue.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StampedJob {
+    pub(crate) id: JobId,
+    /// Tells the job from earlier and later ones with its id. `None` from nodes of release 0.3.
+    pub(crate) stamp: Option<u64>,
+}
+
+/// Where the workers of one queue record their outcomes.
+#[derive(Debug)]
+pub(crate) struct QueueOutcomes {
+    all: Arc<FinishedJobs>,
+    queue: QueueKey,
+}
+
+/// The jobs that a queue asks for.
+pub(crate) struct AskedJobs {
+    /// `None` stands for any queue, as nodes of release 0.3 name none.
+    queue: Option<QueueKey>,
+    stamps: BTreeMap<JobId, Option<u64>>,
+}
+
+impl QueueKey {
+    fn of(queue: &Namespace) -> Self {
+        let mut hasher = DefaultHasher::new();
+        queue.hash(&mut hasher);
+        Self(hasher.finish())
+    }
 }
 
 impl FinishedJobs {
+    /// The part of this memory for the queue with that name.
+    pub(crate) fn of_queue(self: &Arc<Self>, queue: &Namespace) -> QueueOutcomes {
+        QueueOutcomes { all: self.clone(), queue: QueueKey::of(queue) }
+    }
+
+    /// Those of these jobs that were finished here, and how.
+    pub(crate) fn find(&self, asked: &AskedJobs) -> Vec<(JobId, Option<NackReason>)> {
+        let is_asked = |(queue, job): &(QueueKey, StampedJob)| {
+            asked.queue.is_none_or(|asked| asked == *queue) && asked.has(*job)
+        };
+        let finished = self.0.lock();
+        let failed = finished.failed.iter().filter(|(job, _)| is_asked(job));
+        // A job that has failed may have been done later.
+        let mut found: Vec<_> = failed.map(|((_, job), why)| (job.id, Some(why.clone()))).collect();
+        found.extend(
+            finished.done.iter().filter(|job| is_asked(job)).map(|(_, job)| (job.id, None)),
+        );
+        found
+    }
+}
+
+impl QueueOutcomes {
     /// Remembers the outcome of a job: done or, with `nack`, why not.
-    pub(crate) fn add(&self, job: JobId, nack: Option<NackReason>) {
-        let mut finished = self.0.lock();
+    pub(crate) fn add(&self, job: StampedJob, nack: Option<NackReason>) {
+        let (mut finished, job) = (self.all.0.lock(), (self.queue, job));
         match nack {
             None => push(&mut finished.done, job, DONE),
             Some(why) => push(&mut finished.failed, (job, why), FAILED),
         }
     }
+}
 
-    /// Those of these jobs that were finished here, and how.
-    pub(crate) fn find(&self, jobs: &BTreeSet<JobId>) -> Vec<(JobId, Option<NackReason>)> {
-        let finished = self.0.lock();
-        let done = finished.done.iter().filter(|job| jobs.contains(job));
-        let failed = finished.failed.iter().filter(|(job, _)| jobs.contains(job));
-        // A job that has failed may have been done later.
-        let mut found: Vec<_> = failed.map(|(job, why)| (*job, Some(why.clone()))).collect();
-        found.extend(done.map(|job| (*job, None)));
-        found
+impl AskedJobs {
+    pub(crate) fn new(queue: Option<&Namespace>, stamps: BTreeMap<JobId, Option<u64>>) -> Self {
+        Self { queue: queue.map(QueueKey::of), stamps }
+    }
+
+    /// Whether workers of this channel can have such jobs.
+    pub(crate) fn may_be_in(&self, channel: &Namespace) -> bool {
+        self.queue.is_none_or(|queue| queue == QueueKey::of(channel))
+    }
+
+    /// Whether a job of the right queue is among them. A missing stamp matches any.
+    pub(crate) fn has(&self, job: StampedJob) -> bool {
+        let stamp = self.stamps.get(&job.id);
+        stamp.is_some_and(|stamp| stamp.zip(job.stamp).is_none_or(|(asked, has)| asked == has))
     }
 }
 

@@ -36,7 +36,7 @@ use crate::{
 pub(crate) use self::{
     announced_type::{AnnouncedType, finish, log_difference},
     core::{Arrived, Core, JobBody, JobId, Next, NextJob, State, Verdict},
-    finished::FinishedJobs,
+    finished::{AskedJobs, FinishedJobs, QueueOutcomes, StampedJob},
     in_place::InPlace,
     missed::{MOST_STREAMS, MissedNotices, Stream},
     source::{AckUrgency, LocalSender, Source, Upstream},

@@ -48,6 +48,7 @@ impl Inbox {
         self.undecodable.count.fetch_add(1, Ordering::Relaxed);
         let Some(held) = self.undecodable.log.pass("undecodable") else { return };
         let (namespace, suppressed) = (&self.namespace, held.lines());
+        self.core.lock().on_unreadable(why.to_string().into());
         let text = match why {
             _ if self.core.lock().is_worker() => "a job does not fit the type of this worker",
             DecodeError::Type(_) => "messages dropped: sender and receiver have different types",

@@ -45,6 +45,8 @@ pub struct Metrics {
     pub namespaces: BTreeMap<Namespace, NamespaceMetrics>,
     /// The jobs of all queues on the disk of this node.
     pub queues: BTreeMap<Namespace, JobCounts>,
+    /// The queues on the disk of this node that are damaged or cannot be opened, each with the reason.
+    pub queue_faults: BTreeMap<Namespace, String>,
     /// The memory for messages to other nodes.
     pub retained: RetainedMetrics,
     /// The memory for jobs at workers of other nodes, which is limited separately.

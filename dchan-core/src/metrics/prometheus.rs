@@ -351,6 +351,11 @@ impl Text {
                 self.sample(name, &[("namespace", queue)], value(counts));
             }
         }
+        let name = "dchan_faulty_queues";
+        self.family(name, Kind::Gauge, "1 for a queue here that is damaged or cannot be opened.");
+        for queue in metrics.queue_faults.keys() {
+            self.sample(name, &[("namespace", queue)], 1);
+        }
     }
 
     /// Writes how many messages had which outcome: for each channel, or for the whole node if the name is `None`.

@@ -156,6 +156,7 @@ fn metrics() -> Metrics {
         peers: [2, 3].map(|id| (NodeId(id), peer())).into(),
         namespaces: namespaces.into(),
         queues: [(Namespace::new("mails").unwrap(), jobs)].into(),
+        queue_faults: [(Namespace::new("bills").unwrap(), "it is damaged".into())].into(),
         retained: RetainedMetrics { bytes: 16, limit: 17, waiting: 18 },
         retained_jobs: RetainedMetrics { bytes: 19, limit: 20, waiting: 21 },
         ledger,

@@ -59,6 +59,8 @@ pub struct WorkerActivity {
     pub failed_in_row: u64,
     /// Why the last one of these has failed.
     pub last_failure: Option<Arc<str>>,
+    /// Why a recent job has not fitted its type.
+    pub unreadable: Option<Arc<str>>,
 }
 
 impl Node {
@@ -127,6 +129,7 @@ impl Inbox {
                 failed,
                 failed_in_row: activity.failed_in_row,
                 last_failure,
+                unreadable: activity.unreadable.clone(),
             })
         })
     }

@@ -5,6 +5,7 @@
 use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::sleep;
 
 use super::{Inner, Node, guard::NodeGuard, open::CAPACITY};
 use crate::{
@@ -18,6 +19,8 @@ use crate::{
 
 /// Tells which jobs of queues a node has. Numbers from 16 on are free for the crates on top of this one.
 pub(super) const JOBS: u8 = 0;
+/// The same for the jobs of one queue. Nodes of release 0.3 lack it.
+pub(super) const JOBS_OF_QUEUE: u8 = 1;
 
 /// How many calls of such a service are processed at the same time.
 const AT_ONCE: u64 = 64;
@@ -53,6 +56,59 @@ impl Node {
         Resp: DeserializeOwned + Send + 'static,
     {
         self.inner().ask_node(to, number, request, within).await
+    }
+
+    /// As [`ask_node`](Self::ask_node), for requests whose duration depends on their size: the call also ends once nothing
+    /// has come from the node for the time `silence`, so `within` can be long. A node that does not answer heartbeats gets
+    /// no request.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::Busy`]: the node was out of reach, and has not got the request.
+    #[doc(hidden)]
+    pub async fn ask_live_node<Req, Resp>(
+        &self,
+        to: NodeId,
+        number: u8,
+        request: Req,
+        silence: Duration,
+        within: Duration,
+    ) -> Result<Resp, CallError>
+    where
+        Req: Serialize + Send + 'static,
+        Resp: DeserializeOwned + Send + 'static,
+    {
+        let inner = self.inner();
+        let (process, client) = inner.client_of::<Req, Resp>(to, number)?;
+        let out_of_reach = || CallError::Busy { name: format!("node {to}"), within: silence };
+        tokio::select! {
+            biased;
+            // If the node lacks the service, the call says so.
+            _answered = client.wait_for_servers(1) => {}
+            () = inner.peers.replaced_or_gone(to, process) => return Err(out_of_reach()),
+            () = sleep(silence) => return Err(out_of_reach()),
+        }
+        let silent = async {
+            loop {
+                let left = silence.saturating_sub(inner.peers.silence_of(to));
+                if left.is_zero() {
+                    return;
+                }
+                sleep(left.min(inner.shared.config.times.suspect)).await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = inner.call_node(to, process, &client, request, within) => answer,
+            () = silent => Err(CallError::TimedOut { within: silence }),
+        };
+        match answer {
+            // The lane was given up, which does not show that the node lacks the service.
+            Err(CallError::NoServer { .. }) if !inner.peers.silence_of(to).is_zero() => {
+                Err(out_of_reach())
+            }
+            answer => answer,
+        }
     }
 }
 
@@ -100,10 +156,38 @@ impl Inner {
         Req: Serialize + Send + 'static,
         Resp: DeserializeOwned + Send + 'static,
     {
-        let no_server = || CallError::NoServer { name: format!("node {to}") };
-        let process = self.shared.view.borrow().nodes.get(&to).map(|entry| entry.boot);
-        let process = process.ok_or_else(no_server)?;
-        let client = self.node_client::<Req, Resp>(to, process, number)?;
+        let (process, client) = self.client_of(to, number)?;
+        self.call_node(to, process, &client, request, within).await
+    }
+
+    /// The process of a node in the view, and the client of one of its services.
+    fn client_of<Req, Resp>(
+        self: &Arc<Self>,
+        node: NodeId,
+        number: u8,
+    ) -> Result<(Boot, Client<Req, Resp>), CallError>
+    where
+        Req: Serialize + Send + 'static,
+        Resp: DeserializeOwned + Send + 'static,
+    {
+        let process = self.shared.view.borrow().nodes.get(&node).map(|entry| entry.boot);
+        let process = process.ok_or_else(|| no_server(node))?;
+        Ok((process, self.node_client(node, process, number)?))
+    }
+
+    /// Calls a service of a process, until that is gone.
+    async fn call_node<Req, Resp>(
+        &self,
+        to: NodeId,
+        process: Boot,
+        client: &Client<Req, Resp>,
+        request: Req,
+        within: Duration,
+    ) -> Result<Resp, CallError>
+    where
+        Req: Serialize + Send + 'static,
+        Resp: DeserializeOwned + Send + 'static,
+    {
         let answer = tokio::select! {
             answer = client.call(request).within(within) => answer,
             () = self.peers.replaced_or_gone(to, process) => Err(CallError::ServerLost),
@@ -111,14 +195,12 @@ impl Inner {
         match answer {
             // The channel has ended: the other node does not know it, or its process was lost.
             Err(CallError::NodeStopped { may_have_run }) if !self.is_closing() => {
-                Err(if may_have_run { CallError::ServerLost } else { no_server() })
+                Err(if may_have_run { CallError::ServerLost } else { no_server(to) })
             }
             answer => answer,
         }
     }
-}
 
-impl Inner {
     /// The client of a service of that process. It is kept for the next call, until the node stops.
     fn node_client<Req, Resp>(
         self: &Arc<Self>,
@@ -162,6 +244,10 @@ impl Inner {
 pub(super) struct NodeClient {
     router: Arc<Router>,
     client: Box<dyn Any + Send + Sync>,
+}
+
+fn no_server(node: NodeId) -> CallError {
+    CallError::NoServer { name: format!("node {node}") }
 }
 
 /// The channel and the receiver of a service of this process.

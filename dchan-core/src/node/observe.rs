@@ -55,6 +55,7 @@ impl Inner {
             peers: self.peers.all().iter().map(|peer| (peer.id, peer.metrics())).collect(),
             namespaces: self.namespaces(),
             queues: self.job_counts.read(),
+            queue_faults: self.job_counts.faults(),
             retained: self.shared.budget.metrics(),
             retained_jobs: self.shared.job_budget.metrics(),
             ledger: self.total_ledger(),

@@ -1,40 +1,47 @@
 //! Sending the jobs of durable queues, and finding out what has become of them.
 
+mod find;
 #[cfg(test)]
 mod recorded_tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     fmt,
     sync::Arc,
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use super::{Inner, Node, guard::NodeGuard, node_service::JOBS};
+pub use self::find::JobState;
+use super::{Node, guard::NodeGuard};
 use crate::{
-    Boot, CallError, Headers, JobCounts, JobId, Namespace, NodeId, StoredMessage,
+    Headers, JobCounts, JobId, Namespace, StoredMessage,
     channel::{HostNode, OpenError},
     lane::{Failure, Outcome, Passed, ReceiptCell},
     router::{Choice, Router},
-    wire::NackReason,
 };
 
-/// Counts the jobs of each queue when it is asked.
+/// What the metrics say of the queues of a node.
 #[derive(Default)]
-pub(super) struct JobCounters(Mutex<BTreeMap<Namespace, JobCounter>>);
+pub(super) struct JobCounters {
+    /// Count the jobs of each queue when they are asked.
+    counters: Mutex<BTreeMap<Namespace, JobCounter>>,
+    faults: Mutex<BTreeMap<Namespace, String>>,
+}
 
 /// `None` if the queue is closed.
 type JobCounter = Box<dyn Fn() -> Option<JobCounts> + Send + Sync>;
 
 impl JobCounters {
     pub(super) fn read(&self) -> BTreeMap<Namespace, JobCounts> {
-        let counters = self.0.lock();
+        let counters = self.counters.lock();
         counters.iter().filter_map(|(queue, count)| Some((queue.clone(), count()?))).collect()
+    }
+
+    pub(super) fn faults(&self) -> BTreeMap<Namespace, String> {
+        self.faults.lock().clone()
     }
 }
 
@@ -45,6 +52,19 @@ pub struct QueueSender {
     router: Arc<Router>,
     host: NodeGuard,
     outcomes: Arc<Outcomes>,
+}
+
+/// A job that a queue has [lent](QueueSender::lend) to a worker. If that worker is lost, it can report the job as done for as
+/// long as this is kept.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct LentJob(Arc<ReceiptCell>);
+
+impl LentJob {
+    /// Whether the job has had its final outcome.
+    pub fn is_settled(&self) -> bool {
+        self.0.outcome().is_some()
+    }
 }
 
 /// A job of a queue.
@@ -86,29 +106,6 @@ pub enum JobOutcome {
     /// The node has stopped. A worker may have the job.
     Unknown,
 }
-
-/// What a node says of a job of a queue.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum JobState {
-    /// It waits at a worker, or is being processed.
-    InHand,
-    /// A worker has finished with it.
-    Over(JobOutcome),
-}
-
-/// The answer of a node that was asked for jobs.
-#[derive(Serialize, Deserialize)]
-struct JobsHere {
-    in_hand: Vec<JobId>,
-    done: Vec<JobId>,
-    failed: Vec<(JobId, NackReason)>,
-}
-
-/// The most jobs that a node is asked for at once.
-const MOST_ASKED: usize = 10_000;
-
-/// How long a node may take to answer.
-const ANSWER: Duration = Duration::from_secs(5);
 
 /// Outcomes that the queue has not taken yet. There are as many as workers have jobs of it.
 #[derive(Default)]
@@ -170,8 +167,18 @@ impl Node {
     ///
     /// See [`OpenError`].
     pub fn queue_sender(&self, name: &str) -> Result<QueueSender, OpenError> {
-        let name = Namespace::new(name)?;
-        let router = self.inner().acquire_router_with(name, Choice::for_queue())?;
+        self.open_queue_sender(name, Choice::for_queue())
+    }
+
+    /// As [`queue_sender`](Self::queue_sender), for a queue that keeps each job which no worker has. A job that a worker
+    /// returns or loses goes to no other one before the queue [lends](QueueSender::lend) it again.
+    #[doc(hidden)]
+    pub fn queue_lender(&self, name: &str) -> Result<QueueSender, OpenError> {
+        self.open_queue_sender(name, Choice::for_lender())
+    }
+
+    fn open_queue_sender(&self, name: &str, choice: Choice) -> Result<QueueSender, OpenError> {
+        let router = self.inner().acquire_router_with(Namespace::new(name)?, choice)?;
         let host = NodeGuard::that_lets_stop(self.inner().clone());
         Ok(QueueSender { router, host, outcomes: Arc::default() })
     }
@@ -183,119 +190,16 @@ impl Node {
         queue: Namespace,
         count: impl Fn() -> Option<JobCounts> + Send + Sync + 'static,
     ) {
-        self.inner().job_counts.0.lock().insert(queue, Box::new(count));
+        self.inner().job_counts.counters.lock().insert(queue, Box::new(count));
     }
 
-    /// Asks all nodes for these jobs: a worker that is closing finishes its jobs, and is in no list. Returns what they know,
-    /// and whether all of them have answered: only then is a job that is not among the results at no worker. If several
-    /// nodes have had a job, the state that counts comes last.
-    pub async fn find_jobs(&self, jobs: &[JobId]) -> (Vec<(JobId, JobState)>, bool) {
-        let (mut processes, mut found) = (self.processes(), Vec::new());
-        let have_all =
-            self.find_jobs_at(&mut processes, jobs, |job, state| found.push((job, state))).await;
-        // One that has failed may have had another attempt elsewhere.
-        found.sort_by_key(|(_, state)| match state {
-            JobState::Over(JobOutcome::Done) => 2,
-            JobState::InHand => 1,
-            JobState::Over(_) => 0,
-        });
-        (found, have_all)
-    }
-
-    /// The processes of all nodes in the membership view.
-    pub fn processes(&self) -> BTreeMap<NodeId, Boot> {
-        let view = self.inner().shared.view.borrow();
-        view.nodes.iter().map(|(node, entry)| (*node, entry.boot)).collect()
-    }
-
-    /// Asks these processes for jobs, and calls `on_found` as soon as one has answered. Returns whether all of them have
-    /// answered or have ended, and keeps only those in `processes` which must be asked again: they have not answered, or have
-    /// some of the jobs in hand.
-    pub async fn find_jobs_at(
-        &self,
-        processes: &mut BTreeMap<NodeId, Boot>,
-        jobs: &[JobId],
-        mut on_found: impl FnMut(JobId, JobState),
-    ) -> bool {
-        let ask = async |(node, process)| (node, process, self.ask_for_jobs(node, jobs).await);
-        let mut asked: FuturesUnordered<_> = processes.clone().into_iter().map(ask).collect();
-        let mut have_all = true;
-        while let Some((node, process, answer)) = asked.next().await {
-            match answer {
-                Ok(found) => {
-                    if !found.iter().any(|(_, state)| *state == JobState::InHand) {
-                        processes.remove(&node);
-                    }
-                    found.into_iter().for_each(|(job, state)| on_found(job, state));
-                }
-                // It has no worker, and had none.
-                Err(CallError::NoServer { .. }) => _ = processes.remove(&node),
-                Err(_) if self.has_ended(node, process) => _ = processes.remove(&node),
-                Err(_) => have_all = false,
-            }
-        }
-        have_all
-    }
-
-    /// Whether a process has ended, or has left the membership view.
-    fn has_ended(&self, node: NodeId, process: Boot) -> bool {
-        let listed = self.inner().shared.view.borrow().nodes.get(&node).map(|entry| entry.boot);
-        listed != Some(process) || self.inner().peers.has_lost(node, process)
-    }
-
-    async fn ask_for_jobs(
-        &self,
-        node: NodeId,
-        jobs: &[JobId],
-    ) -> Result<Vec<(JobId, JobState)>, CallError> {
-        let mut found = Vec::new();
-        for part in jobs.chunks(MOST_ASKED) {
-            let JobsHere { in_hand, done, failed } =
-                self.inner().ask_node(node, JOBS, part.to_vec(), ANSWER).await?;
-            let failed = failed.into_iter().map(|(job, why)| (job, JobState::Over(why.into())));
-            found.extend(failed);
-            found.extend(done.into_iter().map(|job| (job, JobState::Over(JobOutcome::Done))));
-            found.extend(in_hand.into_iter().map(|job| (job, JobState::InHand)));
-        }
-        Ok(found)
-    }
-}
-
-impl Inner {
-    /// Tells the queues of other processes which of their jobs are here. Call this before a worker is opened.
-    pub(super) fn tell_of_jobs(self: &Arc<Self>) -> Result<(), OpenError> {
-        let shared = Arc::downgrade(&self.shared);
-        self.serve_nodes(JOBS, move |jobs: Vec<JobId>| {
-            let asked: BTreeSet<JobId> = jobs.into_iter().collect();
-            let mut here = JobsHere { in_hand: Vec::new(), done: Vec::new(), failed: Vec::new() };
-            if let Some(shared) = shared.upgrade() {
-                // In this order: a job that is finished in between is found twice, and not never.
-                let inboxes: Vec<_> = shared.inboxes.lock().values().cloned().collect();
-                let in_hand =
-                    inboxes.iter().flat_map(|inbox| inbox.with(|core| core.queued_jobs()));
-                here.in_hand = in_hand.filter(|job| asked.contains(job)).collect();
-                for (job, why) in shared.finished_jobs.find(&asked) {
-                    match why {
-                        None => here.done.push(job),
-                        Some(why) => here.failed.push((job, why)),
-                    }
-                }
-            }
-            std::future::ready(here)
-        })
-    }
-}
-
-impl From<NackReason> for JobOutcome {
-    fn from(why: NackReason) -> Self {
-        match why {
-            NackReason::Returned => Self::Returned,
-            NackReason::Undecodable => Self::Unreadable,
-            NackReason::Failed(reason) => Self::Failed { reason, retry_in: None },
-            NackReason::Refused(reason) => Self::Refused { reason },
-            NackReason::Later(reason, millis) => {
-                Self::Failed { reason, retry_in: Some(Duration::from_millis(millis)) }
-            }
+    /// Sets or clears the [fault](crate::Metrics::queue_faults) of a queue. Returns whether that has changed it.
+    #[doc(hidden)]
+    pub fn set_queue_fault(&self, queue: &Namespace, fault: Option<String>) -> bool {
+        let mut faults = self.inner().job_counts.faults.lock();
+        match fault {
+            Some(fault) => faults.insert(queue.clone(), fault.clone()) != Some(fault),
+            None => faults.remove(queue).is_some(),
         }
     }
 }
@@ -326,14 +230,49 @@ impl QueueSender {
 
     /// Sends a job. If no worker has room, it waits in this process: call [`has_room`](Self::has_room) before.
     pub fn send(&self, job: QueuedJob) {
+        self.lend(job, None, None);
+    }
+
+    /// As [`has_room`](Self::has_room), but the worker's place is kept from other nodes until the result is dropped.
+    #[doc(hidden)]
+    pub async fn keep_place(&self) -> Option<impl Send + '_> {
+        self.router.keep_place().await
+    }
+
+    /// As [`send`](Self::send). `stamp` tells the job from earlier and later ones with its id. `lost`: what this has
+    /// returned for an earlier attempt whose worker was lost, so that only the first `done` counts.
+    #[doc(hidden)]
+    pub fn lend(&self, job: QueuedJob, stamp: Option<u64>, lost: Option<LentJob>) -> LentJob {
         let QueuedJob { id, attempts, headers, message } = job;
-        let receipt = ReceiptCell::patient();
-        receipt.set_headers(headers);
-        receipt.set_job(id);
-        let outcomes = self.outcomes.clone();
-        let watched = Arc::new(Watched { id, failure: Mutex::default(), outcomes });
+        let lent = lost.unwrap_or_else(|| {
+            let receipt = ReceiptCell::patient();
+            receipt.set_headers(headers);
+            receipt.set_job(id);
+            receipt.set_queued(stamp);
+            let outcomes = self.outcomes.clone();
+            receipt.hold_passed(vec![Arc::new(Watched {
+                id,
+                failure: Mutex::default(),
+                outcomes,
+            })]);
+            LentJob(Arc::new(receipt))
+        });
         let attempts = attempts.try_into().unwrap_or(u8::MAX);
-        self.router.send_queued(message.to_bytes(), attempts, receipt, watched);
+        self.router.send_queued(message.to_bytes(), attempts, lent.0.clone());
+        lent
+    }
+
+    /// Takes back the jobs that wait in this process for a worker. Their outcome is `Unreadable` if some worker has failed
+    /// to read them, and otherwise `Returned`.
+    #[doc(hidden)]
+    pub fn recall(&self) {
+        self.router.recall();
+    }
+
+    /// Whether the node has stopped, or stops.
+    #[doc(hidden)]
+    pub fn is_closed(&self) -> bool {
+        self.router.is_closed()
     }
 
     /// Waits for outcomes, and moves all that there are to `into`.

@@ -78,7 +78,7 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
             let inbox = inner.add_inbox(self.name?, self.capacity, false)?;
             inbox.with(|core| {
                 core.work(self.capacity);
-                core.remember_in(inner.shared.finished_jobs.clone());
+                core.remember_in(inner.shared.finished_jobs.of_queue(&inbox.namespace));
             });
             let worker = Worker::new(inbox.clone(), self.guard, self.capacity.messages);
             // If this is cancelled, dropping the worker removes it from the membership view.

@@ -95,6 +95,12 @@ impl Peers {
         self.until(|| !self.may_live(node, process)).await;
     }
 
+    /// For how long nothing has come from a node. Zero if it was heard lately, or was never connected or dialled.
+    pub(crate) fn silence_of(&self, node: NodeId) -> std::time::Duration {
+        let peer = self.map.lock().get(&node).cloned();
+        peer.and_then(|peer| peer.silence()).unwrap_or_default()
+    }
+
     /// Whether this node knows that a process of another node has [ended](Peer::has_lost).
     pub(crate) fn has_lost(&self, node: NodeId, process: Boot) -> bool {
         let peer = self.map.lock().get(&node).cloned();

@@ -31,12 +31,19 @@ pub(crate) struct Choice {
     pub(crate) pick: Option<Pick>,
     /// For the jobs of a queue, which go to workers alone, and not to those of earlier releases.
     pub(crate) for_queue: bool,
+    /// The queue takes back each job that leaves a lane, and decides what becomes of it.
+    pub(crate) takes_back: bool,
 }
 
 impl Choice {
     /// That of the jobs of a queue.
     pub(crate) fn for_queue() -> Self {
         Self { for_queue: true, ..Self::default() }
+    }
+
+    /// That of a queue which [takes its jobs back](Self::takes_back).
+    pub(crate) fn for_lender() -> Self {
+        Self { takes_back: true, ..Self::for_queue() }
     }
 
     /// Leaves out receivers on nodes without this tag.

@@ -1,8 +1,8 @@
 //! The jobs of queues, which keep them until they are done.
 //!
 //! The router of a queue differs from others in this: it leads only to workers, and a job that has failed goes back to its
-//! queue, which knows when the next attempt begins. Only if a worker is lost, another one gets the job at once: the first may
-//! still report it as done.
+//! queue, which knows when the next attempt begins. So does a job that a worker has returned or lost if the queue
+//! [takes its jobs back](super::Choice::takes_back); otherwise another worker gets it at once.
 
 use std::sync::Arc;
 
@@ -10,23 +10,15 @@ use bytes::Bytes;
 
 use super::{Route, Router, State};
 use crate::{
-    lane::{Failure, Passed, ReceiptCell, Requeued, SentType},
+    lane::{Failure, ReceiptCell, Requeued, SentType},
     peers::OutLane,
     wire::Flags,
 };
 
 impl Router {
     /// Accepts a job of a queue, which waits here if no worker has room. `message`: begins with its schema. `earlier`: how
-    /// many attempts there were. `outcome` learns what becomes of the job.
-    pub(crate) fn send_queued(
-        &self,
-        message: Vec<u8>,
-        earlier: u8,
-        receipt: ReceiptCell,
-        outcome: Arc<dyn Passed>,
-    ) {
-        receipt.set_queued();
-        receipt.hold_passed(vec![outcome]);
+    /// many attempts there were.
+    pub(crate) fn send_queued(&self, message: Vec<u8>, earlier: u8, receipt: Arc<ReceiptCell>) {
         let mut flags = Flags::AT_LEAST_ONCE;
         if earlier > 0 {
             flags =
@@ -39,7 +31,7 @@ impl Router {
             let copy = Requeued::encoded(Flags::COPY, vec![message.clone()], Some(headers.into()));
             Requeued { sent_type: sent_type.clone(), ..copy }
         });
-        let job = Requeued::encoded(flags, vec![message], Some(Arc::new(receipt)));
+        let job = Requeued::encoded(flags, vec![message], Some(receipt));
         self.keep(Requeued { sent_type, ..job });
         copy.inspect(|copy| self.send_to_taps(copy));
     }

@@ -19,6 +19,8 @@ pub(crate) struct Activity {
     pub(crate) failed_in_row: u64,
     /// Why the last failed job has failed.
     pub(crate) last_failure: Option<Arc<str>>,
+    /// Why a job has not fitted the type of the worker: the last reason that was logged.
+    pub(crate) unreadable: Option<Arc<str>>,
     /// The jobs that the application has, in any order. `None` if their times are not noted.
     begun: Option<Vec<Begun>>,
 }
@@ -84,6 +86,11 @@ impl Core {
     /// What the worker does.
     pub(crate) fn activity(&self) -> &Activity {
         &self.activity
+    }
+
+    /// Records why a job does not fit the type of the worker.
+    pub(crate) fn on_unreadable(&mut self, reason: Arc<str>) {
+        self.activity.unreadable = Some(reason);
     }
 
     /// How many jobs the application has, which excludes those that wait here.

@@ -15,7 +15,8 @@ use crate::{
 
 /// The key of the id that the job has had since its first attempt.
 const JOB: &str = "dchan.job";
-/// The key of the mark of jobs that a queue keeps until they are done. Their workers remember the outcome.
+/// The key of the mark of jobs that a queue keeps until they are done. Their workers remember the outcome. The value is
+/// the [stamp](ReceiptCell::stamp) in hexadecimal digits, or empty.
 const QUEUED: &str = "dchan.queued";
 
 impl ReceiptCell {
@@ -87,8 +88,14 @@ impl ReceiptCell {
     }
 
     /// Marks the job as one that a queue keeps until it is done.
-    pub(crate) fn set_queued(&self) {
-        self.add_node_entry(QUEUED, "");
+    pub(crate) fn set_queued(&self, stamp: Option<u64>) {
+        self.add_node_entry(QUEUED, &stamp.map_or_else(String::new, |stamp| format!("{stamp:x}")));
+    }
+
+    /// The number that tells a job of a queue from earlier and later ones with its id. The outer `None`: no queue keeps
+    /// the job. The inner one: its queue has given it none.
+    pub(crate) fn stamp(&self) -> Option<Option<u64>> {
+        self.node_entry(QUEUED).map(|stamp| u64::from_str_radix(&stamp, 16).ok())
     }
 
     /// Whether a queue keeps the job until it is done.

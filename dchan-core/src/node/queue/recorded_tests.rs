@@ -3,8 +3,8 @@
 //! Fields and variants are matched by name, so they may be added, but not renamed or removed. If a test fails, fix the code
 //! and not the bytes.
 
-use super::{JOBS, JobsHere};
-use crate::{JobId, received_as, replay, wire::NackReason};
+use super::find::JobsHere;
+use crate::{JobId, node::node_service::JOBS, received_as, replay, wire::NackReason};
 
 const REQUEST: &[u8] = include_bytes!("recorded-0.3.0/request.bin");
 const ANSWER: &[u8] = include_bytes!("recorded-0.3.0/answer.bin");

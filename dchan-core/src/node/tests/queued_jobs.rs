@@ -190,6 +190,51 @@ async fn a_later_process_finds_out_what_has_become_of_them() {
     assert!(!home.find_jobs(&asked).await.1);
 }
 
+/// Otherwise a restarted queue would drop a job that has never run.
+#[tokio::test(start_paused = true)]
+async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
+    let (_network, _list, [home, other, asking]) = three().await;
+    let queue = home.queue_lender("mails").unwrap();
+    let mut worker = other.worker::<u64>("mails").at_once(2).await.unwrap();
+    assert!(soon("room", queue.has_room()).await);
+    let _lent = [7, 8].map(|id| queue.lend(job(id, 0), Some(1), None));
+    assert!(next(&mut worker).await.done().await);
+    let _in_hand = next(&mut worker).await;
+    let find = async |queue: &str, stamp| {
+        let (queue, mut found) = (crate::Namespace::new(queue).unwrap(), Vec::new());
+        let (mut processes, jobs) = (asking.processes(), [7, 8].map(|id| (JobId(id), stamp)));
+        let on_found = |_, state| found.push(state);
+        assert!(asking.find_queued_jobs(&mut processes, Some(&queue), &jobs, on_found).await);
+        found
+    };
+    let both = [JobState::Over(JobOutcome::Done), JobState::InHand];
+    assert_eq!(find("mails", Some(1)).await, both);
+    assert_eq!(find("mails", None).await, both);
+    assert_eq!(find("thumbs", Some(1)).await, [], "another queue");
+    assert_eq!(find("mails", Some(2)).await, [], "later jobs");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lender_gets_back_what_a_worker_has_lost_and_hears_of_a_late_done() {
+    let (network, _list, [home, first, second]) = three().await;
+    let queue = home.queue_lender("jobs").unwrap();
+    let mut cut_off = first.worker::<u64>("jobs").await.unwrap();
+    assert!(soon("room", queue.has_room()).await);
+    let lent = queue.lend(job(1, 10), None, None);
+    let begun = next(&mut cut_off).await;
+    let mut other = second.worker::<u64>("jobs").await.unwrap();
+    network.partition(home.addr(), first.addr());
+    assert!(timeout(60 * SECOND, other.recv()).await.is_err(), "only the queue sends it again");
+    assert_eq!(outcomes(&queue).await, [(1, JobOutcome::Lost)]);
+    let _lent = queue.lend(QueuedJob { attempts: 1, ..job(1, 10) }, None, Some(lent));
+    let again = next(&mut other).await;
+    network.heal(home.addr(), first.addr());
+    assert!(begun.done().await);
+    assert_eq!(outcomes(&queue).await, [(1, JobOutcome::Done)]);
+    assert!(!again.done().await, "the first `done` counts");
+    assert!(home.ledger("jobs").balances());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_leaves_them_to_their_workers() {
     let (_network, _list, [home, other, third]) = three().await;

@@ -11,6 +11,11 @@ impl Peer {
         self.counters.round_trips.lock().smoothed
     }
 
+    /// For how long nothing has come from the peer. `None` if it was heard lately, or was never connected or dialled.
+    pub(crate) fn silence(&self) -> Option<Duration> {
+        self.state.lock().presumption.silent_since().map(|since| since.elapsed())
+    }
+
     /// The metrics of the connection to the peer, and of the lanes in both directions.
     pub(crate) fn metrics(&self) -> PeerMetrics {
         let queue = self.outbox().map(|outbox| outbox.metrics());

@@ -89,6 +89,11 @@ enum Hopeless {
     Done,
     /// Its queue, which was told why, will send it again.
     BackInQueue,
+    /// No worker has begun it, and its queue will send it again.
+    Recalled,
+    /// Its worker is lost, and its queue was told so. The receipt stays open, as the worker may still report the job as
+    /// done.
+    LostByWorker,
 }
 
 /// What comes next for a message that has left its lane.
@@ -106,6 +111,14 @@ impl GivenUp {
         Self { message, why: Hopeless::Unreadable }
     }
 
+    /// A job that has waited for a worker, and goes back to its queue.
+    pub(super) fn recalled(message: Requeued) -> Self {
+        match message.destination {
+            Destination::Unreadable(_) => Self::unreadable(message),
+            _ => Self { message, why: Hopeless::Recalled },
+        }
+    }
+
     /// A message whose last attempt has failed for that reason.
     pub(super) fn failed(message: Requeued, reason: String) -> Self {
         Self { message, why: Hopeless::Failed(reason) }
@@ -120,7 +133,9 @@ impl GivenUp {
             return;
         }
         *match self.why {
-            Hopeless::Returned => &mut ledger.dropped.no_receiver,
+            Hopeless::Returned | Hopeless::Recalled | Hopeless::LostByWorker => {
+                &mut ledger.dropped.no_receiver
+            }
             Hopeless::Failed(_) => &mut ledger.dropped.failed,
             Hopeless::Unreadable => &mut ledger.dropped.decode,
             Hopeless::Left => &mut ledger.dropped.left,
@@ -180,6 +195,17 @@ impl Router {
                 _ => Hopeless::Returned,
             };
             return Next::Never(GivenUp { message, why });
+        }
+        // Once the node stops, workers keep their jobs, and the next process of the queue asks for them.
+        if self.choice.takes_back && !self.is_closed() {
+            match &failure {
+                None => return Next::Never(GivenUp { message, why: Hopeless::Recalled }),
+                Some(lost @ Failure::Lost { .. }) => {
+                    self.tells_queue(&message, lost);
+                    return Next::Never(GivenUp { message, why: Hopeless::LostByWorker });
+                }
+                Some(_) => {}
+            }
         }
         let Some(failure) = failure else { return Next::Now(message) };
         // Even if another worker gets the job at once, its queue counts the attempt.
@@ -241,7 +267,11 @@ impl Router {
                     message.settle_receipt(message.outcome_if_dropped());
                     continue;
                 }
-                Hopeless::Done => continue,
+                Hopeless::Done | Hopeless::LostByWorker => continue,
+                Hopeless::Recalled => {
+                    message.settle_receipt(Outcome::NoReceiver);
+                    continue;
+                }
                 Hopeless::BackInQueue => {
                     message.settle_receipt(Outcome::Failed);
                     continue;

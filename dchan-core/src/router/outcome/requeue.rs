@@ -31,7 +31,7 @@ impl Router {
             self.look_at_requeued(&mut state, keyed);
         let mut given_up = Vec::new();
         for message in unreadable {
-            if self.namespace.is_service() || self.is_closed() {
+            if self.namespace.is_service() || self.choice.takes_back || self.is_closed() {
                 given_up.push(GivenUp::unreadable(message));
             } else {
                 self.delay_unreadable(&mut state, message);
@@ -212,6 +212,20 @@ impl Router {
         } else {
             Placed::Nowhere(message)
         }
+    }
+
+    /// Gives all jobs that wait for a worker back to their queue.
+    pub(crate) fn recall(&self) {
+        if self.requeued.load(Ordering::Acquire) == 0 {
+            return;
+        }
+        let mut state = self.lock_requeued();
+        let jobs: Vec<_> = state.requeued.take_all().into_iter().map(GivenUp::recalled).collect();
+        jobs.iter().for_each(|job| job.count(&mut state.retired));
+        drop(state);
+        self.give_up(jobs);
+        self.release_places();
+        self.on_settled();
     }
 
     /// Drops all requeued messages, as no receiver will get them.

@@ -9,7 +9,10 @@ use crate::{
     lane::{Epoch, Requeued},
     peers::{LaneOwner, OutLane},
     router::{
-        LocalItem, Route, Router, admission::Claim, encode::is_encoding, local::CreditSource,
+        LocalItem, Route, Router,
+        admission::{Claim, Waiting},
+        encode::is_encoding,
+        local::CreditSource,
         values::requeued_value,
     },
 };
@@ -38,6 +41,14 @@ impl Router {
     /// Reserves credit for one message, and waits in line until a lane has some. `None` if the router is closed.
     pub(crate) async fn reserve_in_line(&self) -> Option<Reserved> {
         self.first_lane_in_line(|route, claim| self.reserve_on(route, claim)).await
+    }
+
+    /// Waits in line until a worker has a free place, which this node keeps until the result is dropped. `None` if the
+    /// router is closed.
+    pub(crate) async fn keep_place(&self) -> Option<impl Send + '_> {
+        let keep =
+            |route: &Route, claim| self.reserve_on(route, claim).map(|_| Waiting::begin(self));
+        self.first_lane_in_line(keep).await
     }
 
     /// Reserves credit of this lane, or only checks that there is some if the lane leads to a worker. `None` if there

@@ -1,25 +1,25 @@
 //! Jobs that a queue of another process keeps until they are done.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use super::{Core, JobBody, JobId, Work};
 use crate::{
-    inbox::{Batch, Body, FinishedJobs, Source},
+    inbox::{Batch, Body, QueueOutcomes, Source, StampedJob},
     lane::{ReceiptCell, detach_headers},
     wire::NackReason,
 };
 
 /// The jobs of queues that have left the inbox and are not settled, by their numbers in the lane.
-pub(super) type QueuedJobs = BTreeMap<u64, crate::JobId>;
+pub(super) type QueuedJobs = BTreeMap<u64, StampedJob>;
 
 impl Core {
     /// Has the outcomes of such jobs remembered there. No lane may be open yet.
-    pub(crate) fn remember_in(&mut self, finished: Arc<FinishedJobs>) {
+    pub(crate) fn remember_in(&mut self, finished: QueueOutcomes) {
         self.finished = Some(finished);
     }
 
     /// The ids of all such jobs that wait here or are being processed.
-    pub(crate) fn queued_jobs(&self) -> Vec<crate::JobId> {
+    pub(crate) fn queued_jobs(&self) -> Vec<StampedJob> {
         let begun = self.lanes.values().flat_map(|lane| lane.work.queued.values().copied());
         begun.chain(self.queue.iter().flat_map(Batch::queued_jobs)).collect()
     }
@@ -41,7 +41,7 @@ impl Work {
         &mut self,
         number: u64,
         nack: Option<&NackReason>,
-        finished: Option<&Arc<FinishedJobs>>,
+        finished: Option<&QueueOutcomes>,
     ) {
         if let Some(id) = self.queued.remove(&number)
             && let Some(finished) = finished
@@ -54,7 +54,7 @@ impl Work {
 
 impl Batch {
     /// The ids of its jobs that a queue of another process keeps.
-    fn queued_jobs(&self) -> Vec<crate::JobId> {
+    fn queued_jobs(&self) -> Vec<StampedJob> {
         let read = |mut flags, mut body, mut receipt| {
             detach_headers(&mut flags, &mut body, &mut receipt);
             receipt.as_deref().and_then(queued_id)
@@ -72,6 +72,7 @@ impl Batch {
     }
 }
 
-fn queued_id(receipt: &ReceiptCell) -> Option<crate::JobId> {
-    receipt.job().filter(|_| receipt.is_queued())
+fn queued_id(receipt: &ReceiptCell) -> Option<StampedJob> {
+    let stamp = receipt.stamp()?;
+    Some(StampedJob { id: receipt.job()?, stamp })
 }

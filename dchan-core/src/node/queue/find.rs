@@ -1,0 +1,209 @@
+//! Asks workers what has become of the jobs that an earlier process of their queue had sent (protocol rule 46).
+
+use std::{collections::BTreeMap, future::ready, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use serde::{Deserialize, Serialize};
+
+use super::JobOutcome;
+use crate::{
+    Boot, CallError, JobId, Namespace, NodeId,
+    channel::OpenError,
+    inbox::AskedJobs,
+    node::{
+        Inner, Node,
+        node_service::{JOBS, JOBS_OF_QUEUE},
+    },
+    peers::Shared,
+    wire::NackReason,
+};
+
+/// What a node says of a job of a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobState {
+    /// It waits at a worker, or is being processed.
+    InHand,
+    /// A worker has finished with it.
+    Over(JobOutcome),
+}
+
+/// Asks a node for jobs of one queue, each with its stamp if that is known.
+#[derive(Serialize, Deserialize)]
+struct JobsOfQueue {
+    queue: Namespace,
+    jobs: Vec<(JobId, Option<u64>)>,
+}
+
+/// The answer of a node that was asked for jobs.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct JobsHere {
+    pub(super) in_hand: Vec<JobId>,
+    pub(super) done: Vec<JobId>,
+    pub(super) failed: Vec<(JobId, NackReason)>,
+}
+
+/// The most jobs that a node is asked for at once.
+const MOST_ASKED: usize = 10_000;
+
+/// How long a node may take to answer.
+const ANSWER: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// Asks all nodes for these jobs: a worker that is closing finishes its jobs, and is in no list. Returns what they know,
+    /// and whether all of them have answered: only then is a job that is not among the results at no worker. If several
+    /// nodes have had a job, the state that counts comes last. Jobs of all queues with these ids are found.
+    pub async fn find_jobs(&self, jobs: &[JobId]) -> (Vec<(JobId, JobState)>, bool) {
+        let (mut processes, mut found) = (self.processes(), Vec::new());
+        let have_all =
+            self.find_jobs_at(&mut processes, jobs, |job, state| found.push((job, state))).await;
+        // One that has failed may have had another attempt elsewhere.
+        found.sort_by_key(|(_, state)| match state {
+            JobState::Over(JobOutcome::Done) => 2,
+            JobState::InHand => 1,
+            JobState::Over(_) => 0,
+        });
+        (found, have_all)
+    }
+
+    /// The processes of all nodes in the membership view.
+    pub fn processes(&self) -> BTreeMap<NodeId, Boot> {
+        let view = self.inner().shared.view.borrow();
+        view.nodes.iter().map(|(node, entry)| (*node, entry.boot)).collect()
+    }
+
+    /// Asks these processes for jobs, and calls `on_found` as soon as one has answered. Returns whether all of them have
+    /// answered or have ended, and keeps only those in `processes` which must be asked again: they have not answered, or have
+    /// some of the jobs in hand.
+    pub async fn find_jobs_at(
+        &self,
+        processes: &mut BTreeMap<NodeId, Boot>,
+        jobs: &[JobId],
+        on_found: impl FnMut(JobId, JobState),
+    ) -> bool {
+        let jobs: Vec<_> = jobs.iter().map(|job| (*job, None)).collect();
+        self.find_queued_jobs(processes, None, &jobs, on_found).await
+    }
+
+    /// As [`find_jobs_at`](Self::find_jobs_at), for the jobs of `queue` that were [lent](super::QueueSender::lend) with these
+    /// stamps. `None` stands for any queue, or any stamp. Nodes of release 0.3 compare the ids alone.
+    #[doc(hidden)]
+    pub async fn find_queued_jobs(
+        &self,
+        processes: &mut BTreeMap<NodeId, Boot>,
+        queue: Option<&Namespace>,
+        jobs: &[(JobId, Option<u64>)],
+        mut on_found: impl FnMut(JobId, JobState),
+    ) -> bool {
+        let ask =
+            async |(node, process)| (node, process, self.ask_for_jobs(node, queue, jobs).await);
+        let mut asked: FuturesUnordered<_> = processes.clone().into_iter().map(ask).collect();
+        let mut have_all = true;
+        while let Some((node, process, answer)) = asked.next().await {
+            match answer {
+                Ok(found) => {
+                    if !found.iter().any(|(_, state)| *state == JobState::InHand) {
+                        processes.remove(&node);
+                    }
+                    found.into_iter().for_each(|(job, state)| on_found(job, state));
+                }
+                // It has no worker, and had none.
+                Err(CallError::NoServer { .. }) => _ = processes.remove(&node),
+                Err(_) if self.has_ended(node, process) => _ = processes.remove(&node),
+                Err(_) => have_all = false,
+            }
+        }
+        have_all
+    }
+
+    /// Whether a process has ended, or has left the membership view.
+    fn has_ended(&self, node: NodeId, process: Boot) -> bool {
+        let listed = self.inner().shared.view.borrow().nodes.get(&node).map(|entry| entry.boot);
+        listed != Some(process) || self.inner().peers.has_lost(node, process)
+    }
+
+    async fn ask_for_jobs(
+        &self,
+        node: NodeId,
+        queue: Option<&Namespace>,
+        jobs: &[(JobId, Option<u64>)],
+    ) -> Result<Vec<(JobId, JobState)>, CallError> {
+        let mut found = Vec::new();
+        for part in jobs.chunks(MOST_ASKED) {
+            let JobsHere { in_hand, done, failed } = self.ask_for_part(node, queue, part).await?;
+            let failed = failed.into_iter().map(|(job, why)| (job, JobState::Over(why.into())));
+            found.extend(failed);
+            found.extend(done.into_iter().map(|job| (job, JobState::Over(JobOutcome::Done))));
+            found.extend(in_hand.into_iter().map(|job| (job, JobState::InHand)));
+        }
+        Ok(found)
+    }
+
+    async fn ask_for_part(
+        &self,
+        node: NodeId,
+        queue: Option<&Namespace>,
+        jobs: &[(JobId, Option<u64>)],
+    ) -> Result<JobsHere, CallError> {
+        if let Some(queue) = queue {
+            let asked = JobsOfQueue { queue: queue.clone(), jobs: jobs.to_vec() };
+            match self.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER).await {
+                // It is of release 0.3, or has no worker.
+                Err(CallError::NoServer { .. }) => {}
+                answer => return answer,
+            }
+        }
+        let ids: Vec<JobId> = jobs.iter().map(|(job, _)| *job).collect();
+        self.inner().ask_node(node, JOBS, ids, ANSWER).await
+    }
+}
+
+impl Inner {
+    /// Tells the queues of other processes which of their jobs are here. Call this before a worker is opened.
+    pub(in crate::node) fn tell_of_jobs(self: &Arc<Self>) -> Result<(), OpenError> {
+        let shared = Arc::downgrade(&self.shared);
+        let answer = move |asked| {
+            ready(
+                shared.upgrade().map(|shared| JobsHere::find(&shared, &asked)).unwrap_or_default(),
+            )
+        };
+        let of_queue = answer.clone();
+        self.serve_nodes(JOBS_OF_QUEUE, move |JobsOfQueue { queue, jobs }| {
+            of_queue(AskedJobs::new(Some(&queue), jobs.into_iter().collect()))
+        })?;
+        self.serve_nodes(JOBS, move |jobs: Vec<JobId>| {
+            answer(AskedJobs::new(None, jobs.into_iter().map(|job| (job, None)).collect()))
+        })
+    }
+}
+
+impl JobsHere {
+    fn find(shared: &Shared, asked: &AskedJobs) -> Self {
+        // In this order: a job that is finished in between is found twice, and not never.
+        let mut inboxes: Vec<_> = shared.inboxes.lock().values().cloned().collect();
+        inboxes.retain(|inbox| asked.may_be_in(&inbox.namespace));
+        let in_hand = inboxes.iter().flat_map(|inbox| inbox.with(|core| core.queued_jobs()));
+        let in_hand = in_hand.filter(|job| asked.has(*job)).map(|job| job.id).collect();
+        let mut here = Self { in_hand, ..Self::default() };
+        for (job, why) in shared.finished_jobs.find(asked) {
+            match why {
+                None => here.done.push(job),
+                Some(why) => here.failed.push((job, why)),
+            }
+        }
+        here
+    }
+}
+
+impl From<NackReason> for JobOutcome {
+    fn from(why: NackReason) -> Self {
+        match why {
+            NackReason::Returned => Self::Returned,
+            NackReason::Undecodable => Self::Unreadable,
+            NackReason::Failed(reason) => Self::Failed { reason, retry_in: None },
+            NackReason::Refused(reason) => Self::Refused { reason },
+            NackReason::Later(reason, millis) => {
+                Self::Failed { reason, retry_in: Some(Duration::from_millis(millis)) }
+            }
+        }
+    }
+}
