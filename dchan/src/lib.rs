@@ -94,8 +94,8 @@ pub use error::StartError;
 pub use node::Node;
 #[cfg(feature = "queue")]
 pub use queue::{
-    JobState, OpenQueue, OpenQueueError, Push, PushError, Queue, QueueAt, QueueChange, QueueJob,
-    QueueStatus, salvage,
+    JobState, OpenQueue, OpenQueueError, Push, PushError, PushOutcome, Queue, QueueAt, QueueChange,
+    QueueError, QueueJob, QueueStatus, salvage,
 };
 
 /// The interfaces for writing a transport or a membership.

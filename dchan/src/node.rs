@@ -2,16 +2,18 @@
 use std::sync::Arc;
 use std::{fmt, ops::Deref, path::Path, time::Duration};
 
-#[cfg(feature = "queue")]
-use dchan_core::NodeId;
 use dchan_core::ShutdownError;
+#[cfg(feature = "queue")]
+use dchan_core::{Namespace, NodeId};
 
 use tracing::warn;
 
 use crate::overview::{Overview, offer};
 
 #[cfg(feature = "queue")]
-use crate::queue::{OpenQueue, QueueAt, Queues, nodes_with_queues};
+use crate::queue::{
+    OpenQueue, QueueAt, QueueChange, QueueError, Queues, change_everywhere, nodes_with_queues,
+};
 
 /// A node of a cluster. Cheap to clone.
 ///
@@ -108,6 +110,21 @@ impl Node {
         QueueAt::new(&self.core, at)
     }
 
+    /// Changes the queue with that name on all nodes that may have it, at the same time, as `dchan jobs` does. Returns for
+    /// each of them how many jobs that concerns, or why it has not confirmed the change.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, each node may have made the change or not.
+    #[cfg(feature = "queue")]
+    pub async fn change_queue(
+        &self,
+        name: &Namespace,
+        change: QueueChange,
+    ) -> Vec<(NodeId, Result<usize, QueueError>)> {
+        change_everywhere(&self.core, name, &change).await
+    }
+
     /// Looks at the whole cluster: its nodes, what waits, runs and fails in its channels, and what is wrong.
     pub fn overview(&self) -> Overview {
         Overview::new(&self.core)
@@ -150,7 +167,7 @@ impl Node {
         F: Future<Output = Result<(), ShutdownError>>,
     {
         #[cfg(feature = "queue")]
-        self.queues.stop().await;
+        self.queues.stop();
         let result = shutdown(self.core.clone()).await;
         #[cfg(feature = "queue")]
         self.queues.closed().await;

@@ -338,3 +338,100 @@ async fn without_a_node_for_copies_a_job_is_not_added() {
     assert!(error.to_string().contains("no other node keeps queues"), "{error}");
     has(&queue, [0; 4]).await;
 }
+
+#[tokio::test]
+async fn a_job_that_kills_its_workers_has_no_more_attempts_than_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = start(2, dir.path()).await;
+    let queue = cluster.node(0).queue::<u32>("q").attempts(2).await.unwrap();
+    queue.push(7).await.unwrap();
+    for attempt in [1, 2] {
+        let mut worker = cluster.node(1).worker::<u32>("q").await.unwrap();
+        let job = next(&mut worker).await;
+        assert_eq!(job.attempt(), attempt);
+        cluster.restart(1).await;
+    }
+    has(&queue, [0, 0, 0, 1]).await;
+    assert_eq!(queue.jobs(JobState::Failed, None, 1)[0].attempts, 2);
+}
+
+#[tokio::test]
+async fn the_jobs_of_the_only_worker_wait_in_the_queue_when_it_is_killed() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = start(2, dir.path()).await;
+    let queue = cluster.node(0).queue::<u32>("q").await.unwrap();
+    let (unwanted, _kept) = (queue.push(1).await.unwrap(), queue.push(2).await.unwrap());
+    let mut worker = cluster.node(1).worker::<u32>("q").at_once(2).await.unwrap();
+    let _begun = [next(&mut worker).await, next(&mut worker).await];
+    cluster.kill(1).await;
+    has(&queue, [2, 0, 0, 0]).await;
+    assert!(queue.discard(unwanted));
+    queue.pause();
+    let mut worker = cluster.node(0).worker::<u32>("q").await.unwrap();
+    assert!(timeout(MOMENT * 25, worker.recv()).await.is_err(), "the queue is paused");
+    queue.resume();
+    let job = next(&mut worker).await;
+    assert_eq!((*job, job.attempt()), (2, 2));
+}
+
+#[tokio::test]
+async fn only_the_job_that_a_worker_has_is_running() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = start(4, dir.path()).await;
+    let mut queues = Vec::new();
+    for at in 0..3 {
+        let queue = cluster.node(at).queue::<u32>("q").await.unwrap();
+        for job in 0..3 {
+            queue.push(job).await.unwrap();
+        }
+        queues.push(queue);
+    }
+    let mut worker = cluster.node(3).worker::<u32>("q").await.unwrap();
+    for left in (0..9).rev() {
+        let job = next(&mut worker).await;
+        assert_eq!(job.attempt(), 1);
+        let sum =
+            |count: fn(JobCounts) -> usize| queues.iter().map(|queue| count(queue.counts())).sum();
+        let is_true = async {
+            while (sum(|jobs| jobs.waiting), sum(|jobs| jobs.running)) != (left, 1_usize) {
+                tokio::time::sleep(MOMENT).await;
+            }
+        };
+        soon("one running job", is_true).await;
+        job.done();
+    }
+}
+
+#[tokio::test]
+async fn a_job_that_workers_cannot_read_is_a_trouble_until_one_can() {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Mail {
+        to: String,
+    }
+    #[derive(serde::Deserialize)]
+    #[expect(dead_code, reason = "no job fits it")]
+    struct LocalMail {
+        to: String,
+        locale: String,
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = start(3, dir.path()).await;
+    let queue = cluster.node(0).queue::<Mail>("q").attempts(1).await.unwrap();
+    let mut other = cluster.node(1).worker::<LocalMail>("q").await.unwrap();
+    cluster.spawn(1, async move { other.recv().await.map(drop) });
+    for _ in 0..5 {
+        queue.push(Mail { to: "ann".into() }).await.unwrap();
+    }
+    has(&queue, [0, 5, 0, 0]).await;
+    let troubles = cluster.node(2).overview().next().await.troubles;
+    let trouble = troubles.iter().find(|trouble| trouble.kind == "unreadable").unwrap();
+    assert!(trouble.why.contains("`locale`"), "{trouble:?}");
+    let mut worker = cluster.node(2).worker::<Mail>("q").await.unwrap();
+    for _ in 0..5 {
+        let job = next(&mut worker).await;
+        assert_eq!(job.attempt(), 1);
+        job.done();
+    }
+    has(&queue, [0; 4]).await;
+    assert!(cluster.node(2).overview().next().await.troubles.is_empty());
+}

@@ -7,11 +7,12 @@ use super::{ActError, Action};
 #[cfg(feature = "queue")]
 mod queues {
     use dchan_core::{JobId, Namespace};
+    use futures::future::join_all;
 
     use super::*;
     use crate::{
         overview::Act,
-        queue::{QueueAt, QueueChange, nodes_with_queues},
+        queue::{QueueAt, QueueChange, change_everywhere, nodes_with_queues},
     };
 
     /// Makes a change on all nodes that have the queue. Returns what was done.
@@ -19,17 +20,18 @@ mod queues {
         let no_queue = || ActError::NotFound(format!("there is no queue {}", action.channel));
         let queue = Namespace::new(&action.channel).map_err(|_| no_queue())?;
         let change = change(action)?;
-        let (mut changed, mut is_there) = (0, false);
-        for at in nodes_with_queues(node) {
-            let queues = QueueAt::new(node, at);
-            if queues.status().await.iter().any(|status| status.name == queue) {
-                let made = queues.change(&queue, change.clone()).await;
-                changed +=
-                    made.map_err(|error| ActError::NoAnswer(format!("node {at}: {error}")))?;
-                is_there = true;
-            }
+        let may_have = async |at| {
+            let queues = QueueAt::new(node, at).try_status().await;
+            queues.map_or(true, |queues| queues.iter().any(|status| status.name == queue))
+        };
+        if !join_all(nodes_with_queues(node).into_iter().map(may_have)).await.contains(&true) {
+            return Err(no_queue());
         }
-        if is_there { said(action, changed) } else { Err(no_queue()) }
+        let mut changed = 0;
+        for (at, made) in change_everywhere(node, &queue, &change).await {
+            changed += made.map_err(|error| ActError::NoAnswer(format!("node {at}: {error}")))?;
+        }
+        said(action, changed)
     }
 
     fn change(action: &Action) -> Result<QueueChange, ActError> {

@@ -93,6 +93,9 @@ impl Recorder {
             links: self.links(&metrics),
             senders: self.senders(now, &metrics),
             queues: self.queues(now, queues),
+            queue_faults: (metrics.queue_faults.iter())
+                .map(|(queue, fault)| (queue.as_str().into(), fault.clone()))
+                .collect(),
             ..Report::default()
         };
         let open: BTreeSet<_> = activity.iter().map(|receiver| receiver.id).collect();
@@ -237,6 +240,7 @@ impl ReceiverSeries {
             failed: self.failed.per_minute(),
             failed_in_row: worker.failed_in_row,
             last_failure: worker.last_failure.as_deref().unwrap_or_default().into(),
+            unreadable: worker.unreadable.as_deref().map(String::from),
         }
     }
 

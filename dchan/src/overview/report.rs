@@ -20,6 +20,8 @@ pub(crate) struct Report {
     pub(super) workers: Vec<WorkerReport>,
     pub(super) servers: Vec<ServerReport>,
     pub(super) queues: Vec<QueueReport>,
+    /// The queues that are damaged or cannot be opened, each with the reason.
+    pub(super) queue_faults: Vec<(String, String)>,
 }
 
 /// The connection to another node.
@@ -76,6 +78,8 @@ pub(super) struct WorkerReport {
     /// Attempts since the last job that it has done.
     pub(super) failed_in_row: u64,
     pub(super) last_failure: String,
+    /// Why a recent job has not fitted its type.
+    pub(super) unreadable: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -115,6 +119,8 @@ pub(crate) struct QueueReport {
     pub(crate) failed: Vec<FailedReport>,
     /// Why most of those have failed that are tried again later, and how many these are.
     pub(crate) retried: Option<(String, usize)>,
+    /// How many jobs no worker could read at their last attempt.
+    pub(crate) unreadable: usize,
 }
 
 /// A queue on disk, with counters since it was opened.

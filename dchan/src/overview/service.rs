@@ -50,7 +50,7 @@ pub(crate) fn offer(node: &Node, queues: Queues) -> Result<(), OpenError> {
         let observer = observer.upgrade();
         async move {
             match observer {
-                Some(observer) => observer.report().await,
+                Some(observer) => observer.report(),
                 None => Report::default(),
             }
         }
@@ -63,8 +63,8 @@ pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Rep
 }
 
 impl Observer {
-    async fn report(&self) -> Report {
-        let seen = self.see(true).await;
+    fn report(&self) -> Report {
+        let seen = self.see(true);
         self.recorder.lock().report(Instant::now(), seen)
     }
 
@@ -76,7 +76,7 @@ impl Observer {
                 () = self.node.closing() => return,
                 () = sleep_until(begin + STEP * step) => {}
             }
-            let (seen, now) = (self.see(false).await, Instant::now());
+            let (seen, now) = (self.see(false), Instant::now());
             let mut recorder = self.recorder.lock();
             if step % STEPS_A_MINUTE == 0 {
                 recorder.end_minute(now, seen);
@@ -87,19 +87,18 @@ impl Observer {
     }
 
     /// `details`: with what only those want who look.
-    async fn see(&self, details: bool) -> Seen {
+    fn see(&self, details: bool) -> Seen {
         let (metrics, activity) = (self.node.metrics(), self.node.activity());
-        Seen { metrics, activity, queues: self.queues(details).await }
+        Seen { metrics, activity, queues: self.queues(details) }
     }
 
     #[cfg(feature = "queue")]
-    async fn queues(&self, details: bool) -> Vec<SeenQueue> {
-        self.queues.all().await.iter().map(|home| home.see(details)).collect()
+    fn queues(&self, details: bool) -> Vec<SeenQueue> {
+        self.queues.all().iter().map(|home| home.see(details)).collect()
     }
 
     #[cfg(not(feature = "queue"))]
-    #[expect(clippy::unused_async, reason = "with queues, it waits for them")]
-    async fn queues(&self, _details: bool) -> Vec<SeenQueue> {
+    fn queues(&self, _details: bool) -> Vec<SeenQueue> {
         Vec::new()
     }
 }

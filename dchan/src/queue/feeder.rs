@@ -1,66 +1,88 @@
-//! Gives the jobs of a queue to workers, and writes down what becomes of them.
+//! Gives the jobs of a queue to workers, and writes down what becomes of them (protocol rules 46 and 47).
+//!
+//! A job is *running* only while a worker has it. The feeder begins one when it holds a worker's place, and the router gives
+//! back each job that leaves its worker.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
 
-use dchan_core::{JobId, JobOutcome, JobState, Node, QueueSender, QueuedJob};
-use tokio::time::{Instant, sleep, sleep_until};
+use dchan_core::{JobId, JobOutcome, JobState, LentJob, Node, QueueSender, QueuedJob};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tracing::{error, info, warn};
 
-use super::home::{Home, split_headers};
+use super::{
+    home::{Home, split_headers},
+    store::StoreError,
+};
 
-/// How long a job waits that no running worker can read. The new version of one may be on its way.
-const UNREADABLE: Duration = Duration::from_secs(30);
 /// How many jobs are given out before outcomes are written down.
 const AT_ONCE: usize = 64;
 /// The pause after an error of the disk.
-const DISK: Duration = Duration::from_secs(1);
+const DISK_PAUSE: Duration = Duration::from_secs(1);
 /// How often workers are asked for the jobs that an earlier process had given them.
-const ASK: Duration = Duration::from_secs(1);
+const ASK_PERIOD: Duration = Duration::from_secs(1);
+/// How often jobs are taken back that wait in the router: one that a worker cannot read waits there for another one.
+const RECALL_PERIOD: Duration = Duration::from_secs(1);
+/// The reason of an attempt that has ended with its worker.
+const WORKER_GONE: &str = "the process that had it is gone";
 
 /// Gives the jobs of a queue to workers until the node stops.
 pub(super) struct Feeder {
     home: Arc<Home>,
-    sender: QueueSender,
-    /// The jobs that workers have, with the number of the attempt.
-    running: HashMap<JobId, u32>,
+    sender: Arc<QueueSender>,
+    running: HashMap<JobId, Running>,
     /// There may be a job that is ready.
     may_have_ready: bool,
     /// After an error of the disk.
-    not_before: Instant,
+    not_before: Option<Instant>,
+}
+
+/// A job that a worker has.
+struct Running {
+    attempt: u32,
+    stamp: Option<u64>,
+    lent: LentJob,
 }
 
 impl Feeder {
     pub(super) fn new(home: Arc<Home>, sender: QueueSender) -> Self {
-        let (running, not_before) = (HashMap::new(), Instant::now());
-        Self { home, sender, running, may_have_ready: true, not_before }
+        let (sender, running) = (Arc::new(sender), HashMap::new());
+        Self { home, sender, running, may_have_ready: true, not_before: None }
     }
 
-    /// Gives out jobs until the node stops, then closes the store.
+    /// Gives out jobs until the node stops or the queue is deleted, then closes the store.
     pub(super) async fn run(mut self) {
-        let (home, mut outcomes) = (self.home.clone(), Vec::new());
-        loop {
+        let (home, sender, mut outcomes) = (self.home.clone(), self.sender.clone(), Vec::new());
+        let mut recalls = interval(RECALL_PERIOD);
+        recalls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !home.is_deleted() {
             self.begin_some();
-            let feeds = self.feeds();
+            let (feeds, not_before) = (self.feeds(), self.not_before);
+            let place = async {
+                if let Some(time) = not_before {
+                    sleep_until(time).await;
+                }
+                sender.keep_place().await
+            };
             tokio::select! {
                 biased;
-                () = self.sender.outcomes(&mut outcomes) => self.settle(&mut outcomes),
-                has_room = self.has_room(), if feeds => {
-                    if !has_room {
-                        break;
-                    }
-                    self.begin_next();
-                }
+                _ = recalls.tick(), if !self.running.is_empty() => sender.recall(),
+                () = sender.outcomes(&mut outcomes) => self.settle(&mut outcomes),
+                () = home.changed.notified() => sender.recall(),
+                place = place, if feeds => match place {
+                    Some(_place) if self.feeds() => self.begin_next(),
+                    Some(_) => {}
+                    None => break,
+                },
                 () = home.store.changed(), if !self.may_have_ready => self.may_have_ready = true,
-                () = home.changed.notified() => {}
-                () = self.sender.closed() => break,
+                () = sender.closed() => break,
             }
         }
         home.stop();
-        self.sender.take_outcomes(&mut outcomes);
+        sender.take_outcomes(&mut outcomes);
         self.settle(&mut outcomes);
         home.store.close().await;
         home.has_ended.send_replace(true);
@@ -75,32 +97,23 @@ impl Feeder {
     /// Gives out jobs while workers have room, but not so many that outcomes wait for long.
     fn begin_some(&mut self) {
         for _ in 0..AT_ONCE {
-            if !self.feeds() || self.not_before > Instant::now() || !self.sender.has_room_now() {
+            if !self.feeds() || self.not_before.is_some() || !self.sender.has_room_now() {
                 return;
             }
             self.begin_next();
         }
     }
 
-    /// Waits until a worker has room. `false`: the node has stopped.
-    async fn has_room(&self) -> bool {
-        sleep_until(self.not_before).await;
-        self.sender.has_room().await
-    }
-
     /// Gives the oldest job that is ready to a worker.
     fn begin_next(&mut self) {
+        self.not_before = None;
         let begun = match self.home.store.begin_next() {
             Ok(Some(begun)) => begun,
             Ok(None) => {
                 self.may_have_ready = false;
                 return;
             }
-            Err(error) => {
-                error!(queue = %self.home.name, %error, "cannot give out a job");
-                self.not_before = Instant::now() + DISK;
-                return;
-            }
+            Err(error) => return self.on_disk_error(&error),
         };
         let id = JobId(begun.id);
         let Some((headers, message)) = split_headers(begun.schema, begun.body) else {
@@ -108,30 +121,46 @@ impl Feeder {
             self.home.store.fail(id.0, "this version of dchan cannot read the job");
             return;
         };
-        self.running.insert(id, begun.attempt);
-        self.sender.send(QueuedJob { id, attempts: begun.attempt - 1, headers, message });
+        let stamp = self.home.store.stamp(id.0);
+        let lost = self.home.setbacks.lock().take_lost(id, stamp);
+        let job = QueuedJob { id, attempts: begun.attempt - 1, headers, message };
+        let lent = self.sender.lend(job, stamp, lost);
+        self.running.insert(id, Running { attempt: begun.attempt, stamp, lent });
+    }
+
+    fn on_disk_error(&mut self, error: &StoreError) {
+        if let Some(held) = self.home.log.pass("disk") {
+            error!(queue = %self.home.name, %error, suppressed = held.lines(), "cannot give out a job");
+        }
+        self.not_before = Some(Instant::now() + DISK_PAUSE);
     }
 
     /// Writes down what has become of jobs.
     fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {
         let mut done = Vec::new();
         for (id, outcome) in outcomes.drain(..) {
-            let Some(attempt) = self.running.get_mut(&id) else { continue };
-            match outcome {
-                JobOutcome::Done => done.push(id.0),
-                JobOutcome::Lost => {
-                    // Another worker gets it at once. If the node stops, a worker may have it.
-                    if !self.home.is_stopping() {
-                        *attempt += 1;
-                        self.home.store.count_attempt(id.0);
-                    }
-                    continue;
-                }
-                // The next process asks the workers.
-                JobOutcome::Unknown => {}
-                outcome => self.home.on_failure(id, *attempt, outcome),
+            let is_lost = outcome == JobOutcome::Lost;
+            if is_lost && (self.home.is_stopping() || self.sender.is_closed()) {
+                // The worker may still have it, and the next process asks.
+                continue;
             }
-            self.running.remove(&id);
+            match (self.running.remove(&id), outcome) {
+                // The outcome is that of an earlier job with this id, which was discarded.
+                (Some(job), _) if !is_lost && !job.lent.is_settled() => {
+                    self.running.insert(id, job);
+                }
+                (Some(_), JobOutcome::Done) => done.push(id.0),
+                (Some(job), JobOutcome::Lost) => {
+                    self.home.setbacks.lock().on_lost(id, job.stamp, job.lent);
+                    self.home.on_worker_gone(id, job.attempt);
+                }
+                (Some(job), outcome) => self.home.on_failure(id, job.attempt, outcome),
+                (None, JobOutcome::Done) => {
+                    let stamp = self.home.store.stamp(id.0);
+                    done.extend(self.home.setbacks.lock().take_lost(id, stamp).map(|_| id.0));
+                }
+                (None, _) => {}
+            }
         }
         if !done.is_empty() {
             self.home.on_done(&done);
@@ -142,39 +171,61 @@ impl Feeder {
 impl Home {
     /// Removes jobs that are done.
     fn on_done(&self, jobs: &[u128]) {
+        let as_of = self.copy_mark();
         self.store.finish(jobs);
         self.seen.on_done(jobs.len());
-        self.forget_copies(jobs.iter().copied().map(JobId));
+        self.on_removed(jobs, as_of);
     }
 
     /// Writes down that a job is not done, and when it has its next attempt.
     fn on_failure(&self, id: JobId, attempt: u32, outcome: JobOutcome) {
+        if matches!(outcome, JobOutcome::Failed { .. } | JobOutcome::Refused { .. }) {
+            self.setbacks.lock().forget(&[id.0]);
+        }
         match outcome {
             JobOutcome::Failed { reason, .. } if attempt >= self.settings().most() => {
-                warn!(queue = %self.name, job = %id, attempt, reason, "job has failed: it stays in the queue");
-                self.store.fail(id.0, &reason);
+                self.fail(id, attempt, &reason, "job has failed: it stays in the queue");
             }
             JobOutcome::Failed { reason, retry_in } => {
                 let pause = retry_in.unwrap_or_else(|| self.settings().pause_after(attempt));
                 self.store.retry_after(id.0, pause, &reason, true);
             }
             JobOutcome::Refused { reason } => {
-                warn!(queue = %self.name, job = %id, attempt, reason, "job was refused: it stays in the queue");
-                self.store.fail(id.0, &reason);
+                self.fail(id, attempt, &reason, "job was refused: it stays in the queue");
             }
             JobOutcome::Unreadable => {
-                let reason = "no running worker can read it, or takes one so large";
-                self.store.retry_after(id.0, UNREADABLE, reason, false);
+                let reason = "no free worker can read it, or takes one so large";
+                let pause = self.setbacks.lock().on_unreadable(id);
+                self.store.retry_after(id.0, pause, reason, false);
             }
             JobOutcome::Returned => self.store.retry_after(id.0, Duration::ZERO, "", false),
+            // After `Unknown`, the next process asks the workers.
             JobOutcome::Done | JobOutcome::Lost | JobOutcome::Unknown => {}
         }
+    }
+
+    /// Counts an attempt that has ended with its worker. The next one needs no pause.
+    fn on_worker_gone(&self, id: JobId, attempt: u32) {
+        if attempt >= self.settings().most() {
+            self.fail(id, attempt, WORKER_GONE, "job has failed: it stays in the queue");
+        } else {
+            self.store.retry_after(id.0, Duration::ZERO, WORKER_GONE, true);
+        }
+    }
+
+    /// Keeps a job without another attempt, and logs `line`.
+    fn fail(&self, id: JobId, attempt: u32, reason: &str, line: &'static str) {
+        if let Some(held) = self.log.pass(line) {
+            warn!(queue = %self.name, job = %id, attempt, reason, suppressed = held.lines(), "{line}");
+        }
+        self.store.fail(id.0, reason);
     }
 
     /// Finds out what has become of jobs that an earlier process had given to workers, and gives the others out again. Returns
     /// when all of them are settled.
     pub(super) async fn recover(self: Arc<Self>, node: Node) {
-        let mut open: BTreeSet<u128> = self.store.interrupted().into_iter().collect();
+        let stamped = |id| (JobId(id), self.store.stamp(id));
+        let mut open: BTreeMap<_, _> = self.store.interrupted().into_iter().map(stamped).collect();
         if open.is_empty() {
             return;
         }
@@ -182,43 +233,32 @@ impl Home {
         // Processes that join later cannot have them.
         let (mut processes, mut failed) = (node.processes(), HashMap::new());
         while !open.is_empty() && !self.is_stopping() {
-            let ids: Vec<JobId> = open.iter().copied().map(JobId).collect();
+            let asked: Vec<_> = open.clone().into_iter().collect();
             let mut in_hand = BTreeSet::new();
             let on_found = |job: JobId, state| match state {
                 // At once, as its worker may end before all others have answered.
-                JobState::Over(JobOutcome::Done) if open.remove(&job.0) => self.on_done(&[job.0]),
+                JobState::Over(JobOutcome::Done) if open.remove(&job).is_some() => {
+                    self.on_done(&[job.0]);
+                }
                 JobState::Over(JobOutcome::Done) => {}
-                JobState::Over(outcome) => _ = failed.insert(job.0, outcome),
-                JobState::InHand => _ = in_hand.insert(job.0),
+                JobState::Over(outcome) => _ = failed.insert(job, outcome),
+                JobState::InHand => _ = in_hand.insert(job),
             };
-            if node.find_jobs_at(&mut processes, &ids, on_found).await {
-                open.retain(|id| {
+            if node.find_queued_jobs(&mut processes, Some(&self.name), &asked, on_found).await {
+                open.retain(|id, _| {
                     // One that has failed may have had another attempt elsewhere.
-                    let outcome = failed.remove(id);
-                    let is_in_hand = in_hand.contains(id);
+                    let (outcome, is_in_hand) = (failed.remove(id), in_hand.contains(id));
+                    let attempt = self.store.attempts(id.0).unwrap_or(1);
                     match outcome {
                         _ if is_in_hand => {}
-                        Some(why) => self.on_failure(JobId(*id), self.attempt_of(*id), why),
-                        None => self.on_interrupted(*id),
+                        Some(why) => self.on_failure(*id, attempt, why),
+                        // Either no worker had begun it, or its process has ended with it.
+                        None => self.on_worker_gone(*id, attempt),
                     }
                     is_in_hand
                 });
             }
-            sleep(ASK).await;
+            sleep(ASK_PERIOD).await;
         }
-    }
-
-    /// No worker has the job: either none had begun it, or its process has ended with it.
-    fn on_interrupted(&self, id: u128) {
-        let reason = "the process that had it is gone";
-        if self.attempt_of(id) >= self.settings().most() {
-            self.store.fail(id, reason);
-        } else {
-            self.store.retry_after(id, Duration::ZERO, reason, true);
-        }
-    }
-
-    fn attempt_of(&self, id: u128) -> u32 {
-        self.store.attempts(id).unwrap_or(1)
     }
 }

@@ -7,26 +7,32 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
-use dchan_core::{Headers, JobCounts, JobId, Namespace, Node, StoredMessage};
+use dchan_core::{Headers, JobCounts, JobId, LogLimit, Namespace, Node, StoredMessage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
 
 use super::{
     copies::Copies,
+    history::{CopyMark, History},
     info::{JobState, QueueJob},
     open::Settings,
-    push::Refusal,
+    push::{PushOutcome, Refusal},
+    recent::RecentPushes,
     seen::Seen,
-    store::{NewJob, Pushed, State, Store, StoreError, sync_dir, write_file},
+    service::QueueStatus,
+    setbacks::Setbacks,
+    store::{NewJob, Pushed, Store, StoreError, sync_dir, write_file},
 };
 
 /// Exists while the queue is paused.
 const PAUSED: &str = "paused";
+/// Its content if the pause is for all nodes. Otherwise it is empty.
+const EVERYWHERE: &[u8] = b"everywhere\n";
 /// What programs have set for the queue: a [`StoredMessage`], whose type may change.
 const SETTINGS: &str = "settings";
 
@@ -41,14 +47,31 @@ pub(crate) struct Home {
     /// The most bytes of a message.
     limit: u64,
     pub(super) seen: Seen,
+    pub(super) setbacks: Mutex<Setbacks>,
+    pub(super) log: LogLimit,
+    recent: Arc<RecentPushes>,
     dir: PathBuf,
+    /// Locked while its file is written.
+    pause: Mutex<Option<Pause>>,
     is_paused: AtomicBool,
     /// The node shuts down: workers get no more jobs.
     is_stopping: AtomicBool,
+    is_deleted: AtomicBool,
     /// Notified when one of these has changed.
     pub(super) changed: Notify,
+    /// The program of this node has opened the queue.
+    pub(super) is_used_here: AtomicBool,
     /// Notified when the feeder has ended.
     pub(super) has_ended: tokio::sync::watch::Sender<bool>,
+}
+
+/// For which nodes a queue is paused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pause {
+    /// For this one, by its program.
+    Here,
+    /// Also for those that get the queue later.
+    Everywhere,
 }
 
 /// A job that is to be stored.
@@ -61,36 +84,51 @@ pub(crate) struct Unstored {
     pub(crate) unique: Option<Box<str>>,
 }
 
+impl Unstored {
+    /// The bytes of the message and its schema.
+    pub(super) fn size(&self) -> u64 {
+        (self.message.schema.len() + self.message.value.len()) as u64
+    }
+}
+
 impl Home {
     /// Opens the queue of `node` in a directory, or makes it. Blocks. `limit`: the most bytes of a message.
     pub(super) fn open(
         node: Node,
         name: Namespace,
         dir: PathBuf,
-        settings: Settings,
         limit: u64,
+        recent: Arc<RecentPushes>,
     ) -> Result<Self, StoreError> {
         let store = Store::open(&dir)?;
-        let is_paused = dir.join(PAUSED).exists().into();
-        let stored = Mutex::new(read_settings(&dir).unwrap_or_default());
-        let (changed, has_ended) = (Notify::new(), tokio::sync::watch::Sender::new(false));
-        let is_stopping = AtomicBool::new(false);
-        let home = Self {
+        let pause = read_pause(&dir);
+        let settings = read_settings(&dir).unwrap_or_else(|error| {
+            warn!(queue = %name, %error, "cannot read the settings of the queue: it has the default attempts, pauses and copies until they are set again");
+            Settings::default()
+        });
+        // Their pushes may be repeated, as the last process may have ended before it answered.
+        let pushed = store.take_last_pushed().into_iter();
+        recent.add_earlier(&name, pushed.map(|(id, second)| (JobId(id), time_since(second))));
+        Ok(Self {
+            copies: Copies::new(node, History::open(&dir, store.next_number())),
             name,
             store,
-            settings: stored,
+            settings: Mutex::new(settings),
             changed_settings: Notify::new(),
-            copies: Copies::new(node),
             limit,
             seen: Seen::default(),
+            setbacks: Mutex::default(),
+            log: LogLimit::default(),
+            recent,
             dir,
-            is_paused,
-            is_stopping,
-            changed,
-            has_ended,
-        };
-        home.set(&settings);
-        Ok(home)
+            pause: Mutex::new(pause),
+            is_paused: pause.is_some().into(),
+            is_stopping: false.into(),
+            is_deleted: false.into(),
+            changed: Notify::new(),
+            is_used_here: false.into(),
+            has_ended: tokio::sync::watch::Sender::new(false),
+        })
     }
 
     /// How often a job is tried, and when.
@@ -103,18 +141,19 @@ impl Home {
         let mut now = self.settings.lock();
         let before = now.clone();
         now.set(settings);
-        if *now != before
-            && let Err(error) = write_settings(&self.dir, &now)
-        {
+        if *now == before {
+            return;
+        }
+        if let Err(error) = write_settings(&self.dir, &now) {
             warn!(queue = %self.name, %error, "cannot write down the settings of the queue: after a restart they are as before");
         }
         drop(now);
         self.changed_settings.notify_one();
     }
 
-    /// Stores a job. Returns its id or, if there is one with the same unique key, that of the other one.
-    pub(super) async fn push(&self, job: Unstored) -> Result<JobId, Refusal> {
-        let size = (job.message.schema.len() + job.message.value.len()) as u64;
+    /// Stores a job, unless the queue has one with its id or its unique key.
+    pub(super) async fn push(&self, job: Unstored) -> Result<PushOutcome, Refusal> {
+        let size = job.size();
         if size > self.limit {
             return Err(Refusal::TooLarge { size, limit: self.limit });
         }
@@ -125,16 +164,32 @@ impl Home {
     }
 
     /// Stores a job on the disk of this node.
-    pub(super) async fn store_job(&self, job: Unstored) -> Result<JobId, Refusal> {
+    pub(super) async fn store_job(&self, job: Unstored) -> Result<PushOutcome, Refusal> {
         let Unstored { id, headers, message: StoredMessage { schema, value }, delay, unique } = job;
         let body = with_headers(&headers, value);
         let new = NewJob { id: id.0, schema, body, delay, unique, attempts: 0 };
         let pushed = self.store.push(new).await;
         self.seen.on_pushed(&pushed);
         Ok(match pushed? {
-            Pushed::New => id,
-            Pushed::Known(known) => JobId(known),
+            Pushed::New => PushOutcome::Added(id),
+            Pushed::Known(known) => self.known(JobId(known)),
         })
+    }
+
+    /// The outcome of a push that has found this job.
+    pub(super) fn known(&self, id: JobId) -> PushOutcome {
+        PushOutcome::Known { id, state: self.store.state(id.0) }
+    }
+
+    pub(super) fn status(&self) -> QueueStatus {
+        QueueStatus {
+            name: self.name.clone(),
+            jobs: self.counts(),
+            is_paused: self.is_paused(),
+            attempts: Some(self.settings().most()),
+            fault: None,
+            is_paused_everywhere: *self.pause.lock() == Some(Pause::Everywhere),
+        }
     }
 
     pub(super) fn counts(&self) -> JobCounts {
@@ -146,10 +201,8 @@ impl Home {
     }
 
     /// The headers and the message of a job.
-    pub(super) fn read(&self, job: JobId) -> Option<(Headers, StoredMessage)> {
-        let begun = self.store.read(job.0).inspect_err(|error| warn!(%error, "cannot read a job"));
-        let begun = begun.ok()??;
-        split_headers(begun.schema, begun.body)
+    pub(super) fn read(&self, job: JobId) -> Result<Option<(Headers, StoredMessage)>, StoreError> {
+        Ok(self.store.read(job.0)?.and_then(|begun| split_headers(begun.schema, begun.body)))
     }
 
     pub(super) fn retry(&self, job: JobId) -> bool {
@@ -157,11 +210,31 @@ impl Home {
     }
 
     pub(super) fn discard(&self, job: JobId) -> bool {
-        let is_there = self.store.discard(job.0);
-        if is_there {
-            self.forget_copies([job]);
+        self.discard_by(|store| store.discard(job.0).then_some(job.0).into_iter().collect()) > 0
+    }
+
+    /// Discards all jobs in a state or, without one, in any, except those that workers have. Returns their number. Blocks.
+    pub(super) fn discard_all(&self, state: Option<JobState>) -> usize {
+        // In the order in which a job goes from one to the next by itself.
+        let states = [JobState::Failed, JobState::Delayed, JobState::Waiting].into_iter();
+        let states = states.filter(|one| state.is_none_or(|state| state == *one));
+        self.discard_by(|store| states.flat_map(|state| store.discard_all(state)).collect())
+    }
+
+    fn discard_by(&self, discard: impl FnOnce(&Store) -> Vec<u128>) -> usize {
+        let as_of = self.copy_mark();
+        let jobs = discard(&self.store);
+        self.recent.on_discarded(&self.name, &jobs);
+        self.on_removed(&jobs, as_of);
+        jobs.len()
+    }
+
+    /// Forgets jobs that have left the store. `as_of`: the [`copy_mark`](Self::copy_mark) before that.
+    pub(super) fn on_removed(&self, jobs: &[u128], as_of: Option<CopyMark>) {
+        self.setbacks.lock().forget(jobs);
+        if let Some(as_of) = as_of {
+            self.copies.forget(jobs.iter().copied().map(JobId), as_of);
         }
-        is_there
     }
 
     /// Retries or discards the failed jobs with this reason: `newest` and those that failed before it. Returns their number.
@@ -177,24 +250,19 @@ impl Home {
         same.filter(|job| change(JobId(job.id))).count()
     }
 
-    /// Retries or discards all failed jobs. Returns their number.
-    pub(super) fn change_failed(&self, change: impl Fn(JobId) -> bool) -> usize {
-        let (mut last, mut changed) = (None, 0);
-        loop {
-            let page = self.store.list(State::Failed, last, 1000);
-            let Some(end) = page.last() else { return changed };
-            last = Some(end.number);
-            changed += page.iter().filter(|job| change(JobId(job.id))).count();
-        }
-    }
-
     /// Pauses the queue or ends that. A failure to write it down is logged: it holds until the process ends.
-    pub(super) fn set_paused(&self, is_paused: bool) {
-        if self.is_paused.swap(is_paused, Ordering::SeqCst) == is_paused {
+    pub(super) fn set_paused(&self, pause: Option<Pause>) {
+        let mut now = self.pause.lock();
+        let pause = pause.and(pause.max(*now));
+        if std::mem::replace(&mut *now, pause) == pause {
             return;
         }
-        let written =
-            if is_paused { write_file(&self.dir, PAUSED, &[]) } else { remove(&self.dir, PAUSED) };
+        self.is_paused.store(pause.is_some(), Ordering::SeqCst);
+        let written = match pause {
+            Some(Pause::Here) => write_file(&self.dir, PAUSED, &[]),
+            Some(Pause::Everywhere) => write_file(&self.dir, PAUSED, EVERYWHERE),
+            None => remove(&self.dir, PAUSED),
+        };
         if let Err(error) = written {
             warn!(queue = %self.name, %error, "cannot write down whether the queue is paused: after a restart it is as before");
         }
@@ -213,6 +281,16 @@ impl Home {
 
     pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::SeqCst)
+    }
+
+    /// Ends the feeder, which closes the store.
+    pub(super) fn close_for_deletion(&self) {
+        self.is_deleted.store(true, Ordering::SeqCst);
+        self.stop();
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.is_deleted.load(Ordering::SeqCst)
     }
 
     /// Waits until the feeder has ended and the store is closed.
@@ -239,10 +317,29 @@ pub(super) fn split_headers(schema: Bytes, body: Bytes) -> Option<(Headers, Stor
     Some((headers.into_iter().collect(), StoredMessage { schema, value }))
 }
 
-pub(super) fn read_settings(dir: &Path) -> Option<Settings> {
-    let bytes = fs::read(dir.join(SETTINGS)).ok()?;
-    let (schema, value) = postcard::from_bytes::<(Vec<u8>, Vec<u8>)>(&bytes).ok()?;
-    StoredMessage { schema: schema.into(), value: value.into() }.read().ok()
+/// The time since the end of a second of the wall clock.
+#[expect(clippy::disallowed_methods, reason = "another process has read the same clock")]
+fn time_since(second: u32) -> Duration {
+    let end = UNIX_EPOCH + Duration::from_secs(u64::from(second) + 1);
+    SystemTime::now().duration_since(end).unwrap_or_default()
+}
+
+fn read_pause(dir: &Path) -> Option<Pause> {
+    match fs::read(dir.join(PAUSED)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Ok(content) if content == EVERYWHERE => Some(Pause::Everywhere),
+        _ => Some(Pause::Here),
+    }
+}
+
+pub(super) fn read_settings(dir: &Path) -> io::Result<Settings> {
+    let bytes = match fs::read(dir.join(SETTINGS)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Settings::default()),
+        bytes => bytes?,
+    };
+    let (schema, value) =
+        postcard::from_bytes::<(Vec<u8>, Vec<u8>)>(&bytes).map_err(io::Error::other)?;
+    StoredMessage { schema: schema.into(), value: value.into() }.read().map_err(io::Error::other)
 }
 
 pub(super) fn write_settings(dir: &Path, settings: &Settings) -> io::Result<()> {

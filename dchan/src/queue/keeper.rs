@@ -1,15 +1,25 @@
 //! Pushing to a queue on the disk of another node.
 
-use std::time::Duration;
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
-use dchan_core::{CallError, JobId, Namespace, Node, NodeId};
-use tokio::time::{Instant, sleep};
+use dchan_core::{CallError, LogLimit, Namespace, Node, NodeId};
+use parking_lot::Mutex;
+use tokio::{
+    task::coop::unconstrained,
+    time::{Instant, sleep},
+};
+use tracing::warn;
 
 use super::{
     home::Unstored,
     open::Settings,
-    push::Refusal,
-    service::{Answer, Pushed, Request, ask},
+    push::{PushOutcome, Refusal},
+    service::{Answer, Pushed, QUEUES, Request},
 };
 
 /// The tag of nodes that may have queues on their disk.
@@ -19,76 +29,208 @@ pub(crate) const OWN: &str = "own";
 /// Its value where the node keeps queues for others.
 pub(crate) const FOR_ALL: &str = "all";
 
-/// How long a job waits for a node that keeps it.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a node may take to answer before it is asked again.
-pub(super) const ANSWER: Duration = Duration::from_secs(3);
+/// How long a push goes on while no keeper answers. The time that a keeper spends on it does not count.
+pub(super) const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a keeper may be silent before a request to it ends.
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
+/// How long a push waits for the return of a keeper that may have stored its job, before another one gets it.
+const FAILOVER_AFTER: Duration = Duration::from_secs(5);
+/// How long a keeper that has failed a push gets only those that no other one takes.
+const AVOIDED_FOR: Duration = Duration::from_secs(5);
 
 /// The nodes that keep queues for this one, which has no disk.
 pub(crate) struct Keepers {
     node: Node,
     pub(super) name: Namespace,
     settings: Settings,
+    /// When keepers have failed a push last: a circuit breaker.
+    failures: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The size of all jobs that are being pushed.
+    bytes_under_way: AtomicU64,
+    log: LogLimit,
 }
+
+/// What one push has found out about the keepers.
+#[derive(Default)]
+struct Search {
+    /// The last keeper that may have stored the job without an answer, and since when.
+    unanswered: Option<(NodeId, Instant)>,
+    /// Those that were asked in vain in this round.
+    out_of_reach: Vec<NodeId>,
+    /// Those whose disk does not take the job.
+    refusing: Vec<NodeId>,
+    /// Why the last attempt has failed.
+    last_error: Option<Refusal>,
+}
+
+/// Counts the bytes of a job until its push ends.
+struct UnderWay<'a>(&'a AtomicU64, u64);
 
 impl Keepers {
     pub(super) fn new(node: Node, name: Namespace, settings: Settings) -> Self {
-        Self { node, name, settings }
+        let (failures, bytes_under_way, log) = Default::default();
+        Self { node, name, settings, failures, bytes_under_way, log }
     }
 
-    /// Has another node store a job. If that may have stored it without an answer, only that node is asked again, as long as it
-    /// is in the view: it knows the job by its id, and another one would not. One with a unique key waits for its node.
-    pub(super) async fn push(&self, job: Unstored) -> Result<JobId, Refusal> {
-        let mut request = Pushed::new(self.name.clone(), &job);
-        request.settings = self.settings.clone();
-        let deadline = Instant::now() + PATIENCE;
-        let mut trouble =
-            "no node keeps queues: start one with a data directory and `keep_queues`".to_owned();
-        let (mut may_have_it, mut out_of_reach) = (None, Vec::new());
-        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
-            let keepers = self.node.nodes_with(QUEUES_TAG, FOR_ALL);
-            may_have_it = may_have_it.filter(|keeper| keepers.contains(keeper));
-            let keeper = may_have_it.or_else(|| choose(keepers, &job, &mut out_of_reach));
-            let Some(keeper) = keeper else {
+    /// Has another node store a job (protocol rule 50). Pushes reach a keeper in the order in which they are first polled.
+    pub(super) async fn push(&self, job: Unstored) -> Result<PushOutcome, Refusal> {
+        let _under_way = UnderWay::begin(&self.bytes_under_way, job.size());
+        let began = Instant::now();
+        let (mut deadline, mut search) = (began + PUSH_TIMEOUT, Search::default());
+        while Instant::now() < deadline {
+            let keepers = self.ranked(&job);
+            if !keepers.is_empty() && keepers.iter().all(|node| search.refusing.contains(node)) {
+                break;
+            }
+            let Some(keeper) = search.next(&keepers) else {
                 sleep(PAUSE).await;
                 continue;
             };
-            let within = left.min(ANSWER);
-            match ask(&self.node, keeper, Request::Push(request.clone()), within).await {
-                Ok(Answer::Pushed(result)) => return result,
-                Ok(_) => trouble = format!("node {keeper} keeps no queues"),
-                Err(CallError::NodeStopped { .. }) => {
-                    return Err(Refusal::NoKeeper("this node has stopped".into()));
+            let (asked, within) = (Instant::now(), time_limit(self.bytes_under_way.load(Relaxed)));
+            let age = search.unanswered.map_or(Duration::ZERO, |_| asked - began);
+            match self.ask(keeper, &job, age, within).await {
+                Ok(Ok(outcome)) => {
+                    self.on_stored(&job, keeper, &search);
+                    return Ok(outcome);
+                }
+                Ok(Err(Refusal::Disk(reason))) => search.on_refused(keeper, &reason),
+                Ok(Err(refusal)) => return Err(search.end(refusal)),
+                Err(CallError::NodeStopped { may_have_run }) => {
+                    search.on_failed(keeper, may_have_run, "this node has stopped".into());
+                    break;
                 }
                 Err(error) => {
-                    trouble = format!("node {keeper} did not take the job: {error}");
-                    if error.may_have_run() {
-                        may_have_it = Some(keeper);
-                    } else if may_have_it.is_none() && job.unique.is_none() {
-                        out_of_reach.push(keeper);
-                    }
+                    let reason = format!("node {keeper} did not take the job: {error}");
+                    search.on_failed(keeper, error.may_have_run(), reason);
                 }
             }
-            sleep(PAUSE).await;
+            self.on_failure(keeper);
+            if asked.elapsed() < within {
+                deadline += asked.elapsed().saturating_sub(SILENCE_TIMEOUT);
+            }
         }
-        Err(Refusal::NoKeeper(trouble))
+        let no_keeper = "no node keeps queues: start one with a data directory and `keep_queues`";
+        let error = search.last_error.take();
+        Err(search.end(error.unwrap_or_else(|| Refusal::NoKeeper(no_keeper.into()))))
+    }
+
+    /// Logs that a method of the queue does nothing on this node.
+    pub(super) fn warn_of(&self, method: &'static str) {
+        if let Some(held) = self.log.pass(method) {
+            warn!(queue = %self.name, method, suppressed = held.lines(), "this node has no data directory, so the method finds and changes no jobs: use `Node::change_queue`, `Node::queues_at` or `dchan jobs`");
+        }
+    }
+
+    /// The keepers that may get the job, the preferred one first: rendezvous hashing. A unique key has only one, as no other
+    /// knows whether it is taken.
+    fn ranked(&self, job: &Unstored) -> Vec<NodeId> {
+        let mut keepers = self.node.nodes_with(QUEUES_TAG, FOR_ALL);
+        if let Some(key) = &job.unique {
+            let seed = key.bytes().fold(0, |hash: u64, byte| mix(hash ^ u64::from(byte)));
+            return keepers.into_iter().max_by_key(|node| mix(seed ^ node.0)).into_iter().collect();
+        }
+        let failures = self.failures.lock();
+        let is_avoided = |node| failures.get(&node).is_some_and(|at| at.elapsed() < AVOIDED_FOR);
+        keepers.sort_by_key(|node| (is_avoided(*node), Reverse(mix(job.id.0 as u64 ^ node.0))));
+        keepers
+    }
+
+    /// Sends the job to one keeper. `age`: for how long the push has gone on if this repeats it, and otherwise zero.
+    async fn ask(
+        &self,
+        keeper: NodeId,
+        job: &Unstored,
+        age: Duration,
+        within: Duration,
+    ) -> Result<Result<PushOutcome, Refusal>, CallError> {
+        let mut request = Pushed::new(self.name.clone(), job);
+        (request.settings, request.age) = (self.settings.clone(), Some(age));
+        let request = Request::Push(request);
+        let asked = self.node.ask_live_node(keeper, QUEUES, request, SILENCE_TIMEOUT, within);
+        // If the runtime put off the first poll, later pushes of the task would overtake this one.
+        Ok(match unconstrained(asked).await? {
+            Answer::Stored(outcome) => Ok(outcome),
+            Answer::Pushed(Ok(id)) if id == job.id => Ok(PushOutcome::Added(id)),
+            Answer::Pushed(Ok(id)) => Ok(PushOutcome::Known { id, state: None }),
+            Answer::Pushed(Err(refusal)) => Err(refusal),
+            _ => return Err(CallError::NoServer { name: format!("node {keeper}") }),
+        })
+    }
+
+    fn on_stored(&self, job: &Unstored, keeper: NodeId, search: &Search) {
+        if let Some((first, _)) = search.unanswered.filter(|(first, _)| *first != keeper)
+            && let Some(held) = self.log.pass("failover")
+        {
+            warn!(queue = %self.name, job = %job.id, peer = %first, suppressed = held.lines(), "a keeper has not confirmed a job, and another one has stored it: the job may run twice");
+        }
+    }
+
+    fn on_failure(&self, keeper: NodeId) {
+        let mut failures = self.failures.lock();
+        failures.retain(|_, at| at.elapsed() < AVOIDED_FOR);
+        failures.insert(keeper, Instant::now());
     }
 }
 
-/// The node that keeps the job: the same one for equal unique keys, as it could not know those of others. Those that are
-/// `out_of_reach` are tried again once all are.
-fn choose(keepers: Vec<NodeId>, job: &Unstored, out_of_reach: &mut Vec<NodeId>) -> Option<NodeId> {
-    let seed = match &job.unique {
-        Some(key) => key.bytes().fold(0, |hash: u64, byte| mix(hash ^ u64::from(byte))),
-        None => job.id.0 as u64,
-    };
-    if keepers.iter().all(|keeper| out_of_reach.contains(keeper)) {
-        out_of_reach.clear();
+impl Search {
+    /// The keeper to ask next. `None` at the end of a round, after which the caller pauses.
+    fn next(&mut self, ranked: &[NodeId]) -> Option<NodeId> {
+        let mut usable = ranked.iter().copied().filter(|node| !self.refusing.contains(node));
+        // That one knows the job by its id, and another one would not.
+        let awaited = self.unanswered.filter(|(_, since)| since.elapsed() < FAILOVER_AFTER);
+        let awaited = awaited.and_then(|(first, _)| usable.clone().find(|node| *node == first));
+        let next = usable.find(|node| {
+            awaited.is_none_or(|first| first == *node) && !self.out_of_reach.contains(node)
+        });
+        if next.is_none() {
+            self.out_of_reach.clear();
+        }
+        next
     }
-    let tried = keepers.into_iter().filter(|keeper| !out_of_reach.contains(keeper));
-    tried.max_by_key(|keeper| mix(seed ^ keeper.0))
+
+    fn on_refused(&mut self, keeper: NodeId, reason: &str) {
+        self.refusing.push(keeper);
+        self.last_error = Some(Refusal::Disk(format!("node {keeper}: {reason}")));
+    }
+
+    fn on_failed(&mut self, keeper: NodeId, may_have_it: bool, reason: String) {
+        self.out_of_reach.push(keeper);
+        self.last_error = Some(Refusal::NoKeeper(reason));
+        if may_have_it && self.unanswered.is_none_or(|(last, _)| last != keeper) {
+            self.unanswered = Some((keeper, Instant::now()));
+        }
+    }
+
+    /// The error of the push, which says whether some keeper may have the job.
+    fn end(&self, refusal: Refusal) -> Refusal {
+        match self.unanswered {
+            Some((keeper, _)) => {
+                Refusal::Unconfirmed(format!("{refusal}; node {keeper} may have stored the job"))
+            }
+            None => refusal,
+        }
+    }
+}
+
+impl<'a> UnderWay<'a> {
+    fn begin(total: &'a AtomicU64, bytes: u64) -> Self {
+        total.fetch_add(bytes, Relaxed);
+        Self(total, bytes)
+    }
+}
+
+impl Drop for UnderWay<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
+    }
+}
+
+/// How long a node that answers heartbeats may take to store so many bytes: a minute, and their transfer at 10 kB/s. Beyond
+/// that, its disk hangs.
+pub(super) fn time_limit(bytes: u64) -> Duration {
+    Duration::from_secs(60 + bytes / 10_000)
 }
 
 /// Spreads each bit over all 64. It must stay as it is: equal keys lead to one node, from nodes of all versions.

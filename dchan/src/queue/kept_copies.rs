@@ -14,12 +14,13 @@ use tokio::sync::Mutex;
 use tracing::warn;
 
 use super::{
+    history::CopyMark,
     home::{Unstored, split_headers, with_headers},
     open::{dir_of, name_of},
     push::Refusal,
-    queues::MOST_QUEUES,
-    service::{Answer, CopyRequest, Forget},
-    store::{NewJob, State, Store},
+    queues::{MOST_QUEUES, entries},
+    service::{Answer, CopyRequest, Forget, Pushed},
+    store::{self, JobInfo, NewJob, State, Store},
 };
 
 /// The reason that marks copies of jobs which a node has taken over.
@@ -52,7 +53,7 @@ impl KeptCopies {
             return Err(Refusal::Disk(format!("it has copies of {MOST_QUEUES} queues already")));
         }
         let too_long = || Refusal::Disk("the name of the queue is too long".into());
-        let dir = self.dir.join(home.to_string()).join(dir_of(queue).ok_or_else(too_long)?);
+        let dir = self.dir_of(queue, home).ok_or_else(too_long)?;
         let key = (queue.clone(), home);
         // Known once it is open, even if the caller has given up.
         let opening = tokio::task::spawn_blocking(move || {
@@ -63,63 +64,118 @@ impl KeptCopies {
         opening.await.map_err(|_| Refusal::Disk("the node has stopped".into()))?
     }
 
-    /// Opens what is there.
-    pub(super) async fn open_all(&self) {
-        let entries =
-            |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().collect::<Vec<_>>();
+    fn dir_of(&self, queue: &Namespace, home: NodeId) -> Option<PathBuf> {
+        Some(self.dir.join(home.to_string()).join(dir_of(queue)?))
+    }
+
+    async fn find(&self, queue: &Namespace, home: NodeId) -> Option<Arc<Store>> {
+        self.stores.lock().await.get(&(queue.clone(), home)).cloned()
+    }
+
+    /// Opens what is there. Returns the queues whose copies cannot be opened, and why.
+    pub(super) async fn open_all(&self) -> BTreeMap<Namespace, String> {
+        let mut faults = BTreeMap::new();
         for home in entries(&self.dir) {
-            let id = home.file_name().to_str().and_then(|id| u64::from_str_radix(id, 16).ok());
-            for queue in entries(&home.path()) {
-                let name = queue.file_name().to_str().and_then(name_of);
-                if let (Some(id), Some(name)) = (id, name)
-                    && let Err(error) = self.store(&name, NodeId(id)).await
-                {
-                    warn!(queue = %name, %error, "cannot open copies of jobs");
+            let Ok(id) = u64::from_str_radix(&home, 16) else { continue };
+            for name in entries(&self.dir.join(&home)).iter().filter_map(|dir| name_of(dir)) {
+                if let Err(error) = self.store(&name, NodeId(id)).await {
+                    faults.insert(name, format!("cannot open copies of jobs: {error}"));
                 }
             }
         }
+        faults
     }
 
-    /// Stores a copy.
+    /// Stores a copy. It replaces that of an earlier job with its id, of whose end this node has not heard yet.
     pub(super) async fn add(&self, copy: CopyRequest) -> Result<JobId, Refusal> {
-        let CopyRequest { home, holders, job } = copy;
+        let CopyRequest { home, holders, job, mark } = copy;
         let store = self.store(job.queue(), home).await?;
         let Unstored { id, headers, message, delay, unique } = job.into_unstored();
         let mut body = postcard::to_allocvec(&holders).unwrap_or_else(|_| vec![0]);
         body.extend_from_slice(&with_headers(&headers, message.value));
+        if store.info(id.0).is_some_and(|known| Label::of(&known).mark != mark) {
+            store.finish(&[id.0]);
+        }
+        let unique = Label { mark, unique }.to_key(id);
         let (schema, body) = (message.schema, body.into());
-        store.push(NewJob { id: id.0, schema, body, delay, unique, attempts: 0 }).await?;
-        Ok(id)
+        match store.push(NewJob { id: id.0, schema, body, delay, unique, attempts: 0 }).await? {
+            store::Pushed::Known(other) if other != id.0 => {
+                Err(Refusal::Disk(format!("the copy of job {} is in the way", JobId(other))))
+            }
+            _ => Ok(id),
+        }
     }
 
     /// Up to a page of the copies: those that are kept, and those that were taken over.
     pub(super) async fn list(&self, queue: &Namespace, home: NodeId, after: Option<u64>) -> Answer {
-        let store = self.stores.lock().await.get(&(queue.clone(), home)).cloned();
-        let (mut kept, mut taken, mut next) = (Vec::new(), Vec::new(), None);
-        if let Some(store) = store {
-            for state in [State::Waiting, State::Delayed, State::Failed] {
+        let (mut kept, mut taken, mut next, mut marks) = (Vec::new(), Vec::new(), None, Vec::new());
+        if let Some(store) = self.find(queue, home).await {
+            // In the order in which a copy goes from one to the next.
+            for state in [State::Delayed, State::Waiting, State::Failed] {
                 let page = store.list(state, after, PAGE);
                 if page.len() == PAGE {
                     let last = page.last().map(|job| job.number);
                     next = next.min(last).or(last);
                 }
                 let ids = page.iter().map(|job| JobId(job.id));
-                if state == State::Failed { taken.extend(ids) } else { kept.extend(ids) }
+                if state == State::Failed {
+                    taken.extend(ids);
+                } else {
+                    kept.extend(ids);
+                    marks.extend(page.iter().map(|job| Label::of(job).mark));
+                }
             }
         }
-        Answer::Copies { kept, taken, next }
+        Answer::Copies { kept, taken, next, marks }
+    }
+
+    /// The job of a copy, for its home.
+    pub(super) async fn read(&self, queue: Namespace, home: NodeId, job: JobId) -> Option<Pushed> {
+        let store = self.find(&queue, home).await?;
+        Some(Pushed::new(queue, &read_copy(&store, &store.info(job.0)?)?.job))
     }
 
     /// Removes copies of jobs that are over, or marks those that another node has taken over.
     pub(super) async fn forget(&self, forget: Forget) -> usize {
-        let Forget { queue, home, jobs, is_taken_over } = forget;
-        let Some(store) = self.stores.lock().await.get(&(queue, home)).cloned() else { return 0 };
+        let Forget { queue, home, jobs, is_taken_over, as_of } = forget;
+        let Some(store) = self.find(&queue, home).await else { return 0 };
         if is_taken_over {
             jobs.iter().for_each(|job| store.fail(job.0, TAKEN));
-        } else {
-            store.finish(&jobs.iter().map(|job| job.0).collect::<Vec<_>>());
+            return jobs.len();
         }
-        jobs.len()
+        let is_later = |at: usize, job: &JobId| {
+            let mark = store.info(job.0).and_then(|copy| Label::of(&copy).mark);
+            mark.zip(as_of.get(at)).is_some_and(|(mark, as_of)| mark.is_after(*as_of))
+        };
+        let over = jobs.iter().enumerate().filter(|(at, job)| !is_later(*at, job));
+        let over: Vec<u128> = over.map(|(_, job)| job.0).collect();
+        store.finish(&over);
+        over.len()
+    }
+
+    /// Deletes the stores that have no copy, and that no request uses.
+    pub(super) async fn remove_empty(&self) {
+        let mut stores = self.stores.lock().await;
+        let is_empty = |store: &Arc<Store>| {
+            Arc::strong_count(store) == 1 && store.counts() == store::Counts::default()
+        };
+        let keys: Vec<_> = stores
+            .iter()
+            .filter(|(_, store)| is_empty(store))
+            .map(|(key, _)| key.clone())
+            .collect();
+        for (queue, home) in keys {
+            let (Some(dir), Some(store)) =
+                (self.dir_of(&queue, home), stores.remove(&(queue, home)))
+            else {
+                continue;
+            };
+            store.close().await;
+            let deleted = tokio::task::spawn_blocking(move || delete(&dir)).await;
+            if let Err(error) = deleted.unwrap_or_else(|error| Err(error.to_string())) {
+                warn!(%home, error, "cannot remove an empty store of copies");
+            }
+        }
     }
 
     pub(super) async fn close(&self) {
@@ -130,22 +186,83 @@ impl KeptCopies {
     }
 }
 
+/// Deletes a store of copies, and the directory of its home if it was the last. Blocks.
+fn delete(dir: &Path) -> Result<(), String> {
+    Store::delete(dir).map_err(|error| error.to_string())?;
+    match dir.parent().filter(|home| entries(home).is_empty()) {
+        Some(home) => fs::remove_dir(home).map_err(|error| error.to_string()),
+        None => Ok(()),
+    }
+}
+
+/// What the store of copies keeps as the unique key of one: `NUL id run number`, and `NUL key` if the job has a key. So no
+/// copy is ever left out because of its job's key, which an earlier job may have had. Release 0.3 has stored the job's key.
+#[derive(Debug, PartialEq, Eq)]
+struct Label {
+    mark: Option<CopyMark>,
+    unique: Option<Box<str>>,
+}
+
+impl Label {
+    fn of(copy: &JobInfo) -> Self {
+        Self::parse(JobId(copy.id), copy.unique.as_deref())
+    }
+
+    fn parse(id: JobId, key: Option<&str>) -> Self {
+        let Some(label) = key.and_then(|key| key.strip_prefix(&format!("\0{id}"))) else {
+            return Self { mark: None, unique: key.map(Box::from) };
+        };
+        let (mark, unique) = label.split_once('\0').map_or((label, None), |(a, b)| (a, Some(b)));
+        let mut numbers = mark.split_whitespace().map(|hex| u64::from_str_radix(hex, 16).ok());
+        let mark = numbers.next().flatten().zip(numbers.next().flatten());
+        Self {
+            mark: mark.map(|(run, number)| CopyMark { run, number }),
+            unique: unique.map(Box::from),
+        }
+    }
+
+    fn to_key(&self, id: JobId) -> Option<Box<str>> {
+        let mark = self.mark.map(|CopyMark { run, number }| format!(" {run:x} {number:x}"));
+        let unique = self.unique.as_ref().map(|key| format!("\0{key}"));
+        (mark.is_some() || unique.is_some()).then(|| {
+            format!("\0{id}{}{}", mark.unwrap_or_default(), unique.unwrap_or_default()).into()
+        })
+    }
+}
+
 /// A copy whose home is gone.
 pub(super) struct Orphan {
     pub(super) job: Unstored,
     pub(super) holders: Vec<NodeId>,
 }
 
-/// Reads a copy. `delay` and `unique`: as the store lists them.
-pub(super) fn read_copy(
-    store: &Store,
-    id: u128,
-    delay: Duration,
-    unique: Option<Box<str>>,
-) -> Option<Orphan> {
-    let stored = store.read(id).inspect_err(|error| warn!(%error, "cannot read a copy")).ok()??;
+/// Reads a copy that the store has listed.
+pub(super) fn read_copy(store: &Store, copy: &JobInfo) -> Option<Orphan> {
+    let stored = store.read(copy.id).inspect_err(|error| warn!(%error, "cannot read a copy"));
+    let stored = stored.ok()??;
     let (holders, rest) = postcard::take_from_bytes::<Vec<NodeId>>(&stored.body).ok()?;
     let body: Bytes = stored.body.slice_ref(rest);
     let (headers, message) = split_headers(stored.schema, body)?;
-    Some(Orphan { job: Unstored { id: JobId(id), headers, message, delay, unique }, holders })
+    let (id, delay, unique) = (JobId(copy.id), copy.due_in, Label::of(copy).unique);
+    Some(Orphan { job: Unstored { id, headers, message, delay, unique }, holders })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_labels_are_written_and_read() {
+        let (id, mark) = (JobId(7), Some(CopyMark { run: 171, number: 16 }));
+        for (mark, unique, rest) in
+            [(mark, None, " ab 10"), (mark, Some("a\0 b"), " ab 10\0a\0 b"), (None, Some(""), "\0")]
+        {
+            let (label, key) =
+                (Label { mark, unique: unique.map(Box::from) }, format!("\0{id}{rest}"));
+            assert_eq!(label.to_key(id).as_deref(), Some(&*key));
+            assert_eq!(Label::parse(id, Some(&key)), label);
+        }
+        let released = Label { mark: None, unique: Some("invoice 17".into()) };
+        assert_eq!(Label::parse(id, Some("invoice 17")), released);
+    }
 }

@@ -3,8 +3,13 @@
 //! A [`Queue`] is what its users see. Its [`home`] has the [`store`] with the jobs and gives them to workers. A node without a
 //! disk pushes to the queue of a [`keeper`], which the [`service`] of each node does for it.
 
+mod answer;
+mod at;
+mod claims;
 mod copies;
+mod excerpt;
 mod feeder;
+mod history;
 mod home;
 mod info;
 mod keeper;
@@ -13,10 +18,12 @@ mod open;
 mod push;
 mod queues;
 mod recent;
+mod reconcile;
 #[cfg(test)]
 mod recorded_tests;
 mod seen;
 mod service;
+mod setbacks;
 mod store;
 mod takeover;
 #[cfg(test)]
@@ -26,19 +33,24 @@ use std::{fmt, marker::PhantomData, sync::Arc};
 
 use dchan_core::{JobCounts, JobId, Namespace, Node};
 use serde::{Serialize, de::DeserializeOwned};
+use tracing::warn;
 
-use self::{home::Home, keeper::Keepers};
 pub use self::{
+    at::{QueueAt, QueueError},
     info::{JobState, QueueJob},
     open::{OpenQueue, OpenQueueError},
-    push::{Push, PushError},
-    service::{QueueAt, QueueChange, QueueStatus},
+    push::{Push, PushError, PushOutcome},
+    service::{QueueChange, QueueStatus},
     store::salvage,
 };
 pub(crate) use self::{
+    at::{change_everywhere, nodes_with_queues},
     keeper::{FOR_ALL, OWN, QUEUES_TAG},
     queues::Queues,
-    service::nodes_with_queues,
+};
+use self::{
+    home::{Home, Pause},
+    keeper::Keepers,
 };
 
 /// A queue of jobs, which wait on disk until a worker has done them.
@@ -132,10 +144,13 @@ impl<T: Serialize + Send + 'static> Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// How many jobs of this node's queue are in which state. All 0 if the node has no disk: `dchan jobs` shows those of all
-    /// nodes.
+    /// How many jobs of this node's queue are in which state.
+    ///
+    /// This method and those below concern the jobs on the disk of this node. On a node without a disk they find nothing,
+    /// change nothing, and log a warning: use [`Node::change_queue`](crate::Node::change_queue),
+    /// [`Node::queues_at`](crate::Node::queues_at) or `dchan jobs` there.
     pub fn counts(&self) -> JobCounts {
-        self.home().map(|home| home.counts()).unwrap_or_default()
+        self.home("counts").map(|home| home.counts()).unwrap_or_default()
     }
 
     /// The jobs of this node's queue in that state, in the order in which they were pushed: up to `most`, from the first one
@@ -152,7 +167,7 @@ impl<T> Queue<T> {
     /// # }
     /// ```
     pub fn jobs(&self, state: JobState, after: Option<&QueueJob>, most: usize) -> Vec<QueueJob> {
-        self.home()
+        self.home("jobs")
             .map(|home| home.jobs(state, after.map(|job| job.number), most))
             .unwrap_or_default()
     }
@@ -160,43 +175,53 @@ impl<T> Queue<T> {
     /// Gives a failed or delayed job its next attempt as soon as a worker has room, with all attempts that it had at first.
     /// Returns `false` if there is no such job.
     pub fn retry(&self, job: JobId) -> bool {
-        self.home().is_some_and(|home| home.retry(job))
+        self.home("retry").is_some_and(|home| home.retry(job))
     }
 
     /// Removes a job that no worker has. Returns `false` if there is none with this id, or if a worker has it.
     #[doc(alias = "cancel")]
     pub fn discard(&self, job: JobId) -> bool {
-        self.home().is_some_and(|home| home.discard(job))
+        self.home("discard").is_some_and(|home| home.discard(job))
     }
 
     /// Gives workers no more jobs of this node's queue until [`resume`](Self::resume) is called, also after a restart. Jobs
     /// can be pushed meanwhile.
     pub fn pause(&self) {
-        self.home().inspect(|home| home.set_paused(true));
+        self.home("pause").inspect(|home| home.set_paused(Some(Pause::Here)));
     }
 
     /// Ends a [`pause`](Self::pause).
     pub fn resume(&self) {
-        self.home().inspect(|home| home.set_paused(false));
+        self.home("resume").inspect(|home| home.set_paused(None));
     }
 
     /// Whether the queue is [paused](Self::pause).
     pub fn is_paused(&self) -> bool {
-        self.home().is_some_and(|home| home.is_paused())
+        self.home("is_paused").is_some_and(|home| home.is_paused())
     }
 
-    fn home(&self) -> Option<&Arc<Home>> {
+    /// The queue on the disk of this node. Warns if there is none for `method` to work on.
+    fn home(&self, method: &'static str) -> Option<&Arc<Home>> {
         match &self.place {
             Place::Here(home) => Some(home),
-            Place::Elsewhere(_) => None,
+            Place::Elsewhere(keepers) => {
+                keepers.warn_of(method);
+                None
+            }
         }
     }
 }
 
 impl<T: DeserializeOwned> Queue<T> {
-    /// The content of a job that is not done. `None` if this node has none with this id, or if it cannot be read as `T`.
+    /// The content of a job that is not done. `None` if this node has none with this id, or if it cannot be read as `T`, which
+    /// is logged.
     pub fn read(&self, job: JobId) -> Option<T> {
-        let (_, message) = self.home()?.read(job)?;
-        message.read().ok()
+        let home = self.home("read")?;
+        let read = home.read(job).map_err(|error| error.to_string());
+        let read = read.and_then(|found| {
+            found.map(|(_, message)| message.read()).transpose().map_err(|why| why.to_string())
+        });
+        read.inspect_err(|error| warn!(queue = %home.name, %job, error, "cannot read a job"))
+            .ok()?
     }
 }

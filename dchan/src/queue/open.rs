@@ -125,10 +125,13 @@ impl<T> OpenQueue<T> {
     /// Has each job stored on the disks of that many other nodes, too, which [keep queues](crate::Builder::keep_queues). If
     /// this node is gone for two minutes, one of them goes on with its jobs. Default 0.
     ///
-    /// [`push`](Queue::push) then returns once these nodes have the job. If there are fewer, all of them get it; without any,
-    /// `push` fails after 10 s. What is in the queue gets no further copies when more nodes come. After a start, workers get
-    /// no jobs before all nodes that keep queues have said what they have taken over. A job whose home is gone may run twice,
-    /// as attempts are counted there.
+    /// [`push`](Queue::push) then returns once these nodes have the job. If fewer answer, those get it and a warning is logged;
+    /// without any, `push` fails after 10 s. After a start, workers get no jobs before all nodes that keep queues have said
+    /// what they have taken over, and none while there is no majority of founders.
+    ///
+    /// Copies protect against the loss of one disk, and are no replication. A lost copy is never made again, so replacing all
+    /// machines one by one loses jobs. A takeover forgets attempts, settings and pauses, so failed and finished jobs can run
+    /// again. `docs/work-queues.md` lists all limits.
     #[doc(alias = "replicas")]
     pub fn copies(mut self, nodes: usize) -> Self {
         self.settings.copies = Some(nodes);

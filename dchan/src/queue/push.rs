@@ -5,7 +5,7 @@ use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
 use dchan_core::{Headers, HeadersError, JobId, StoredMessage, begin_pushing};
 use serde::{Deserialize, Serialize};
 
-use super::{Place, home::Unstored, store::StoreError};
+use super::{JobState, Place, home::Unstored, store::StoreError};
 
 /// Adds a job to a queue when it is awaited: see [`Queue::push`](super::Queue::push).
 #[must_use = "a job is added when this is awaited"]
@@ -16,6 +16,29 @@ pub struct Push<T> {
     headers: Headers,
     delay: Duration,
     unique: Option<Box<str>>,
+}
+
+/// Whether a push has added its job: see [`Push::with_outcome`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PushOutcome {
+    /// The job with this id is new in the queue.
+    Added(JobId),
+    /// Nothing was added, as the queue knows another job with the same [id](Push::id) or [key](Push::unique).
+    Known {
+        /// The id of that job.
+        id: JobId,
+        /// Its state. `None` if it has ended a moment ago, or if the node that keeps it is of release 0.3.
+        state: Option<JobState>,
+    },
+}
+
+impl PushOutcome {
+    /// The id of the job that was added, or of the known one.
+    pub fn id(self) -> JobId {
+        match self {
+            Self::Added(id) | Self::Known { id, .. } => id,
+        }
+    }
 }
 
 /// Why a job was not added to a queue. Contains the job.
@@ -53,10 +76,19 @@ pub enum PushError<T> {
         /// Why.
         reason: String,
     },
-    /// This node has no data directory, and no node that [keeps queues](crate::Builder::keep_queues) has answered in time.
-    /// The job may have been added nevertheless: to push it again [with the same id](Push::id) is safe.
+    /// No node that [keeps queues](crate::Builder::keep_queues) has taken the job, or a copy of it, in time. The job may have
+    /// been added nevertheless, unless this comes from [`Push::with_outcome`]: push it again [with the same id](Push::id).
     #[error("{reason}")]
     NoKeeper {
+        /// The job.
+        job: T,
+        /// What was tried.
+        reason: String,
+    },
+    /// The job may have been added or not, as the node that got it has not answered. Only [`Push::with_outcome`] tells this
+    /// from [`NoKeeper`](Self::NoKeeper).
+    #[error("{reason}")]
+    Unconfirmed {
         /// The job.
         job: T,
         /// What was tried.
@@ -73,6 +105,9 @@ pub(crate) enum Refusal {
     Disk(String),
     #[error("{0}")]
     NoKeeper(String),
+    /// Nodes of release 0.3 do not know it.
+    #[error("{0}")]
+    Unconfirmed(String),
 }
 
 impl Refusal {
@@ -81,7 +116,7 @@ impl Refusal {
         match self {
             Self::TooLarge { .. } => "TooLarge",
             Self::Disk(_) => "Disk",
-            Self::NoKeeper(_) => "NoKeeper",
+            Self::NoKeeper(_) | Self::Unconfirmed(_) => "NoKeeper",
         }
     }
 }
@@ -121,16 +156,16 @@ impl<T> Push<T> {
     }
 
     /// Adds the job only if no other one with this key is in the queue. Otherwise the result is the id of that one. A key is
-    /// free again once its job is done or [discarded](super::Queue::discard).
+    /// free again once its job is done or [discarded](super::Queue::discard): a job that has failed keeps it.
     #[doc(alias = "deduplicate")]
     pub fn unique(mut self, key: impl Into<String>) -> Self {
         self.unique = Some(key.into().into());
         self
     }
 
-    /// Sets the id of the job, which is random otherwise. While a job with this id is in the queue, or a moment ago if another
-    /// node keeps the queue, another one is not added: so a push whose outcome is unknown can be repeated. For an outbox in a
-    /// database, where the id is stored with the job.
+    /// Sets the id of the job, which is random otherwise: an idempotency key, as for a transactional outbox. No job is added
+    /// while this queue has one with the id, nor within 10 s after another node has stored one for this node. Other queues
+    /// have ids of their own. [`with_outcome`](Self::with_outcome) tells whether the job was added.
     pub fn id(mut self, id: JobId) -> Self {
         self.id = id;
         self
@@ -143,29 +178,61 @@ impl<T> Push<T> {
     }
 }
 
+impl<T: Serialize + Send + 'static> Push<T> {
+    /// Adds the job as awaiting this does, and tells whether it was added or known.
+    ///
+    /// ```no_run
+    /// # async fn example(reports: dchan::Queue<String>) -> Result<(), dchan::PushError<String>> {
+    /// use dchan::{JobState, PushOutcome};
+    ///
+    /// let outcome = reports.push("sales".into()).unique("nightly").with_outcome().await?;
+    /// if let PushOutcome::Known { id, state: Some(JobState::Failed) } = outcome {
+    ///     println!("the last report, {id}, has failed and still has the key");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// A keeper of release 0.3 reports a job as added if it knows its id.
+    ///
+    /// # Errors
+    ///
+    /// See [`PushError`]. After [`PushError::Unconfirmed`] the job may be in the queue.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the job may have been added or not.
+    pub async fn with_outcome(self) -> Result<PushOutcome, PushError<T>> {
+        let Self { place, job, id, mut headers, delay, unique } = self;
+        headers.check().map_err(PushError::Headers)?;
+        let message = match StoredMessage::new(&job) {
+            Ok(message) => message,
+            Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
+        };
+        let span = begin_pushing(place.name(), id, &mut headers);
+        let unstored = Unstored { id, headers, message, delay, unique };
+        let pushed = match place {
+            Place::Here(home) => home.push(unstored).await,
+            Place::Elsewhere(keepers) => keepers.push(unstored).await,
+        };
+        span.end(pushed.as_ref().err().map(Refusal::kind));
+        pushed.map_err(|refusal| match refusal {
+            Refusal::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
+            Refusal::Disk(reason) => PushError::Disk { job, reason },
+            Refusal::NoKeeper(reason) => PushError::NoKeeper { job, reason },
+            Refusal::Unconfirmed(reason) => PushError::Unconfirmed { job, reason },
+        })
+    }
+}
+
 impl<T: Serialize + Send + 'static> IntoFuture for Push<T> {
     type Output = Result<JobId, PushError<T>>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let Self { place, job, id, mut headers, delay, unique } = self;
-            headers.check().map_err(PushError::Headers)?;
-            let message = match StoredMessage::new(&job) {
-                Ok(message) => message,
-                Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
-            };
-            let span = begin_pushing(place.name(), id, &mut headers);
-            let unstored = Unstored { id, headers, message, delay, unique };
-            let pushed = match place {
-                Place::Here(home) => home.push(unstored).await,
-                Place::Elsewhere(keepers) => keepers.push(unstored).await,
-            };
-            span.end(pushed.as_ref().err().map(Refusal::kind));
-            pushed.map_err(|refusal| match refusal {
-                Refusal::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
-                Refusal::Disk(reason) => PushError::Disk { job, reason },
-                Refusal::NoKeeper(reason) => PushError::NoKeeper { job, reason },
+            self.with_outcome().await.map(PushOutcome::id).map_err(|error| match error {
+                PushError::Unconfirmed { job, reason } => PushError::NoKeeper { job, reason },
+                error => error,
             })
         })
     }

@@ -11,23 +11,39 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{JobId, Namespace, Node};
-use tokio::{runtime::Handle, sync::Mutex};
-use tracing::warn;
+use dchan_core::{JobCounts, Namespace, Node, NodeId, OpenError};
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use tokio::{
+    runtime::Handle,
+    sync::watch,
+    time::{Instant, sleep},
+};
+use tracing::{debug, error, info, warn};
 
 use super::{
-    Place,
+    Place, answer,
+    at::nodes_with_queues,
     feeder::Feeder,
-    home::Home,
+    home::{Home, Pause},
     keeper::Keepers,
     kept_copies::KeptCopies,
     open::{OpenQueueError, Settings, dir_of, name_of},
     recent::RecentPushes,
-    service,
+    service::{Answer, BETWEEN_KEEPERS, Patience, QueueStatus, Request, ask_only},
+    store::Store,
 };
 
-/// The most queues of a node. Each has a thread, and any node can ask for one.
+/// The most queues of a node. Each has open files, and any node can ask for one.
 pub(super) const MOST_QUEUES: usize = 1000;
+/// How often the faults of queues are brought up to date.
+const FAULT_PERIOD: Duration = Duration::from_secs(1);
+/// The least time before a queue that did not open is tried again. One that takes long to read waits a hundred times as long as
+/// that took.
+const REOPEN_AFTER: Duration = Duration::from_secs(2);
+/// How long a new queue waits for other nodes to say whether it is paused.
+const PAUSE_PATIENCE: Patience =
+    Patience { silence: Duration::from_secs(1), total: Duration::from_secs(2) };
 
 /// The queues of a node, which are opened once for all that use them.
 pub(crate) struct Queues {
@@ -36,25 +52,55 @@ pub(crate) struct Queues {
     /// The directory for queues. `None` if the node has no disk.
     dir: Option<PathBuf>,
     runtime: Handle,
-    open: Mutex<BTreeMap<Namespace, Arc<Home>>>,
+    known: Mutex<Known>,
+    /// Locked while a queue is opened or deleted: its directory can only be opened once.
+    opening: tokio::sync::Mutex<()>,
     /// Those of other nodes' jobs.
     copies: Option<KeptCopies>,
     /// Those of other nodes.
     pub(super) recent: Arc<RecentPushes>,
+    /// The node opens what is on its disk, and does not know all of its queues yet.
+    is_starting: watch::Sender<bool>,
+    is_watching_faults: AtomicBool,
     is_stopping: AtomicBool,
+}
+
+#[derive(Default)]
+struct Known {
+    open: BTreeMap<Namespace, Arc<Home>>,
+    /// Queues on the disk that did not open.
+    closed: BTreeMap<Namespace, Closed>,
+    /// Why copies of these queues did not open.
+    copy_faults: BTreeMap<Namespace, String>,
+    /// The queues that have a fault in the metrics.
+    faulty: BTreeSet<Namespace>,
+}
+
+/// A queue that did not open.
+struct Closed {
+    reason: String,
+    next_attempt: Instant,
 }
 
 impl Queues {
     /// Those of a node with this data directory. Call it in the node's runtime. `patience`: how long a node may be gone before
     /// this one takes over its jobs.
     pub(crate) fn new(node: &Node, data_dir: Option<&Path>, patience: Duration) -> Arc<Self> {
-        let node = node.that_lets_stop();
-        let dir = data_dir.map(|dir| dir.join("queues"));
-        let copies = data_dir.map(|dir| KeptCopies::new(dir, patience));
-        let (open, is_stopping) = (Mutex::default(), AtomicBool::new(false));
-        let (runtime, recent) = (Handle::current(), Arc::default());
-        Arc::new(Self { node, dir, runtime, open, copies, recent, is_stopping })
+        Arc::new(Self {
+            node: node.that_lets_stop(),
+            dir: data_dir.map(|dir| dir.join("queues")),
+            runtime: Handle::current(),
+            known: Mutex::default(),
+            opening: tokio::sync::Mutex::default(),
+            copies: data_dir.map(|dir| KeptCopies::new(dir, patience)),
+            recent: Arc::default(),
+            is_starting: watch::Sender::new(false),
+            is_watching_faults: false.into(),
+            is_stopping: false.into(),
+        })
     }
+
+    // ---- opening ----
 
     /// Opens a queue on this node's disk or, if it has none, on those of others.
     pub(super) async fn open(
@@ -65,7 +111,15 @@ impl Queues {
         if self.dir.is_none() {
             return Ok(Place::Elsewhere(Arc::new(Keepers::new(self.node.clone(), name, settings))));
         }
-        Ok(Place::Here(self.open_here(name, settings).await?))
+        loop {
+            let home = self.open_here(name.clone(), settings.clone()).await?;
+            home.is_used_here.store(true, Ordering::SeqCst);
+            // A deletion that has not seen the flag is over then.
+            self.opened().await;
+            if !home.is_deleted() {
+                return Ok(Place::Here(home));
+            }
+        }
     }
 
     /// Opens a queue on the disk of this node, unless it is open.
@@ -74,14 +128,28 @@ impl Queues {
         name: Namespace,
         settings: Settings,
     ) -> Result<Arc<Home>, OpenQueueError> {
-        if let Some(home) = self.find(&name).await {
+        if let Some(home) = self.find(&name) {
             home.set(&settings);
             return Ok(home);
         }
         // By a task: if a caller gave up, the directory would be in use by a queue that is not known.
         let this = self.clone();
         let opening = self.runtime.spawn(async move { this.open_by_task(name, settings).await });
-        opening.await.map_err(|_| OpenQueueError::Node(dchan_core::OpenError::NodeStopped))?
+        opening.await.map_err(|_| OpenQueueError::Node(OpenError::NodeStopped))?
+    }
+
+    /// As [`open_here`](Self::open_here), but does not read a queue again for each push that it has just failed to open.
+    pub(super) async fn open_for_push(
+        self: &Arc<Self>,
+        name: &Namespace,
+        settings: &Settings,
+    ) -> Result<Arc<Home>, String> {
+        if let Some(closed) = self.known.lock().closed.get(name)
+            && Instant::now() < closed.next_attempt
+        {
+            return Err(closed.reason.clone());
+        }
+        self.open_here(name.clone(), settings.clone()).await.map_err(|error| describe(&error))
     }
 
     async fn open_by_task(
@@ -89,71 +157,251 @@ impl Queues {
         name: Namespace,
         settings: Settings,
     ) -> Result<Arc<Home>, OpenQueueError> {
-        let Some(queues) = &self.dir else {
-            return Err(OpenQueueError::Store("this node has no data directory".into(), None));
-        };
-        let dir = queues.join(dir_of(&name).ok_or(OpenQueueError::TooLong)?);
-        // Locked until the queue is open: its directory can only be opened once.
-        let mut open = self.open.lock().await;
-        if let Some(home) = open.get(&name) {
+        let dir = self.dir_of(&name)?;
+        let _opening = self.opening.lock().await;
+        if let Some(home) = self.find(&name) {
             home.set(&settings);
-            return Ok(home.clone());
+            return Ok(home);
         }
-        if open.len() >= MOST_QUEUES {
+        answer::offer(self)?;
+        if !self.is_watching_faults.swap(true, Ordering::SeqCst) {
+            self.runtime.spawn(self.clone().watch_faults());
+        }
+        let began = Instant::now();
+        let opened = self.start_queue(&name, dir.clone(), settings).await;
+        let mut known = self.known.lock();
+        known.closed.remove(&name);
+        match &opened {
+            Ok(home) => _ = known.open.insert(name, home.clone()),
+            Err(OpenQueueError::Node(_)) => {}
+            // It has no jobs, and the caller gets the error.
+            Err(_) if !dir.exists() => {}
+            Err(error) => {
+                let next_attempt = Instant::now() + REOPEN_AFTER.max(began.elapsed() * 100);
+                known.closed.insert(name, Closed { reason: describe(error), next_attempt });
+            }
+        }
+        let has_news = !known.closed.is_empty() || !known.faulty.is_empty();
+        drop(known);
+        if has_news {
+            self.publish_faults();
+        }
+        opened
+    }
+
+    /// Opens the files of a queue, and starts its tasks.
+    async fn start_queue(
+        &self,
+        name: &Namespace,
+        dir: PathBuf,
+        settings: Settings,
+    ) -> Result<Arc<Home>, OpenQueueError> {
+        if self.known.lock().open.len() >= MOST_QUEUES {
             return Err(OpenQueueError::TooMany { most: MOST_QUEUES });
         }
-        let sender = self.node.queue_sender(name.as_str())?;
+        let sender = self.node.queue_lender(name.as_str())?;
+        let is_paused = !dir.exists() && self.is_paused_elsewhere(name).await;
+        let (node, opened, recent) = (self.node.clone(), name.clone(), self.recent.clone());
         let limit = sender.max_message();
-        let (node, opened) = (self.node.clone(), name.clone());
-        let opening =
-            tokio::task::spawn_blocking(move || Home::open(node, opened, dir, settings, limit));
-        let home = Arc::new(opening.await.map_err(io::Error::from).map_err(OpenQueueError::io)??);
-        // Their pushes may be repeated, as the last process may have ended before it answered.
-        self.recent.add_all(home.store.take_last_pushed().into_iter().map(JobId));
-        service::offer(self)?;
+        let opening = tokio::task::spawn_blocking(move || {
+            let home = Home::open(node, opened, dir, limit, recent)?;
+            home.set(&settings);
+            if is_paused {
+                home.set_paused(Some(Pause::Everywhere));
+            }
+            Ok::<_, OpenQueueError>(Arc::new(home))
+        });
+        let home = opening.await.map_err(io::Error::from).map_err(OpenQueueError::io)??;
         self.runtime.spawn(home.clone().recover(self.node.clone()));
         self.runtime.spawn(home.clone().keep_copies());
         self.runtime.spawn(Feeder::new(home.clone(), sender).run());
         let counted = Arc::downgrade(&home);
-        self.node.count_jobs(name.clone(), move || Some(counted.upgrade()?.counts()));
-        open.insert(name, home.clone());
+        let count =
+            move || counted.upgrade().filter(|home| !home.is_deleted()).map(|home| home.counts());
+        self.node.count_jobs(name.clone(), count);
         Ok(home)
+    }
+
+    /// Whether another node says that the queue is paused for all. One answer is enough, as a pause goes to every keeper.
+    async fn is_paused_elsewhere(&self, name: &Namespace) -> bool {
+        let others = nodes_with_queues(&self.node).into_iter().filter(|at| *at != self.node.id());
+        let ask = async |at| match ask_only(
+            &self.node,
+            at,
+            BETWEEN_KEEPERS,
+            Request::Status,
+            PAUSE_PATIENCE,
+        )
+        .await
+        {
+            Ok(Answer::Status(queues)) => {
+                queues.iter().any(|queue| queue.name == *name && queue.is_paused_everywhere)
+            }
+            Ok(_) | Err(dchan_core::CallError::NoServer { .. }) => false,
+            Err(error) => {
+                info!(queue = %name, peer = %at, %error, "a node does not say whether a new queue is paused");
+                false
+            }
+        };
+        join_all(others.map(ask)).await.contains(&true)
     }
 
     /// Opens all queues that there are on the disk of this node, so that their jobs go on without a program that uses them.
     pub(crate) async fn keep_all(self: &Arc<Self>) {
-        if let Err(error) = service::offer(self) {
+        self.is_starting.send_replace(true);
+        if let Err(error) = answer::offer(self) {
             warn!(%error, "cannot keep queues for other nodes");
         }
         if let Some(copies) = &self.copies {
-            copies.open_all().await;
+            let faults = copies.open_all().await;
+            self.known.lock().copy_faults = faults;
             self.runtime.spawn(self.clone().watch_homes());
         }
-        for name in self.stored() {
-            if let Err(error) = self.open_here(name.clone(), Settings::default()).await {
-                warn!(queue = %name, %error, "cannot open a queue");
+        if let Some(dir) = self.dir.clone() {
+            let cleaning = tokio::task::spawn_blocking(move || Store::finish_deletions(&dir));
+            if let Ok(Err(error)) = cleaning.await {
+                warn!(%error, "cannot remove what is left of a deleted queue");
+            }
+        }
+        let stored = self.dir.iter().flat_map(|dir| entries(dir));
+        for name in stored.filter_map(|dir| name_of(&dir)).collect::<Vec<_>>() {
+            self.reopen(name).await;
+        }
+        self.publish_faults();
+        self.is_starting.send_replace(false);
+    }
+
+    /// Opens a queue that nobody waits for. An error becomes its fault.
+    async fn reopen(self: &Arc<Self>, name: Namespace) {
+        if let Err(error) = self.open_here(name.clone(), Settings::default()).await {
+            debug!(queue = %name, %error, "the queue did not open");
+        }
+    }
+
+    /// Compares a queue with the copies that `holder` has of its jobs, and makes it for that if its directory is gone. A queue
+    /// that makes copies does so by itself when it is opened.
+    pub(super) async fn reconcile(
+        self: &Arc<Self>,
+        name: Namespace,
+        holder: NodeId,
+        copies: usize,
+    ) -> Result<(), String> {
+        match self.find(&name) {
+            Some(home) if home.settings().copies() > 0 => Ok(()),
+            Some(home) => home.agree_with(holder).await.map_err(|error| error.to_string()),
+            None if self.dir_of(&name).is_ok_and(|dir| dir.exists()) => {
+                Err("the queue is not open".into())
+            }
+            None => self.open_for_push(&name, &Settings::with_copies(copies)).await.map(drop),
+        }
+    }
+
+    // ---- faults ----
+
+    /// Keeps the faults in the metrics up to date, and tries again to open queues, until the node stops.
+    fn watch_faults(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        // In a box, as opening a queue starts this task.
+        Box::pin(async move {
+            loop {
+                tokio::select! {
+                    () = self.node.closing() => return,
+                    () = sleep(FAULT_PERIOD) => {}
+                }
+                for name in self.due_for_reopening() {
+                    self.reopen(name).await;
+                }
+                self.publish_faults();
+            }
+        })
+    }
+
+    /// The queues that did not open and may be tried again. Forgets those whose directory is gone.
+    fn due_for_reopening(&self) -> Vec<Namespace> {
+        let (mut known, now) = (self.known.lock(), Instant::now());
+        known.closed.retain(|name, _| self.dir_of(name).is_ok_and(|dir| dir.exists()));
+        let due = known.closed.iter().filter(|(_, closed)| closed.next_attempt <= now);
+        due.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Puts the faults of all queues into the metrics, and logs new ones.
+    fn publish_faults(&self) {
+        let homes = self.all();
+        let damaged =
+            homes.iter().filter_map(|home| Some((home.name.clone(), home.store.fault()?)));
+        let damaged: Vec<_> = damaged.map(|(name, fault)| (name, fault.to_string())).collect();
+        let mut known = self.known.lock();
+        let mut faults = known.copy_faults.clone();
+        faults.extend(damaged);
+        faults.extend(
+            known.closed.iter().map(|(name, closed)| (name.clone(), closed.reason.clone())),
+        );
+        for name in std::mem::replace(&mut known.faulty, faults.keys().cloned().collect()) {
+            if !faults.contains_key(&name) {
+                self.node.set_queue_fault(&name, None);
+            }
+        }
+        for (name, fault) in faults {
+            if self.node.set_queue_fault(&name, Some(fault.clone())) {
+                let line = match known.closed.contains_key(&name) {
+                    true => "cannot open a queue",
+                    false => "a queue is damaged",
+                };
+                error!(queue = %name, error = fault, "{line}");
             }
         }
     }
 
-    /// The names of the queues on the disk of this node.
-    fn stored(&self) -> BTreeSet<Namespace> {
-        let entries = self.dir.as_ref().and_then(|dir| fs::read_dir(dir).ok());
-        let names = entries.into_iter().flatten().filter_map(|entry| {
-            let name = entry.ok()?.file_name();
-            name_of(name.to_str()?)
-        });
-        names.collect()
+    // ---- looking ----
+
+    /// Waits until the node has opened what was on its disk at its start.
+    pub(super) async fn started(&self) {
+        // The sender is in `self`, so this cannot fail.
+        let _ = self.is_starting.subscribe().wait_for(|is_starting| !is_starting).await;
+    }
+
+    /// Waits for the queues that are being opened or deleted.
+    pub(super) async fn opened(&self) {
+        drop(self.opening.lock().await);
     }
 
     /// The queues that are open here.
-    pub(crate) async fn all(&self) -> Vec<Arc<Home>> {
-        self.open.lock().await.values().cloned().collect()
+    pub(crate) fn all(&self) -> Vec<Arc<Home>> {
+        self.known.lock().open.values().cloned().collect()
+    }
+
+    /// The queues that are open here, and those that did not open.
+    pub(super) fn status(&self) -> Vec<QueueStatus> {
+        let mut all: Vec<_> = self.all().iter().map(|home| home.status()).collect();
+        all.extend(self.known.lock().closed.iter().map(|(name, closed)| QueueStatus {
+            name: name.clone(),
+            jobs: JobCounts::default(),
+            is_paused: false,
+            attempts: None,
+            fault: Some(closed.reason.clone()),
+            is_paused_everywhere: false,
+        }));
+        all
     }
 
     /// A queue that is open here.
-    pub(super) async fn find(&self, name: &Namespace) -> Option<Arc<Home>> {
-        self.open.lock().await.get(name).cloned()
+    pub(super) fn find(&self, name: &Namespace) -> Option<Arc<Home>> {
+        self.known.lock().open.get(name).cloned()
+    }
+
+    /// As [`find`](Self::find), but an error for a queue that did not open.
+    pub(super) fn find_intact(&self, name: &Namespace) -> Result<Option<Arc<Home>>, String> {
+        let known = self.known.lock();
+        match known.closed.get(name) {
+            Some(closed) => Err(closed.reason.clone()),
+            None => Ok(known.open.get(name).cloned()),
+        }
+    }
+
+    fn dir_of(&self, name: &Namespace) -> Result<PathBuf, OpenQueueError> {
+        let Some(queues) = &self.dir else {
+            return Err(OpenQueueError::Store("this node has no data directory".into(), None));
+        };
+        Ok(queues.join(dir_of(name).ok_or(OpenQueueError::TooLong)?))
     }
 
     pub(super) fn node(&self) -> &Node {
@@ -168,23 +416,87 @@ impl Queues {
         self.copies.as_ref()
     }
 
+    // ---- ending ----
+
+    /// Deletes a queue with its jobs. Returns their number.
+    pub(super) async fn delete(self: &Arc<Self>, name: Namespace) -> Result<usize, String> {
+        // By a task, which ends even if the caller gives up.
+        let this = self.clone();
+        let deleting = self.runtime.spawn(async move { this.delete_by_task(name).await });
+        deleting.await.map_err(|error| error.to_string())?
+    }
+
+    async fn delete_by_task(&self, name: Namespace) -> Result<usize, String> {
+        let _opening = self.opening.lock().await;
+        let Some(home) = self.find_intact(&name)? else { return Ok(0) };
+        if home.is_used_here.load(Ordering::SeqCst) {
+            return Err("its program has opened the queue: discard the jobs instead".into());
+        }
+        if home.counts().running > 0 {
+            return Err(
+                "workers have jobs of the queue: pause it, and wait until they are done".into()
+            );
+        }
+        let dir = self.dir_of(&name).map_err(|error| error.to_string())?;
+        let emptied = home.clone();
+        let jobs = tokio::task::spawn_blocking(move || emptied.discard_all(None)).await;
+        let jobs = jobs.map_err(|error| error.to_string())?;
+        if home.settings().copies() > 0 {
+            // Copies that outlived the queue would bring their jobs back.
+            for holder in home.copies.others() {
+                home.agree_with(holder).await.map_err(|error| {
+                    format!("its {jobs} jobs are discarded, but the queue stays, as node {holder} may have copies: {error}")
+                })?;
+            }
+        }
+        self.known.lock().open.remove(&name);
+        home.close_for_deletion();
+        home.closed().await;
+        let deleted = tokio::task::spawn_blocking(move || Store::delete(&dir)).await;
+        deleted.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        info!(queue = %name, jobs, "queue deleted");
+        Ok(jobs)
+    }
+
     pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
     /// Gives workers no more jobs, as the node shuts down. What becomes of those that they have is still written down.
-    pub(crate) async fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
-        self.all().await.iter().for_each(|home| home.stop());
+        self.all().iter().for_each(|home| home.stop());
     }
 
     /// Waits until all queues are closed, once the node has stopped.
     pub(crate) async fn closed(&self) {
-        for home in self.all().await {
+        self.opened().await;
+        for home in self.all() {
             home.closed().await;
         }
         if let Some(copies) = &self.copies {
             copies.close().await;
         }
     }
+}
+
+/// An error with its cause.
+fn describe(error: &OpenQueueError) -> String {
+    match error {
+        OpenQueueError::Store(text, Some(cause)) => format!("{text}: {cause}"),
+        error => error.to_string(),
+    }
+}
+
+/// The names in a directory, sorted. None if it does not exist; other errors are logged.
+pub(super) fn entries(dir: &Path) -> BTreeSet<String> {
+    let names = fs::read_dir(dir).and_then(|entries| {
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    });
+    names.unwrap_or_else(|error: io::Error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            error!(path = ?dir, %error, "cannot list the queues on the disk");
+        }
+        BTreeSet::new()
+    })
 }

@@ -1,25 +1,41 @@
-//! The jobs that other nodes push here.
+//! Deduplicates and orders the pushes of other nodes (protocol rule 50).
 
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{HashMap, VecDeque},
     future::ready,
     sync::Arc,
+    time::Duration,
 };
 
-use dchan_core::JobId;
+use dchan_core::{JobId, Namespace};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, task::JoinError};
+use tokio::{
+    runtime::Handle,
+    sync::oneshot::{self, error::TryRecvError},
+    task::JoinError,
+    time::Instant,
+};
 
-use super::push::Refusal;
+use super::{
+    keeper::PUSH_TIMEOUT,
+    push::{PushOutcome, Refusal},
+};
 
-/// How many are remembered.
-const MOST: usize = 128 * 1024;
+/// How long a job is remembered for repeats of its own push, unless there are more than [`MAX_OLDER`].
+const REMEMBERED: Duration = Duration::from_secs(600);
+/// Beyond so many jobs, only those of the last [`PUSH_TIMEOUT`] are remembered. A later repeat adds its job again.
+const MAX_OLDER: usize = 128 * 1024;
 /// How many pushes may be under way. Callers that give up while the disk hangs leave theirs behind.
-const MOST_UNDER_WAY: usize = 1024;
+const MAX_UNDER_WAY: usize = 1024;
+/// By how much the time of storing and the age of a push may differ: the store keeps whole seconds, and requests travel.
+const TOLERANCE: Duration = Duration::from_secs(2);
+
+/// A queue, and the id of a job in it.
+type Key = (Namespace, JobId);
 
 /// The pushes of other nodes that are under way, and the last jobs that were stored. If an answer is lost, the push is
 /// repeated, and the job may be done by then: it must not run again.
@@ -28,90 +44,193 @@ pub(super) struct RecentPushes(Mutex<Recent>);
 
 #[derive(Default)]
 struct Recent {
-    under_way: HashMap<JobId, Pushing>,
-    ids: HashSet<JobId>,
-    order: VecDeque<JobId>,
+    under_way: HashMap<Key, Pushing>,
+    /// For each queue, what is closed when its last push has had its turn.
+    last_turns: HashMap<Namespace, oneshot::Receiver<()>>,
+    stored: HashMap<Key, Stored>,
+    /// The keys of `stored` with their times, the oldest first. A key that was stored again is in it twice.
+    order: VecDeque<(Key, Instant)>,
+}
+
+struct Stored {
+    at: Instant,
+    /// Its id is free at once, except for a repeat of its own push.
+    is_discarded: bool,
 }
 
 /// Has the same result for all that wait for it.
-type Pushing = Shared<BoxFuture<'static, Result<JobId, Refusal>>>;
+type Pushing = Shared<BoxFuture<'static, Result<PushOutcome, Refusal>>>;
+
+/// The place of a push among those to its queue. The next one has its turn when this is dropped.
+pub(super) struct Turn {
+    previous: Option<oneshot::Receiver<()>>,
+    _next: oneshot::Sender<()>,
+}
 
 impl RecentPushes {
     /// Runs a push in a task, which ends even if the caller gives up. If one of the same job is under way, waits for that
-    /// instead.
-    pub(super) fn run(
+    /// instead: only if this one `is_repeat` of it, the job counts as added.
+    pub(super) fn run<F>(
         self: &Arc<Self>,
-        job: JobId,
+        key: Key,
+        is_repeat: bool,
         runtime: &Handle,
-        push: impl Future<Output = Result<JobId, Refusal>> + Send + 'static,
-    ) -> Pushing {
+        push: impl FnOnce(Turn) -> F,
+    ) -> BoxFuture<'static, Result<PushOutcome, Refusal>>
+    where
+        F: Future<Output = Result<PushOutcome, Refusal>> + Send + 'static,
+    {
         let mut recent = self.0.lock();
-        if let Some(pushing) = recent.under_way.get(&job) {
-            return pushing.clone();
+        if let Some(pushing) = recent.under_way.get(&key).cloned() {
+            let for_this = move |outcome| match outcome {
+                PushOutcome::Added(id) if !is_repeat => PushOutcome::Known { id, state: None },
+                outcome => outcome,
+            };
+            return pushing.map(move |pushed| pushed.map(for_this)).boxed();
         }
-        if recent.under_way.len() >= MOST_UNDER_WAY {
+        if recent.under_way.len() >= MAX_UNDER_WAY {
             let refusal = Refusal::Disk("the disk is too slow for all that is pushed".into());
-            return ready(Err(refusal)).boxed().shared();
+            return ready(Err(refusal)).boxed();
         }
-        let this = self.clone();
+        let (next, last) = oneshot::channel();
+        let push =
+            push(Turn { previous: recent.last_turns.insert(key.0.clone(), last), _next: next });
+        let (this, ended) = (self.clone(), key.clone());
         let pushed = runtime.spawn(async move {
             let pushed = push.await;
-            this.end(job, pushed == Ok(job));
+            this.0.lock().end(&ended);
             pushed
         });
-        let stopped = |_: JoinError| Refusal::Disk("the node has stopped".into());
+        let stopped = |_: JoinError| Refusal::Unconfirmed("the keeper has stopped".into());
         let pushing = pushed.map(move |pushed| pushed.map_err(stopped)?).boxed().shared();
-        recent.under_way.insert(job, pushing.clone());
-        pushing
+        recent.under_way.insert(key, pushing.clone());
+        pushing.boxed()
     }
 
-    fn end(&self, job: JobId, is_stored: bool) {
-        let mut recent = self.0.lock();
-        recent.under_way.remove(&job);
-        if is_stored {
-            recent.add(job);
-        } else if recent.ids.remove(&job) {
-            recent.order.retain(|known| *known != job);
+    /// What a push that has gone on for the time `age` gets instead of adding its job. `None`: no job with the id was stored
+    /// since [`PUSH_TIMEOUT`] before the push began.
+    pub(super) fn find(&self, queue: &Namespace, id: JobId, age: Duration) -> Option<PushOutcome> {
+        let recent = self.0.lock();
+        let stored = recent.stored.get(&(queue.clone(), id))?;
+        let before_push = stored.at.elapsed().saturating_sub(age);
+        if !age.is_zero() && before_push <= TOLERANCE {
+            return Some(PushOutcome::Added(id));
+        }
+        let is_known = before_push < PUSH_TIMEOUT && !stored.is_discarded;
+        is_known.then_some(PushOutcome::Known { id, state: None })
+    }
+
+    /// Records that a job was stored now.
+    pub(super) fn add(&self, queue: &Namespace, id: JobId) {
+        self.0.lock().add((queue.clone(), id), Instant::now());
+    }
+
+    /// Adds the jobs that an earlier process has stored, each with the time since then.
+    pub(super) fn add_earlier(
+        &self,
+        queue: &Namespace,
+        jobs: impl Iterator<Item = (JobId, Duration)>,
+    ) {
+        let (mut recent, now) = (self.0.lock(), Instant::now());
+        for (id, age) in jobs {
+            recent.add((queue.clone(), id), now.checked_sub(age).unwrap_or(now));
         }
     }
 
-    /// Adds the jobs that an earlier process has stored, the last one at the end.
-    pub(super) fn add_all(&self, jobs: impl IntoIterator<Item = JobId>) {
-        let mut recent = self.0.lock();
-        jobs.into_iter().for_each(|job| recent.add(job));
-    }
-
-    pub(super) fn contains(&self, job: JobId) -> bool {
-        self.0.lock().ids.contains(&job)
+    /// Frees the ids of jobs that were discarded.
+    pub(super) fn on_discarded(&self, queue: &Namespace, jobs: &[u128]) {
+        for part in jobs.chunks(MAX_UNDER_WAY) {
+            let mut recent = self.0.lock();
+            for id in part {
+                if let Some(stored) = recent.stored.get_mut(&(queue.clone(), JobId(*id))) {
+                    stored.is_discarded = true;
+                }
+            }
+        }
     }
 }
 
 impl Recent {
-    fn add(&mut self, job: JobId) {
-        if self.ids.insert(job) {
-            self.order.push_back(job);
+    fn end(&mut self, key: &Key) {
+        self.under_way.remove(key);
+        let last = self.last_turns.get_mut(&key.0);
+        if last.is_some_and(|last| last.try_recv() == Err(TryRecvError::Closed)) {
+            self.last_turns.remove(&key.0);
         }
-        if self.order.len() > MOST
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.ids.remove(&oldest);
+    }
+
+    fn add(&mut self, key: Key, at: Instant) {
+        self.stored.insert(key.clone(), Stored { at, is_discarded: false });
+        self.order.push_back((key, at));
+        while let Some((oldest, at)) = self.order.front() {
+            let kept_for = if self.order.len() > MAX_OLDER { PUSH_TIMEOUT } else { REMEMBERED };
+            if at.elapsed() < kept_for {
+                break;
+            }
+            if self.stored.get(oldest).is_some_and(|stored| stored.at == *at) {
+                self.stored.remove(oldest);
+            }
+            self.order.pop_front();
+        }
+    }
+}
+
+impl Turn {
+    /// Waits until the pushes before this one have had their turns.
+    pub(super) async fn wait(&mut self) {
+        if let Some(previous) = self.previous.take() {
+            // Nothing is ever sent: the end of the channel is the signal.
+            let _ended = previous.await;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::advance;
+
     use super::*;
 
-    #[test]
-    fn the_oldest_are_forgotten() {
-        let recent = RecentPushes::default();
-        recent.add_all((0..=MOST as u128).map(JobId));
-        recent.end(JobId(1), true);
-        assert!(!recent.contains(JobId(0)) && recent.contains(JobId(1)));
-        recent.end(JobId(1), false);
-        recent.end(JobId(1), true);
-        recent.end(JobId(0), true);
-        assert!(recent.contains(JobId(1)) && recent.0.lock().order.len() == MOST);
+    const SECOND: Duration = Duration::from_secs(1);
+    const KNOWN: Option<PushOutcome> = Some(PushOutcome::Known { id: JobId(7), state: None });
+    const ADDED: Option<PushOutcome> = Some(PushOutcome::Added(JobId(7)));
+
+    fn name(name: &str) -> Namespace {
+        Namespace::new(name).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_id_is_free_after_ten_seconds_except_for_a_repeat_of_its_push() {
+        let (recent, mails) = (RecentPushes::default(), name("mails"));
+        let find = |age| recent.find(&mails, JobId(7), SECOND * age);
+        recent.add(&mails, JobId(7));
+        assert_eq!(recent.find(&name("thumbs"), JobId(7), Duration::ZERO), None);
+        advance(SECOND * 9).await;
+        assert_eq!([find(0), find(9)], [KNOWN, ADDED]);
+        advance(SECOND * 51).await;
+        // The second one repeats a later push, which has never arrived.
+        assert_eq!([find(0), find(5), find(55), find(60)], [None, None, KNOWN, ADDED]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_id_of_a_discarded_job_is_free_at_once() {
+        let (recent, mails) = (RecentPushes::default(), name("mails"));
+        recent.add(&mails, JobId(7));
+        recent.on_discarded(&mails, &[7]);
+        assert_eq!(recent.find(&mails, JobId(7), Duration::ZERO), None);
+        assert_eq!(recent.find(&mails, JobId(7), SECOND), ADDED);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_number_of_pushes_makes_it_forget_the_last_ten_seconds() {
+        let (recent, mails) = (RecentPushes::default(), name("mails"));
+        (0..MAX_OLDER as u128 + 100).for_each(|id| recent.add(&mails, JobId(id)));
+        assert_eq!(recent.find(&mails, JobId(7), Duration::ZERO), KNOWN);
+        advance(PUSH_TIMEOUT).await;
+        recent.add(&mails, JobId(0));
+        assert_eq!(recent.0.lock().stored.len(), MAX_OLDER);
+        advance(REMEMBERED).await;
+        recent.add(&mails, JobId(7));
+        assert_eq!(recent.0.lock().stored.len(), 1);
     }
 }

@@ -6,18 +6,14 @@ use std::{
     time::SystemTime,
 };
 
-use dchan_core::{JobId, StoredMessage};
+use dchan_core::JobId;
 use parking_lot::Mutex;
-use serde::{Deserialize, Deserializer};
 
 use super::{
     home::Home,
     store::{JobInfo, Pushed, State, StoreError},
 };
-use crate::{
-    json::JsonWriter,
-    overview::report::{FailedJob, FailedReport, QueueReport, SeenQueue},
-};
+use crate::overview::report::{FailedJob, FailedReport, QueueReport, SeenQueue};
 
 /// How many jobs are looked at to find reasons.
 const MOST_FAILED: usize = 10_000;
@@ -26,8 +22,6 @@ const REASONS: usize = 10;
 const JOBS: usize = 20;
 /// How many running jobs are shown.
 const RUNNING: usize = 100;
-/// How many characters of a job.
-const TEXT: usize = 80;
 
 /// Counts the jobs of a queue since it was opened, and keeps what was shown last.
 #[derive(Default)]
@@ -83,6 +77,7 @@ impl Home {
         let mut texts =
             Texts { home: self, before: self.seen.texts.lock().clone(), now: HashMap::new() };
         report.oldest = self.store.list(State::Waiting, None, 1).first().map(age);
+        report.unreadable = self.setbacks.lock().unreadable();
         report.refusal.clone_from(&self.seen.refusal.lock());
         let running = self.store.list(State::Running, None, RUNNING);
         report.running = running.iter().map(|job| (JobId(job.id), texts.of(job.id))).collect();
@@ -92,10 +87,9 @@ impl Home {
         *self.seen.texts.lock() = texts.now;
     }
 
-    /// The beginning of a job's content: a text as it is, and any other value as JSON.
+    /// The beginning of a job's content, or why it cannot be read.
     fn text(&self, job: u128) -> String {
-        let message = self.read(JobId(job)).map(|(_, message)| message);
-        message.map_or_else(String::new, |message| excerpt(&message))
+        self.excerpt(JobId(job)).map_or_else(|error| error.to_string(), Option::unwrap_or_default)
     }
 }
 
@@ -158,30 +152,4 @@ fn most_frequent(jobs: &[JobInfo]) -> Option<(String, usize)> {
 #[expect(clippy::disallowed_methods, reason = "another process may have read the same clock")]
 fn age(job: &JobInfo) -> f64 {
     SystemTime::now().duration_since(job.pushed_at).unwrap_or_default().as_secs_f64()
-}
-
-fn excerpt(message: &StoredMessage) -> String {
-    let Ok(Shown(text)) = message.read() else { return String::new() };
-    let mut chars = text.char_indices();
-    match chars.nth(TEXT) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
-    }
-}
-
-/// The beginning of a value of any type.
-struct Shown(String);
-
-impl<'de> Deserialize<'de> for Shown {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let (mut json, mut bytes) = (String::new(), None);
-        let written =
-            from.deserialize_byte_buf(JsonWriter::new(&mut json, TEXT * 8).with_bytes(&mut bytes));
-        if let Some(bytes) = bytes {
-            let most = bytes.len().min(TEXT * 8);
-            return Ok(Self(String::from_utf8_lossy(&bytes[..most]).into()));
-        }
-        // Of a long value, the beginning is there.
-        if json.is_empty() { written.map(|()| Self(json)) } else { Ok(Self(json)) }
-    }
 }

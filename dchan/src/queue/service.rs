@@ -1,24 +1,28 @@
-//! What nodes say of their queues, and do for each other.
+//! The requests that nodes send each other about their queues.
+//!
+//! All three services take the same requests. They are apart so that no handler waits for a place that its own kind holds:
+//! handlers of [`QUEUES`] and [`OPERATIONS`] may call [`BETWEEN_KEEPERS`], whose handlers call nothing.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
-use dchan_core::{
-    CallError, Headers, JobCounts, JobId, Namespace, Node, NodeId, OpenError, StoredMessage,
-};
+use dchan_core::{CallError, Headers, JobCounts, JobId, Namespace, Node, NodeId, StoredMessage};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    home::{Home, Unstored},
+    history::CopyMark,
+    home::Unstored,
     info::{JobState, QueueJob},
-    keeper::QUEUES_TAG,
     open::Settings,
-    push::Refusal,
-    queues::Queues,
+    push::{PushOutcome, Refusal},
 };
 
-/// The number of the service. Nodes of all versions must know it.
+/// The service for pushes. Nodes of release 0.3 have no other, and send all requests to it.
 pub(super) const QUEUES: u8 = 16;
+/// The service for copies, and for other questions that a push can cause.
+pub(super) const BETWEEN_KEEPERS: u8 = 18;
+/// The service for looking at queues, and for changing them.
+pub(super) const OPERATIONS: u8 = 19;
 
 /// A request to one node. Fields and variants may be added.
 #[derive(Serialize, Deserialize)]
@@ -51,6 +55,28 @@ pub(super) enum Request {
         after: Option<u64>,
     },
     Forget(Forget),
+    // Nodes of release 0.3 do not know the rest.
+    /// The beginning of a job's content, as a text.
+    Excerpt {
+        queue: Namespace,
+        job: JobId,
+    },
+    /// Delete a queue with its jobs.
+    Delete {
+        queue: Namespace,
+    },
+    /// The copy of a job of the queue at `home`.
+    ReadCopy {
+        queue: Namespace,
+        home: NodeId,
+        job: JobId,
+    },
+    /// The node `holder` has copies of jobs of this queue, of which the asked node may know nothing. Each job had `copies`.
+    Reconcile {
+        queue: Namespace,
+        holder: NodeId,
+        copies: usize,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,7 +91,16 @@ pub(super) enum Answer {
         kept: Vec<JobId>,
         taken: Vec<JobId>,
         next: Option<u64>,
+        /// The marks of those in `kept`.
+        #[serde(default)]
+        marks: Vec<Option<CopyMark>>,
     },
+    // Nodes of release 0.3 do not know the rest.
+    Stored(PushOutcome),
+    Excerpt(Option<String>),
+    Copy(Option<Pushed>),
+    /// Why the request was not carried out.
+    Refused(String),
 }
 
 /// A copy of a job for the disk of another node.
@@ -76,6 +111,8 @@ pub(super) struct CopyRequest {
     /// All nodes that get a copy, in the order in which they take over.
     pub(super) holders: Vec<NodeId>,
     pub(super) job: Pushed,
+    #[serde(default)]
+    pub(super) mark: Option<CopyMark>,
 }
 
 /// Copies that are not needed any more.
@@ -86,13 +123,16 @@ pub(super) struct Forget {
     pub(super) jobs: Vec<JobId>,
     /// A node has taken them over: their home must learn it when it is back.
     pub(super) is_taken_over: bool,
+    /// For each job, the mark that the next job would have got when this one ended. A later copy is of another job.
+    #[serde(default)]
+    pub(super) as_of: Vec<CopyMark>,
 }
 
 /// A job on its way to the disk of another node.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Pushed {
     queue: Namespace,
-    id: JobId,
+    pub(super) id: JobId,
     headers: Vec<(String, String)>,
     schema: Bytes,
     value: Bytes,
@@ -100,6 +140,9 @@ pub(super) struct Pushed {
     unique: Option<Box<str>>,
     /// What the program has set for the queue.
     pub(super) settings: Settings,
+    /// For how long the push has gone on if this repeats it, and otherwise zero. `None` from nodes of release 0.3.
+    #[serde(default)]
+    pub(super) age: Option<Duration>,
 }
 
 /// A queue on one node.
@@ -112,6 +155,16 @@ pub struct QueueStatus {
     pub jobs: JobCounts,
     /// Workers get no jobs.
     pub is_paused: bool,
+    /// How many times workers may begin a job. `None` if the node is of release 0.3, or the queue is not open.
+    #[serde(default)]
+    pub attempts: Option<u32>,
+    /// Why the queue is not open: its jobs are neither counted nor given to workers. Only
+    /// [`try_status`](super::QueueAt::try_status) returns such queues.
+    #[serde(default)]
+    pub fault: Option<String>,
+    /// The pause is for all nodes, so one that gets the queue later is paused, too.
+    #[serde(default)]
+    pub(super) is_paused_everywhere: bool,
 }
 
 /// A change of a queue, from outside of the process that has it.
@@ -122,7 +175,7 @@ pub enum QueueChange {
     Retry(Option<JobId>),
     /// Removes this job, or all failed ones.
     Discard(Option<JobId>),
-    /// Gives workers no more jobs.
+    /// Gives workers no more jobs. Nodes that get a queue of this name later are paused, too.
     Pause,
     /// Ends a pause.
     Resume,
@@ -130,17 +183,9 @@ pub enum QueueChange {
     RetryReason(String, JobId),
     /// As `Discard`, for the same jobs.
     DiscardReason(String, JobId),
+    /// Removes all jobs in this state or, without one, in any. Jobs that workers have stay. Nodes of release 0.3 refuse it.
+    DiscardAll(Option<JobState>),
 }
-
-/// The queues of another node, or of this one.
-#[derive(Debug)]
-pub struct QueueAt {
-    node: Node,
-    at: NodeId,
-}
-
-/// How long a node may take to answer.
-const ANSWER: Duration = Duration::from_secs(5);
 
 impl Pushed {
     pub(super) fn new(queue: Namespace, job: &Unstored) -> Self {
@@ -148,7 +193,7 @@ impl Pushed {
         let headers = headers.iter().map(|(key, value)| (key.into(), value.into())).collect();
         let StoredMessage { schema, value } = message;
         let settings = Settings::default();
-        Self { queue, id, headers, schema, value, delay, unique, settings }
+        Self { queue, id, headers, schema, value, delay, unique, settings, age: None }
     }
 
     pub(super) fn queue(&self) -> &Namespace {
@@ -163,164 +208,36 @@ impl Pushed {
     }
 }
 
-/// Answers other nodes from now on.
-pub(super) fn offer(queues: &Arc<Queues>) -> Result<(), OpenError> {
-    let known = Arc::downgrade(queues);
-    queues.node().serve_nodes(QUEUES, move |request: Request| {
-        let queues = known.upgrade();
-        async move {
-            match queues {
-                Some(queues) => queues.answer(request).await,
-                None => Answer::Status(Vec::new()),
-            }
-        }
-    })
+/// The time limits of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Patience {
+    /// For how long the node may be silent.
+    pub(super) silence: Duration,
+    /// How long it may take while it answers heartbeats.
+    pub(super) total: Duration,
 }
 
-/// Sends a request to a node.
+/// Sends a request that all releases know to a service of a node, or to its only one if the node is of release 0.3.
 pub(super) async fn ask(
     node: &Node,
     at: NodeId,
-    request: Request,
-    within: Duration,
+    service: u8,
+    request: impl Fn() -> Request,
+    patience: Patience,
 ) -> Result<Answer, CallError> {
-    node.ask_node(at, QUEUES, request, within).await
-}
-
-impl Queues {
-    async fn answer(self: &Arc<Self>, request: Request) -> Answer {
-        match request {
-            Request::Push(job) => Answer::Pushed(self.push_here(job).await),
-            Request::Status => {
-                let all = self.all().await;
-                Answer::Status(all.iter().map(|home| home.status()).collect())
-            }
-            Request::Jobs { queue, state, after, most } => {
-                let home = self.find(&queue).await;
-                let jobs = home.map(|home| home.jobs(state, after, most.min(1000)));
-                Answer::Jobs(jobs.unwrap_or_default())
-            }
-            Request::Change { queue, change } => {
-                let home = self.find(&queue).await;
-                Answer::Changed(home.map_or(0, |home| home.change(&change)))
-            }
-            Request::Read { queue, job } => {
-                let found = self.find(&queue).await.and_then(|home| home.read(job));
-                Answer::Read(found.map(|(_, message)| (message.schema, message.value)))
-            }
-            Request::Copy(copy) => Answer::Pushed(match self.copies() {
-                Some(copies) => copies.add(copy).await,
-                None => Err(Refusal::NoKeeper("the node has no data directory".into())),
-            }),
-            Request::Copies { queue, home, after } => match self.copies() {
-                Some(copies) => copies.list(&queue, home, after).await,
-                None => Answer::Copies { kept: Vec::new(), taken: Vec::new(), next: None },
-            },
-            Request::Forget(forget) => Answer::Changed(match self.copies() {
-                Some(copies) => copies.forget(forget).await,
-                None => 0,
-            }),
-        }
-    }
-
-    /// Stores a job of another node.
-    pub(super) async fn push_here(self: &Arc<Self>, job: Pushed) -> Result<JobId, Refusal> {
-        let this = self.clone();
-        let (recent, id) = (self.recent.clone(), job.id);
-        let push = async move {
-            let opened = this.open_here(job.queue.clone(), job.settings.clone()).await;
-            let home = opened.map_err(|error| Refusal::Disk(error.to_string()))?;
-            // Only now: to open a queue adds what was pushed to an earlier process.
-            let is_known = this.recent.contains(id);
-            let job = job.into_unstored();
-            if is_known { home.push_again(job).await } else { home.push(job).await }
-        };
-        recent.run(id, self.runtime(), push).await
+    match ask_only(node, at, service, request(), patience).await {
+        Err(CallError::NoServer { .. }) => ask_only(node, at, QUEUES, request(), patience).await,
+        answer => answer,
     }
 }
 
-impl Home {
-    fn status(&self) -> QueueStatus {
-        QueueStatus { name: self.name.clone(), jobs: self.counts(), is_paused: self.is_paused() }
-    }
-
-    /// Makes a change. Returns how many jobs it concerns.
-    fn change(&self, change: &QueueChange) -> usize {
-        match change {
-            QueueChange::Retry(Some(job)) => self.retry(*job).into(),
-            QueueChange::Retry(None) => self.change_failed(|job| self.retry(job)),
-            QueueChange::Discard(Some(job)) => self.discard(*job).into(),
-            QueueChange::Discard(None) => self.change_failed(|job| self.discard(job)),
-            QueueChange::RetryReason(reason, newest) => {
-                self.change_by_reason(reason, *newest, |job| self.retry(job))
-            }
-            QueueChange::DiscardReason(reason, newest) => {
-                self.change_by_reason(reason, *newest, |job| self.discard(job))
-            }
-            QueueChange::Pause | QueueChange::Resume => {
-                self.set_paused(*change == QueueChange::Pause);
-                0
-            }
-        }
-    }
-}
-
-/// The nodes that may have queues on their disk.
-pub(crate) fn nodes_with_queues(node: &Node) -> Vec<NodeId> {
-    let view = node.view().borrow().clone();
-    let may_have = view.nodes.iter().filter(|(_, entry)| entry.tags.contains_key(QUEUES_TAG));
-    may_have.map(|(id, _)| *id).collect()
-}
-
-impl QueueAt {
-    /// Those of the node `at`, which `node` asks.
-    pub(crate) fn new(node: &Node, at: NodeId) -> Self {
-        Self { node: node.that_lets_stop(), at }
-    }
-
-    /// All queues that are open there. A node of an earlier version, or without queues, has none.
-    pub async fn status(&self) -> Vec<QueueStatus> {
-        match ask(&self.node, self.at, Request::Status, ANSWER).await {
-            Ok(Answer::Status(queues)) => queues,
-            _ => Vec::new(),
-        }
-    }
-
-    /// Up to `most` jobs of a queue, and at most 1,000, as [`Queue::jobs`](super::Queue::jobs) returns them.
-    pub async fn jobs(
-        &self,
-        queue: &Namespace,
-        state: JobState,
-        after: Option<&QueueJob>,
-        most: usize,
-    ) -> Vec<QueueJob> {
-        let (queue, after) = (queue.clone(), after.map(|job| job.number));
-        let request = Request::Jobs { queue, state, after, most };
-        match ask(&self.node, self.at, request, ANSWER).await {
-            Ok(Answer::Jobs(jobs)) => jobs,
-            _ => Vec::new(),
-        }
-    }
-
-    /// The content of a job.
-    pub async fn read(&self, queue: &Namespace, job: JobId) -> Option<StoredMessage> {
-        let request = Request::Read { queue: queue.clone(), job };
-        match ask(&self.node, self.at, request, ANSWER).await {
-            Ok(Answer::Read(found)) => found.map(|(schema, value)| StoredMessage { schema, value }),
-            _ => None,
-        }
-    }
-
-    /// Changes a queue. Returns how many jobs that concerns.
-    ///
-    /// # Errors
-    ///
-    /// See [`CallError`].
-    pub async fn change(&self, queue: &Namespace, change: QueueChange) -> Result<usize, CallError> {
-        let request = Request::Change { queue: queue.clone(), change };
-        match ask(&self.node, self.at, request, ANSWER).await? {
-            Answer::Changed(jobs) => Ok(jobs),
-            _ => Ok(0),
-        }
-    }
+/// Sends a request to a service of a node.
+pub(super) async fn ask_only(
+    node: &Node,
+    at: NodeId,
+    service: u8,
+    request: Request,
+    Patience { silence, total }: Patience,
+) -> Result<Answer, CallError> {
+    node.ask_live_node(at, service, request, silence, total).await
 }

@@ -1,22 +1,22 @@
 //! Taking over the jobs of which this node has copies, when their home is gone.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 
-use dchan_core::{JobId, JobOutcome, JobState as Found, Namespace, NodeId};
+use dchan_core::{Boot, JobId, JobOutcome, JobState as Found, Namespace, NodeId};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::{
-    keeper::PATIENCE,
     kept_copies::{Orphan, PAGE, TAKEN, read_copy},
     open::{OpenQueueError, Settings},
     queues::Queues,
-    service::{Answer, Forget, Request, ask},
+    reconcile::PATIENCE,
+    service::{Answer, BETWEEN_KEEPERS, Forget, OPERATIONS, Request, ask, ask_only},
     store::{State, Store},
 };
 
@@ -28,11 +28,14 @@ impl Queues {
     pub(super) async fn watch_homes(self: Arc<Self>) {
         let Some(copies) = self.copies() else { return };
         let mut gone_since = BTreeMap::<NodeId, Instant>::new();
+        // The processes of homes that know of the copies here.
+        let mut reminded = BTreeMap::<(Namespace, NodeId), Boot>::new();
         while !self.is_stopping() {
             tokio::select! {
                 () = self.node().closing() => return,
                 () = sleep(copies.patience / 8) => {}
             }
+            copies.remove_empty().await;
             let view = self.node().view().borrow().clone();
             gone_since.retain(|home, _| !view.nodes.contains_key(home));
             // Otherwise this node may be the one that is cut off.
@@ -41,8 +44,15 @@ impl Queues {
                 continue;
             }
             let stores: Vec<_> = copies.stores.lock().await.clone().into_iter().collect();
+            reminded.retain(|key, _| stores.binary_search_by_key(&key, |(key, _)| key).is_ok());
             for ((queue, home), store) in stores {
-                if view.nodes.contains_key(&home) {
+                if let Some(process) = view.nodes.get(&home).map(|entry| entry.boot) {
+                    let key = (queue.clone(), home);
+                    if reminded.get(&key) != Some(&process)
+                        && self.remind(queue, home, &store).await
+                    {
+                        reminded.insert(key, process);
+                    }
                     continue;
                 }
                 let away = gone_since.entry(home).or_insert_with(Instant::now).elapsed();
@@ -57,6 +67,18 @@ impl Queues {
                 }
             }
         }
+    }
+
+    /// Tells a home that this node has copies of its jobs: it may have lost the queue. Returns whether it has heard that.
+    async fn remind(&self, queue: Namespace, home: NodeId, store: &Store) -> bool {
+        let mut kept = [State::Waiting, State::Delayed]
+            .into_iter()
+            .flat_map(|state| store.list(state, None, 1));
+        let Some(copy) = kept.find_map(|copy| read_copy(store, &copy)) else { return false };
+        let request =
+            Request::Reconcile { queue, holder: self.node().id(), copies: copy.holders.len() };
+        let answer = ask_only(self.node(), home, OPERATIONS, request, PATIENCE).await;
+        matches!(answer, Ok(Answer::Changed(_)))
     }
 
     /// Takes over the jobs of which it is this node's turn, as their home has been `away` for so long.
@@ -76,8 +98,7 @@ impl Queues {
                 let orphans: Vec<Orphan> = page
                     .into_iter()
                     .filter_map(|job| {
-                        let (delay, unique) = (job.due_in, job.unique);
-                        let orphan = read_copy(store, job.id, delay, unique)?;
+                        let orphan = read_copy(store, &job)?;
                         let turn =
                             orphan.holders.iter().position(|holder| *holder == self.node().id());
                         let turns = turn.unwrap_or(orphan.holders.len()) as u32 + 1;
@@ -101,22 +122,27 @@ impl Queues {
         if orphans.is_empty() {
             return Ok(());
         }
-        let ids: Vec<JobId> = orphans.iter().map(|orphan| orphan.job.id).collect();
         let holders: BTreeSet<NodeId> =
             orphans.iter().flat_map(|orphan| orphan.holders.iter().copied()).collect();
         let taken = self.taken_by_others(queue, home, &holders).await;
-        let (found, have_all) = self.node().find_jobs(&ids).await;
-        let found: HashMap<JobId, Found> = found.into_iter().collect();
+        let ids: Vec<_> = orphans.iter().map(|orphan| (orphan.job.id, None)).collect();
+        let (mut processes, mut done, mut in_hand) =
+            (self.node().processes(), BTreeSet::new(), BTreeSet::new());
+        let on_found = |job, state| match state {
+            Found::Over(JobOutcome::Done) => _ = done.insert(job),
+            Found::InHand => _ = in_hand.insert(job),
+            Found::Over(_) => {}
+        };
+        let have_all =
+            self.node().find_queued_jobs(&mut processes, Some(queue), &ids, on_found).await;
         let copies = orphans.first().map_or(0, |orphan| orphan.holders.len());
         let own = self.open_here(queue.clone(), Settings::with_copies(copies)).await?;
         let (mut over, mut moved) = (Vec::new(), Vec::new());
         for Orphan { job, .. } in orphans {
-            match found.get(&job.id) {
-                _ if taken.contains(&job.id) => over.push(job.id),
-                Some(Found::Over(JobOutcome::Done)) => over.push(job.id),
-                Some(Found::InHand) => {}
-                _ if !have_all => {}
-                _ => moved.push(job),
+            if taken.contains(&job.id) || done.contains(&job.id) {
+                over.push(job.id);
+            } else if have_all && !in_hand.contains(&job.id) {
+                moved.push(job);
             }
         }
         // The last node that is left goes on alone.
@@ -141,10 +167,12 @@ impl Queues {
             info!(%queue, %home, jobs = moved, "took over jobs of a node that is gone");
         }
         for holder in holders.into_iter().filter(|holder| *holder != self.node().id()) {
-            let (queue, jobs) = (queue.clone(), over.clone());
-            let forget = Forget { queue, home, jobs, is_taken_over: true };
+            let request = || {
+                let (queue, jobs, as_of) = (queue.clone(), over.clone(), Vec::new());
+                Request::Forget(Forget { queue, home, jobs, is_taken_over: true, as_of })
+            };
             // If it does not hear this, it asks when its own turn comes.
-            let _late = ask(self.node(), holder, Request::Forget(forget), PATIENCE).await;
+            let _late = ask(self.node(), holder, BETWEEN_KEEPERS, request, PATIENCE).await;
         }
         Ok(())
     }
@@ -160,9 +188,9 @@ impl Queues {
         for holder in holders.iter().filter(|holder| **holder != self.node().id()) {
             let mut after = None;
             loop {
-                let request = Request::Copies { queue: queue.clone(), home, after };
+                let request = || Request::Copies { queue: queue.clone(), home, after };
                 let Ok(Answer::Copies { taken, next, .. }) =
-                    ask(self.node(), *holder, request, PATIENCE).await
+                    ask(self.node(), *holder, BETWEEN_KEEPERS, request, PATIENCE).await
                 else {
                     break;
                 };

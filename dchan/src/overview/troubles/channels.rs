@@ -22,7 +22,9 @@ const STUCK_TIMES: f64 = 10.0;
 pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
     let failing = failing(row);
     let mut troubles = vec![refused(row, parts), paused(row), no_workers(row)];
-    troubles.push(retried(row, parts).filter(|_| failing.is_empty()));
+    let unreadable = unreadable(row, parts);
+    troubles.push(retried(row, parts).filter(|_| failing.is_empty() && unreadable.is_none()));
+    troubles.push(unreadable);
     troubles.push(failed(row).filter(|_| failing.is_empty()));
     troubles.push(behind(row));
     troubles.extend(stuck(row).map(Some));
@@ -36,6 +38,23 @@ fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
     let what = format!("{node} accepts no jobs for {}", row.name);
     let trouble = Trouble::new(NOW, "disk-full", what).on("channel", &row.name).on("node", node);
     Some(trouble.why(quoted(refusal)).todo("Make room on its disk, or mend what the reason names."))
+}
+
+fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
+    let parts = parts?;
+    let jobs: usize = parts.queues.iter().map(|(_, queue)| queue.unreadable).sum();
+    let mut workers = parts.workers.iter();
+    let why = match workers.find_map(|(node, worker)| Some((node, worker.unreadable.as_ref()?))) {
+        Some((node, reason)) => format!("The worker on {node} says {}.", quoted(reason)),
+        None => "They do not fit the workers' type, or are above their `limits.message`.".into(),
+    };
+    let name = &row.name;
+    let what = format!("workers cannot read {} of {name}", count(jobs as u64, "job"));
+    let trouble =
+        Trouble::new(NOW, "unreadable", what).on("channel", name).cells(&["later"]).why(why).todo(
+            format!("Start a worker that can. The jobs wait for it: see `dchan jobs {name}`."),
+        );
+    (jobs > 0).then_some(trouble)
 }
 
 fn paused(row: &ChannelRow) -> Option<Trouble> {

@@ -16,6 +16,9 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         .or_else(|| founders_down(snapshot, parts))
         .into_iter()
         .chain(faults.map(|(node, fault)| broken(node, fault)))
+        .chain(parts.nodes.iter().flat_map(|(node, said)| {
+            said.queue_faults.iter().map(|(queue, fault)| queue_fault(node, queue, fault))
+        }))
         .chain(silent.map(silence))
         .chain(links(snapshot))
         .collect()
@@ -78,6 +81,16 @@ fn broken(node: &str, fault: &str) -> Trouble {
         .on("node", node)
         .why(quoted(fault))
         .todo("Solve that, and restart the node.")
+}
+
+fn queue_fault(node: &str, queue: &str, fault: &str) -> Trouble {
+    let what = format!("the queue {queue} on {node} is damaged or cannot be opened");
+    // In full, as it says what to do.
+    Trouble::new(NOW, "queue-fault", what)
+        .on("channel", queue)
+        .on("node", node)
+        .why(format!("“{fault}”"))
+        .todo("Fix what the reason names, and keep the files: they hold jobs.")
 }
 
 fn silence(node: &NodeRow) -> Trouble {

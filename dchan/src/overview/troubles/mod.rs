@@ -11,10 +11,12 @@ pub(super) use self::lasting::Lasting;
 use super::{Snapshot, Trouble, parts::Parts};
 
 /// All kinds of troubles. Of one level, the first ones are the worst.
-const KINDS: [&str; 15] = [
+const KINDS: [&str; 17] = [
     "no-leader",
     "fault",
+    "queue-fault",
     "disk-full",
+    "unreadable",
     "all-fail",
     "worker-fails",
     "no-workers",

@@ -22,9 +22,9 @@ impl Store {
         self.shared.log.lock().index.get(id).map(|job| job.attempts)
     }
 
-    /// The jobs that were pushed shortly before the store was opened, the last one at the end. They may be done. Only the first
-    /// call returns them.
-    pub(crate) fn take_last_pushed(&self) -> Vec<u128> {
+    /// The jobs that were pushed shortly before the store was opened, each with the time in seconds since 1970. They may be
+    /// done. Only the first call returns them.
+    pub(crate) fn take_last_pushed(&self) -> Vec<(u128, u32)> {
         std::mem::take(&mut self.shared.log.lock().last_pushed)
     }
 
@@ -54,12 +54,6 @@ impl Store {
         drop(log);
         self.shared.sync_soon();
         is_held
-    }
-
-    /// Counts another attempt of a job that runs, as a second worker gets it.
-    pub(crate) fn count_attempt(&self, id: u128) {
-        self.shared.log.lock().count_attempt(id);
-        self.shared.sync_soon();
     }
 
     /// Makes a job ready that is delayed or has failed, with all attempts that it had at first. Returns `false` if there is
@@ -135,15 +129,6 @@ impl Log {
     fn is_held(&self, id: u128) -> bool {
         let job = self.index.get(id);
         job.is_some_and(|job| job.status == Status::Delayed && job.attempts == 0)
-    }
-
-    fn count_attempt(&mut self, id: u128) {
-        let Some(job) = self.index.get(id).filter(|job| job.status == Status::Running) else {
-            return;
-        };
-        let (id_bytes, attempts) = (job.id, job.attempts.saturating_add(1));
-        self.append(&[Record::Begun { id: id_bytes, attempts }]);
-        self.index.update(id, |job, _| job.attempts = attempts);
     }
 
     /// Returns how many of these jobs were delayed or had failed.

@@ -225,14 +225,14 @@ impl Index {
     }
 
     /// The jobs that were pushed at that time or later, in seconds since 1970, in the order of their pushing.
-    pub(super) fn pushed_since(&self, time: u32) -> Vec<u128> {
+    pub(super) fn pushed_since(&self, time: u32) -> Vec<(u128, u32)> {
         let mut found = Vec::<&Job>::new();
         for slots in &self.by_status {
             let newest_first = slots.values().rev().map(|slot| &self.slots[*slot as usize]);
             found.extend(newest_first.take_while(|job| job.pushed_at >= time));
         }
         found.sort_unstable_by_key(|job| job.number);
-        found.into_iter().map(Job::id).collect()
+        found.into_iter().map(|job| (job.id(), job.pushed_at)).collect()
     }
 
     /// The number of jobs in all states.

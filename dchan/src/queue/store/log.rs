@@ -34,7 +34,7 @@ pub(super) struct Log {
     pub(super) tail: Tail,
     pub(super) next_number: u64,
     /// The jobs that were pushed shortly before the store was opened. They may be done.
-    pub(super) last_pushed: Vec<u128>,
+    pub(super) last_pushed: Vec<(u128, u32)>,
     /// Why the log takes no more jobs.
     pub(super) failure: Option<StoreError>,
     /// The first damage that was found after the store was opened.

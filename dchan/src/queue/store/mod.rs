@@ -19,6 +19,7 @@ mod disk;
 mod error;
 mod index;
 mod log;
+mod numbers;
 mod push;
 mod reader;
 mod record;

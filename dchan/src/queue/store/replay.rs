@@ -34,7 +34,7 @@ struct Replay<'a> {
     next_number: u64,
     now: Now,
     /// The jobs that were pushed lately, and are done.
-    last_done: Vec<u128>,
+    last_done: Vec<(u128, u32)>,
     /// What the watermark says is on the disk.
     synced: Option<Synced>,
 }
@@ -333,7 +333,7 @@ impl Replay<'_> {
                     self.segments.leave(job.place);
                     // Without an attempt, it was withdrawn: to push it again must add it.
                     if job.attempts > 0 && job.pushed_at >= self.repeated_since() {
-                        self.last_done.push(job.id());
+                        self.last_done.push((job.id(), job.pushed_at));
                     }
                 }
                 return;

@@ -87,5 +87,6 @@ async fn a_start_tells_which_jobs_were_pushed_shortly_before_unless_they_were_wi
     assert!(store.withdraw(3));
     drop(store);
     let store = open(dir.path());
-    assert_eq!([store.take_last_pushed(), store.take_last_pushed()], [vec![1, 2], vec![]]);
+    let take = || store.take_last_pushed().into_iter().map(|(id, _)| id).collect::<Vec<_>>();
+    assert_eq!([take(), take()], [vec![1, 2], vec![]]);
 }

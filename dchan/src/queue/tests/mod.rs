@@ -1,5 +1,9 @@
 //! Nodes that keep queues, and are killed and started again.
 
+mod copies;
+mod keepers;
+mod rig;
+
 use std::{future::pending, sync::Arc, time::Duration};
 
 use dchan_core::{
@@ -10,15 +14,15 @@ use futures::{future::join_all, poll};
 use tokio::{
     sync::mpsc,
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
     home::Unstored,
     keeper::{FOR_ALL, Keepers, PAUSE, QUEUES_TAG},
     open::Settings,
-    push::Refusal,
-    service::{Answer, Pushed, QUEUES, Request, ask},
+    push::{PushOutcome, Refusal},
+    service::{Answer, Pushed, QUEUES, Request},
 };
 use crate::testing::Cluster;
 
@@ -39,7 +43,7 @@ struct Interrupted {
     first: NodeId,
     /// Those that are asked later.
     got: mpsc::Receiver<NodeId>,
-    pushing: JoinHandle<Result<JobId, Refusal>>,
+    pushing: JoinHandle<Result<PushOutcome, Refusal>>,
     _keepers: [Node; 2],
 }
 
@@ -98,7 +102,7 @@ async fn a_job_that_a_killed_node_may_have_stored_waits_for_its_restart() {
     let restarted = nodes.keeper(first.0, 2).await;
     sleep(PAUSE * 10).await;
     restarted.serve_nodes(QUEUES, async |_: Request| Answer::Pushed(Ok(JobId(7)))).unwrap();
-    assert_eq!(pushing.await.unwrap(), Ok(JobId(7)));
+    assert_eq!(pushing.await.unwrap(), Ok(PushOutcome::Added(JobId(7))));
     assert!(got.try_recv().is_err(), "another node was asked");
 }
 
@@ -107,10 +111,12 @@ async fn a_push_that_is_repeated_after_a_restart_adds_no_job_that_is_done_by_now
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(2).data_dir(dir.path()).await;
     let (keeper, other) = (cluster.node(0).id(), cluster.node(1));
+    let began = Instant::now();
     let push = async |id| {
-        let request = Request::Push(Pushed::new(Namespace::new("q").unwrap(), &job(id)));
-        match ask(other.queues().node(), keeper, request, SOON).await.unwrap() {
-            Answer::Pushed(pushed) => pushed.unwrap(),
+        let mut job = Pushed::new(Namespace::new("q").unwrap(), &job(id));
+        job.age = Some(began.elapsed());
+        match other.ask_node(keeper, QUEUES, Request::Push(job), SOON).await.unwrap() {
+            Answer::Stored(outcome) => outcome.id(),
             _ => panic!("another answer"),
         }
     };
@@ -169,7 +175,10 @@ async fn a_push_that_is_repeated_at_any_moment_adds_no_second_job() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(1).data_dir(dir.path()).await;
     let (node, name) = (cluster.node(0), Namespace::new("q").unwrap());
-    let push = |id| node.queues().push_here(Pushed::new(name.clone(), &job(id)));
+    let push = async |id| {
+        let pushed = node.queues().push_here(Pushed::new(name.clone(), &job(id)));
+        pushed.await.map(PushOutcome::id)
+    };
     let mut worker = node.worker::<u32>("q").await.unwrap();
     for id in 2..200 {
         if id % 2 == 0 {
@@ -197,7 +206,8 @@ async fn a_node_that_has_just_started_is_asked_for_copies_until_it_answers() {
     let (asked, mut got) = mpsc::channel(10);
     let answer = move |request: Request| {
         asked.try_send(matches!(request, Request::Copies { .. })).unwrap();
-        std::future::ready(Answer::Copies { kept: Vec::new(), taken: Vec::new(), next: None })
+        let (kept, taken, next, marks) = Default::default();
+        std::future::ready(Answer::Copies { kept, taken, next, marks })
     };
     other.serve_nodes(QUEUES, answer).unwrap();
     assert_eq!(timeout(SOON, got.recv()).await.unwrap(), Some(true));
@@ -214,4 +224,61 @@ async fn a_queue_can_be_opened_after_a_caller_that_gave_up() {
         assert!(timeout(Duration::ZERO, open()).await.is_err());
         open().await.unwrap();
     }
+}
+
+/// As for a large job on a narrow path.
+#[tokio::test(start_paused = true)]
+async fn a_keeper_that_is_heard_may_take_long_and_gets_the_job_once() {
+    let nodes = Nodes::new();
+    let (keeper, pusher) = (nodes.keeper(1, 1).await, nodes.start(2, 1, &[]).await);
+    let (asked, mut got) = mpsc::channel(10);
+    let answer = move |request: Request| {
+        asked.try_send(()).unwrap();
+        async move {
+            let Request::Push(job) = request else { panic!("another request") };
+            sleep(SOON * 5 * job.id.0 as u32).await;
+            Answer::Pushed(Ok(job.id))
+        }
+    };
+    keeper.serve_nodes(QUEUES, answer).unwrap();
+    let to = Keepers::new(pusher, Namespace::new("q").unwrap(), Settings::default());
+    assert_eq!(to.push(job(1)).await, Ok(PushOutcome::Added(JobId(1))));
+    assert!(got.try_recv().is_ok() && got.try_recv().is_err(), "it was sent again");
+    let hangs = to.push(job(100)).await;
+    assert!(matches!(hangs, Err(Refusal::Unconfirmed(_))), "{hangs:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_goes_to_another_node_if_the_first_one_stays_in_the_view_and_is_not_back() {
+    let nodes = Nodes::new();
+    let Interrupted { first, mut got, pushing, _keepers } = nodes.push_and_kill().await;
+    assert_ne!(timeout(SOON, got.recv()).await.unwrap(), Some(first));
+    pushing.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn pushes_do_not_wait_for_a_keeper_that_is_dead_or_silent() {
+    let nodes = Nodes::new();
+    let pusher = nodes.start(9, 1, &[]).await;
+    let mut keepers = Vec::new();
+    for id in 1..=3 {
+        keepers.push(nodes.keeper(id, 1).await);
+        let answer = async |request: Request| match request {
+            Request::Push(job) => Answer::Pushed(Ok(job.id)),
+            _ => panic!("another request"),
+        };
+        keepers[id as usize - 1].serve_nodes(QUEUES, answer).unwrap();
+    }
+    let to = Keepers::new(pusher.clone(), Namespace::new("q").unwrap(), Settings::default());
+    for id in 0..30 {
+        to.push(job(id)).await.unwrap();
+    }
+    keepers[0].abort();
+    nodes.network.partition(pusher.addr(), keepers[1].addr());
+    sleep(SOON / 5).await;
+    let began = Instant::now();
+    for id in 30..130 {
+        assert_eq!(to.push(job(id)).await, Ok(PushOutcome::Added(JobId(id))));
+    }
+    assert!(began.elapsed() < SOON / 2, "{:?}", began.elapsed());
 }

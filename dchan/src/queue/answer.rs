@@ -1,0 +1,185 @@
+//! Answers the [requests](super::service) of other nodes.
+
+use std::{pin::pin, sync::Arc, task::Poll};
+
+use dchan_core::{Namespace, OpenError};
+use futures::{FutureExt, future::BoxFuture, poll};
+
+use super::{
+    home::{Home, Pause},
+    info::JobState,
+    keeper::{FOR_ALL, QUEUES_TAG},
+    kept_copies::KeptCopies,
+    open::Settings,
+    push::{PushOutcome, Refusal},
+    queues::Queues,
+    recent::Turn,
+    service::{Answer, BETWEEN_KEEPERS, OPERATIONS, Pushed, QUEUES, QueueChange, Request},
+};
+
+/// The most jobs that one answer lists.
+const MAX_LISTED: usize = 1000;
+
+/// Answers other nodes from now on.
+pub(super) fn offer(queues: &Arc<Queues>) -> Result<(), OpenError> {
+    // The last one is what others fall back to.
+    for service in [BETWEEN_KEEPERS, OPERATIONS, QUEUES] {
+        let known = Arc::downgrade(queues);
+        queues.node().serve_nodes(service, move |request| match known.upgrade() {
+            Some(queues) => queues.answer(service, request),
+            None => async { Answer::Refused("the node has stopped".into()) }.boxed(),
+        })?;
+    }
+    Ok(())
+}
+
+impl Queues {
+    /// This is called in the order of the requests, while their futures run in any.
+    fn answer(self: Arc<Self>, service: u8, request: Request) -> BoxFuture<'static, Answer> {
+        match request {
+            Request::Push(job) => {
+                let is_current = job.age.is_some();
+                self.push_here(job).map(move |pushed| answer_push(pushed, is_current)).boxed()
+            }
+            request => async move {
+                self.started().await;
+                self.try_answer(service, request).await.unwrap_or_else(Answer::Refused)
+            }
+            .boxed(),
+        }
+    }
+
+    async fn try_answer(self: &Arc<Self>, service: u8, request: Request) -> Result<Answer, String> {
+        Ok(match request {
+            Request::Push(job) => answer_push(self.push_here(job).await, true),
+            Request::Status => {
+                let mut all = self.status();
+                all.retain(|queue| queue.fault.is_none() || service != QUEUES);
+                Answer::Status(all)
+            }
+            Request::Jobs { queue, state, after, most } => {
+                let list = |home: Arc<Home>| home.jobs(state, after, most.min(MAX_LISTED));
+                Answer::Jobs(self.find_intact(&queue)?.map(list).unwrap_or_default())
+            }
+            Request::Change { queue, change } => Answer::Changed(self.change(queue, change).await?),
+            Request::Read { queue, job } => {
+                let read = self.find_intact(&queue)?.map_or(Ok(None), |home| home.read(job));
+                let read = read.map_err(|error| error.to_string())?;
+                Answer::Read(read.map(|(_, message)| (message.schema, message.value)))
+            }
+            Request::Excerpt { queue, job } => {
+                let text = self.find_intact(&queue)?.map_or(Ok(None), |home| home.excerpt(job));
+                Answer::Excerpt(text.map_err(|error| error.to_string())?)
+            }
+            Request::Delete { queue } => Answer::Changed(self.delete(queue).await?),
+            Request::Copy(copy) => Answer::Pushed(self.kept()?.add(copy).await),
+            Request::Copies { queue, home, after } => self.kept()?.list(&queue, home, after).await,
+            Request::Forget(forget) => Answer::Changed(self.kept()?.forget(forget).await),
+            Request::ReadCopy { queue, home, job } => {
+                Answer::Copy(self.kept()?.read(queue, home, job).await)
+            }
+            Request::Reconcile { queue, holder, copies } => {
+                self.reconcile(queue, holder, copies).await?;
+                Answer::Changed(0)
+            }
+        })
+    }
+
+    fn kept(&self) -> Result<&KeptCopies, String> {
+        self.copies().ok_or_else(|| "the node has no data directory".into())
+    }
+
+    /// Stores a job of another node, after those that this was called with before.
+    pub(super) fn push_here(
+        self: &Arc<Self>,
+        job: Pushed,
+    ) -> impl Future<Output = Result<PushOutcome, Refusal>> + use<> {
+        let (this, key, age) = (self.clone(), (job.queue().clone(), job.id), job.age);
+        let is_repeat = age.is_some_and(|age| !age.is_zero());
+        self.recent.run(key, is_repeat, self.runtime(), |turn| this.push_in_turn(job, turn))
+    }
+
+    async fn push_in_turn(
+        self: Arc<Self>,
+        job: Pushed,
+        mut turn: Turn,
+    ) -> Result<PushOutcome, Refusal> {
+        turn.wait().await;
+        let home = self.open_for_push(job.queue(), &job.settings).await.map_err(Refusal::Disk)?;
+        // Only now: to open a queue adds what was pushed to an earlier process.
+        let earlier = self.recent.find(&home.name, job.id, job.age.unwrap_or_default());
+        let job = job.into_unstored();
+        if let Some(earlier) = earlier {
+            drop(turn);
+            home.push_again(job).await?;
+            return Ok(match earlier {
+                PushOutcome::Known { id, .. } => home.known(id),
+                added @ PushOutcome::Added(_) => added,
+            });
+        }
+        let mut pushing = pin!(home.push(job));
+        // The first poll gives the job its place in the store's line.
+        let first = poll!(&mut pushing);
+        drop(turn);
+        let outcome = match first {
+            Poll::Ready(pushed) => pushed?,
+            Poll::Pending => pushing.await?,
+        };
+        if let PushOutcome::Added(id) = outcome {
+            self.recent.add(&home.name, id);
+        }
+        Ok(outcome)
+    }
+
+    /// Changes a queue. A keeper that lacks it makes it for a pause, as it may get its jobs at any time.
+    async fn change(
+        self: &Arc<Self>,
+        queue: Namespace,
+        change: QueueChange,
+    ) -> Result<usize, String> {
+        let node = self.node();
+        let is_keeper = node.nodes_with(QUEUES_TAG, FOR_ALL).contains(&node.id());
+        if change == QueueChange::Pause && is_keeper {
+            let opened = self.open_here(queue.clone(), Settings::default()).await;
+            opened.map_err(|error| error.to_string())?;
+        }
+        self.opened().await;
+        let Some(home) = self.find_intact(&queue)? else { return Ok(0) };
+        let changed = tokio::task::spawn_blocking(move || home.change(&change)).await;
+        changed.map_err(|error| error.to_string())
+    }
+}
+
+/// The answer to a push. `is_current`: the pushing node is of a later release than 0.3.
+fn answer_push(pushed: Result<PushOutcome, Refusal>, is_current: bool) -> Answer {
+    match pushed {
+        Ok(outcome) if is_current => Answer::Stored(outcome),
+        Err(Refusal::Unconfirmed(reason)) if !is_current => {
+            Answer::Pushed(Err(Refusal::NoKeeper(reason)))
+        }
+        pushed => Answer::Pushed(pushed.map(PushOutcome::id)),
+    }
+}
+
+impl Home {
+    /// Makes a change. Returns how many jobs it concerns. Blocks.
+    fn change(&self, change: &QueueChange) -> usize {
+        match change {
+            QueueChange::Retry(Some(job)) => self.retry(*job).into(),
+            QueueChange::Retry(None) => self.store.restart_all(JobState::Failed),
+            QueueChange::Discard(Some(job)) => self.discard(*job).into(),
+            QueueChange::Discard(None) => self.discard_all(Some(JobState::Failed)),
+            QueueChange::DiscardAll(state) => self.discard_all(*state),
+            QueueChange::RetryReason(reason, newest) => {
+                self.change_by_reason(reason, *newest, |job| self.retry(job))
+            }
+            QueueChange::DiscardReason(reason, newest) => {
+                self.change_by_reason(reason, *newest, |job| self.discard(job))
+            }
+            QueueChange::Pause | QueueChange::Resume => {
+                self.set_paused((*change == QueueChange::Pause).then_some(Pause::Everywhere));
+                0
+            }
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Keeps the copies of a queue's jobs in step with its store (protocol rule 48).
+//!
+//! The home asks each keeper which copies it has. It drops the jobs that were taken over, has the copies of jobs that are over
+//! removed, and fetches back the jobs that its store has lost. Until all keepers have answered, its workers get nothing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use dchan_core::{CallError, JobId, NodeId};
+use futures::{StreamExt, future::join_all, stream};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use super::{
+    history::CopyMark,
+    home::{Home, Unstored},
+    keeper::{PUSH_TIMEOUT, SILENCE_TIMEOUT},
+    kept_copies::PAGE,
+    push::PushOutcome,
+    service::{Answer, BETWEEN_KEEPERS, Forget, Patience, Request, ask, ask_only},
+};
+
+/// How long the ids of jobs that are over are collected before the other nodes hear of them.
+const COLLECT_FOR: Duration = Duration::from_millis(50);
+/// How often the home checks which nodes there are, and whether it is cut off.
+const CHECK_PERIOD: Duration = Duration::from_millis(500);
+/// How many jobs are fetched back at the same time.
+const FETCHED_AT_ONCE: usize = 16;
+/// For requests about copies.
+pub(super) const PATIENCE: Patience =
+    Patience { silence: SILENCE_TIMEOUT, total: Duration::from_secs(600) };
+
+impl Home {
+    /// Keeps the other nodes up to date until the node stops.
+    pub(super) async fn keep_copies(self: Arc<Self>) {
+        let copies = &self.copies;
+        let (mut agreed, mut silent_since) = (BTreeSet::new(), BTreeMap::new());
+        while !self.is_stopping() {
+            if self.settings().copies() == 0 {
+                self.set_may_feed(true);
+                let _more = timeout(CHECK_PERIOD, self.changed_settings.notified()).await;
+                continue;
+            }
+            if !copies.node.health().ready {
+                // Others may take over the jobs.
+                self.set_may_feed(false);
+                agreed.clear();
+            }
+            let others: BTreeSet<_> = copies.others().into_iter().collect();
+            agreed.retain(|node| others.contains(node));
+            silent_since.retain(|node, _| others.contains(node));
+            for node in others.difference(&agreed.clone()) {
+                match self.agree_with(*node).await {
+                    Ok(()) => {
+                        silent_since.remove(node);
+                        agreed.insert(*node);
+                    }
+                    // It answers soon if it has just started, and not any more if it stops.
+                    Err(CallError::NoServer { .. })
+                        if silent_since.entry(*node).or_insert_with(Instant::now).elapsed()
+                            > PUSH_TIMEOUT =>
+                    {
+                        agreed.insert(*node);
+                    }
+                    Err(error) => {
+                        info!(queue = %self.name, peer = %node, %error, "a node with copies does not answer yet")
+                    }
+                }
+            }
+            if copies.node.health().ready && others.is_subset(&agreed) {
+                self.set_may_feed(true);
+            }
+            if timeout(CHECK_PERIOD, copies.has_more.notified()).await.is_ok() {
+                sleep(COLLECT_FOR).await;
+                let over = std::mem::take(&mut *copies.over.lock());
+                let told =
+                    agreed.iter().map(async |node| (*node, self.tell_over(*node, &over).await));
+                for (node, told) in join_all(told).await {
+                    if told.is_err() {
+                        agreed.remove(&node);
+                    }
+                }
+            }
+        }
+    }
+
+    fn set_may_feed(&self, may_feed: bool) {
+        if self.copies.may_feed.swap(may_feed, Ordering::SeqCst) != may_feed {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Compares the store with all copies that a node has.
+    pub(super) async fn agree_with(&self, node: NodeId) -> Result<(), CallError> {
+        let (me, mut after) = (&self.copies.node, None);
+        loop {
+            let request = || Request::Copies { queue: self.name.clone(), home: me.id(), after };
+            let answer = ask(me, node, BETWEEN_KEEPERS, request, PATIENCE).await?;
+            // Otherwise it is of an earlier version.
+            let Answer::Copies { kept, taken, next, marks } = answer else { return Ok(()) };
+            let as_of = self.next_mark();
+            if !taken.is_empty() {
+                warn!(queue = %self.name, peer = %node, jobs = taken.len(), "another node has taken over jobs while this one was away");
+                let ids: Vec<u128> = taken.iter().map(|job| job.0).collect();
+                self.store.finish(&ids);
+                self.on_removed(&ids, Some(as_of));
+            }
+            let marks = marks.into_iter().chain(std::iter::repeat(None));
+            let (over, missing): (Vec<_>, Vec<_>) = (kept.into_iter().zip(marks))
+                .filter(|(job, _)| self.store.attempts(job.0).is_none())
+                .partition(|(_, mark)| self.copies.history.has_had(*mark));
+            let fetched = self.fetch_all(node, missing.into_iter().map(|(job, _)| job).collect());
+            let needless = fetched.await.into_iter().chain(over.into_iter().map(|(job, _)| job));
+            self.tell_over(node, &needless.map(|job| (job, as_of)).collect::<Vec<_>>()).await?;
+            after = next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Puts jobs back into the queue of which only a node's copies are left. Returns those that are back: they have new copies.
+    async fn fetch_all(&self, node: NodeId, jobs: Vec<JobId>) -> Vec<JobId> {
+        let fetches = stream::iter(jobs).map(|job| self.fetch(node, job));
+        let results: Vec<_> = fetches.buffered(FETCHED_AT_ONCE).collect().await;
+        let back: Vec<JobId> = results.iter().flatten().flatten().copied().collect();
+        if !back.is_empty() {
+            warn!(queue = %self.name, peer = %node, jobs = back.len(), "the queue lacked jobs of which another node has copies: they are back, and some may run twice");
+        }
+        let mut errors = results.iter().filter_map(|result| result.as_ref().err());
+        if let Some(error) = errors.next() {
+            warn!(queue = %self.name, peer = %node, jobs = errors.count() + 1, error, "the queue lacks jobs of which another node has copies: these stay there until this node is restarted or gone");
+        }
+        back
+    }
+
+    /// Stores the job of a copy again. `None` if the copy is gone.
+    async fn fetch(&self, node: NodeId, job: JobId) -> Result<Option<JobId>, String> {
+        let me = &self.copies.node;
+        let request = Request::ReadCopy { queue: self.name.clone(), home: me.id(), job };
+        let copy = match ask_only(me, node, BETWEEN_KEEPERS, request, PATIENCE).await {
+            Ok(Answer::Copy(Some(copy))) => copy.into_unstored(),
+            Ok(Answer::Copy(None)) => return Ok(None),
+            Ok(Answer::Refused(reason)) => return Err(reason),
+            Ok(_) | Err(CallError::NoServer { .. }) => return Err("it runs release 0.3".into()),
+            Err(error) => return Err(error.to_string()),
+        };
+        let mut pushed = self.push(copy.clone()).await;
+        if matches!(pushed, Ok(PushOutcome::Known { id, .. }) if id != job) {
+            // A later job has its key, and both were acknowledged.
+            pushed = self.push(Unstored { unique: None, ..copy }).await;
+        }
+        pushed.map(|_| Some(job)).map_err(|refusal| refusal.to_string())
+    }
+
+    /// Has a node remove its copies of these jobs, unless they are later than the marks.
+    async fn tell_over(&self, node: NodeId, jobs: &[(JobId, CopyMark)]) -> Result<(), CallError> {
+        let me = &self.copies.node;
+        for part in jobs.chunks(10 * PAGE) {
+            let request = || {
+                let (queue, (jobs, as_of)) = (self.name.clone(), part.iter().copied().unzip());
+                Request::Forget(Forget { queue, home: me.id(), jobs, is_taken_over: false, as_of })
+            };
+            ask(me, node, BETWEEN_KEEPERS, request, PATIENCE).await?;
+        }
+        Ok(())
+    }
+}
