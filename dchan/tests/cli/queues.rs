@@ -16,11 +16,16 @@ fn keeper(cluster: &Cluster) -> Process {
 
 /// Pushes these lines, and returns the end of what it says.
 fn push(cluster: &Cluster, options: &[&str], jobs: &[u8]) -> String {
+    push_saying(cluster, options, jobs).lines().last().unwrap().into()
+}
+
+/// Pushes these lines, and returns all that it says.
+fn push_saying(cluster: &Cluster, options: &[&str], jobs: &[u8]) -> String {
     let args = [&["push", "jobs"], options].concat();
     let mut push = cluster.run(&args, Stdio::piped(), Stdio::null());
     push.child.stdin.take().unwrap().write_all(jobs).unwrap();
     push.ends_with(0);
-    push.stderr().lines().last().unwrap().into()
+    push.stderr()
 }
 
 /// What `dchan jobs` writes.
@@ -116,5 +121,59 @@ fn without_a_node_that_keeps_queues_push_says_what_to_start() {
     push.child.stdin.take().unwrap().write_all(b"one").unwrap();
     push.ends_with(4);
     assert!(push.stderr().contains("no node keeps queues"), "{}", push.stderr());
+    assert!(push.stderr().contains("not in the queue: line 1, all after line 1\n"));
     assert_eq!(jobs(&cluster, &[]), "No node has a queue.\n");
+}
+
+#[test]
+fn lines_are_queued_in_their_order_and_can_be_discarded_together() {
+    let cluster = Cluster::start();
+    let _node = keeper(&cluster);
+    let lines: Vec<String> = (0..1000).map(|line| line.to_string()).collect();
+    push(&cluster, &[], lines.join("\n").as_bytes());
+    let listed = jobs(&cluster, &["jobs", "--count", "1000", "--json"]);
+    let listed: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
+    assert_eq!(listed.iter().map(|job| job["text"].as_str().unwrap()).collect::<Vec<_>>(), lines);
+    let id = listed[0]["id"].as_str().unwrap();
+    let uuid = [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-");
+    assert_eq!(jobs(&cluster, &["jobs", "--discard", &uuid]), "1 job discarded\n");
+    push(&cluster, &["--after", "1h"], b"later");
+    assert_eq!(jobs(&cluster, &["jobs", "--discard", "waiting"]), "999 jobs discarded\n");
+    assert_eq!(jobs(&cluster, &["jobs", "--delete"]), "deleted with 1 job\n");
+    assert_eq!(jobs(&cluster, &[]), "No node has a queue.\n");
+}
+
+#[test]
+fn push_warns_of_what_it_does_to_other_jobs_and_of_a_failed_job_with_its_key() {
+    let cluster = Cluster::start();
+    let _node = keeper(&cluster);
+    let said = push_saying(&cluster, &["--attempts", "3", "--unique", "key"], b"monday");
+    assert!(!said.contains("WARN"), "{said}");
+    let said = push_saying(&cluster, &["--attempts", "1"], b"other");
+    assert!(said.contains("from 3 to 1, also for the 1 job in it"), "{said}");
+    let _work = work_script(&cluster, &[], "exit 1");
+    until("both have failed", || counts(&cluster) == [0, 0, 0, 2]);
+    let said = push_saying(&cluster, &["--unique", "key"], b"tuesday");
+    assert!(
+        said.contains("has failed and still has the key") && said.contains("known=1"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_keeper_that_is_silent_is_named() {
+    let cluster = Cluster::start();
+    let node = keeper(&cluster);
+    push(&cluster, &[], b"one");
+    let all: serde_json::Value = serde_json::from_str(&jobs(&cluster, &["--json"])).unwrap();
+    node.signal("-STOP");
+    let mut pause = cluster.run(&["jobs", "jobs", "--pause"], Stdio::null(), Stdio::null());
+    // On a busy machine, the keeper may have left the view before the command asks.
+    match pause.wait().code() {
+        Some(1) => assert!(pause.stderr().contains("no node has a queue"), "{}", pause.stderr()),
+        code => {
+            let named = format!("node {} did not answer", all[0]["addr"].as_str().unwrap());
+            assert!(code == Some(4) && pause.stderr().contains(&named), "{}", pause.stderr());
+        }
+    }
 }

@@ -28,7 +28,7 @@ pub(crate) use self::{
     capacity::CAPACITY,
     founders::FoundersArgs,
     node::NodeArgs,
-    queue::{JobsArgs, PushArgs, ShownState, WhichJobs},
+    queue::{Discarded, JobsArgs, PushArgs, ShownState, WhichJobs},
     top::TopArgs,
     web::{PlainNodeArgs, WebArgs},
 };

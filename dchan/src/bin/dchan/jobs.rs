@@ -1,14 +1,16 @@
 //! Shows the queues of the cluster and their jobs, and changes them.
 
-use std::{fmt::Write as _, time::SystemTime};
+use std::{collections::BTreeMap, time::SystemTime};
 
 use anyhow::anyhow;
-use dchan::{JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueJob, QueueStatus};
+use dchan::{
+    JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueError, QueueJob, QueueStatus,
+};
 use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    args::{JobsArgs, ShownState, WhichJobs},
+    args::{Discarded, JobsArgs, ShownState, WhichJobs},
     escape::{Escaped, Excerpt, Quoted},
     exit::{Exit, Failure},
     json::Text,
@@ -21,10 +23,25 @@ use crate::{
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     let node = start(&args.node, &stop).await?;
-    let shown = stop.unless_requested(show(&node, &args)).await;
+    let mut asking = Asking::new(&node);
+    let shown = stop.unless_requested(asking.show(&args)).await;
+    let failure = asking.failure();
     shut_down(node).await;
-    write_to_stdout(shown??, &stop).await?;
-    Ok(Exit::Done)
+    let shown = shown?;
+    if let Ok(text) = &shown {
+        write_to_stdout(text.clone(), &stop).await?;
+    }
+    // What was not found may be on a node that has not answered.
+    failure.map_or(shown.map(|_| Exit::Done), Err)
+}
+
+/// Asks the nodes that have queues, and collects their errors.
+struct Asking<'a> {
+    node: &'a Node,
+    /// The addresses of the nodes, as a silent one may leave the view.
+    addrs: BTreeMap<NodeId, String>,
+    /// The first error of each node.
+    errors: BTreeMap<NodeId, QueueError>,
 }
 
 /// A queue on one node.
@@ -61,53 +78,165 @@ struct JobRow {
     text: Option<String>,
 }
 
-/// Makes the changes that the arguments ask for, and returns what is to be shown.
-async fn show(node: &Node, args: &JobsArgs) -> Result<String, Failure> {
-    let found = find(node, args.queue.as_ref()).await;
-    let Some(queue) = &args.queue else { return Ok(overview(&found, args.json)) };
-    if found.is_empty() {
-        let error = anyhow!("no node has a queue {}", Quoted(queue.as_str()));
-        return Err(Failure::new(Exit::NotAllTaken, error));
+impl<'a> Asking<'a> {
+    fn new(node: &'a Node) -> Self {
+        let view = node.view().borrow().clone();
+        let addrs = view.nodes.iter().map(|(id, entry)| (*id, entry.addr.to_string())).collect();
+        Self { node, addrs, errors: BTreeMap::new() }
     }
-    if let Some(change) = change(args) {
-        return make(node, queue, &found, change).await;
+
+    /// Makes the changes that the arguments ask for, and returns what is to be shown.
+    async fn show(&mut self, args: &JobsArgs) -> Result<String, Failure> {
+        let found = self.find(args.queue.as_ref()).await;
+        let Some(queue) = &args.queue else { return Ok(self.overview(&found, args.json)) };
+        if found.is_empty() {
+            let error = anyhow!("no node has a queue {}", Quoted(queue.as_str()));
+            return Err(Failure::new(Exit::NotAllTaken, error));
+        }
+        if args.delete {
+            return Ok(self.delete(queue, &found).await);
+        }
+        if let Some(change) = change(args) {
+            return self.change(queue, change).await;
+        }
+        let mut rows = Vec::new();
+        for at in &found {
+            let listed = self.list(at, args).await;
+            rows.extend(self.note(at.node, listed).unwrap_or_default());
+        }
+        if args.json {
+            return Ok(json(&rows));
+        }
+        let mut text = overview(&found, false);
+        if !rows.is_empty() {
+            text.push('\n');
+            text += &jobs_table(&rows);
+        }
+        Ok(text)
     }
-    let mut rows = Vec::new();
-    for at in &found {
+
+    /// Finds open queues: all, or those with this name. One that is not open is an error of its node.
+    async fn find(&mut self, queue: Option<&Namespace>) -> Vec<Found> {
+        let node = self.node;
+        let ask = async |id| (id, node.queues_at(id).try_status().await);
+        let mut found = Vec::new();
+        for (id, queues) in join_all(node.nodes_with_queues().into_iter().map(ask)).await {
+            let queues = self.note(id, queues).unwrap_or_default().into_iter();
+            for status in queues.filter(|status| queue.is_none_or(|name| status.name == *name)) {
+                match &status.fault {
+                    None => found.push(Found { node: id, addr: self.addr(id), status }),
+                    Some(fault) => {
+                        let name = Quoted(status.name.as_str());
+                        let reason = format!("its queue {name} is not open: {fault}");
+                        self.errors.entry(id).or_insert(QueueError::Refused(reason));
+                    }
+                }
+            }
+        }
+        found.sort_by(|a, b| (&a.status.name, &a.addr).cmp(&(&b.status.name, &b.addr)));
+        found
+    }
+
+    fn overview(&self, found: &[Found], as_json: bool) -> String {
+        match found {
+            [] if !as_json && !self.errors.is_empty() => String::new(),
+            found => overview(found, as_json),
+        }
+    }
+
+    /// The jobs of a queue on one node. The table needs only their beginnings.
+    async fn list(&self, at: &Found, args: &JobsArgs) -> Result<Vec<JobRow>, QueueError> {
+        let (queues, queue, mut rows) = (self.node.queues_at(at.node), &at.status.name, Vec::new());
         let states = match args.state {
             Some(state) => vec![state.into()],
             None => vec![JobState::Failed, JobState::Running, JobState::Delayed, JobState::Waiting],
         };
         for state in states {
-            for job in node.queues_at(at.node).jobs(queue, state, None, args.count).await {
-                rows.push(row(node, queue, at, job).await);
+            for job in queues.try_jobs(queue, state, None, args.count).await? {
+                let text = if args.json {
+                    let read = queues.try_read(queue, job.id).await;
+                    let text = |text: Text| String::from_utf8_lossy(&text).into_owned();
+                    read.map(|message| message?.read::<Text>().ok().map(text))
+                } else {
+                    queues.excerpt(queue, job.id).await
+                };
+                // A damaged job is listed with its reason.
+                let text = match text {
+                    Err(QueueError::Refused(_)) if job.state == JobState::Failed => None,
+                    text => text?,
+                };
+                rows.push(row(at, job, text));
             }
         }
+        Ok(rows)
     }
-    if args.json {
-        return Ok(json(&rows));
-    }
-    let mut text = overview(&found, false);
-    if !rows.is_empty() {
-        text.push('\n');
-        text += &jobs_table(&rows);
-    }
-    Ok(text)
-}
 
-/// Finds queues: all, or those with this name.
-async fn find(node: &Node, queue: Option<&Namespace>) -> Vec<Found> {
-    let view = node.view().borrow().clone();
-    let asked = node.nodes_with_queues().into_iter().map(async |id| {
-        let queues = node.queues_at(id).status().await;
-        let addr = view.nodes.get(&id).map_or_else(String::new, |entry| entry.addr.to_string());
-        let of = |status| Found { node: id, addr: addr.clone(), status };
-        queues.into_iter().map(of).collect::<Vec<_>>()
-    });
-    let mut found: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-    found.retain(|found| queue.is_none_or(|name| found.status.name == *name));
-    found.sort_by(|a, b| (&a.status.name, &a.addr).cmp(&(&b.status.name, &b.addr)));
-    found
+    /// Changes a queue on all nodes that may have it.
+    async fn change(&mut self, queue: &Namespace, change: QueueChange) -> Result<String, Failure> {
+        let mut changed = 0;
+        for (id, made) in self.node.change_queue(queue, change.clone()).await {
+            // What counts is whether it has confirmed the change.
+            self.errors.remove(&id);
+            changed += self.note(id, made).unwrap_or_default();
+        }
+        let done = match change {
+            QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) if changed == 0 => {
+                let error = anyhow!("no such job, or a worker has it");
+                return Err(Failure::new(Exit::NotAllTaken, error));
+            }
+            QueueChange::Retry(_) if changed == 1 => "1 job is ready again".into(),
+            QueueChange::Retry(_) => format!("{changed} jobs are ready again"),
+            QueueChange::Pause => "paused".into(),
+            QueueChange::Resume => "resumed".into(),
+            _ => format!("{} discarded", count_jobs(changed)),
+        };
+        Ok(self.line(&done))
+    }
+
+    async fn delete(&mut self, queue: &Namespace, found: &[Found]) -> String {
+        let (mut jobs, mut is_deleted) = (0, false);
+        for at in found {
+            let deleted = self.node.queues_at(at.node).delete(queue).await;
+            if let Some(deleted) = self.note(at.node, deleted) {
+                (jobs, is_deleted) = (jobs + deleted, true);
+            }
+        }
+        if is_deleted {
+            self.line(&format!("deleted with {}", count_jobs(jobs)))
+        } else {
+            String::new()
+        }
+    }
+
+    /// Says what was done, and whether that holds for all nodes.
+    fn line(&self, done: &str) -> String {
+        if self.errors.is_empty() {
+            format!("{done}\n")
+        } else {
+            format!("{done}, but not on all nodes\n")
+        }
+    }
+
+    /// Keeps the error of a node.
+    fn note<T>(&mut self, node: NodeId, answer: Result<T, QueueError>) -> Option<T> {
+        answer.map_err(|error| _ = self.errors.entry(node).or_insert(error)).ok()
+    }
+
+    fn addr(&self, node: NodeId) -> String {
+        self.addrs.get(&node).cloned().unwrap_or_else(|| node.to_string())
+    }
+
+    /// Names the nodes that have not answered, or have refused.
+    fn failure(self) -> Option<Failure> {
+        let said = |(node, error): (&NodeId, &QueueError)| match error {
+            QueueError::NoAnswer(error) => {
+                format!("node {} did not answer: {error}", self.addr(*node))
+            }
+            error => format!("node {}: {}", self.addr(*node), Escaped(&error.to_string())),
+        };
+        let lines: Vec<_> = self.errors.iter().map(said).collect();
+        (!lines.is_empty()).then(|| Failure::new(Exit::Broken, anyhow!(lines.join("\nerror: "))))
+    }
 }
 
 fn overview(found: &[Found], as_json: bool) -> String {
@@ -137,13 +266,11 @@ fn overview(found: &[Found], as_json: bool) -> String {
     table(&rows)
 }
 
-async fn row(node: &Node, queue: &Namespace, at: &Found, job: QueueJob) -> JobRow {
-    let message = node.queues_at(at.node).read(queue, job.id).await;
-    let text = message.and_then(|message| message.read::<Text>().ok());
+fn row(at: &Found, job: QueueJob, text: Option<String>) -> JobRow {
     let age = age(job.pushed_at);
     JobRow {
         id: job.id.to_string(),
-        queue: queue.as_str().into(),
+        queue: at.status.name.as_str().into(),
         node: at.node.to_string(),
         state: job.state,
         attempts: job.attempts,
@@ -151,7 +278,7 @@ async fn row(node: &Node, queue: &Namespace, at: &Found, job: QueueJob) -> JobRo
         due_in: job.due_in.as_secs(),
         reason: job.reason,
         unique: job.unique,
-        text: text.map(|text| String::from_utf8_lossy(&text).into()),
+        text,
     }
 }
 
@@ -194,40 +321,12 @@ fn change(args: &JobsArgs) -> Option<QueueChange> {
     };
     match (&args.retry, &args.discard) {
         (Some(jobs), _) => Some(QueueChange::Retry(which(jobs))),
-        (_, Some(jobs)) => Some(QueueChange::Discard(which(jobs))),
+        (_, Some(Discarded::Jobs(jobs))) => Some(QueueChange::Discard(which(jobs))),
+        (_, Some(Discarded::All(state))) => Some(QueueChange::DiscardAll(*state)),
         _ if args.pause => Some(QueueChange::Pause),
         _ if args.resume => Some(QueueChange::Resume),
         _ => None,
     }
-}
-
-/// Changes a queue on all nodes that have it.
-async fn make(
-    node: &Node,
-    queue: &Namespace,
-    found: &[Found],
-    change: QueueChange,
-) -> Result<String, Failure> {
-    let mut changed = 0;
-    for at in found {
-        let made = node.queues_at(at.node).change(queue, change.clone()).await;
-        changed += made.map_err(|error| {
-            Failure::new(Exit::Broken, anyhow!("node {} did not answer: {error}", at.addr))
-        })?;
-    }
-    let mut text = String::new();
-    let _infallible = match change {
-        QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) if changed == 0 => {
-            let error = anyhow!("no such job, or a worker has it");
-            return Err(Failure::new(Exit::NotAllTaken, error));
-        }
-        QueueChange::Retry(_) if changed == 1 => writeln!(text, "1 job is ready again"),
-        QueueChange::Retry(_) => writeln!(text, "{changed} jobs are ready again"),
-        QueueChange::Discard(_) => writeln!(text, "{} discarded", count_jobs(changed)),
-        QueueChange::Pause => writeln!(text, "paused"),
-        _ => writeln!(text, "resumed"),
-    };
-    Ok(text)
 }
 
 /// The number of jobs in words.

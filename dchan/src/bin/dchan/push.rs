@@ -1,11 +1,19 @@
 //! Adds messages to a queue.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use anyhow::anyhow;
-use dchan::{Headers, JobId, PushError, Queue};
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use tracing::{error, info};
+use dchan::{Headers, JobState, Node, OpenQueueError, PushError, PushOutcome, Queue};
+use futures::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, join_all},
+    stream::FuturesUnordered,
+};
+use tokio::time::timeout;
+use tracing::{error, info, warn};
 
 use crate::{
     args::PushArgs,
@@ -13,6 +21,7 @@ use crate::{
     exit::{Exit, Failure},
     input::{Format, Input, Source, largest_message},
     input_counts::InputCounts,
+    jobs::count_jobs,
     lines::Line,
     log::TARGET,
     node::{shut_down, start},
@@ -24,20 +33,15 @@ use crate::{
 
 /// How many jobs are on their way to the disk at the same time: one sync is for all of them.
 const AT_ONCE: usize = 256;
+/// How long a keeper may take to say what attempts the queue has, which only a warning needs.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `dchan push`.
 pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let headers: Headers = args.headers.iter().cloned().collect();
     headers.check().map_err(|error| Failure::new(Exit::Usage, error))?;
     let node = start(&args.node, &stop).await?;
-    let mut opening = node.queue::<Payload>(args.queue.as_str());
-    if let Some(attempts) = args.attempts {
-        opening = opening.attempts(attempts);
-    }
-    if let Some(copies) = args.copies {
-        opening = opening.copies(copies);
-    }
-    let queue = match opening.await {
+    let queue = match open(&node, &args).await {
         Ok(queue) => queue,
         Err(error) => {
             shut_down(node).await;
@@ -50,8 +54,19 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let counted = counts.clone();
     let count = move |read| _ = counted.read.fetch_add(read, Ordering::Relaxed);
     let (format, limit) = (Format::new(args.json, args.text), largest_message());
-    let mut pushing =
-        Pushing { queue, args, headers, source: source.clone(), number: 0, pushed: 0, known: 0 };
+    let mut pushing = Pushing {
+        queue,
+        args,
+        headers,
+        source: source.clone(),
+        number: 0,
+        pushed: 0,
+        known: 0,
+        left_out: Vec::new(),
+        unconfirmed: Vec::new(),
+        is_input_over: false,
+        has_warned: false,
+    };
     let done = match source.read(format, limit, count) {
         Ok(input) => pushing.push_all(input, &stop).await,
         Err(error) => Err(error.into()),
@@ -59,11 +74,48 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     shut_down(node).await;
     let Pushing { pushed, known, .. } = pushing;
     let returned = counts.read.load(Ordering::Relaxed).saturating_sub(pushed + known);
+    if done.is_err() || returned > 0 {
+        stderr::print(&pushing.account());
+    }
     stderr::print_last(&format!("pushed={pushed} known={known} returned={returned}\n"));
     match done {
         Ok(()) if returned == 0 => Ok(Exit::Done),
         Ok(()) => Ok(Exit::NotAllTaken),
         Err(error) => Err(Failure::new(Exit::Broken, error)),
+    }
+}
+
+/// Opens the queue with the settings of the arguments.
+async fn open(node: &Node, args: &PushArgs) -> Result<Queue<Payload>, OpenQueueError> {
+    let mut opening = node.queue(args.queue.as_str());
+    if let Some(copies) = args.copies {
+        opening = opening.copies(copies);
+    }
+    let queue = opening.await?;
+    let Some(attempts) = args.attempts else { return Ok(queue) };
+    warn_of_other_attempts(node, &queue, attempts.into()).await;
+    let opening = node.queue(args.queue.as_str()).attempts(attempts);
+    args.copies.into_iter().fold(opening, |opening, copies| opening.copies(copies)).await
+}
+
+/// Warns if `attempts` changes those of jobs that are in the queue already.
+async fn warn_of_other_attempts(node: &Node, queue: &Queue<Payload>, attempts: u32) {
+    let mut homes = node.nodes_with_queues();
+    if homes.contains(&node.id()) {
+        homes = vec![node.id()];
+    }
+    // A keeper that does not answer gets no job either.
+    let ask = async |at| timeout(STATUS_TIMEOUT, node.queues_at(at).try_status()).await.ok()?.ok();
+    let all = join_all(homes.into_iter().map(ask)).await.into_iter().flatten().flatten();
+    let (mut jobs, mut before) = (0, 0);
+    for status in all.filter(|status| status.name == *queue.name()) {
+        if let Some(other) = status.attempts.filter(|other| *other != attempts) {
+            jobs += status.jobs.waiting + status.jobs.delayed + status.jobs.running;
+            before = other;
+        }
+    }
+    if jobs > 0 {
+        warn!(target: TARGET, "--attempts is a setting of the whole queue: it goes from {before} to {attempts}, also for the {} in it", count_jobs(jobs));
     }
 }
 
@@ -77,14 +129,20 @@ struct Pushing {
     pushed: u64,
     /// Messages that were not pushed, as a job with the unique key is in the queue.
     known: u64,
+    /// The numbers of the messages that are not in the queue.
+    left_out: Vec<u64>,
+    /// Those that a keeper may have stored without an answer.
+    unconfirmed: Vec<u64>,
+    is_input_over: bool,
+    /// The command has said that a failed job has the unique key.
+    has_warned: bool,
 }
 
 /// What has become of a message that was on its way.
 struct Answered {
     number: u64,
     len: u64,
-    /// Whether it was added, as there was no job with the unique key.
-    is_new: Result<bool, PushError<Payload>>,
+    outcome: Result<PushOutcome, PushError<Payload>>,
 }
 
 /// The messages that are on their way.
@@ -122,11 +180,16 @@ impl Pushing {
                 }
                 messages = input.recv() => messages,
             };
-            let Some(messages) = messages else { return Ok(()) };
+            let Some(messages) = messages else {
+                self.is_input_over = true;
+                return Ok(());
+            };
             for (number, message) in messages? {
                 self.number = number;
                 open.extend(self.begin(message));
-                if open.len() >= AT_ONCE
+                // Until a keeper has answered, pushes may be repeated, which mixes up their order.
+                let at_once = if self.pushed + self.known == 0 { 1 } else { AT_ONCE };
+                if open.len() >= at_once
                     && let Some(answered) = open.next().await
                 {
                     self.settle(answered, progress)?;
@@ -136,7 +199,7 @@ impl Pushing {
     }
 
     /// Begins to push the message that was read last. `None`: it cannot be pushed, and the log says why.
-    fn begin(&self, message: Line) -> Option<BoxFuture<'static, Answered>> {
+    fn begin(&mut self, message: Line) -> Option<BoxFuture<'static, Answered>> {
         let why = match message {
             Line::Whole(message) => {
                 let len = message.len() as u64 + 1;
@@ -148,39 +211,80 @@ impl Pushing {
             Line::TooLong(size) => format!("has {size} bytes: it is too large, and not pushed"),
         };
         error!(target: TARGET, "{} {why}", self.source.name(self.number));
+        self.left_out.push(self.number);
         None
     }
 
     fn push(&self, message: Payload, len: u64) -> BoxFuture<'static, Answered> {
-        let (number, id) = (self.number, JobId(fastrand::u128(..)));
-        let mut push = self.queue.push(message).id(id).headers(self.headers.clone());
+        let number = self.number;
+        let mut push = self.queue.push(message).headers(self.headers.clone());
         if let Some(delay) = self.args.after {
             push = push.after(delay);
         }
         if let Some(key) = &self.args.unique {
             push = push.unique(key);
         }
-        let push = push.into_future();
-        async move { Answered { number, len, is_new: push.await.map(|known| known == id) } }.boxed()
+        async move { Answered { number, len, outcome: push.with_outcome().await } }.boxed()
     }
 
     /// Counts a message that was pushed, or logs why it was not. Fails if others have no better chance.
     fn settle(
         &mut self,
-        Answered { number, len, is_new }: Answered,
+        Answered { number, len, outcome }: Answered,
         progress: &Progress,
     ) -> anyhow::Result<()> {
-        match is_new {
-            Ok(is_new) => {
-                *(if is_new { &mut self.pushed } else { &mut self.known }) += 1;
+        let error = match outcome {
+            Ok(outcome) => {
+                self.count(outcome);
                 progress.add(1, len);
-                Ok(())
+                return Ok(());
             }
-            Err(error @ PushError::TooLarge { .. }) => {
-                error!(target: TARGET, "{}: {error}", self.source.name(number));
-                Ok(())
-            }
-            Err(error) => Err(anyhow!("{}: {error}", self.source.name(number))),
+            Err(error) => error,
+        };
+        match error {
+            PushError::Unconfirmed { .. } => self.unconfirmed.push(number),
+            _ => self.left_out.push(number),
+        }
+        if matches!(error, PushError::TooLarge { .. }) {
+            error!(target: TARGET, "{}: {error}", self.source.name(number));
+            return Ok(());
+        }
+        Err(anyhow!("{}: {error}", self.source.name(number)))
+    }
+
+    fn count(&mut self, outcome: PushOutcome) {
+        let PushOutcome::Known { id, state } = outcome else {
+            self.pushed += 1;
+            return;
+        };
+        self.known += 1;
+        if state == Some(JobState::Failed) && !std::mem::replace(&mut self.has_warned, true) {
+            warn!(target: TARGET, "job {id} has failed and still has the key, so nothing is pushed with it: free the key by `dchan jobs NAME --retry {id}` or `--discard {id}`");
         }
     }
+
+    /// Says which messages are not in the queue, and which may be.
+    fn account(&mut self) -> String {
+        let mut left_out = name_runs(&self.source, &mut self.left_out);
+        if !self.is_input_over {
+            left_out.push(match self.number {
+                0 => "all of the input".into(),
+                last => format!("all after {}", self.source.name(last)),
+            });
+        }
+        let unconfirmed = name_runs(&self.source, &mut self.unconfirmed);
+        let lines = [("not in the queue", left_out), ("perhaps in the queue", unconfirmed)];
+        let lines = lines.into_iter().filter(|(_, names)| !names.is_empty());
+        lines.map(|(what, names)| format!("{what}: {}\n", Escaped(&names.join(", ")))).collect()
+    }
+}
+
+/// Names the messages with these numbers, such as `line 3` and `line 7 to line 9`.
+fn name_runs(source: &Source, numbers: &mut [u64]) -> Vec<String> {
+    numbers.sort_unstable();
+    let name = |run: &[u64]| match run {
+        [first, .., last] => format!("{} to {}", source.name(*first), source.name(*last)),
+        _ => run.iter().map(|number| source.name(*number)).collect(),
+    };
+    numbers.chunk_by(|before, number| before + 1 == *number).map(name).collect()
 }

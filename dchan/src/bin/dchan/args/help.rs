@@ -98,6 +98,8 @@ Examples:
   dchan push pictures --text < saved-on-windows.txt
   echo 17 | dchan push invoices --after 2h --unique 'invoice 17'
 
+If not all jobs are pushed, stderr names the lines that are not in the queue, and those that may be.
+
 "
 );
 
@@ -107,6 +109,10 @@ Examples:
   dchan jobs
   dchan jobs pictures --state failed
   dchan jobs pictures --retry failed
+  dchan jobs pictures --discard waiting
+  dchan jobs pcitures --delete
+
+A node that does not answer, or refuses, is named on stderr. The exit code is 4 then, and the output lacks its part.
 
 "
 );

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::ValueEnum;
-use dchan::{JobId, Namespace};
+use dchan::{JobId, JobState, Namespace};
 
 use super::{NodeArgs, duration::delay, header, path::path};
 
@@ -18,7 +18,7 @@ pub(crate) struct PushArgs {
     /// Push nothing while a job with this key is in the queue
     #[arg(long, value_name = "KEY")]
     pub(crate) unique: Option<String>,
-    /// How many times workers may begin a job: 1 to 15 [default: 15, or as the last one who set it]
+    /// How many times workers may begin a job, for all jobs of the queue: 1 to 15 [default: 15, or as the last one who set it]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=15))]
     pub(crate) attempts: Option<u8>,
     /// Have so many other nodes store each job, which go on if the first one is lost [default: 0, or as the last one who set it]
@@ -60,9 +60,12 @@ pub(crate) struct JobsArgs {
     /// Give a job its next attempt now, with all attempts that it had at first: its id, or `failed` for all that have failed
     #[arg(long, value_name = "JOB", value_parser = WhichJobs::parse, requires = "queue", group = "change")]
     pub(crate) retry: Option<WhichJobs>,
-    /// Throw a job away: its id, or `failed` for all that have failed
-    #[arg(long, value_name = "JOB", value_parser = WhichJobs::parse, requires = "queue", group = "change")]
-    pub(crate) discard: Option<WhichJobs>,
+    /// Throw a job away: its id, or `failed`, `waiting`, `delayed` or `all`. Jobs that workers have stay
+    #[arg(long, value_name = "JOB", value_parser = Discarded::parse, requires = "queue", group = "change")]
+    pub(crate) discard: Option<Discarded>,
+    /// Delete the queue with all of its jobs and settings
+    #[arg(long, requires = "queue", group = "change")]
+    pub(crate) delete: bool,
     /// Give workers no more jobs of the queue, also after a restart
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) pause: bool,
@@ -88,8 +91,31 @@ impl WhichJobs {
         if text == "failed" {
             return Ok(Self::AllFailed);
         }
-        let id = text.parse().ok().filter(|_| text.len() == 32);
+        // As a uuid is written, too.
+        let digits = text.replace('-', "");
+        let id = digits.parse().ok().filter(|_| digits.len() == 32);
         id.map(Self::One).ok_or("expected the id of a job, which has 32 digits, or `failed`")
+    }
+}
+
+/// The jobs that `--discard` is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Discarded {
+    Jobs(WhichJobs),
+    /// All in this state or, without one, in any.
+    All(Option<JobState>),
+}
+
+impl Discarded {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        Ok(match text {
+            "waiting" => Self::All(Some(JobState::Waiting)),
+            "delayed" => Self::All(Some(JobState::Delayed)),
+            "all" => Self::All(None),
+            _ => Self::Jobs(WhichJobs::parse(text).map_err(|_| {
+                "expected the id of a job, which has 32 digits, or `failed`, `waiting`, `delayed` or `all`"
+            })?),
+        })
     }
 }
 
