@@ -9,7 +9,7 @@ use crate::{
     FrameBatch, LaneId, NodeId, codec,
     inbox::{Body, Core, InPlace, Inbox, Next, Source},
     lane::{Epoch, Outbound, SlotId, Volume},
-    wire::{Attach, Credit, Flags, LaneFrame, Records, Resumed},
+    wire::{Attach, Control, Credit, Flags, LaneFrame, Records, Resumed},
 };
 
 /// The only connection.
@@ -157,8 +157,10 @@ impl Pair {
     }
 
     fn granted(&self) -> Credit {
-        let credit = self.inbox.with(|core| core.credit(self.slot, LaneId::FIRST, EPOCH));
-        credit.expect("it is attached")
+        match self.inbox.with(|core| core.due(self.slot, LaneId::FIRST, EPOCH)).pop() {
+            Some(Control::Credit(credit)) => credit,
+            other => panic!("expected credit, found {other:?}"),
+        }
     }
 }
 
