@@ -111,6 +111,10 @@ impl Route {
         }
         match self {
             Self::Remote(lane) => lane.update(|out| {
+                // The receiver may not have answered yet, and each node that has taps understands these.
+                out.lane.announce_types(true);
+                out.lane.announce_schemas(true);
+                out.lane.send_headers(true);
                 let is_put = out.lane.accept_requeued(&message, most).is_ok();
                 out.on_more();
                 is_put

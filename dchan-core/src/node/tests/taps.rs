@@ -109,3 +109,24 @@ async fn private_senders_in_tapped_messages_are_closed() {
     assert_eq!(soon("the end", answered.recv()).await.unwrap(), None);
     drop(seen);
 }
+
+/// Copies go into the lane to a new tap before that has answered.
+#[tokio::test(start_paused = true)]
+async fn a_tap_on_a_busy_channel_reads_from_its_first_message_on() {
+    let (network, a, b) = two().await;
+    let delay = Duration::from_millis(50);
+    network.set_faults(crate::Faults { delay: delay..delay, ..Default::default() });
+    let _receiver = a.receiver::<(u64, String)>("n").await.unwrap();
+    let sender = a.sender::<(u64, String)>("n").await.unwrap();
+    let mut tap = b.tap::<(u64, String)>("n").await.unwrap();
+    let copies = soon("a tap", sender.router().wait_for_tap()).await;
+    for n in 0..100 {
+        let headers = crate::Headers::from_iter([("shop", "eu")]);
+        soon("send", sender.send_with(headers, (n, "tea".into()))).await.unwrap();
+    }
+    assert_eq!(copies.ledger().accepted, 100);
+    for n in 0..100 {
+        let copy = soon("a copy", tap.recv_delivery()).await.unwrap().unwrap();
+        assert_eq!((copy.value.0, copy.headers().get("shop")), (n, Some("eu")));
+    }
+}
