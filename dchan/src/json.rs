@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 /// Appends a value of any type to a text, as `serde_json` writes it on one line. Characters that do not print are
 /// escaped, so that none commands a terminal.
@@ -14,6 +14,9 @@ pub struct JsonWriter<'a> {
     /// Where bytes go that are the whole value. `None`: they are written as a list of numbers.
     bytes: Option<&'a mut Option<Bytes>>,
 }
+
+/// The only key of the map as which serde_json's `RawValue` is sent, as JSON.
+const RAW_JSON_KEY: &str = "\"$serde_json::private::RawValue\"";
 
 /// Writes a key, which is always a text in JSON.
 pub struct Key<'a>(pub JsonWriter<'a>);
@@ -39,12 +42,25 @@ impl<'a> JsonWriter<'a> {
         if self.to.len() <= self.limit { Ok(()) } else { Err(E::custom("too long as JSON")) }
     }
 
+    /// Writes a text that is JSON itself, on one line.
+    fn raw<E: Error>(self, json: &str) -> Result<(), E> {
+        serde_json::from_str::<IgnoredAny>(json).map_err(E::custom)?;
+        // In valid JSON these are white space, and all others that do not print are in strings.
+        for char in json.chars().filter(|char| !matches!(char, '\n' | '\r' | '\t')) {
+            write_printed(self.to, char).map_err(E::custom)?;
+        }
+        self.put("")
+    }
+
     /// Writes a map whose first key was read. `first`: that key as JSON. `None`: there was none.
     pub fn map<'de, A: MapAccess<'de>>(
         mut self,
         first: Option<&str>,
         mut map: A,
     ) -> Result<(), A::Error> {
+        if first == Some(RAW_JSON_KEY) {
+            return self.raw(&map.next_value::<String>()?);
+        }
         self.to.push('{');
         let mut is_next = match first {
             Some(first) => {
@@ -179,17 +195,19 @@ impl std::fmt::Display for JsonText<'_> {
                 '\n' => f.write_str("\\n")?,
                 '\r' => f.write_str("\\r")?,
                 '\t' => f.write_str("\\t")?,
-                _ if is_printed(char) => f.write_char(char)?,
-                _ => {
-                    let units = &mut [0; 2];
-                    char.encode_utf16(units)
-                        .iter()
-                        .try_for_each(|unit| write!(f, "\\u{unit:04x}"))?;
-                }
+                _ => write_printed(f, char)?,
             }
         }
         f.write_char('"')
     }
+}
+
+/// Writes a character of a string, escaped if it does not print.
+fn write_printed(to: &mut impl Write, char: char) -> std::fmt::Result {
+    if is_printed(char) {
+        return to.write_char(char);
+    }
+    char.encode_utf16(&mut [0; 2]).iter().try_for_each(|unit| write!(to, "\\u{unit:04x}"))
 }
 
 /// Whether a terminal shows a character as itself, behind another one: some are marks on a letter.
@@ -247,6 +265,16 @@ mod tests {
         let expected = r#""\u001b[2J\u007f\u009b\u202e\ufeff\udb40\udc01\u0000 it's""#;
         assert_eq!(json, expected);
         assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
+    }
+
+    #[test]
+    fn a_raw_value_is_written_as_the_json_that_it_is() {
+        let sent = |json: &str| format!("[{{{RAW_JSON_KEY}:{}}}]", JsonText(json));
+        let raw = "{\n\"n\": 123456789012345678901234567890, \"text\": \"a\\n\u{202e}\"}";
+        let expected = r#"[{"n": 123456789012345678901234567890, "text": "a\n\u202e"}]"#;
+        assert_eq!(written(&sent(raw), 100).unwrap(), expected);
+        assert!(written(&sent(raw), 20).is_err());
+        assert!(written(&sent("1]\u{1b}[2J"), 100).is_err());
     }
 
     #[test]
