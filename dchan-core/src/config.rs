@@ -14,6 +14,13 @@ pub struct Config {
     pub limits: Limits,
     /// The seed of all random choices, such as jitter and the first receiver of each sender. Random by default.
     pub seed: u64,
+    /// Whether this node matches the fields of messages, jobs, requests and answers by their names only. Default `false`:
+    /// a field whose name the receiver lacks is matched by its position if all fields have kept their places and kinds,
+    /// with a warning. That keeps a renamed field, and takes a field that was replaced by another one for that.
+    ///
+    /// With `true`, such a field counts as removed, and a renamed one needs `#[serde(alias)]`. A message that a node of
+    /// version 0.3 sends without its schema is refused, so upgrade all nodes first.
+    pub strict_field_names: bool,
 }
 
 /// Intervals and timeouts. They must be in this order: `heartbeat ≤ suspect ≤ silence ≤ lane`.
@@ -90,6 +97,7 @@ impl Default for Config {
             times: Times::default(),
             limits: Limits::default(),
             seed: fastrand::u64(..),
+            strict_field_names: false,
         }
     }
 }

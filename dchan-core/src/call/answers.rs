@@ -88,15 +88,16 @@ fn deliver(calls: &Calls, batch: Batch) {
     };
     let announced_type = batch.announced_type.filter(|announced_type| !announced_type.fits());
     for (message, number) in messages.iter().zip(batch.first..) {
-        let has_schema =
-            announced_type.as_ref().filter(|announced_type| announced_type.has_schema());
-        let response = match has_schema {
+        let response = match &announced_type {
             Some(announced_type) => EncodedResponse::read_as(announced_type, message),
             None => EncodedResponse::read(message),
         };
         let Some(response) = response else { continue };
-        let unverified = announced_type.as_deref().filter(|_| has_schema.is_none());
-        let unverified = unverified.map(|announced| UnverifiedType { announced, number, message });
+        let unverified = announced_type.as_deref().map(|announced| UnverifiedType {
+            announced,
+            number,
+            message,
+        });
         calls.on_response(from, response, unverified);
     }
 }

@@ -58,7 +58,7 @@ struct KeptSender {
 /// The answer to a call.
 pub(super) enum Answer {
     Encoded(Status, Bytes),
-    /// A whole response, whose type has a schema.
+    /// A whole response, whose type was announced.
     Announced(Status, Bytes, Arc<AnnouncedType>),
     /// Of a server in this process, not encoded.
     Here(Status, Option<Box<dyn AnswerValue>>),
@@ -388,7 +388,9 @@ impl Answer {
                 (status, channel::decode::<Option<T>>(&body, host).unwrap_or_default())
             }
             Self::Announced(status, response, announced_type) => {
-                let decode = || announced_type.decode_as_one::<Response<T>>(&response);
+                let matching = host.field_matching();
+                let decode =
+                    || announced_type.decode_answer::<Response<T>>(&response, service, matching);
                 let read = channel::decode_by(host, decode);
                 let why = |why| log_difference(service, host.process().0, &why);
                 (status, read.map_err(why).ok().and_then(|response| response.body))

@@ -97,7 +97,7 @@ pub(super) struct EncodedResponse {
     pub(super) status: Status,
     /// An `Option` of the answer or, with `announced_type`, the whole response.
     pub(super) body: Bytes,
-    /// The type of the response, if it has a schema.
+    /// The type of the response, if that was announced and is not known to fit.
     pub(super) announced_type: Option<Arc<AnnouncedType>>,
 }
 
@@ -108,11 +108,11 @@ impl EncodedResponse {
         Some(Self { id, status, body: message.slice_ref(body), announced_type: None })
     }
 
-    /// As [`read`](Self::read), for a response whose type has a schema.
+    /// As [`read`](Self::read), for a response whose type was announced.
     pub(super) fn read_as(announced_type: &Arc<AnnouncedType>, message: &Bytes) -> Option<Self> {
         let (id, status) = if announced_type.is_in_messages() {
             let Response { id, status, .. } =
-                announced_type.decode::<Response<IgnoredAny>>(0, message).ok()?;
+                announced_type.decode_envelope::<Response<IgnoredAny>>(message)?;
             (id, status)
         } else {
             postcard::take_from_bytes::<(u64, Status)>(message).ok()?.0

@@ -7,8 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::HostNode;
 use crate::{
-    Namespace, NodeId,
-    codec::{self, schema::decode_described},
+    Namespace, NodeId, codec,
     inbox::{AnnouncedType, Batch, Body, DecodeError, finish, log_difference},
     lane::{Encodable, ErasedQueue, ReceiptCell, detach_headers, take_headers},
     router::{LocalItem, Values},
@@ -78,7 +77,13 @@ impl<T: Send + 'static> DecodedBatch<T> {
     /// checked first. `settles_on_next`: messages that were returned to the application may go back to their sender.
     pub(super) fn new(batch: Batch, namespace: &Namespace, settles_on_next: bool) -> Self {
         let Batch { slot, from, first, bytes, body, announced_type, .. } = batch;
-        let announced_type = announced_type.filter(|announced_type| !announced_type.fits());
+        let announced_type = match announced_type {
+            Some(announced_type) => Some(announced_type).filter(|announced| !announced.fits()),
+            // Each copy for a tap brings its schema. Nodes of version 0.3 do not always announce that.
+            None => namespace
+                .tapped()
+                .map(|_| AnnouncedType::with_schema(namespace, from, false).into()),
+        };
         let items = match body {
             Body::Records(records) if announced_type.is_some() => Items::Unverified(records),
             Body::Records(records) => Items::Records(records),
@@ -317,12 +322,9 @@ pub(super) fn decode_as<T: DeserializeOwned>(
     host: &Arc<dyn HostNode>,
 ) -> Result<T, DecodeError> {
     super::passed::decode_by(host, || match announced_type {
-        Some(announced_type) => announced_type.decode(number, message),
-        // It had a lane to another process before, where its type was known.
-        None if flags.has(Flags::DESCRIBED) => {
-            let read = decode_described(message);
-            read.map(|read| read.value).map_err(|why| DecodeError::Type(why.to_string()))
-        }
+        Some(announced_type) => announced_type.decode(number, message, host.field_matching()),
+        // The lane announces such a message, and postcard alone would take its schema for the value.
+        None if flags.has(Flags::DESCRIBED) => Err(DecodeError::Value),
         None => codec::decode(message).ok_or(DecodeError::Value),
     })
 }
@@ -335,7 +337,9 @@ pub(super) fn convert<T: DeserializeOwned>(
     host: &Arc<dyn HostNode>,
 ) -> Result<T, DecodeError> {
     let described = value.describe().ok_or(DecodeError::Value)?;
-    super::passed::decode_by(host, || finish(described.decode(), namespace, host.process().0))
+    let matching = host.field_matching();
+    let read = super::passed::decode_by(host, || described.decode(matching.allowed()))?;
+    Ok(finish(read, namespace, host.process().0, matching))
 }
 
 /// As [`convert`], for the answer to a call of the service `namespace`. Logs how the types differ.

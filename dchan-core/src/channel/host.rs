@@ -5,7 +5,9 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::PassedSender;
-use crate::{Boot, NodeId, ReceiverId, inbox::Inbox, lane::Passed, router::Router};
+use crate::{
+    Boot, NodeId, ReceiverId, codec::FieldMatching, inbox::Inbox, lane::Passed, router::Router,
+};
 
 /// What a channel needs of the node that opened it. Holding it keeps the node running.
 pub(crate) trait HostNode: Send + Sync {
@@ -31,6 +33,9 @@ pub(crate) trait HostNode: Send + Sync {
 
     /// The node and this process of it.
     fn process(&self) -> (NodeId, Boot);
+
+    /// How the node matches the fields of messages, and where it has done so by position.
+    fn field_matching(&self) -> &FieldMatching;
 
     /// Keeps a sender of a private channel while another one is on its way in a message. Returns the number by which
     /// the other process reports the arrival of that one, and the object that must learn the outcome of the message.

@@ -8,6 +8,7 @@
 //! only.
 
 mod de;
+mod matching;
 mod path;
 pub(crate) mod schema;
 mod ser;
@@ -16,6 +17,8 @@ mod shape;
 mod tests;
 pub(crate) mod trace;
 
+pub use matching::PositionalMatch;
+pub(crate) use matching::{FieldMatching, Matching};
 pub use schema::{Misfit, NotStorable, StoredMessage, received_as, record, replay};
 
 use serde::{Serialize, de::DeserializeOwned};

@@ -8,7 +8,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -21,10 +21,8 @@ use super::DecodeError;
 use crate::{
     LogLimit, Namespace, NodeId,
     codec::{
-        self,
-        schema::{
-            DescribedType, Misfit, Readable, ReceivedType, decode_described, split_described,
-        },
+        self, FieldMatching, Matching,
+        schema::{DescribedType, Misfit, Readable, ReceivedType, split_described},
         trace::{TypeMatch, compare},
     },
     log::ErrorChain,
@@ -32,7 +30,7 @@ use crate::{
 };
 
 /// The most bytes of traces in this process that wait for their messages to be taken, as a peer can open many lanes.
-/// Types are not compared beyond that.
+/// Messages of further types are refused.
 const MOST_WAITING: usize = 4 << 20;
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
@@ -41,14 +39,17 @@ static WAITING: AtomicUsize = AtomicUsize::new(0);
 const MOST_DIFFERENCES: usize = 1 << 20;
 static DIFFERENCES: AtomicUsize = AtomicUsize::new(0);
 
-/// The most bytes of schemas in this process. Types beyond that are neither compared nor converted.
+/// The most bytes of schemas in this process. Messages of a type that is announced beyond that are refused.
 const MOST_SCHEMAS: usize = 64 << 20;
 static SCHEMAS: AtomicUsize = AtomicUsize::new(0);
 
 /// The longest text that says why a message cannot be read, in characters.
 const LONGEST_WHY: usize = 400;
 
-/// Each lane may log once for each type, and there may be thousands of lanes.
+/// Why a message is read without its schema, or refused.
+const NO_SCHEMA: &str = "its sender has not described its type, as nodes of version 0.3 describe only 8 types to a receiver";
+
+/// Limits the lines about answers that do not fit, as no receiver counts and logs them.
 static LOG: LogLimit = LogLimit::new(10, Duration::from_secs(60));
 
 /// The types that were announced in one lane.
@@ -69,9 +70,20 @@ pub(crate) struct AnnouncedType {
 /// How the type was announced.
 enum DescribedBy {
     Trace(TracedType),
-    Schema(ReceivedType, SchemaMemory),
+    Schema(SchemaType),
     /// By each message itself.
     Message(LastType),
+    /// Not at all, though its sender has described others by their schemas.
+    Nothing,
+}
+
+/// A type that is known by its schema.
+#[derive(Default)]
+struct SchemaType {
+    received: ReceivedType,
+    memory: SchemaMemory,
+    /// The schema was dropped, as all schemas together were too large.
+    is_dropped: AtomicBool,
 }
 
 /// The type of the last message that brought its schema: most jobs of a queue bring the same.
@@ -94,6 +106,8 @@ struct SchemaMemory(AtomicUsize);
 
 enum Compared {
     Fits,
+    /// The types differ in names only. Says in which, unless there are too many such texts.
+    Renamed(Option<Counted>),
     /// Says how the types differ, unless there are too many such texts.
     Differs(Option<Counted>),
 }
@@ -120,7 +134,11 @@ impl AnnouncedTypes {
             self.known.truncate(at);
             self.known.push(Arc::new(tell(&message_type.trace)));
         }
-        self.now = self.known.get(at).cloned();
+        let undescribed = || {
+            let other = self.known.first().filter(|known| known.has_schema())?;
+            Some(AnnouncedType::described_by(&other.namespace, other.from, DescribedBy::Nothing))
+        };
+        self.now = self.known.get(at).cloned().or_else(|| undescribed().map(Arc::new));
     }
 
     /// As [`on_announced`](Self::on_announced), for a type with a schema. `tell` creates a type that is described in the
@@ -134,10 +152,18 @@ impl AnnouncedTypes {
             self.now = Some(Arc::new(tell(false)));
             return;
         };
+        let known = self.known.get(at).filter(|known| known.has_schema()).cloned();
+        let now = known.unwrap_or_else(|| Arc::new(tell(true)));
         if at == self.known.len() && announced.number <= MessageType::MOST {
-            self.known.push(Arc::new(tell(true)));
+            self.known.push(now.clone());
         }
-        self.now = self.known.get(at).filter(|known| known.extend(&announced.news)).cloned();
+        // A number that is out of turn has an empty schema, by which no message can be read.
+        if self.known.get(at).is_some_and(|known| Arc::ptr_eq(known, &now))
+            && let DescribedBy::Schema(schema) = &now.described
+        {
+            schema.extend(&announced.news, MOST_SCHEMAS);
+        }
+        self.now = Some(now);
     }
 
     /// The type that was announced for the next message. `None` if there is none, or if it is known to fit.
@@ -151,23 +177,18 @@ impl AnnouncedType {
     pub(super) fn new(namespace: &Namespace, from: NodeId, of: u64, trace: &[u8]) -> Self {
         let trace = Mutex::new(Counted::keep(trace, &WAITING, MOST_WAITING));
         let described = DescribedBy::Trace(TracedType { of, trace, compared: OnceLock::new() });
-        Self { namespace: namespace.clone(), from, described }
+        Self::described_by(namespace, from, described)
     }
 
     /// Creates a type that is described by a schema, of which nothing is known so far, or by each message itself.
-    pub(super) fn with_schema(namespace: &Namespace, from: NodeId, has_schema: bool) -> Self {
-        let schema = || DescribedBy::Schema(ReceivedType::default(), SchemaMemory::default());
+    pub(crate) fn with_schema(namespace: &Namespace, from: NodeId, has_schema: bool) -> Self {
+        let schema = || DescribedBy::Schema(SchemaType::default());
         let message = || DescribedBy::Message(LastType::default());
-        let described = if has_schema { schema() } else { message() };
-        Self { namespace: namespace.clone(), from, described }
+        Self::described_by(namespace, from, if has_schema { schema() } else { message() })
     }
 
-    /// Adds `news` to the schema. Returns `false` if there is none, or if all schemas together are too large.
-    fn extend(&self, news: &[u8]) -> bool {
-        let DescribedBy::Schema(received, memory) = &self.described else { return false };
-        // An unsound schema is empty from then on, so that no message can be read by it.
-        let grown = if news.is_empty() { 0 } else { received.announce(news).unwrap_or_default() };
-        memory.add(grown)
+    fn described_by(namespace: &Namespace, from: NodeId, described: DescribedBy) -> Self {
+        Self { namespace: namespace.clone(), from, described }
     }
 
     /// Whether messages of the type need no more checks: it fits that of the receiver, or cannot be compared. `false`
@@ -175,14 +196,14 @@ impl AnnouncedType {
     pub(crate) fn fits(&self) -> bool {
         match &self.described {
             DescribedBy::Trace(traced) => matches!(traced.compared.get(), Some(Compared::Fits)),
-            DescribedBy::Schema(received, _) => received.fits(),
-            DescribedBy::Message(_) => false,
+            DescribedBy::Schema(schema) => schema.received.fits(),
+            DescribedBy::Message(_) | DescribedBy::Nothing => false,
         }
     }
 
-    /// Whether messages of the type can be read as another one.
-    pub(crate) fn has_schema(&self) -> bool {
-        !matches!(self.described, DescribedBy::Trace(_))
+    /// Whether the type is announced with a schema of its own.
+    fn has_schema(&self) -> bool {
+        matches!(self.described, DescribedBy::Schema(_))
     }
 
     /// Whether each message brings its schema.
@@ -190,41 +211,59 @@ impl AnnouncedType {
         matches!(self.described, DescribedBy::Message(_))
     }
 
-    /// Decodes message `number` as the type of the receiver, which is the only one that has this type.
+    /// Decodes message `number` as the type of the receiver, which is the only one that has this type. `matching`: that
+    /// of the receiver's node.
     pub(crate) fn decode<T: DeserializeOwned>(
         &self,
         number: u64,
         message: &[u8],
+        matching: &FieldMatching,
     ) -> Result<T, DecodeError> {
-        match &self.described {
-            DescribedBy::Trace(traced) => {
-                if traced.differs::<T>(&self.namespace, self.from, number, message) {
-                    return Err(traced.error());
-                }
-                codec::decode(message).ok_or(DecodeError::Value)
-            }
-            DescribedBy::Schema(received, _) => self.finish(received.decode(message)),
-            DescribedBy::Message(last) => self.finish(last.decode(message)),
+        if let DescribedBy::Trace(traced) = &self.described {
+            traced.compare::<T>(number, message);
         }
+        let read = self.read(message, 0, matching.allowed())?;
+        Ok(finish(read, &self.namespace, self.from, matching))
     }
 
-    /// As [`decode`](Self::decode), for one of several types that this one is received as.
-    pub(crate) fn decode_as_one<T: DeserializeOwned + 'static>(
+    /// As [`decode`](Self::decode), for an answer of `service`. Each client may have a type of its own.
+    pub(crate) fn decode_answer<T: DeserializeOwned + 'static>(
         &self,
         message: &[u8],
+        service: &Namespace,
+        matching: &FieldMatching,
     ) -> Result<T, DecodeError> {
-        let received = match &self.described {
-            DescribedBy::Schema(received, _) => received,
-            DescribedBy::Message(_) => return self.finish(decode_described(message)),
-            DescribedBy::Trace(_) => return self.decode(0, message),
-        };
-        let mut hasher = DefaultHasher::new();
-        TypeId::of::<T>().hash(&mut hasher);
-        self.finish(received.decode_as_one(message, hasher.finish()))
+        let read = self.read(message, number_of::<T>(), matching.allowed())?;
+        Ok(finish(read, service, self.from, matching))
     }
 
-    fn finish<T>(&self, read: Result<Readable<T>, Misfit>) -> Result<T, DecodeError> {
-        finish(read, &self.namespace, self.from)
+    /// Decodes the envelope of an answer, whose fields are the same in all versions.
+    pub(crate) fn decode_envelope<T: DeserializeOwned + 'static>(
+        &self,
+        message: &[u8],
+    ) -> Option<T> {
+        self.read(message, number_of::<T>(), Matching::Name).ok().map(|read| read.value)
+    }
+
+    /// Decodes a message. `receiver`: see [`ReceivedType::decode_as`].
+    fn read<T: DeserializeOwned>(
+        &self,
+        message: &[u8],
+        receiver: u64,
+        matching: Matching,
+    ) -> Result<Readable<T>, DecodeError> {
+        let renamed = match &self.described {
+            DescribedBy::Schema(schema) => return schema.decode(message, receiver, matching),
+            DescribedBy::Message(last) => return Ok(last.decode(message, receiver, matching)?),
+            DescribedBy::Trace(traced) => traced.renamed()?,
+            DescribedBy::Nothing => Some(NO_SCHEMA.into()),
+        };
+        match renamed {
+            Some(why) if matching == Matching::Name => Err(DecodeError::Type(why)),
+            renamed => {
+                Ok(Readable { value: codec::decode(message).ok_or(DecodeError::Value)?, renamed })
+            }
+        }
     }
 
     /// Whether the answer `message` has another type than `T`, according to its trace. Logs that when it is found, as no
@@ -232,49 +271,100 @@ impl AnnouncedType {
     pub(crate) fn rejects<T: DeserializeOwned>(&self, number: u64, message: &[u8]) -> bool {
         let DescribedBy::Trace(traced) = &self.described else { return false };
         let was_compared = traced.compared.get().is_some();
-        let differs = traced.differs::<T>(&self.namespace, self.from, number, message);
-        if differs && !was_compared {
-            log_difference(&self.namespace, self.from, &traced.error());
+        traced.compare::<T>(number, message);
+        let Err(why) = traced.renamed() else { return false };
+        if !was_compared {
+            log_difference(&self.namespace, self.from, &why);
         }
-        differs
+        true
+    }
+}
+
+/// A number that stands for a type.
+fn number_of<T: 'static>() -> u64 {
+    let mut hasher = DefaultHasher::new();
+    TypeId::of::<T>().hash(&mut hasher);
+    hasher.finish()
+}
+
+impl SchemaType {
+    /// Adds `news` to the schema. Drops the schema if all together have more than `most` bytes then.
+    fn extend(&self, news: &[u8], most: usize) {
+        if news.is_empty() || self.is_dropped.load(Ordering::Relaxed) {
+            return;
+        }
+        // An unsound schema is empty from then on, so that no message can be read by it.
+        let grown = self.received.announce(news).unwrap_or_default();
+        if grown > 0 && !self.memory.add(grown, most) {
+            self.is_dropped.store(true, Ordering::Relaxed);
+            self.received.clear();
+            self.memory.release();
+        }
+    }
+
+    fn decode<T: DeserializeOwned>(
+        &self,
+        message: &[u8],
+        receiver: u64,
+        matching: Matching,
+    ) -> Result<Readable<T>, DecodeError> {
+        if self.is_dropped.load(Ordering::Relaxed) {
+            let why =
+                format!("the schemas in this process take more than {} MiB", MOST_SCHEMAS >> 20);
+            return Err(DecodeError::Type(why));
+        }
+        Ok(self.received.decode_as(message, receiver, matching)?)
     }
 }
 
 impl LastType {
-    /// Decodes a message that begins with its schema. `T` must be the same in all calls.
-    fn decode<T: DeserializeOwned>(&self, message: &[u8]) -> Result<Readable<T>, Misfit> {
+    /// Decodes a message that begins with its schema, as [`ReceivedType::decode_as`].
+    fn decode<T: DeserializeOwned>(
+        &self,
+        message: &[u8],
+        receiver: u64,
+        matching: Matching,
+    ) -> Result<Readable<T>, Misfit> {
         let (announced, message) = split_described(message)?;
         let last = self.0.lock().clone().filter(|last| *last.0.announced == *announced);
         let described = match last {
             Some(last) => last,
             None => self.keep(DescribedType::new(announced)?),
         };
-        described.0.received.decode(message)
+        described.0.received.decode_as(message, receiver, matching)
     }
 
     /// Keeps a type in place of the last one, unless all schemas together are too large.
     fn keep(&self, described: DescribedType) -> Arc<(DescribedType, SchemaMemory)> {
         let memory = SchemaMemory::default();
-        let has_room = memory.add(described.memory());
+        let has_room = memory.add(described.memory(), MOST_SCHEMAS);
         let new = Arc::new((described, memory));
         *self.0.lock() = has_room.then(|| new.clone());
         new
     }
 }
 
-/// Returns a message that was read by its schema. Logs fields that were read though they have other names. `peer`: the
-/// node that has sent it.
+impl From<Misfit> for DecodeError {
+    fn from(misfit: Misfit) -> Self {
+        Self::Type(misfit.to_string().chars().take(LONGEST_WHY).collect())
+    }
+}
+
+/// Returns a message that was read. Records and logs fields that were matched by their position. `peer`: the node that
+/// has sent it.
 pub(crate) fn finish<T>(
-    read: Result<Readable<T>, Misfit>,
+    Readable { value, renamed }: Readable<T>,
     namespace: &Namespace,
     peer: NodeId,
-) -> Result<T, DecodeError> {
-    let why = |text: String| DecodeError::Type(text.chars().take(LONGEST_WHY).collect());
-    let Readable { value, renamed } = read.map_err(|misfit| why(misfit.to_string()))?;
-    if let Some(renamed) = renamed {
-        log_names(namespace, peer, &why(renamed));
+    matching: &FieldMatching,
+) -> T {
+    if let Some(why) = renamed
+        && let Some(held) = matching.on_position(namespace, peer, &why)
+    {
+        let (why, suppressed) = (DecodeError::Type(why), held.lines());
+        warn!(%peer, %namespace, why = %ErrorChain(&why), suppressed, "sender and receiver have other names in their types");
     }
-    Ok(value)
+    value
 }
 
 impl fmt::Debug for AnnouncedType {
@@ -284,65 +374,40 @@ impl fmt::Debug for AnnouncedType {
 }
 
 impl TracedType {
-    /// Whether the type does not fit `T`, so that its messages cannot be decoded. `message`: the encoding of message
-    /// `number`. The types are compared at the first call, which needs the message that the trace was made from: if it
-    /// is another one, the type counts as fitting.
-    fn differs<T: DeserializeOwned>(
-        &self,
-        namespace: &Namespace,
-        from: NodeId,
-        number: u64,
-        message: &[u8],
-    ) -> bool {
-        let compared = self.compared.get_or_init(|| {
-            let trace = self.trace.lock().take().filter(|_| number == self.of);
-            let differs =
-                trace.and_then(|trace| compare_types::<T>(namespace, from, &trace.bytes, message));
-            differs.map_or(Compared::Fits, |why| {
-                let why = ErrorChain(&why).to_string();
-                Compared::Differs(Counted::keep(why.as_bytes(), &DIFFERENCES, MOST_DIFFERENCES))
-            })
-        });
-        matches!(compared, Compared::Differs(_))
-    }
-
-    /// Why a message of this type could not be decoded.
-    fn error(&self) -> DecodeError {
-        match self.compared.get() {
-            Some(Compared::Differs(Some(why))) => {
-                DecodeError::Type(String::from_utf8_lossy(&why.bytes).into_owned())
+    /// Compares the type with `T`, unless that was done before. `message`: the encoding of message `number`. The first
+    /// call needs the message that the trace was made from: if it is another one, the type counts as fitting.
+    fn compare<T: DeserializeOwned>(&self, number: u64, message: &[u8]) {
+        self.compared.get_or_init(|| {
+            let text = |why: String| {
+                let why = ErrorChain(&DecodeError::Type(why)).to_string();
+                Counted::keep(why.as_bytes(), &DIFFERENCES, MOST_DIFFERENCES)
+            };
+            let Some(trace) = self.trace.lock().take() else {
+                return Compared::Differs(text("too many types wait to be compared".into()));
+            };
+            if number != self.of {
+                return Compared::Fits;
             }
-            Some(Compared::Differs(None)) => DecodeError::Type("too many types differ".into()),
-            Some(Compared::Fits) | None => DecodeError::Value,
-        }
+            // If decoding panics here, it will panic again where that is handled.
+            match catch_unwind(AssertUnwindSafe(|| compare::<T>(&trace.bytes, message))) {
+                Ok(TypeMatch::Fits) | Err(_) => Compared::Fits,
+                Ok(TypeMatch::Renamed(why)) => Compared::Renamed(text(why)),
+                Ok(TypeMatch::Differs(why)) => Compared::Differs(text(why)),
+            }
+        });
     }
-}
 
-/// Compares the type that `trace` describes with `T`. Returns how they differ if values would be decoded as others.
-/// Types that differ only in names fit, which is logged, and so do those that cannot be compared. `message`: the
-/// encoding of the message that the trace was made from. `peer`: the node that has sent it.
-fn compare_types<T: DeserializeOwned>(
-    namespace: &Namespace,
-    peer: NodeId,
-    trace: &[u8],
-    message: &[u8],
-) -> Option<DecodeError> {
-    // If decoding panics here, it will panic again where that is handled.
-    match catch_unwind(AssertUnwindSafe(|| compare::<T>(trace, message))) {
-        Ok(TypeMatch::Fits) | Err(_) => None,
-        Ok(TypeMatch::Differs(why)) => Some(DecodeError::Type(why)),
-        Ok(TypeMatch::Renamed(why)) => {
-            log_names(namespace, peer, &DecodeError::Type(why));
-            None
+    /// Says which names differ, if the comparison has found that. Fails if values would be decoded as others.
+    fn renamed(&self) -> Result<Option<String>, DecodeError> {
+        let text = |why: &Option<Counted>| match why {
+            Some(why) => String::from_utf8_lossy(&why.bytes).into_owned(),
+            None => "too many types differ".into(),
+        };
+        match self.compared.get() {
+            Some(Compared::Fits) | None => Ok(None),
+            Some(Compared::Renamed(why)) => Ok(Some(text(why))),
+            Some(Compared::Differs(why)) => Err(DecodeError::Type(text(why))),
         }
-    }
-}
-
-/// Logs that fields were read by their position.
-fn log_names(namespace: &Namespace, peer: NodeId, why: &DecodeError) {
-    if let Some(held) = LOG.pass("renamed") {
-        let suppressed = held.lines();
-        warn!(%peer, %namespace, why = %ErrorChain(why), suppressed, "sender and receiver have other names in their types");
     }
 }
 
@@ -364,16 +429,20 @@ impl Counted {
 }
 
 impl SchemaMemory {
-    /// Adds bytes. Returns whether all schemas together are small enough.
-    fn add(&self, bytes: usize) -> bool {
+    /// Adds bytes. Returns whether all schemas together have at most `most`.
+    fn add(&self, bytes: usize, most: usize) -> bool {
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        SCHEMAS.fetch_add(bytes, Ordering::Relaxed) + bytes <= MOST_SCHEMAS
+        SCHEMAS.fetch_add(bytes, Ordering::Relaxed) + bytes <= most
+    }
+
+    fn release(&self) {
+        SCHEMAS.fetch_sub(self.0.swap(0, Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
 impl Drop for SchemaMemory {
     fn drop(&mut self) {
-        SCHEMAS.fetch_sub(*self.0.get_mut(), Ordering::Relaxed);
+        self.release();
     }
 }
 
@@ -382,3 +451,6 @@ impl Drop for Counted {
         self.total.fetch_sub(self.bytes.len(), Ordering::Relaxed);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -15,6 +15,7 @@ use super::{Inner, open::CAPACITY};
 use crate::{
     Boot, Namespace, NodeId, ReceiverId, View,
     channel::{HostNode, PassedSender},
+    codec::FieldMatching,
     inbox::{Inbox, State},
     lane::{Outcome, Passed},
     router::Router,
@@ -109,6 +110,10 @@ impl HostNode for NodeGuard {
 
     fn process(&self) -> (NodeId, Boot) {
         (self.inner.shared.me.id, self.inner.shared.me.boot)
+    }
+
+    fn field_matching(&self) -> &FieldMatching {
+        &self.inner.field_matching
     }
 
     fn keep_sender(

@@ -17,6 +17,7 @@ mod tags;
 mod tap;
 #[cfg(test)]
 pub(crate) mod tests;
+mod types;
 mod work;
 
 use std::{
@@ -41,6 +42,7 @@ use crate::{
     MembershipError, Namespace, NodeId, ReceiverId, Requests, Server, Transport, TransportError,
     View,
     call::Calls,
+    codec::FieldMatching,
     inbox::Inbox,
     peers::{Peers, Shared, serve_calls, serve_listener},
     router::{Choice, Router},
@@ -147,6 +149,7 @@ pub(crate) struct Inner {
     /// The clients for those of other nodes, until this one stops.
     node_clients: Mutex<BTreeMap<ReceiverId, NodeClient>>,
     job_counts: JobCounters,
+    field_matching: FieldMatching,
     /// A shutdown has begun: workers finish their jobs first, and then the node is `closing`.
     is_stopping: AtomicBool,
     /// Cancelled when no more channels are opened and no more messages are accepted.
@@ -301,6 +304,7 @@ impl Inner {
             node_services: Mutex::default(),
             node_clients: Mutex::default(),
             job_counts: JobCounters::default(),
+            field_matching: FieldMatching::new(shared.config.strict_field_names),
             peers,
             shared,
             membership,

@@ -11,6 +11,7 @@ use super::{Inner, Node, OpenReceiver, guard::NodeGuard};
 use crate::{
     Boot, Namespace, NodeId, ReceiverId, View,
     channel::{HostNode, PassedSender},
+    codec::FieldMatching,
     inbox::Inbox,
     lane::Passed,
     router::{Choice, Router},
@@ -85,6 +86,10 @@ impl HostNode for TapHost {
 
     fn process(&self) -> (NodeId, Boot) {
         self.0.process()
+    }
+
+    fn field_matching(&self) -> &FieldMatching {
+        self.0.field_matching()
     }
 
     fn keep_sender(

@@ -84,18 +84,52 @@ pub(super) fn encode<T: Serialize>(
     encoded.map(|((), shape)| Encoded { shape, passed })
 }
 
-/// Appends a value to a lane, written with names and preceded by its schema. Returns the [objects](Encoded::passed) in
-/// it.
+/// Appends a value to a lane, preceded by its schema, and written with names if its type needs them. Returns the
+/// [objects](Encoded::passed) in it.
 #[cold]
-pub(super) fn encode_described<T: Serialize>(
+pub(super) fn encode_described<T: Serialize + 'static>(
     value: &T,
     writer: &mut RecordWriter<'_>,
 ) -> Result<Option<Box<PassedObjects>>, EncodeError> {
+    let schema = SentSchema::of(TypeId::of::<T>());
+    if !schema.is_named() {
+        match learn(value, &schema) {
+            Ok(shape) => return encode_behind_schema(value, shape, &schema, writer),
+            Err(why) if why.needs_names() => schema.begin_names(),
+            Err(why) => return Err(why),
+        }
+    }
     let _encoding = Encoding::begin(Purpose::Sending);
     writer.write(&schema::named_prefix());
     let encoded = schema::names::encode(value, OfType { writer, message: PhantomData::<fn(&T)> });
     let passed = take_passed();
     encoded.map(|()| passed)
+}
+
+/// Extends a schema by what a value shows, and returns the shape of the value.
+fn learn<T: Serialize>(value: &T, schema: &SentSchema) -> Result<u64, EncodeError> {
+    let _encoding = Encoding::begin(Purpose::Inspecting);
+    let (_, shape) = codec::encode_shaped(value, postcard::ser_flavors::Size::default())?;
+    schema.needs(value, shape).map(|_| shape)
+}
+
+/// Appends a schema, and a value whose `shape` it describes.
+fn encode_behind_schema<T: Serialize>(
+    value: &T,
+    shape: u64,
+    schema: &SentSchema,
+    writer: &mut RecordWriter<'_>,
+) -> Result<Option<Box<PassedObjects>>, EncodeError> {
+    writer.write(&schema.prefix());
+    let _encoding = Encoding::begin(Purpose::Sending);
+    // Not by `encode`: with a second caller, the compiler would not inline that into the first.
+    let encoded = codec::encode_shaped(value, writer);
+    let passed = take_passed();
+    if encoded?.1 != shape {
+        schema.begin_names();
+        return Err(EncodeError::Varies("its `Serialize` makes other calls each time"));
+    }
+    Ok(passed)
 }
 
 /// How much of the schema of its type a receiver must know for a value of this shape. Learns from the value if the shape

@@ -120,7 +120,10 @@ impl Router {
         let found = match destination {
             Destination::Any => self.first_lane_in_line(put).await,
             Destination::Only(receiver) => {
-                self.put_ahead(*receiver, |route| put(route, Claim::OneAhead)).await
+                // Only the receiver's first answer tells whether it understands schemas and headers.
+                let put =
+                    |route: &Route| route.has_answered().then(|| put(route, Claim::OneAhead))?;
+                self.put_ahead(*receiver, put).await
             }
             _ => self.first_lane_beside_line(destination, put).await,
         };

@@ -26,7 +26,9 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     known::{MOST_LOG, Schema},
-    received::{DescribedType, Readable, ReceivedType, decode_described, split_described},
+    received::{
+        DescribedType, Readable, ReceivedType, decode_by, decode_described, split_described,
+    },
     sent::{Described, SentSchema, named_prefix},
 };
 pub use self::{

@@ -1,8 +1,15 @@
 //! Decodes the messages of an announced type.
+//!
+//! There are three ways to decode a message, which are tried in this order:
+//!
+//! 1. postcard alone, if an earlier message with the same [path](crate::codec::path) has shown that to be right.
+//! 2. By the schema, with fields matched by their names. Variants are always matched by their names.
+//! 3. By the schema, with fields whose names the receiver lacks matched by their position. This takes the place of the
+//!    second way if that fails or may have lost a renamed field, all parts have kept their places and kinds, and the
+//!    [`Matching`] allows it. The result says which fields were matched in this way.
 
 use std::{
-    cell::Cell,
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
@@ -15,17 +22,14 @@ use serde::de::DeserializeOwned;
 use super::{
     Misfit, Node, Schema,
     known::Unsound,
-    read::{Read, read},
-    to_trace::trace_of,
+    read::{Read, read_by_name, read_by_position},
 };
-use crate::codec::{
-    de::decode,
-    path::Path,
-    trace::{TypeMatch, compare},
-};
+use crate::codec::{Matching, de::decode};
 
 /// The most paths through the receiver's type that are kept. Others are decoded by their schema each time.
 const MOST_PATHS: usize = 4096;
+/// As [`MOST_PATHS`], for paths on which fields are matched by position. Each has a text.
+const MOST_RENAMED_PATHS: usize = 64;
 /// After so many messages in a row for which that was in vain, postcard alone is not tried any more.
 const MOST_IN_VAIN: u8 = 8;
 
@@ -40,6 +44,8 @@ pub(crate) struct ReceivedType {
     recent: [AtomicU64; 8],
     /// All paths of this kind.
     plain: Mutex<HashSet<u64>>,
+    /// The paths on which postcard alone matches fields by position, and which fields these are.
+    renamed: Mutex<HashMap<u64, String>>,
     in_vain: AtomicU8,
 }
 
@@ -69,12 +75,23 @@ impl ReceivedType {
         if merged.is_err() {
             *schema = Arc::default();
         }
-        // What decodes the same depends on what the sender has announced.
+        self.forget_paths();
+        merged.map(|()| schema.memory().saturating_sub(before))
+    }
+
+    /// Frees the schema. No message can be read from then on.
+    pub(crate) fn clear(&self) {
+        *self.schema.lock() = Arc::default();
+        self.forget_paths();
+    }
+
+    /// What decodes the same depends on what the sender has announced.
+    fn forget_paths(&self) {
         self.fits.store(false, Relaxed);
         self.recent.iter().for_each(|path| path.store(0, Relaxed));
         self.plain.lock().clear();
+        self.renamed.lock().clear();
         self.in_vain.store(0, Relaxed);
-        merged.map(|()| schema.memory().saturating_sub(before))
     }
 
     /// Whether postcard alone decodes all messages of the type.
@@ -82,16 +99,19 @@ impl ReceivedType {
         self.fits.load(Relaxed)
     }
 
-    /// Decodes a message: with postcard alone if that is known to give the same as its schema.
+    /// Decodes a message as a receiver with the default settings does.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<Readable<T>, Misfit> {
-        self.decode_as_one(bytes, 0)
+        self.decode_as(bytes, 0, Matching::NameOrPosition)
     }
 
-    /// As [`decode`](Self::decode), for one of several types that this one is received as. `receiver`: a number for it.
-    pub(crate) fn decode_as_one<T: DeserializeOwned>(
+    /// Decodes a message: with postcard alone if that is known to give the same as its schema. `receiver`: a number for
+    /// `T` if the type is received as several ones, and otherwise 0. `matching` must be the same for each `T`.
+    pub(crate) fn decode_as<T: DeserializeOwned>(
         &self,
         bytes: &[u8],
         receiver: u64,
+        matching: Matching,
     ) -> Result<Readable<T>, Misfit> {
         let is_tried = self.in_vain.load(Relaxed) < MOST_IN_VAIN;
         match if is_tried { decode_plain(bytes) } else { None } {
@@ -99,7 +119,7 @@ impl ReceivedType {
                 Ok(Readable { value, renamed: None })
             }
             // The value is kept until the other one exists: it may have the last sender of a channel.
-            plain => self.read(bytes, plain, receiver),
+            plain => self.read(bytes, plain, receiver, matching),
         }
     }
 
@@ -136,29 +156,47 @@ impl ReceivedType {
         bytes: &[u8],
         plain: Option<(T, u64)>,
         receiver: u64,
+        matching: Matching,
     ) -> Result<Readable<T>, Misfit> {
+        let known = |(_, path): &(T, u64)| self.renamed.lock().get(&(path ^ receiver)).cloned();
+        let plain = match (plain.as_ref().and_then(known), plain) {
+            (renamed @ Some(_), Some((value, _))) => return Ok(Readable { value, renamed }),
+            (_, plain) => plain,
+        };
         let schema = self.schema.lock().clone();
-        let path = Cell::new(Path::START);
-        let read = read::<T>(&schema, bytes, &path);
-        let path = path.get().get();
-        if let Ok(Read { value, is_plain: true, is_whole, .. }) = read {
+        let by_name = read_by_name::<T>(&schema, bytes);
+        if let Ok(Read { value, is_plain: true, is_whole, path, .. }) = by_name {
             if plain.as_ref().is_some_and(|(_, plain)| *plain == path) {
                 self.fits.fetch_or(is_whole && receiver == 0, Relaxed);
                 self.add_plain(path ^ receiver);
             }
             return Ok(Readable { value, renamed: None });
         }
-        if read.as_ref().map_or(true, |read| read.may_be_renamed)
-            && let Some((value, path)) = plain.or_else(|| decode_plain(bytes))
-            && let Some(renamed) = fits_by_position::<T>(&schema, bytes)
+        if matching == Matching::NameOrPosition
+            && by_name.as_ref().map_or(true, |read| read.may_be_renamed)
+            && let Some((_kept, plain)) = plain.or_else(|| decode_plain(bytes))
+            && let Ok(Read { value, is_plain: true, path, renamed, .. }) =
+                read_by_position(&schema, bytes)
+            && path == plain
         {
-            self.add_plain(path ^ receiver);
+            match &renamed {
+                Some(renamed) => self.add_renamed(path ^ receiver, renamed),
+                None => self.add_plain(path ^ receiver),
+            }
             return Ok(Readable { value, renamed });
         }
-        let Read { value, .. } = read?;
+        let Read { value, .. } = by_name?;
         let in_vain = self.in_vain.load(Relaxed).saturating_add(1);
         self.in_vain.store(in_vain, Relaxed);
         Ok(Readable { value, renamed: None })
+    }
+
+    fn add_renamed(&self, path: u64, fields: &str) {
+        let mut renamed = self.renamed.lock();
+        if renamed.len() < MOST_RENAMED_PATHS {
+            renamed.insert(path, fields.into());
+        }
+        self.in_vain.store(0, Relaxed);
     }
 
     fn add_plain(&self, path: u64) {
@@ -176,31 +214,19 @@ fn decode_plain<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, u64)> {
     decode(bytes).map(|(value, path)| (value, path.get()))
 }
 
-/// Whether earlier versions would take the message, whose fields may have other names: they compare kinds and positions.
-/// Returns how the names differ, if they do.
-fn fits_by_position<T: DeserializeOwned>(schema: &Schema, bytes: &[u8]) -> Option<Option<String>> {
-    if schema.nodes().contains(&Node::Named) {
-        return None;
-    }
-    match compare::<T>(&trace_of(schema, bytes), bytes) {
-        TypeMatch::Fits => Some(None),
-        TypeMatch::Renamed(why) => Some(Some(why)),
-        TypeMatch::Differs(_) => None,
-    }
-}
-
-/// Decodes a message that begins with its schema.
+/// Decodes a message that begins with its schema, as a receiver with the default settings does.
 pub(crate) fn decode_described<T: DeserializeOwned>(message: &[u8]) -> Result<Readable<T>, Misfit> {
     let (schema, message) = split_described(message)?;
-    decode_by(schema, message)
+    decode_by(schema, message, Matching::NameOrPosition)
 }
 
 /// Decodes a message by the schema that came with it.
-pub(super) fn decode_by<T: DeserializeOwned>(
+pub(crate) fn decode_by<T: DeserializeOwned>(
     schema: &[u8],
     message: &[u8],
+    matching: Matching,
 ) -> Result<Readable<T>, Misfit> {
-    DescribedType::new(schema)?.received.decode(message)
+    DescribedType::new(schema)?.received.decode_as(message, 0, matching)
 }
 
 /// Splits a message that begins with its schema into that and the value.

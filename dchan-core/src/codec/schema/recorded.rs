@@ -7,8 +7,8 @@ use super::{Misfit, NotStorable, Readable, SentSchema, StoredMessage, decode_des
 /// Returns what a receiver of `R` gets for a message, or why that does not fit. For tests of types that change: keep those
 /// of the last version, and send them to the new ones, and the other way round.
 ///
-/// Fields that have other names here and there, and no alias, are an error, though receivers may read them by their
-/// position.
+/// The message is decoded by the code of receivers. Where a receiver would match fields by their position and warn of
+/// that, the result is an error.
 pub fn received_as<R: DeserializeOwned>(message: &impl Serialize) -> Result<R, Misfit> {
     let recorded = record(message);
     replay(&recorded.map_err(|why| Misfit(format!("it cannot be encoded: {why}")))?)
@@ -25,8 +25,8 @@ pub fn record(message: &impl Serialize) -> Result<Vec<u8>, NotStorable> {
 /// Returns what a receiver of `R` gets for a message that an earlier version has [recorded](record), or why that does not
 /// fit. Later versions of dchan read the same files.
 ///
-/// Fields that have other names here and there, and no alias, are an error, though receivers may read them by their
-/// position.
+/// The message is decoded by the code of receivers. Where a receiver would match fields by their position and warn of
+/// that, the result is an error.
 pub fn replay<R: DeserializeOwned>(recorded: &[u8]) -> Result<R, Misfit> {
     match decode_described(recorded)? {
         Readable { value, renamed: None } => Ok(value),

@@ -17,7 +17,7 @@ use super::{
     MOST_LOG, Misfit, Node, Readable, Schema, learn::Learner, names, received::decode_by,
     to_trace::trace_of,
 };
-use crate::codec::{self, EncodeError};
+use crate::codec::{self, EncodeError, Matching};
 
 /// The most shapes of a type that are kept. A value of another one is walked through each time.
 const MOST_SHAPES: usize = 4096;
@@ -56,6 +56,16 @@ impl SentSchema {
     /// The schema of the type `of`, if a value of it was sent before.
     pub(crate) fn find(of: TypeId) -> Option<Arc<Self>> {
         TYPES.read().get(&of).cloned()
+    }
+
+    /// Forgets the types that have a struct of this name, so that a test can give them other schemas.
+    #[cfg(test)]
+    pub(crate) fn forget_types_with(name: &str) {
+        let has_name = |log: &[u8]| log.windows(name.len()).any(|part| part == name.as_bytes());
+        let types: Vec<_> = TYPES.read().clone().into_iter().collect();
+        for (of, _) in types.iter().filter(|(_, schema)| has_name(&schema.learned.lock().log)) {
+            TYPES.write().remove(of);
+        }
     }
 
     /// Whether messages of the type are written with names.
@@ -102,6 +112,11 @@ impl SentSchema {
     /// Adds the schema to a message of this type.
     pub(crate) fn describe(&self, message: Vec<u8>) -> Described {
         Described { schema: self.log_from(0), message }
+    }
+
+    /// What precedes a message of this type if it brings its schema.
+    pub(crate) fn prefix(&self) -> Vec<u8> {
+        with_length(&self.learned.lock().log)
     }
 
     /// The trace of a message of this type, for a receiver that knows no schemas.
@@ -170,8 +185,11 @@ impl Described {
     }
 
     /// Decodes the message, perhaps as another type.
-    pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<Readable<T>, Misfit> {
-        decode_by(&self.schema, &self.message)
+    pub(crate) fn decode<T: DeserializeOwned>(
+        &self,
+        matching: Matching,
+    ) -> Result<Readable<T>, Misfit> {
+        decode_by(&self.schema, &self.message, matching)
     }
 
     /// What precedes the message if it brings its schema: the schema, after its length.

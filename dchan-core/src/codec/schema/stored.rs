@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Described, Misfit, SentSchema, received::decode_by};
+use crate::codec::Matching;
 
 /// A message as bytes, with the schema of its type: it can be kept, and read or sent later, by programs whose type has
 /// changed since.
@@ -30,7 +31,7 @@ impl StoredMessage {
     }
 
     /// As [`new`](Self::new), for a value whose type `schema` describes. It may learn from the value.
-    pub(super) fn described_by<T: Serialize + ?Sized>(
+    pub(crate) fn described_by<T: Serialize + ?Sized>(
         value: &T,
         schema: &SentSchema,
     ) -> Result<Self, NotStorable> {
@@ -40,9 +41,10 @@ impl StoredMessage {
         Ok(Self { schema: schema.into(), value: message.into() })
     }
 
-    /// Decodes the value as `T`, which need not be the type that it had.
+    /// Decodes the value as `T`, which need not be the type that it had. Fields whose names `T` lacks may be matched by
+    /// their position: [`Node::read_stored`](crate::Node::read_stored) reports that, and follows the node's settings.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, Misfit> {
-        decode_by(&self.schema, &self.value).map(|read| read.value)
+        decode_by(&self.schema, &self.value, Matching::NameOrPosition).map(|read| read.value)
     }
 
     /// The message as a receiver gets it that is not told of the type in another way: the length of the schema, the schema

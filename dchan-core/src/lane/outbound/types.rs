@@ -3,7 +3,7 @@
 //!
 //! A receiver that reads other types gets a [schema](crate::codec::schema), and more of it whenever a message needs that.
 //! This is sent right before the frame of that message, and repeated with it. Messages whose type needs names bring their
-//! schema. Other receivers get traces:
+//! schema, and so do those of types beyond the [`MessageType::MOST`] that a lane has numbers for. Other receivers get traces:
 //!
 //! The [trace](crate::codec::trace) of a type is sent before the first frame whose first message has that type, and
 //! again whenever that frame is repeated. The type holds for all messages from there on, until another one is
@@ -145,6 +145,11 @@ impl Outbound {
         self.types.with_schemas
     }
 
+    /// Whether a message of the type `of` must bring its schema, as the lane has no number left for the type.
+    pub(crate) fn lacks_number_for(&self, of: TypeId) -> bool {
+        self.types.with_schemas && !self.types.has_number_for(of)
+    }
+
     /// Whether a message of the type `of` can follow without an announcement by [`begin_type`](Self::begin_type).
     #[inline]
     pub(crate) fn is_of_last_type(&self, of: TypeId) -> bool {
@@ -267,8 +272,7 @@ impl SentType {
 
     /// What precedes a message of this type if it brings its schema. `None` if that is not known.
     pub(crate) fn schema_prefix(&self) -> Option<Bytes> {
-        let schema = SentSchema::find(self.of)?;
-        Some(schema.describe(Vec::new()).prefix().into())
+        SentSchema::find(self.of).map(|schema| schema.prefix().into())
     }
 
     /// Stands for the type of all messages that begin with their schema.

@@ -1,5 +1,11 @@
 //! Senders and receivers whose types have changed, and still fit.
 
+mod by_position;
+mod dynamic;
+mod generated;
+mod generator;
+mod limits;
+
 use std::{collections::BTreeMap, fmt::Debug};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

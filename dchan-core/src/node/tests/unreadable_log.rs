@@ -18,7 +18,7 @@ use crate::node::tests::{jobs::soon, two};
 
 /// Keeps the lines of this thread.
 #[derive(Clone, Default)]
-struct Capture(Arc<Mutex<Vec<Line>>>);
+pub(super) struct Capture(Arc<Mutex<Vec<Line>>>);
 
 /// The fields of a line, with their names.
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl Subscriber for Capture {
 
 impl Capture {
     /// Keeps the lines of this thread until the guard is dropped.
-    fn start() -> (Self, DefaultGuard) {
+    pub(super) fn start() -> (Self, DefaultGuard) {
         // While there is only one subscriber, tracing asks the thread that first reaches a line whether it is wanted, and
         // keeps the answer. That may be the thread of another test, which has none.
         static SECOND: OnceLock<Dispatch> = OnceLock::new();
@@ -71,7 +71,7 @@ impl Capture {
     }
 
     /// The values of the fields `names` in the lines that say `message` of a channel.
-    fn lines<const N: usize>(
+    pub(super) fn lines<const N: usize>(
         &self,
         channel: &str,
         message: &str,

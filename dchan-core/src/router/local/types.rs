@@ -28,14 +28,20 @@ impl LocalLane {
     /// The type of an encoded message, for the receiver. `None` if it is not known.
     pub(super) fn describe(&self, core: &Core, message: &Requeued) -> Option<Arc<AnnouncedType>> {
         let SentType { of, trace } = message.sent_type.as_ref()?;
-        if matches!(message.body, RequeuedBody::Value(_)) || message.brings_schema() {
+        if matches!(message.body, RequeuedBody::Value(_)) {
             return None;
         }
         let mut types = self.types.0.lock();
         if let Some((_, known)) = types.iter().find(|(known, _)| known == of) {
             return Some(known.clone());
         }
-        let described = core.describe_local(self.slot, trace.as_ref()?)?;
+        let described = if message.brings_schema() {
+            // The router is putting the message.
+            let here = self.router.upgrade()?.peers.shared.me.id;
+            Arc::new(AnnouncedType::with_schema(&self.inbox.namespace, here, false))
+        } else {
+            core.describe_local(self.slot, trace.as_ref()?)?
+        };
         types.truncate(usize::from(MessageType::MOST) - 1);
         types.push_front((*of, described.clone()));
         Some(described)

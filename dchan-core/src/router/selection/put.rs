@@ -107,7 +107,7 @@ impl Router {
         let of = TypeId::of::<T>();
         let is_new = !out.lane.is_of_last_type(of);
         if is_new {
-            if out.lane.takes_schemas() && is_named(of) {
+            if out.lane.lacks_number_for(of) || (out.lane.takes_schemas() && is_named(of)) {
                 return self.accept_described(out, value, flags, receipt);
             }
             out.lane.begin_type(of, || trace(value));
@@ -138,7 +138,8 @@ impl Router {
         Ok(())
     }
 
-    /// As [`accept`](Self::accept), for a type whose messages are written with names.
+    /// As [`accept`](Self::accept), for a message that brings its schema: its type needs names, or the lane has no
+    /// number left for it.
     #[cold]
     fn accept_described<T: Serialize + 'static>(
         &self,

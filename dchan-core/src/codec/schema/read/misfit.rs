@@ -9,6 +9,9 @@ pub struct Misfit(pub(in crate::codec::schema) String);
 /// The longest text of a [`Misfit`] that is extended by the names of the fields around it, in bytes.
 const LONGEST: usize = 300;
 
+/// So many characters of a name are shown.
+pub(super) const LONGEST_NAME: usize = 64;
+
 impl Misfit {
     /// Adds the field in which it was found.
     #[cold]
@@ -28,6 +31,13 @@ impl serde::de::Error for Misfit {
 
     fn invalid_type(sent: Unexpected<'_>, expected: &dyn Expected) -> Self {
         Self(format!("{expected} is expected, and {} is sent", kind_of(&sent)))
+    }
+
+    fn unknown_variant(sent: &str, _: &'static [&'static str]) -> Self {
+        let sent: String = sent.chars().take(LONGEST_NAME).collect();
+        Self(format!(
+            "unknown variant `{sent}`: if it was renamed, add `#[serde(alias = \"{sent}\")]` to the variant"
+        ))
     }
 
     fn invalid_value(sent: Unexpected<'_>, expected: &dyn Expected) -> Self {

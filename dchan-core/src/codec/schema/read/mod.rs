@@ -4,6 +4,9 @@ mod key;
 mod misfit;
 mod named;
 mod parts;
+mod position;
+mod regroup;
+mod text;
 mod traced;
 mod value;
 mod variant;
@@ -17,7 +20,7 @@ use serde::{
 };
 
 pub use self::misfit::Misfit;
-use self::{misfit::misfit, traced::Traced, value::Value};
+use self::{misfit::misfit, position::ByPosition, traced::Traced, value::Value};
 use super::{Id, Leaf, Node, Schema, names};
 use crate::codec::{MAX_DEPTH, path::Path};
 
@@ -34,22 +37,43 @@ pub(super) struct Read<T> {
     pub(super) is_whole: bool,
     /// A struct lacks a field here, and has another one there.
     pub(super) may_be_renamed: bool,
+    /// The path through the receiver's type.
+    pub(super) path: u64,
+    /// Says which parts were matched by their position, if any were.
+    pub(super) renamed: Option<String>,
 }
 
-/// Reads a message. Collects the path through the type `T` in `path`.
-pub(super) fn read<T: DeserializeOwned>(
+/// Reads a message, and matches its fields by their names.
+pub(super) fn read_by_name<T: DeserializeOwned>(
     schema: &Schema,
     bytes: &[u8],
-    path: &Cell<Path>,
 ) -> Result<Read<T>, Misfit> {
-    let mut input = Input::new(schema, bytes, path);
-    let depth = Cell::new(MAX_DEPTH);
-    let value = T::deserialize(Traced::new(input.open(At::Id(0))?, &depth, path))?;
-    let Input { bytes, is_plain, is_whole, may_be_renamed, .. } = input;
+    read(schema, bytes, None)
+}
+
+/// Reads a message, and matches fields whose names the receiver lacks by their [position]. The result counts only if it
+/// [is plain](Read::is_plain), and has the path that postcard alone takes.
+pub(super) fn read_by_position<T: DeserializeOwned>(
+    schema: &Schema,
+    bytes: &[u8],
+) -> Result<Read<T>, Misfit> {
+    read(schema, bytes, Some(ByPosition::default()))
+}
+
+fn read<T: DeserializeOwned>(
+    schema: &Schema,
+    bytes: &[u8],
+    by_position: Option<ByPosition>,
+) -> Result<Read<T>, Misfit> {
+    let (path, depth) = (Cell::new(Path::START), Cell::new(MAX_DEPTH));
+    let mut input = Input { by_position, ..Input::new(schema, bytes, &path) };
+    let value = T::deserialize(Traced::new(input.open(At::Id(0))?, &depth, &path))?;
+    let Input { bytes, is_plain, is_whole, may_be_renamed, by_position, .. } = input;
     if !bytes.finalize()?.is_empty() {
         return misfit("the message is longer than its type");
     }
-    Ok(Read { value, is_plain, is_whole, may_be_renamed })
+    let renamed = by_position.and_then(ByPosition::into_text);
+    Ok(Read { value, is_plain, is_whole, may_be_renamed, path: path.get().get(), renamed })
 }
 
 /// The unread part of a message.
@@ -67,6 +91,10 @@ pub(super) struct Input<'de> {
     is_plain: bool,
     is_whole: bool,
     may_be_renamed: bool,
+    /// `None` if fields are matched by name only.
+    by_position: Option<ByPosition>,
+    /// The receiver's type has asked whether the current value is in its form for text formats, so it has two forms.
+    has_two_forms: Cell<bool>,
 }
 
 /// Where a value is described.
@@ -94,6 +122,10 @@ pub(super) enum Items<'de> {
     Each(&'de [Id]),
     /// The fields of a struct, in their order.
     Fields(&'de [(String, Id)]),
+    /// The entries of a map, each as a pair.
+    Pairs(Option<(Id, Id)>, usize),
+    /// A key and its value.
+    Pair(Id, Id),
     Named,
     Ended,
 }
@@ -127,6 +159,8 @@ impl<'de> Input<'de> {
             is_plain: true,
             is_whole: true,
             may_be_renamed: false,
+            by_position: None,
+            has_two_forms: Cell::new(false),
         }
     }
 
@@ -139,6 +173,7 @@ impl<'de> Input<'de> {
     /// Reads the beginning of a value.
     pub(super) fn part(&mut self, at: At) -> Result<Part<'de>, Misfit> {
         self.count_steps(1)?;
+        self.has_two_forms.set(false);
         let At::Id(mut id) = at else { return self.named_part(None) };
         let nodes = self.nodes;
         // A damaged schema may have a newtype that contains itself.
@@ -230,14 +265,23 @@ impl<'de> Input<'de> {
         items: &mut Items<'de>,
     ) -> Result<Option<Part<'de>>, Misfit> {
         let id = match items {
-            Items::Same(_, 0) | Items::Each([]) | Items::Fields([]) | Items::Ended => {
-                return Ok(None);
-            }
+            Items::Same(_, 0) | Items::Pairs(_, 0) | Items::Ended => return Ok(None),
+            Items::Each([]) | Items::Fields([]) => return Ok(None),
             Items::Same(Some(id), left) => {
                 *left -= 1;
                 *id
             }
-            Items::Same(None, _) => {
+            Items::Pairs(Some((key, value)), left) => {
+                *left -= 1;
+                let pair = Part::Items(Items::Pair(*key, *value));
+                return self.count_steps(1).map(|()| Some(pair));
+            }
+            Items::Pair(key, value) => {
+                let key = *key;
+                *items = Items::Same(Some(*value), 1);
+                key
+            }
+            Items::Same(None, _) | Items::Pairs(None, _) => {
                 return misfit("its sender has not announced what this list has");
             }
             Items::Each([next, rest @ ..]) => {

@@ -2,7 +2,7 @@
 
 use serde::{
     Deserialize,
-    de::{DeserializeSeed, MapAccess, SeqAccess, Visitor},
+    de::{DeserializeSeed, MapAccess, SeqAccess, Visitor, value::U64Deserializer},
 };
 
 use super::{At, Entries, Input, Items, Key, Misfit, Part, key::Name, misfit, value::Value};
@@ -33,11 +33,31 @@ impl<'de> Input<'de> {
         wanted: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
+        self.read_map(entries, wanted, None, visitor)
+    }
+
+    /// Reads a struct. A field whose name is not among `known` is given to the receiver by its index.
+    pub(super) fn indexed_fields<V: Visitor<'de>>(
+        &mut self,
+        entries: Entries<'de>,
+        known: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        self.read_map(entries, &[], Some(Indices { known, next: 0 }), visitor)
+    }
+
+    fn read_map<V: Visitor<'de>>(
+        &mut self,
+        entries: Entries<'de>,
+        wanted: &'static [&'static str],
+        indices: Option<Indices>,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
         self.enter()?;
         let has_wanted = wanted.is_empty();
-        let (value, field) = Default::default();
+        let (value, field, has_any) = Default::default();
         let mut map =
-            Map { input: self, entries, value, field, wanted, has_wanted, has_any: false };
+            Map { input: self, entries, value, field, wanted, has_wanted, has_any, indices };
         let result = visitor.visit_map(&mut map)?;
         if map.input.next_key(&mut map.entries)?.is_some() {
             return misfit("it has more entries than the type here");
@@ -74,7 +94,8 @@ impl<'de> SeqAccess<'de> for &mut List<'_, 'de> {
 
     fn size_hint(&self) -> Option<usize> {
         match self.items {
-            Items::Same(_, left) => Some(left.min(MOST_SET_ASIDE)),
+            Items::Same(_, left) | Items::Pairs(_, left) => Some(left.min(MOST_SET_ASIDE)),
+            Items::Pair(..) => Some(2),
             Items::Each(items) => Some(items.len()),
             Items::Fields(items) => Some(items.len()),
             Items::Named | Items::Ended => None,
@@ -92,6 +113,13 @@ struct Map<'a, 'de> {
     wanted: &'static [&'static str],
     has_wanted: bool,
     has_any: bool,
+    indices: Option<Indices>,
+}
+
+/// Counts the fields of a struct whose unknown names are replaced by their indices.
+struct Indices {
+    known: &'static [&'static str],
+    next: u64,
 }
 
 impl<'de> MapAccess<'de> for &mut Map<'_, 'de> {
@@ -122,6 +150,12 @@ impl<'de> MapAccess<'de> for &mut Map<'_, 'de> {
         self.field = name;
         self.has_any = true;
         self.has_wanted = self.has_wanted || self.wanted.contains(&name);
+        if let Some(Indices { known, next }) = &mut self.indices {
+            *next += 1;
+            if !known.contains(&name) {
+                return seed.deserialize(U64Deserializer::new(*next - 1)).map(Some);
+            }
+        }
         seed.deserialize(Name { name, is_plain: &mut self.input.is_plain }).map(Some)
     }
 

@@ -2,14 +2,14 @@
 
 use serde::{
     Deserialize,
-    de::{Deserializer, Error, Visitor, value::SeqDeserializer},
+    de::{Deserializer, Error, Visitor},
 };
 
 use super::{
     At, Entries, Input, Items, Key, Misfit, Part, misfit,
     variant::{Chosen, NamedContent},
 };
-use crate::codec::schema::{Id, Leaf, Node};
+use crate::codec::schema::Leaf;
 
 /// A value whose beginning was read.
 pub(super) struct Value<'a, 'de> {
@@ -20,11 +20,19 @@ pub(super) struct Value<'a, 'de> {
 /// The numbers that postcard writes alike.
 const UNSIGNED: &[Leaf] = &[Leaf::U16, Leaf::U32, Leaf::U64, Leaf::U128];
 const SIGNED: &[Leaf] = &[Leaf::I16, Leaf::I32, Leaf::I64, Leaf::I128];
-const TEXT: &[Leaf] = &[Leaf::Str, Leaf::Bytes, Leaf::Char];
+pub(super) const TEXT: &[Leaf] = &[Leaf::Str, Leaf::Bytes, Leaf::Char];
+
+/// The name by which serde_json's `RawValue` is known to formats. It is written as a struct of this name with one field of
+/// this name, and read as a newtype.
+const RAW_JSON: &str = "$serde_json::private::RawValue";
 
 impl<'a, 'de> Value<'a, 'de> {
-    /// Removes options, as the receiver wants a value.
-    fn present(mut self) -> Result<Self, Misfit> {
+    /// Removes options, as the receiver wants a value, and groups around a single part, as it wants no tuple or struct.
+    pub(super) fn present(self) -> Result<Self, Misfit> {
+        self.ungrouped()?.without_options()
+    }
+
+    fn without_options(mut self) -> Result<Self, Misfit> {
         loop {
             let at = match self.part {
                 Part::Some(at) => at,
@@ -38,7 +46,7 @@ impl<'a, 'de> Value<'a, 'de> {
     }
 
     /// Lets the value tell what it is. As in JSON, an option is what it has; only one within another is told as such.
-    fn any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+    pub(super) fn any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         let Value { input, part } = self;
         match part {
             Part::Leaf(leaf) => input.leaf(leaf, visitor),
@@ -58,33 +66,32 @@ impl<'a, 'de> Value<'a, 'de> {
     }
 
     /// Reads a plain value for a receiver that wants one of `leaves`.
-    fn expect<V: Visitor<'de>>(self, leaves: &[Leaf], visitor: V) -> Result<V::Value, Misfit> {
+    pub(super) fn expect<V: Visitor<'de>>(
+        self,
+        leaves: &[Leaf],
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
         let value = self.present()?;
         let is_expected = matches!(&value.part, Part::Leaf(leaf) if leaves.contains(leaf));
         value.input.is_plain &= is_expected;
         value.any(visitor)
     }
 
-    /// Reads a value for a receiver that wants bytes: a text, or a list of `u8`. Others are given as they are, for a
-    /// receiver that takes any.
-    fn bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self;
-        match part {
-            Part::Leaf(leaf) if TEXT.contains(&leaf) => {
-                visitor.visit_borrowed_bytes(<&[u8]>::deserialize(&mut input.bytes)?)
-            }
-            Part::Items(Items::Same(of, len)) if input.is_bytes(of, len) => {
-                visitor.visit_borrowed_bytes(input.take(len)?)
-            }
-            Part::Some(at) => {
-                input.is_plain = false;
-                input.enter()?;
-                input.open(at)?.bytes(visitor)
-            }
-            part => {
-                input.is_plain = false;
-                Value { input, part }.any(visitor)
-            }
+    /// Whether the sender has a `RawValue` here.
+    fn is_raw_json(&self) -> bool {
+        matches!(
+            self.part,
+            Part::Entries(Entries::Fields(RAW_JSON, _) | Entries::NamedFields(RAW_JSON))
+        )
+    }
+
+    /// Removes options, for a receiver that wants a map or a struct. It must not take the wrapper of a `RawValue` for that.
+    fn present_entries(self) -> Result<Self, Misfit> {
+        let value = self.without_options()?;
+        if value.is_raw_json() {
+            misfit("it is a `RawValue` there, and none here")
+        } else {
+            Ok(value)
         }
     }
 
@@ -172,10 +179,17 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         deserialize_u32 UNSIGNED;
         deserialize_u64 UNSIGNED;
         deserialize_u128 UNSIGNED;
-        deserialize_char TEXT;
-        deserialize_str TEXT;
-        deserialize_string TEXT;
+        // postcard alone would take the first character of a longer text.
+        deserialize_char &[Leaf::Char];
         deserialize_unit &[Leaf::Unit];
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        self.text(visitor)
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        self.text(visitor)
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
@@ -211,19 +225,20 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
 
     /// A value that is not optional at the sender fits, too.
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        match self.part {
+        let value = self.ungrouped()?;
+        match value.part {
             Part::None => visitor.visit_none(),
             Part::Some(at) => {
-                self.input.enter()?;
-                visitor.visit_some(self.input.open(at)?)
+                value.input.enter()?;
+                visitor.visit_some(value.input.open(at)?)
             }
             Part::Leaf(Leaf::Unit) => {
-                self.input.is_plain = false;
+                value.input.is_plain = false;
                 visitor.visit_none()
             }
             _ => {
-                self.input.is_plain = false;
-                visitor.visit_some(self)
+                value.input.is_plain = false;
+                visitor.visit_some(value)
             }
         }
     }
@@ -239,34 +254,52 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     /// Goes on with the same value, as newtypes leave no trace.
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        visitor.visit_newtype_struct(self)
+        if name != RAW_JSON {
+            return visitor.visit_newtype_struct(self);
+        }
+        let value = self.present()?;
+        if !value.is_raw_json() {
+            return misfit("it is a `RawValue` here, and none there");
+        }
+        value.deserialize_any(visitor)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let value = self.present()?;
-        match value.part {
+        let has_two_forms = self.input.has_two_forms.get();
+        let Value { input, part } = self.present()?;
+        match part {
             Part::Items(Items::Same(..)) => {}
-            // A list of bytes here, and text or bytes there. In JSON, a text is no list.
-            Part::Leaf(leaf @ (Leaf::Str | Leaf::Bytes))
-                if leaf == Leaf::Bytes || !value.input.is_named =>
-            {
-                let bytes = <&[u8]>::deserialize(&mut value.input.bytes)?;
-                value.input.is_whole &= !bytes.is_empty();
-                return visitor.visit_seq(SeqDeserializer::new(bytes.iter().copied()));
+            Part::Leaf(Leaf::Bytes) => return input.list_of_bytes(false, visitor),
+            // In JSON, a text is no list.
+            Part::Leaf(Leaf::Str) if !input.is_named && !has_two_forms => {
+                return input.list_of_bytes(true, visitor);
             }
-            Part::Entries(_) => return misfit("it is a list here, and a map or struct there"),
-            _ => value.input.is_plain = false,
+            Part::Entries(entries) => return input.map_as_list(entries, visitor),
+            _ => input.is_plain = false,
         }
-        value.any(visitor)
+        Value { input, part }.any(visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Misfit> {
-        let value = self.present()?;
-        value.input.is_plain &= matches!(value.part, Part::Items(Items::Each(_)));
-        value.any(visitor)
+    fn deserialize_tuple<V: Visitor<'de>>(
+        self,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        let is_by_position = self.input.by_position.is_some();
+        let Value { input, part } = if is_by_position { self } else { self.without_options()? };
+        match part {
+            Part::Items(Items::Each(parts)) if !is_by_position || parts.len() == len => {}
+            Part::Items(Items::Pair(..)) if len == 2 => {}
+            Part::Entries(Entries::Fields(there, sent)) if is_by_position && sent.len() == len => {
+                return input.struct_as_tuple(there, sent, visitor);
+            }
+            _ if is_by_position => return Value { input, part }.regroup(len, visitor),
+            _ => input.is_plain = false,
+        }
+        Value { input, part }.any(visitor)
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -279,9 +312,15 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let value = self.present()?;
-        value.input.is_plain &= matches!(value.part, Part::Entries(Entries::Same(..)));
-        value.any(visitor)
+        let Value { input, part } = self.ungrouped()?.present_entries()?;
+        match part {
+            Part::Entries(Entries::Same(..)) => {}
+            Part::Items(Items::Same(of, len)) if input.by_position.is_some() => {
+                return input.list_as_map(of, len, visitor);
+            }
+            _ => input.is_plain = false,
+        }
+        Value { input, part }.any(visitor)
     }
 
     /// Reads the fields by their names, or in order if all have the same names here and there.
@@ -291,7 +330,11 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.present()?;
+        let is_struct = matches!(self.part, Part::Entries(Entries::Fields(..)));
+        if self.input.by_position.is_some() && !is_struct {
+            return self.deserialize_tuple(fields.len(), visitor);
+        }
+        let Value { input, part } = self.present_entries()?;
         let entries = match part {
             Part::Entries(entries) => entries,
             // JSON may have the fields in their order.
@@ -303,6 +346,9 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
                 let names = sent.iter().map(|(name, _)| &name[..]);
                 if names.clone().eq(fields.iter().copied()) {
                     return input.items(Items::Fields(sent), visitor);
+                }
+                if input.by_position.is_some() {
+                    return input.fields_by_position((name, fields), (there, sent), visitor);
                 }
                 let is_missing = |field: &&str| !names.clone().any(|name| name == *field);
                 input.may_be_renamed |= sent.len() <= fields.len()
@@ -338,23 +384,17 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         input.enter()?;
         // Whether the number stands for the same variant here shows in the path.
         input.is_plain &= number.is_some();
-        let is_known = variants.contains(&name);
-        visitor.visit_enum(Chosen { input, name, number, content, is_known })
+        visitor.visit_enum(Chosen { input, name, number, content, variants })
     }
 
     /// As the value was written.
     fn is_human_readable(&self) -> bool {
+        self.input.has_two_forms.set(!self.input.is_named);
         self.input.is_named
     }
 }
 
 impl<'de> Input<'de> {
-    /// Whether a list of so many values has the form of bytes.
-    fn is_bytes(&self, of: Option<Id>, len: usize) -> bool {
-        let of = of.and_then(|id| self.nodes.get(id as usize));
-        of.map_or(len == 0, |of| *of == Node::Leaf(Leaf::U8))
-    }
-
     /// Gives a map from the name of a variant to its content, as JSON has it, to a receiver with an enum.
     fn variant_of_map<V: Visitor<'de>>(
         &mut self,
@@ -368,9 +408,9 @@ impl<'de> Input<'de> {
             return misfit("it is an enum here, and none there");
         };
         let name = <&str>::deserialize(&mut self.bytes)?;
-        let (content, is_known) = (Some(content), variants.contains(&name));
+        let content = Some(content);
         let value =
-            visitor.visit_enum(Chosen { input: self, name, number: None, content, is_known })?;
+            visitor.visit_enum(Chosen { input: self, name, number: None, content, variants })?;
         match self.next_key(&mut entries)? {
             None => Ok(value),
             Some(_) => misfit("it is an enum here, and a map with several entries there"),

@@ -1,5 +1,7 @@
 //! The variant of an enum, and what is in it.
 
+use std::mem::Discriminant;
+
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, MapAccess, VariantAccess, Visitor,
     value::BorrowedStrDeserializer,
@@ -15,8 +17,52 @@ pub(super) struct Chosen<'a, 'de> {
     pub(super) number: Option<u32>,
     /// `None` if the sender has no enum there, but a text.
     pub(super) content: Option<At>,
-    /// The receiver's type has a variant of this name.
-    pub(super) is_known: bool,
+    /// The names of the receiver's variants.
+    pub(super) variants: &'static [&'static str],
+}
+
+/// Identifies a variant: by its name, or by its number for a receiver that asks for a number.
+struct Identifier<'de> {
+    name: &'de str,
+    /// `None` unless the receiver lists the name at this index.
+    number: Option<u32>,
+}
+
+macro_rules! numbers {
+    ($($name:ident)*) => {
+        $(
+            fn $name<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+                match self.number {
+                    Some(number) => visitor.visit_u32(number),
+                    None => self.deserialize_any(visitor),
+                }
+            }
+        )*
+    };
+}
+
+impl<'de> Deserializer<'de> for Identifier<'de> {
+    type Error = Misfit;
+
+    numbers! { deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        visitor.visit_borrowed_str(self.name)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        BorrowedStrDeserializer::new(self.name).deserialize_enum(name, variants, visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map struct identifier ignored_any
+    }
 }
 
 impl<'de> EnumAccess<'de> for Chosen<'_, 'de> {
@@ -29,8 +75,13 @@ impl<'de> EnumAccess<'de> for Chosen<'_, 'de> {
             path.add_number(number);
             self.input.path.set(path);
         }
-        let name = BorrowedStrDeserializer::<Misfit>::new(self.name);
-        Ok((seed.deserialize(name)?, self))
+        let is_same = |number: &u32| self.variants.get(*number as usize) == Some(&self.name);
+        let identifier = Identifier { name: self.name, number: self.number.filter(is_same) };
+        // The path tells which variant the receiver has chosen only if it identifies them by an enum, as derived code
+        // does. The discriminant of any other type has one byte.
+        let is_in_path = size_of::<Discriminant<T::Value>>() > 1;
+        self.input.is_plain &= is_in_path || identifier.number.is_some();
+        Ok((seed.deserialize(identifier)?, self))
     }
 }
 
@@ -47,7 +98,7 @@ impl<'de> VariantAccess<'de> for Chosen<'_, 'de> {
     type Error = Misfit;
 
     fn unit_variant(self) -> Result<(), Misfit> {
-        let is_known = self.is_known;
+        let is_known = self.variants.contains(&self.name);
         let Value { input, part } = self.open()?;
         match part {
             Part::Leaf(Leaf::Unit) => Ok(()),

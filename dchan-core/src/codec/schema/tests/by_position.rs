@@ -1,5 +1,7 @@
 //! What earlier versions have taken goes on working: they compare kinds and positions.
 
+use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
+
 use super::*;
 
 types! {
@@ -47,6 +49,25 @@ fn structs_tuples_and_lists_of_pairs_that_postcard_writes_alike_fit() {
     gives(&[vec![("a", 1u8)]], &[BTreeMap::from([("a".to_string(), 1u8)])]);
 }
 
+#[test]
+fn parts_may_be_grouped_in_another_way() {
+    types! {
+        struct Id { id: u64 }
+        struct Point { x: u8, y: u8 }
+        #[serde(rename = "Point")]
+        struct Turned { y: u8, x: u8 }
+    }
+    gives(&[7u8], &[(7u8,)]);
+    gives(&[((), (Some(7u8),))], &[Some(7u8)]);
+    gives(&[Id { id: 7 }], &[7u64]);
+    gives(&[7u64], &[Id { id: 7 }]);
+    gives(&[vec![(1u8, (2u8, "x"))]], &[vec![(1u8, 2u8, "x".to_string())]]);
+    gives(&[(1u8, 2u8, 3u8, ())], &[(1u8, Point { x: 2, y: 3 })]);
+    assert!(renamed::<_, u64>(&Id { id: 7 }).1.is_some());
+    fails::<_, (u8, i8, u8)>((1u8, (2u8, 3u8)));
+    fails::<_, (u8, u8, Turned)>(((1u8, 2u8), Point { x: 3, y: 4 }));
+}
+
 /// Some bytes are a text, and some are not: neither hides the others.
 #[test]
 fn values_that_do_not_fit_spoil_no_others() {
@@ -58,4 +79,127 @@ fn values_that_do_not_fit_spoil_no_others() {
             received.get::<String>(&sent.send(&bad)).unwrap_err();
         }
     }
+}
+
+#[test]
+fn a_new_variant_is_not_taken_for_the_one_in_its_place() {
+    types! {
+        enum New { Open, Declined, Paid, Archive(u32), Delete(u32) }
+        #[serde(rename = "New")]
+        enum Earlier { Open, Paid, Shipped, Delete(u32) }
+    }
+    let sent =
+        [New::Open, New::Declined, New::Paid, New::Archive(7), New::Delete(7), New::Declined];
+    let got: Vec<_> = send::<_, Earlier>(&sent).into_iter().map(Result::ok).collect();
+    let (open, paid, delete) = (Earlier::Open, Earlier::Paid, Earlier::Delete(7));
+    assert_eq!(got, [Some(open), None, Some(paid), None, Some(delete), None]);
+    let why = fails::<_, Earlier>(New::Declined);
+    assert!(why.contains(r#"#[serde(alias = "Declined")]"#), "{why}");
+    assert_eq!(received_as::<Earlier>(&New::Declined), Err(Misfit(why)));
+}
+
+/// A comparison of the first elements, or of the first bytes of names, would miss these.
+#[test]
+fn all_of_a_message_is_compared() {
+    types! {
+        enum Status { Open, Paid, Declined }
+        #[serde(rename = "Status")]
+        enum Moved { Open, Declined, Paid }
+        struct Long {
+            #[serde(rename = "a_name_that_has_more_than_sixty_four_bytes_and_differs_only_at_its_end_1")] one: u8,
+            #[serde(rename = "a_name_that_has_more_than_sixty_four_bytes_and_differs_only_at_its_end_2")] two: u8,
+        }
+    }
+    let statuses = [vec![Status::Open; 20], vec![Status::Declined]].concat();
+    fails::<_, (Remark, Vec<Moved>)>((old(1), statuses));
+    let (_, told) = renamed::<_, (Remark, Long)>(&(old(1), Long { one: 1, two: 2 }));
+    assert!(told.is_some_and(|told| !told.contains("Long")));
+    let rare = [vec![None; 20], vec![Some(old(1))]].concat();
+    assert!(renamed::<_, Vec<Option<Remark>>>(&rare).1.is_some());
+}
+
+#[test]
+fn structs_with_other_names_need_a_field_in_common() {
+    types! {
+        struct Deposit { account: u32, amount: u32 }
+        struct Withdrawal { user: u32, cents: u32 }
+        struct Payment { account: u32, cents: u32 }
+    }
+    let deposit = Deposit { account: 1, amount: 5 };
+    fails::<_, Withdrawal>(&deposit);
+    fails::<_, Vec<Withdrawal>>(vec![&deposit]);
+    assert_eq!(renamed::<_, Payment>(&deposit).0, Payment { account: 1, cents: 5 });
+}
+
+#[test]
+fn equal_bytes_are_not_equal_values() {
+    fails::<_, i8>(200u8);
+    fails::<_, u8>(-1i8);
+    let got = send::<_, char>(&["a", "a", "ab"]);
+    assert_eq!(got.into_iter().map(Result::ok).collect::<Vec<_>>(), [Some('a'), Some('a'), None]);
+}
+
+#[test]
+fn an_alias_hides_no_moved_field() {
+    types! {
+        struct Abc { a: u8, b: u8, c: u8 }
+        #[serde(rename = "Abc")]
+        struct Acd { #[serde(alias = "x")] a: u8, c: u8, #[serde(default)] d: u8 }
+        #[serde(rename = "Abc")]
+        struct Adc { #[serde(alias = "a")] x: u8, d: u8, c: u8 }
+    }
+    let sent = Abc { a: 1, b: 2, c: 3 };
+    assert_eq!(renamed(&sent), (Acd { a: 1, c: 3, d: 0 }, None));
+    let (got, told) = renamed::<_, Adc>(&sent);
+    assert_eq!((got, told.is_some()), (Adc { x: 1, d: 2, c: 3 }, true));
+}
+
+/// Identifies its variant by a value that is no enum: by its name or number, or with `BY_NUMBER` by its number only.
+#[derive(Clone, Debug, PartialEq)]
+struct HandWritten<const BY_NUMBER: bool>(u64);
+
+impl<'de, const BY_NUMBER: bool> Deserialize<'de> for HandWritten<BY_NUMBER> {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_enum("Light", &["Red", "Green"], Self(0))
+    }
+}
+
+impl<'de, const BY_NUMBER: bool> DeserializeSeed<'de> for HandWritten<BY_NUMBER> {
+    type Value = Self;
+
+    fn deserialize<D: serde::Deserializer<'de>>(self, from: D) -> Result<Self, D::Error> {
+        if BY_NUMBER { u64::deserialize(from).map(Self) } else { from.deserialize_identifier(self) }
+    }
+}
+
+impl<'de, const BY_NUMBER: bool> Visitor<'de> for HandWritten<BY_NUMBER> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a light")
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, of: A) -> Result<Self, A::Error> {
+        let (light, variant) = of.variant_seed(self)?;
+        variant.unit_variant().map(|()| light)
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<Self, E> {
+        Ok(Self(number))
+    }
+
+    fn visit_str<E>(self, name: &str) -> Result<Self, E> {
+        Ok(Self((name == "Green").into()))
+    }
+}
+
+#[test]
+fn variants_of_hand_written_enums_are_matched_by_name() {
+    types! {
+        enum Same { Red, Green }
+        enum Turned { Green, Red }
+    }
+    gives(&[Same::Red, Same::Green], &[HandWritten::<true>(0), HandWritten(1)]);
+    gives(&[Turned::Red, Turned::Green], &[HandWritten::<false>(0), HandWritten(1)]);
+    fails::<_, HandWritten<true>>(Turned::Red);
 }

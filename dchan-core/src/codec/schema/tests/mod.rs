@@ -7,6 +7,7 @@ mod damaged;
 mod deviations;
 mod from_json;
 mod lanes;
+mod texts;
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -38,14 +38,15 @@ impl Outbound {
         max: u64,
         of: Option<TypeId>,
     ) -> Result<(), EncodeFault> {
-        let Requeued { flags, body, receipt, schema, .. } = requeued;
+        let Requeued { flags, body, receipt, schema, sent_type, .. } = requeued;
         let is_described = of == Some(SentType::of_described());
         self.begin_requeued_type(requeued, of);
         let mut passed = None;
         self.append(*flags, &mut receipt.clone(), max, |writer, last, types| match body {
             RequeuedBody::Encoded(pieces) => {
-                let schema = schema.iter().filter(|_| is_described);
-                schema.chain(pieces).for_each(|piece| writer.write(piece));
+                let prefix = || schema.clone().or_else(|| sent_type.as_ref()?.schema_prefix());
+                let prefix = is_described.then(prefix).flatten();
+                prefix.iter().chain(pieces).for_each(|piece| writer.write(piece));
                 // Nothing is known of its shape, so the receiver gets the whole schema.
                 types.require_all(last);
                 Ok(())
@@ -73,7 +74,7 @@ impl Outbound {
         if !self.types.with_schemas {
             return requeued.type_id();
         }
-        if requeued.schema.is_some() {
+        if requeued.schema.is_some() || self.is_beyond_numbers(requeued) {
             return Some(SentType::of_described());
         }
         // A receiver must not read it by the schema of another type.
@@ -81,9 +82,17 @@ impl Outbound {
         if self.can_describe(requeued) { requeued.type_id() } else { unknown }
     }
 
+    /// Whether a message can bring its schema, and must do so as the lane has no number left for its type.
+    fn is_beyond_numbers(&self, requeued: &Requeued) -> bool {
+        let is_value = matches!(requeued.body, RequeuedBody::Value(_));
+        let has_schema = |of| is_value || SentSchema::find(of).is_some();
+        requeued.type_id().is_some_and(|of| self.lacks_number_for(of) && has_schema(of))
+    }
+
     /// Whether the receiver will compare the type of this message, which had another lane before, with its own.
     pub(crate) fn can_describe(&self, requeued: &Requeued) -> bool {
-        if requeued.needs_schemas() || requeued.schema.is_some() {
+        if requeued.needs_schemas() || requeued.schema.is_some() || self.is_beyond_numbers(requeued)
+        {
             return self.types.with_schemas;
         }
         let Some(of) = requeued.type_id() else { return false };

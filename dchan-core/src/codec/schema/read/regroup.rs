@@ -1,0 +1,197 @@
+//! Matches parts by their position where sender and receiver group them in different ways, as `(a, (b, c))` and
+//! `(a, b, c)` do.
+//!
+//! postcard writes these alike. So a type whose `Serialize` and `Deserialize` are written by hand may differ from itself
+//! in this way.
+
+use serde::de::{DeserializeSeed, Deserializer, SeqAccess, Visitor};
+
+use super::{Entries, Input, Items, Misfit, Part, misfit, value::Value};
+use crate::codec::{MAX_DEPTH, schema::Leaf};
+
+/// The parts of a value in their order, without the tuples and structs around them, and without units.
+struct Ungrouped<'a, 'de> {
+    input: &'a mut Input<'de>,
+    /// What is left of the groups that are open, the outermost first.
+    groups: Vec<Items<'de>>,
+    /// A part that was begun, and comes before these.
+    next: Option<Part<'de>>,
+}
+
+/// So many parts, as a group of the receiver.
+struct Group<'u, 'a, 'de> {
+    parts: &'u mut Ungrouped<'a, 'de>,
+    left: usize,
+}
+
+impl<'a, 'de> Value<'a, 'de> {
+    /// Reads the parts of this value for a receiver that wants a tuple or struct with `len` fields.
+    pub(super) fn regroup<V: Visitor<'de>>(
+        self,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        self.input.on_regrouped();
+        let mut parts = Ungrouped { input: self.input, groups: Vec::new(), next: Some(self.part) };
+        let value = visitor.visit_seq(Group { parts: &mut parts, left: len })?;
+        match parts.next_part(false)? {
+            None => Ok(value),
+            Some(_) => misfit("it has more elements than the type here"),
+        }
+    }
+
+    /// Removes the groups around the only part of this value, if parts are matched by position.
+    pub(super) fn ungrouped(self) -> Result<Self, Misfit> {
+        let is_group =
+            matches!(self.part, Part::Items(Items::Each(_)) | Part::Entries(Entries::Fields(..)));
+        if !is_group || self.input.by_position.is_none() {
+            return Ok(self);
+        }
+        self.input.on_regrouped();
+        let mut parts = Ungrouped { input: self.input, groups: Vec::new(), next: Some(self.part) };
+        let part = parts.next_part(false)?.unwrap_or(Part::Leaf(Leaf::Unit));
+        // The bytes of that part come first, so the rest must have none.
+        match parts.next_part(false)? {
+            None => Ok(Value { input: parts.input, part }),
+            Some(_) => misfit("it has more elements than the type here"),
+        }
+    }
+}
+
+impl<'de> Ungrouped<'_, 'de> {
+    /// Begins the next part that is no group, or a struct if `keeps_structs`. `None` at the end.
+    fn next_part(&mut self, keeps_structs: bool) -> Result<Option<Part<'de>>, Misfit> {
+        while self.groups.len() <= MAX_DEPTH as usize {
+            let part = match (self.next.take(), self.groups.last_mut()) {
+                (None, None) => return Ok(None),
+                (None, Some(group)) => self.input.next_item(group)?,
+                (part, _) => part,
+            };
+            match part {
+                None => _ = self.groups.pop(),
+                Some(Part::Leaf(Leaf::Unit)) => {}
+                Some(Part::Items(group @ (Items::Each(_) | Items::Pair(..)))) => {
+                    self.groups.push(group)
+                }
+                Some(Part::Entries(Entries::Fields(_, fields))) if !keeps_structs => {
+                    self.groups.push(Items::Fields(fields));
+                }
+                part => return Ok(part),
+            }
+        }
+        misfit("it is nested too deeply")
+    }
+
+    fn next_value(&mut self) -> Result<Value<'_, 'de>, Misfit> {
+        match self.next_part(false)? {
+            Some(part) => Ok(Value { input: self.input, part }),
+            None => misfit("it has fewer elements than the type here"),
+        }
+    }
+}
+
+impl<'de> SeqAccess<'de> for Group<'_, '_, 'de> {
+    type Error = Misfit;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(
+        &mut self,
+        seed: T,
+    ) -> Result<Option<T::Value>, Misfit> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        self.left = left;
+        let depth = self.parts.input.depth;
+        let value = seed.deserialize(&mut *self.parts);
+        self.parts.input.leave(depth);
+        value.map(Some)
+    }
+}
+
+macro_rules! single_parts {
+    ($($name:ident)*) => {
+        $(
+            fn $name<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+                self.next_value()?.$name(visitor)
+            }
+        )*
+    };
+}
+
+impl<'de> Deserializer<'de> for &mut Ungrouped<'_, 'de> {
+    type Error = Misfit;
+
+    single_parts! {
+        deserialize_any deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
+        deserialize_i128 deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
+        deserialize_f32 deserialize_f64 deserialize_char deserialize_str deserialize_string
+        deserialize_bytes deserialize_byte_buf deserialize_option deserialize_seq deserialize_map
+        deserialize_identifier deserialize_ignored_any
+    }
+
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        visitor.visit_unit()
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        visitor.visit_unit()
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(
+        self,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        visitor.visit_seq(Group { parts: self, left: len })
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        self.deserialize_tuple(len, visitor)
+    }
+
+    /// If the sender has a struct here, too, the names of its fields count.
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        match self.next_part(true)? {
+            Some(part @ Part::Entries(Entries::Fields(..))) => {
+                Value { input: self.input, part }.deserialize_struct(name, fields, visitor)
+            }
+            part => {
+                self.next = part;
+                self.deserialize_tuple(fields.len(), visitor)
+            }
+        }
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        self.next_value()?.deserialize_enum(name, variants, visitor)
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,155 @@
+//! Texts, bytes and lists of `u8`, which fit each other.
+
+use serde::{
+    Deserialize,
+    de::{DeserializeSeed, Deserializer, SeqAccess, Visitor},
+};
+
+use super::{
+    Input, Items, Misfit, Part, misfit,
+    value::{TEXT, Value},
+};
+use crate::codec::schema::{Id, Leaf, Node};
+
+const NO_LIST: &str = "it is a list here, and a text there";
+
+impl<'de> Value<'_, 'de> {
+    /// Reads a value for a receiver that wants a text.
+    pub(super) fn text<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        let Value { input, part } = self.present()?;
+        match part {
+            Part::Items(Items::Same(of, len)) if input.is_bytes(of, len) => {
+                let Ok(text) = str::from_utf8(input.take(len)?) else {
+                    return misfit("it is a text here, and bytes that are no UTF-8 there");
+                };
+                visitor.visit_borrowed_str(text)
+            }
+            part => Value { input, part }.expect(TEXT, visitor),
+        }
+    }
+
+    /// Reads a value for a receiver that wants bytes: a text, or a list of `u8`. Others are given as they are, for a
+    /// receiver that takes any.
+    pub(super) fn bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        let has_two_forms = self.input.has_two_forms.get();
+        let Value { input, part } = self.ungrouped()?;
+        match part {
+            // The bytes of a UUID are not those of its text.
+            Part::Leaf(Leaf::Str | Leaf::Char) if has_two_forms => {
+                misfit("it has a binary form here, and is a text there")
+            }
+            Part::Leaf(leaf) if TEXT.contains(&leaf) => {
+                visitor.visit_borrowed_bytes(<&[u8]>::deserialize(&mut input.bytes)?)
+            }
+            Part::Items(Items::Same(of, len)) if input.is_bytes(of, len) => {
+                visitor.visit_borrowed_bytes(input.take(len)?)
+            }
+            Part::Some(at) => {
+                input.is_plain = false;
+                input.enter()?;
+                let value = input.open(at)?;
+                value.input.has_two_forms.set(has_two_forms);
+                value.bytes(visitor)
+            }
+            part => {
+                input.is_plain = false;
+                Value { input, part }.any(visitor)
+            }
+        }
+    }
+}
+
+impl<'de> Input<'de> {
+    /// Reads bytes for a receiver that wants a list. Those of a text fit only a list of `u8`.
+    pub(super) fn list_of_bytes<V: Visitor<'de>>(
+        &mut self,
+        is_text: bool,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        let bytes = <&[u8]>::deserialize(&mut self.bytes)?;
+        self.is_whole &= !bytes.is_empty();
+        let mut list =
+            ByteList { bytes, is_text, must_probe: is_text && bytes.is_empty(), has_only_u8: true };
+        let value = visitor.visit_seq(&mut list)?;
+        self.is_plain &= list.has_only_u8;
+        if list.bytes.is_empty() {
+            Ok(value)
+        } else {
+            misfit("it has more elements than the type here")
+        }
+    }
+
+    /// Whether a list of so many values has the form of bytes.
+    fn is_bytes(&self, of: Option<Id>, len: usize) -> bool {
+        let of = of.and_then(|id| self.nodes.get(id as usize));
+        of.map_or(len == 0, |of| *of == Node::Leaf(Leaf::U8))
+    }
+}
+
+/// The bytes that are left, as the elements of a list.
+struct ByteList<'de> {
+    bytes: &'de [u8],
+    is_text: bool,
+    /// An empty text has no element that would show what the receiver wants.
+    must_probe: bool,
+    /// The receiver has asked for nothing but `u8`.
+    has_only_u8: bool,
+}
+
+impl<'de> SeqAccess<'de> for ByteList<'de> {
+    type Error = Misfit;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(
+        &mut self,
+        seed: T,
+    ) -> Result<Option<T::Value>, Misfit> {
+        if let Some(byte) = self.bytes.split_off_first() {
+            return seed.deserialize(Byte { list: self, byte: *byte }).map(Some);
+        }
+        if std::mem::take(&mut self.must_probe) {
+            // The type may refuse this value, which is none of the message.
+            let _probed = seed.deserialize(Byte { list: self, byte: 0 });
+            if !self.has_only_u8 {
+                return misfit(NO_LIST);
+            }
+        }
+        Ok(None)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.bytes.len())
+    }
+}
+
+/// One element of a [`ByteList`].
+struct Byte<'a, 'de> {
+    list: &'a mut ByteList<'de>,
+    byte: u8,
+}
+
+impl<'de> Deserializer<'de> for Byte<'_, 'de> {
+    type Error = Misfit;
+
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        visitor.visit_u8(self.byte)
+    }
+
+    /// In JSON, bytes are a list of numbers, and a text is none.
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        self.list.has_only_u8 = false;
+        if self.list.is_text { misfit(NO_LIST) } else { visitor.visit_u8(self.byte) }
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit
+        unit_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
+}
