@@ -171,3 +171,24 @@ async fn the_last_of_many_channels_cost_no_more_to_open_than_the_first() {
     eprintln!("clock ticks for each tenth of {total} channels: {ticks:?}");
     assert!(2 * ticks[9] <= 3 * ticks[0], "{ticks:?}");
 }
+
+/// The publisher is no founder, so its view follows some milliseconds after that of the subscriber.
+#[tokio::test]
+async fn a_receiver_gets_the_broadcast_that_its_own_call_causes() {
+    let founder = Node::builder("127.0.0.1:0").start().await.unwrap();
+    let join =
+        async || Node::builder("127.0.0.1:0").peers([founder.addr()]).join().start().await.unwrap();
+    let (publisher, subscriber) = (join().await, join().await);
+    let sender = publisher.sender::<usize>("events").await.unwrap();
+    let publish = move |n: usize| {
+        let sender = sender.clone();
+        async move { sender.broadcast(n).await.unwrap() }
+    };
+    let _server = publisher.serve("publish", publish).await.unwrap();
+    let client: dchan::Client<usize, usize> = subscriber.client("publish").await.unwrap();
+    let mut receivers = Vec::new();
+    for n in 1..=50 {
+        receivers.push(subscriber.receiver::<usize>("events").await.unwrap());
+        assert_eq!(client.call(n).await.unwrap(), n);
+    }
+}
