@@ -130,3 +130,49 @@ async fn a_node_that_dies_is_silent_and_one_that_leaves_is_gone() {
     let left = all(&overview.next().await);
     assert_eq!(left, [0, 2, 3].map(|at| names[at].clone()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_that_holds_up_broadcasts_is_a_trouble_until_it_is_dropped() {
+    let cluster = Cluster::start(3).await;
+    let unread = cluster.node(1).receiver::<u32>("news").capacity(4).await.unwrap();
+    let tx = cluster.node(0).sender::<u32>("news").await.unwrap();
+    cluster.spawn(0, async move {
+        for number in 0..10_000 {
+            tx.broadcast(number).await.unwrap();
+        }
+    });
+    let mut overview = cluster.node(2).overview();
+    let find = |snapshot: &Snapshot| {
+        snapshot.troubles.iter().find(|trouble| trouble.kind == "holds-up").cloned()
+    };
+    let trouble = until(&mut overview, find).await;
+    assert_eq!(trouble.what, "a receiver on node-1:7001 holds up the broadcasts of news");
+    drop(unread);
+    until(&mut overview, |snapshot| find(snapshot).is_none().then_some(())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn fields_that_are_matched_by_position_are_a_trouble() {
+    mod old {
+        #[derive(serde::Serialize)]
+        pub(super) struct User {
+            pub(super) id: u32,
+            pub(super) newsletter: bool,
+        }
+    }
+    #[derive(Debug, PartialEq, serde::Deserialize)]
+    struct User {
+        id: u32,
+        #[serde(default)]
+        is_admin: bool,
+    }
+    let cluster = Cluster::start(2).await;
+    let mut rx = cluster.node(1).receiver::<User>("users").await.unwrap();
+    let tx = cluster.node(0).sender("users").await.unwrap();
+    tx.send(old::User { id: 1, newsletter: true }).await.unwrap();
+    assert_eq!(rx.recv().await.unwrap(), Some(User { id: 1, is_admin: true }));
+    let troubles = cluster.node(0).overview().next().await.troubles;
+    let [trouble] = &troubles[..] else { panic!("{troubles:?}") };
+    assert_eq!(trouble.what, "node-1:7001 reads fields of users under other names");
+    assert!(trouble.why.contains("newsletter") && trouble.why.contains("is_admin"), "{trouble:?}");
+}

@@ -22,6 +22,32 @@ pub(crate) struct Report {
     pub(super) queues: Vec<QueueReport>,
     /// The queues that are damaged or cannot be opened, each with the reason.
     pub(super) queue_faults: Vec<(String, String)>,
+    pub(super) stalls: Vec<StallReport>,
+    pub(super) positional: Vec<PositionalReport>,
+}
+
+/// A receiver that holds up broadcasts of the node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct StallReport {
+    pub(super) channel: String,
+    /// The address of the receiver's node.
+    pub(super) node: String,
+    /// For how long it has taken nothing, in seconds.
+    pub(super) time: f64,
+}
+
+/// A type whose fields the node has matched by their position.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct PositionalReport {
+    /// The channel or service. Empty for private channels.
+    pub(super) name: String,
+    pub(super) is_service: bool,
+    /// The fields on both sides.
+    pub(super) description: String,
+    /// The time since the last such message, in seconds.
+    pub(super) age: f64,
 }
 
 /// The connection to another node.

@@ -2,14 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{CallError, Node, NodeId, OpenError};
+use dchan_core::{CallError, Namespace, Node, NodeId, OpenError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
     recorder::{Recorder, Seen},
-    report::{Report, SeenQueue},
+    report::{PositionalReport, Report, SeenQueue, StallReport},
 };
 
 /// The queues of a node, if there is the feature.
@@ -65,7 +65,32 @@ pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Rep
 impl Observer {
     fn report(&self) -> Report {
         let seen = self.see(true);
-        self.recorder.lock().report(Instant::now(), seen)
+        let report = self.recorder.lock().report(Instant::now(), seen);
+        Report { stalls: self.stalls(), positional: self.positional(), ..report }
+    }
+
+    fn stalls(&self) -> Vec<StallReport> {
+        let view = self.node.view().borrow().clone();
+        let report = |(channel, _, node, time): (Namespace, _, NodeId, Duration)| StallReport {
+            channel: channel.as_str().into(),
+            node: view.nodes.get(&node).map_or_else(|| node.to_string(), |at| at.addr.to_string()),
+            time: time.as_secs_f64(),
+        };
+        self.node.stalled_broadcasts().into_iter().map(report).collect()
+    }
+
+    fn positional(&self) -> Vec<PositionalReport> {
+        let reports = self.node.positional_matches().into_iter().map(|found| {
+            let channel = found.channel.as_ref().map_or("", Namespace::as_str);
+            let service = channel.strip_prefix(Namespace::SERVICE);
+            PositionalReport {
+                name: service.unwrap_or(channel).into(),
+                is_service: service.is_some(),
+                description: found.description,
+                age: found.age.as_secs_f64(),
+            }
+        });
+        reports.collect()
     }
 
     /// Records what the node sees, until it stops.

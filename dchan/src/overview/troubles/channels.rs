@@ -50,10 +50,11 @@ fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
     };
     let name = &row.name;
     let what = format!("workers cannot read {} of {name}", count(jobs as u64, "job"));
-    let trouble =
-        Trouble::new(NOW, "unreadable", what).on("channel", name).cells(&["later"]).why(why).todo(
-            format!("Start a worker that can. The jobs wait for it: see `dchan jobs {name}`."),
-        );
+    let trouble = Trouble::new(NOW, "unreadable", what)
+        .on("channel", name)
+        .cells(&["later"])
+        .why(why)
+        .todo("Start a worker that can read them. The jobs wait for it, none is lost.");
     (jobs > 0).then_some(trouble)
 }
 

@@ -3,6 +3,7 @@
 mod channels;
 mod cluster;
 mod lasting;
+mod receivers;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -11,7 +12,7 @@ pub(super) use self::lasting::Lasting;
 use super::{Snapshot, Trouble, parts::Parts};
 
 /// All kinds of troubles. Of one level, the first ones are the worst.
-const KINDS: [&str; 17] = [
+const KINDS: [&str; 19] = [
     "no-leader",
     "fault",
     "queue-fault",
@@ -20,8 +21,10 @@ const KINDS: [&str; 17] = [
     "all-fail",
     "worker-fails",
     "no-workers",
+    "holds-up",
     "silent",
     "founder-down",
+    "field-names",
     "failed",
     "behind",
     "slow",
@@ -39,6 +42,7 @@ const SOON: u8 = 1;
 /// Everything that is wrong in this snapshot. Worst first.
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = cluster::find(snapshot, parts);
+    troubles.extend(receivers::find(parts));
     for row in &snapshot.channels {
         troubles.extend(channels::find(row, parts.channels.get(&*row.name)));
     }
