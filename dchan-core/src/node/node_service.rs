@@ -81,11 +81,16 @@ impl Node {
         let inner = self.inner();
         let (process, client) = inner.client_of::<Req, Resp>(to, number)?;
         let out_of_reach = || CallError::Busy { name: format!("node {to}"), within: silence };
+        let no_service = || match inner.peers.silence_of(to) {
+            _ if inner.is_closing() => CallError::NodeStopped { may_have_run: false },
+            Duration::ZERO => no_server(to),
+            // The lane was given up, which does not show that the node lacks the service.
+            _ => out_of_reach(),
+        };
         tokio::select! {
             biased;
-            // If the node lacks the service, the call says so.
-            _answered = client.wait_for_servers(1) => {}
             () = inner.peers.replaced_or_gone(to, process) => return Err(out_of_reach()),
+            answered = client.wait_for_servers(1) => answered.map_err(|_| no_service())?,
             () = sleep(silence) => return Err(out_of_reach()),
         }
         let silent = async {
@@ -103,10 +108,7 @@ impl Node {
             () = silent => Err(CallError::TimedOut { within: silence }),
         };
         match answer {
-            // The lane was given up, which does not show that the node lacks the service.
-            Err(CallError::NoServer { .. }) if !inner.peers.silence_of(to).is_zero() => {
-                Err(out_of_reach())
-            }
+            Err(CallError::NoServer { .. }) => Err(no_service()),
             answer => answer,
         }
     }
