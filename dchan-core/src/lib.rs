@@ -49,7 +49,9 @@ pub use channel::{
     Receipt, ReceiptError, Receiver, RecvError, SendError, SendTimeoutError, Sender, TryRecvError,
     TrySendError, Worker,
 };
-pub use codec::{Misfit, NotStorable, StoredMessage, decode, received_as, record, replay};
+pub use codec::{
+    Misfit, NotStorable, PositionalMatch, StoredMessage, decode, received_as, record, replay,
+};
 pub use config::{Config, ConfigError, Limits, Times};
 pub use headers::{Headers, HeadersError};
 pub use id::{

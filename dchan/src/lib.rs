@@ -85,10 +85,10 @@ pub use dchan_core::{
     HeadersError, Health, Incarnation, Job, JobCounts, JobId, Ledger, Limits, LinkState, Links,
     Membership, MembershipError, MemoryNetwork, Metrics, Namespace, NamespaceError, NodeEntry,
     NodeId, NotReady, OpenClient, OpenError, OpenReceiver, OpenSender, OpenServer, OpenWorker,
-    OwnedPermit, PendingCall, Permit, PermitError, Pick, QuorumError, Receipt, ReceiptError,
-    Receiver, ReceiverId, RecvError, SendError, SendTimeoutError, Sender, Server, ShutdownError,
-    StaticMembership, TagError, Times, Transport, TransportError, TryRecvError, TrySendError,
-    Version, View, Worker, in_trace,
+    OwnedPermit, PendingCall, Permit, PermitError, Pick, PositionalMatch, QuorumError, Receipt,
+    ReceiptError, Receiver, ReceiverId, RecvError, SendError, SendTimeoutError, Sender, Server,
+    ShutdownError, StaticMembership, TagError, Times, Transport, TransportError, TryRecvError,
+    TrySendError, Version, View, Worker, in_trace,
 };
 pub use error::StartError;
 pub use node::Node;

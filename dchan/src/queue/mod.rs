@@ -217,10 +217,11 @@ impl<T: DeserializeOwned> Queue<T> {
     /// is logged.
     pub fn read(&self, job: JobId) -> Option<T> {
         let home = self.home("read")?;
-        let read = home.read(job).map_err(|error| error.to_string());
-        let read = read.and_then(|found| {
-            found.map(|(_, message)| message.read()).transpose().map_err(|why| why.to_string())
-        });
+        let decode = |(_, message)| self.node.read_stored(&home.name, &message);
+        let read = match home.read(job) {
+            Ok(found) => found.map(decode).transpose().map_err(|misfit| misfit.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
         read.inspect_err(|error| warn!(queue = %home.name, %job, error, "cannot read a job"))
             .ok()?
     }

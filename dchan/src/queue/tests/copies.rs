@@ -54,7 +54,10 @@ async fn a_home_that_is_restored_from_a_backup_gets_the_later_jobs_back() {
     fs::rename(backup, queue).unwrap();
     let home = rig.keeper(1).await;
     push(&home, 20..40).await;
-    assert_eq!(work(&holder, 40).await, (0..40).collect());
+    until("all are back", async || counts(&home, "q").waiting == 40).await;
+    let first = work(&holder, 1).await;
+    until("the others have their copies", async || copies(&holder, 1).await.len() == 39).await;
+    assert_eq!(&first | &work(&holder, 39).await, (0..40).collect());
 }
 
 #[tokio::test]
