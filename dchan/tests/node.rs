@@ -145,7 +145,6 @@ fn processor_ticks() -> u64 {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "measures processor time: run it alone. DCHAN_CHANNELS sets another number than 100,000"]
-#[expect(clippy::print_stderr, reason = "the figures of the measurement")]
 async fn the_last_of_many_channels_cost_no_more_to_open_than_the_first() {
     use futures::StreamExt;
 
