@@ -8,7 +8,6 @@ use futures::{FutureExt, future::BoxFuture, poll};
 use super::{
     home::{Home, Pause},
     info::JobState,
-    keeper::{FOR_ALL, QUEUES_TAG},
     kept_copies::KeptCopies,
     open::Settings,
     push::{PushOutcome, Refusal},
@@ -137,9 +136,7 @@ impl Queues {
         queue: Namespace,
         change: QueueChange,
     ) -> Result<usize, String> {
-        let node = self.node();
-        let is_keeper = node.nodes_with(QUEUES_TAG, FOR_ALL).contains(&node.id());
-        if change == QueueChange::Pause && is_keeper {
+        if change == QueueChange::Pause && self.is_keeper() {
             let opened = self.open_here(queue.clone(), Settings::default()).await;
             opened.map_err(|error| error.to_string())?;
         }

@@ -8,6 +8,7 @@ mod at;
 mod claims;
 mod copies;
 mod excerpt;
+mod faults;
 mod feeder;
 mod history;
 mod home;

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{JobCounts, Namespace, Node, NodeId, OpenError};
-use futures::future::{BoxFuture, join_all};
+use dchan_core::{Namespace, Node, NodeId, OpenError};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -24,9 +24,10 @@ use tracing::{debug, error, info, warn};
 use super::{
     Place, answer,
     at::nodes_with_queues,
+    faults::Faults,
     feeder::Feeder,
     home::{Home, Pause},
-    keeper::Keepers,
+    keeper::{FOR_ALL, Keepers, QUEUES_TAG},
     kept_copies::KeptCopies,
     open::{OpenQueueError, Settings, dir_of, name_of},
     recent::RecentPushes,
@@ -38,9 +39,8 @@ use super::{
 pub(super) const MOST_QUEUES: usize = 1000;
 /// How often the faults of queues are brought up to date.
 const FAULT_PERIOD: Duration = Duration::from_secs(1);
-/// The least time before a queue that did not open is tried again. One that takes long to read waits a hundred times as long as
-/// that took.
-const REOPEN_AFTER: Duration = Duration::from_secs(2);
+/// Copies that did not open are tried again after so many of these periods.
+const COPIES_PERIODS: u32 = 30;
 /// How long a new queue waits for other nodes to say whether it is paused.
 const PAUSE_PATIENCE: Patience =
     Patience { silence: Duration::from_secs(1), total: Duration::from_secs(2) };
@@ -52,7 +52,8 @@ pub(crate) struct Queues {
     /// The directory for queues. `None` if the node has no disk.
     dir: Option<PathBuf>,
     runtime: Handle,
-    known: Mutex<Known>,
+    open: Mutex<BTreeMap<Namespace, Arc<Home>>>,
+    faults: Mutex<Faults>,
     /// Locked while a queue is opened or deleted: its directory can only be opened once.
     opening: tokio::sync::Mutex<()>,
     /// Those of other nodes' jobs.
@@ -65,23 +66,6 @@ pub(crate) struct Queues {
     is_stopping: AtomicBool,
 }
 
-#[derive(Default)]
-struct Known {
-    open: BTreeMap<Namespace, Arc<Home>>,
-    /// Queues on the disk that did not open.
-    closed: BTreeMap<Namespace, Closed>,
-    /// Why copies of these queues did not open.
-    copy_faults: BTreeMap<Namespace, String>,
-    /// The queues that have a fault in the metrics.
-    faulty: BTreeSet<Namespace>,
-}
-
-/// A queue that did not open.
-struct Closed {
-    reason: String,
-    next_attempt: Instant,
-}
-
 impl Queues {
     /// Those of a node with this data directory. Call it in the node's runtime. `patience`: how long a node may be gone before
     /// this one takes over its jobs.
@@ -90,7 +74,8 @@ impl Queues {
             node: node.that_lets_stop(),
             dir: data_dir.map(|dir| dir.join("queues")),
             runtime: Handle::current(),
-            known: Mutex::default(),
+            open: Mutex::default(),
+            faults: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
             copies: data_dir.map(|dir| KeptCopies::new(dir, patience)),
             recent: Arc::default(),
@@ -144,10 +129,8 @@ impl Queues {
         name: &Namespace,
         settings: &Settings,
     ) -> Result<Arc<Home>, String> {
-        if let Some(closed) = self.known.lock().closed.get(name)
-            && Instant::now() < closed.next_attempt
-        {
-            return Err(closed.reason.clone());
+        if let Some(reason) = self.faults.lock().recent_reason(name) {
+            return Err(reason);
         }
         self.open_here(name.clone(), settings.clone()).await.map_err(|error| describe(&error))
     }
@@ -164,25 +147,20 @@ impl Queues {
             return Ok(home);
         }
         answer::offer(self)?;
-        if !self.is_watching_faults.swap(true, Ordering::SeqCst) {
-            self.runtime.spawn(self.clone().watch_faults());
-        }
+        self.watch_faults();
         let began = Instant::now();
         let opened = self.start_queue(&name, dir.clone(), settings).await;
-        let mut known = self.known.lock();
-        known.closed.remove(&name);
-        match &opened {
-            Ok(home) => _ = known.open.insert(name, home.clone()),
-            Err(OpenQueueError::Node(_)) => {}
-            // It has no jobs, and the caller gets the error.
-            Err(_) if !dir.exists() => {}
-            Err(error) => {
-                let next_attempt = Instant::now() + REOPEN_AFTER.max(began.elapsed() * 100);
-                known.closed.insert(name, Closed { reason: describe(error), next_attempt });
+        let has_news = match &opened {
+            Ok(home) => {
+                self.open.lock().insert(name.clone(), home.clone());
+                self.faults.lock().on_opened(&name)
             }
-        }
-        let has_news = !known.closed.is_empty() || !known.faulty.is_empty();
-        drop(known);
+            Err(OpenQueueError::Node(_)) => false,
+            Err(error) => {
+                self.faults.lock().on_failed(name, dir, describe(error), began.elapsed());
+                true
+            }
+        };
         if has_news {
             self.publish_faults();
         }
@@ -196,7 +174,7 @@ impl Queues {
         dir: PathBuf,
         settings: Settings,
     ) -> Result<Arc<Home>, OpenQueueError> {
-        if self.known.lock().open.len() >= MOST_QUEUES {
+        if self.open.lock().len() >= MOST_QUEUES {
             return Err(OpenQueueError::TooMany { most: MOST_QUEUES });
         }
         let sender = self.node.queue_lender(name.as_str())?;
@@ -254,7 +232,7 @@ impl Queues {
         }
         if let Some(copies) = &self.copies {
             let faults = copies.open_all().await;
-            self.known.lock().copy_faults = faults;
+            self.faults.lock().of_copies = faults;
             self.runtime.spawn(self.clone().watch_homes());
         }
         if let Some(dir) = self.dir.clone() {
@@ -268,6 +246,7 @@ impl Queues {
             self.reopen(name).await;
         }
         self.publish_faults();
+        self.watch_faults();
         self.is_starting.send_replace(false);
     }
 
@@ -298,57 +277,39 @@ impl Queues {
 
     // ---- faults ----
 
-    /// Keeps the faults in the metrics up to date, and tries again to open queues, until the node stops.
-    fn watch_faults(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        // In a box, as opening a queue starts this task.
-        Box::pin(async move {
-            loop {
+    /// Starts the task that keeps the faults in the metrics up to date, unless it runs. A keeper also tries again to open what
+    /// did not open.
+    fn watch_faults(self: &Arc<Self>) {
+        if self.is_watching_faults.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let this = self.clone();
+        self.runtime.spawn(async move {
+            for period in (0..COPIES_PERIODS).rev().cycle() {
                 tokio::select! {
-                    () = self.node.closing() => return,
+                    () = this.node.closing() => return,
                     () = sleep(FAULT_PERIOD) => {}
                 }
-                for name in self.due_for_reopening() {
-                    self.reopen(name).await;
-                }
-                self.publish_faults();
-            }
-        })
-    }
-
-    /// The queues that did not open and may be tried again. Forgets those whose directory is gone.
-    fn due_for_reopening(&self) -> Vec<Namespace> {
-        let (mut known, now) = (self.known.lock(), Instant::now());
-        known.closed.retain(|name, _| self.dir_of(name).is_ok_and(|dir| dir.exists()));
-        let due = known.closed.iter().filter(|(_, closed)| closed.next_attempt <= now);
-        due.map(|(name, _)| name.clone()).collect()
-    }
-
-    /// Puts the faults of all queues into the metrics, and logs new ones.
-    fn publish_faults(&self) {
-        let homes = self.all();
-        let damaged =
-            homes.iter().filter_map(|home| Some((home.name.clone(), home.store.fault()?)));
-        let damaged: Vec<_> = damaged.map(|(name, fault)| (name, fault.to_string())).collect();
-        let mut known = self.known.lock();
-        let mut faults = known.copy_faults.clone();
-        faults.extend(damaged);
-        faults.extend(
-            known.closed.iter().map(|(name, closed)| (name.clone(), closed.reason.clone())),
-        );
-        for name in std::mem::replace(&mut known.faulty, faults.keys().cloned().collect()) {
-            if !faults.contains_key(&name) {
-                self.node.set_queue_fault(&name, None);
-            }
-        }
-        for (name, fault) in faults {
-            if self.node.set_queue_fault(&name, Some(fault.clone())) {
-                let line = match known.closed.contains_key(&name) {
-                    true => "cannot open a queue",
-                    false => "a queue is damaged",
+                let (due, has_closed_copies) = {
+                    let mut faults = this.faults.lock();
+                    (faults.due(), !faults.of_copies.is_empty())
                 };
-                error!(queue = %name, error = fault, "{line}");
+                for name in due.into_iter().filter(|_| this.is_keeper()) {
+                    this.reopen(name).await;
+                }
+                if let Some(copies) = this.copies().filter(|_| has_closed_copies && period == 0) {
+                    let faults = copies.open_all().await;
+                    this.faults.lock().of_copies = faults;
+                }
+                this.publish_faults();
             }
-        }
+        });
+    }
+
+    fn publish_faults(&self) {
+        let fault = |home: &Arc<Home>| Some((home.name.clone(), home.store.fault()?.to_string()));
+        let damaged = self.all().iter().filter_map(fault).collect();
+        self.faults.lock().publish(&self.node, damaged);
     }
 
     // ---- looking ----
@@ -366,35 +327,30 @@ impl Queues {
 
     /// The queues that are open here.
     pub(crate) fn all(&self) -> Vec<Arc<Home>> {
-        self.known.lock().open.values().cloned().collect()
+        self.open.lock().values().cloned().collect()
     }
 
     /// The queues that are open here, and those that did not open.
     pub(super) fn status(&self) -> Vec<QueueStatus> {
         let mut all: Vec<_> = self.all().iter().map(|home| home.status()).collect();
-        all.extend(self.known.lock().closed.iter().map(|(name, closed)| QueueStatus {
-            name: name.clone(),
-            jobs: JobCounts::default(),
-            is_paused: false,
-            attempts: None,
-            fault: Some(closed.reason.clone()),
-            is_paused_everywhere: false,
-        }));
+        all.extend(self.faults.lock().status());
         all
     }
 
     /// A queue that is open here.
     pub(super) fn find(&self, name: &Namespace) -> Option<Arc<Home>> {
-        self.known.lock().open.get(name).cloned()
+        self.open.lock().get(name).cloned()
     }
 
     /// As [`find`](Self::find), but an error for a queue that did not open.
     pub(super) fn find_intact(&self, name: &Namespace) -> Result<Option<Arc<Home>>, String> {
-        let known = self.known.lock();
-        match known.closed.get(name) {
-            Some(closed) => Err(closed.reason.clone()),
-            None => Ok(known.open.get(name).cloned()),
-        }
+        let reason = self.faults.lock().reason(name);
+        reason.map_or_else(|| Ok(self.find(name)), Err)
+    }
+
+    /// Whether the node keeps queues for others.
+    pub(super) fn is_keeper(&self) -> bool {
+        self.node.nodes_with(QUEUES_TAG, FOR_ALL).contains(&self.node.id())
     }
 
     fn dir_of(&self, name: &Namespace) -> Result<PathBuf, OpenQueueError> {
@@ -449,7 +405,7 @@ impl Queues {
                 })?;
             }
         }
-        self.known.lock().open.remove(&name);
+        self.open.lock().remove(&name);
         home.close_for_deletion();
         home.closed().await;
         let deleted = tokio::task::spawn_blocking(move || Store::delete(&dir)).await;

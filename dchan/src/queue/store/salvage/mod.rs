@@ -20,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use dchan_core::internal::files::{LOCK, create_dir, sync_dir};
+use dchan_core::internal::files::{DirLock, LOCK, create_dir, sync_dir};
 
 use self::rebuild::{Rebuild, Tally};
 use super::{StoreError, dir, error::is_device_error, segments, watermark};
@@ -121,7 +121,7 @@ pub fn queue(dir: impl AsRef<Path>) -> Result<Option<Salvaged>, SalvageError> {
         return Ok(None);
     }
     check_owner(dir)?;
-    let lock = dir::lock(dir)?;
+    let lock = lock_patiently(dir)?;
     let damage = match dir::load(dir, &lock) {
         Ok(_) => return Ok(None),
         Err(StoreError::Damaged { path, reason }) => format!("{}: {reason}", path.display()),
@@ -268,4 +268,17 @@ fn remove_id(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => sync_dir(dir),
     }
+}
+
+/// Locks the directory of a queue. Waits a second for that, as a running keeper tries from time to time to open the queue.
+fn lock_patiently(dir: &Path) -> Result<DirLock, StoreError> {
+    for _ in 0..20 {
+        match dir::lock(dir) {
+            Err(StoreError::InUse { .. }) => {
+                std::thread::sleep(std::time::Duration::from_millis(50))
+            }
+            locked => return locked,
+        }
+    }
+    dir::lock(dir)
 }

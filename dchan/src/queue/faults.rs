@@ -1,0 +1,121 @@
+//! The queues of a node that are damaged or cannot be opened.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::PathBuf,
+    time::{Duration, SystemTime},
+};
+
+use dchan_core::{JobCounts, Namespace, Node};
+use tokio::time::Instant;
+use tracing::error;
+
+use super::service::QueueStatus;
+
+/// The least time before a queue that did not open is tried again.
+const REOPEN_AFTER: Duration = Duration::from_secs(2);
+/// A queue that takes long to read waits so many times as long as that took.
+const REOPEN_FACTOR: u32 = 100;
+
+/// What is wrong with the queues of a node.
+#[derive(Default)]
+pub(super) struct Faults {
+    /// Queues on the disk that did not open.
+    closed: BTreeMap<Namespace, Closed>,
+    /// Why copies of these queues did not open.
+    pub(super) of_copies: BTreeMap<Namespace, String>,
+    /// The queues that have a fault in the metrics.
+    published: BTreeSet<Namespace>,
+}
+
+/// A queue that did not open.
+struct Closed {
+    reason: String,
+    dir: PathBuf,
+    /// When a file was last added to the directory or removed, as a salvage does.
+    modified: Option<SystemTime>,
+    next_attempt: Instant,
+}
+
+impl Faults {
+    /// Records that a queue did not open, after the time `took`. One without a directory has no jobs, and is no fault.
+    pub(super) fn on_failed(
+        &mut self,
+        name: Namespace,
+        dir: PathBuf,
+        reason: String,
+        took: Duration,
+    ) {
+        let next_attempt = Instant::now() + REOPEN_AFTER.max(took * REOPEN_FACTOR);
+        let mut closed = Closed { reason, dir, modified: None, next_attempt };
+        closed.modified = closed.modified_now();
+        if closed.dir.exists() {
+            self.closed.insert(name, closed);
+        }
+    }
+
+    /// Records that a queue is open. Returns whether it had failed to open before.
+    pub(super) fn on_opened(&mut self, name: &Namespace) -> bool {
+        self.closed.remove(name).is_some()
+    }
+
+    /// Why a queue did not open.
+    pub(super) fn reason(&self, name: &Namespace) -> Option<String> {
+        self.closed.get(name).map(|closed| closed.reason.clone())
+    }
+
+    /// As [`reason`](Self::reason), but `None` if the queue may be tried again.
+    pub(super) fn recent_reason(&self, name: &Namespace) -> Option<String> {
+        self.closed.get(name).filter(|closed| !closed.is_due()).map(|closed| closed.reason.clone())
+    }
+
+    /// The queues that may be tried again. Forgets those whose directory is gone.
+    pub(super) fn due(&mut self) -> Vec<Namespace> {
+        self.closed.retain(|_, closed| closed.dir.exists());
+        let due = self.closed.iter().filter(|(_, closed)| closed.is_due());
+        due.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The queues that did not open.
+    pub(super) fn status(&self) -> impl Iterator<Item = QueueStatus> {
+        self.closed.iter().map(|(name, closed)| QueueStatus {
+            name: name.clone(),
+            jobs: JobCounts::default(),
+            is_paused: false,
+            attempts: None,
+            fault: Some(closed.reason.clone()),
+            is_paused_everywhere: false,
+        })
+    }
+
+    /// Puts all faults into the metrics of the node, and logs new ones. `damaged`: those of open queues.
+    pub(super) fn publish(&mut self, node: &Node, damaged: Vec<(Namespace, String)>) {
+        let mut faults = self.of_copies.clone();
+        faults.extend(damaged);
+        faults
+            .extend(self.closed.iter().map(|(name, closed)| (name.clone(), closed.reason.clone())));
+        for name in std::mem::replace(&mut self.published, faults.keys().cloned().collect()) {
+            if !faults.contains_key(&name) {
+                node.set_queue_fault(&name, None);
+            }
+        }
+        for (name, fault) in faults {
+            if node.set_queue_fault(&name, Some(fault.clone())) {
+                let is_closed = self.closed.contains_key(&name);
+                let line = if is_closed { "cannot open a queue" } else { "a queue is damaged" };
+                error!(target: "dchan::queue::queues", queue = %name, error = fault, "{line}");
+            }
+        }
+    }
+}
+
+impl Closed {
+    fn is_due(&self) -> bool {
+        self.next_attempt <= Instant::now() || self.modified != self.modified_now()
+    }
+
+    fn modified_now(&self) -> Option<SystemTime> {
+        fs::metadata(&self.dir).and_then(|dir| dir.modified()).ok()
+    }
+}
