@@ -53,7 +53,7 @@ impl Queues {
             Request::Push(job) => answer_push(self.push_here(job).await, true),
             Request::Status => {
                 let mut all = self.status();
-                all.retain(|queue| queue.fault.is_none() || service != QUEUES);
+                all.retain(|queue| !queue.is_closed || service != QUEUES);
                 Answer::Status(all)
             }
             Request::Jobs { queue, state, after, most } => {
@@ -77,9 +77,13 @@ impl Queues {
             Request::ReadCopy { queue, home, job } => {
                 Answer::Copy(self.kept()?.read(queue, home, job).await)
             }
-            Request::Reconcile { queue, holder, copies } => {
-                self.reconcile(queue, holder, copies).await?;
-                Answer::Changed(0)
+            Request::Reconcile { queue, holder, copies, has_dropped_deleted } => {
+                match self.tombstone(&queue).filter(|_| !has_dropped_deleted) {
+                    Some(runs) => Answer::Deleted(runs),
+                    None => {
+                        self.reconcile(queue, holder, copies).await.map(|()| Answer::Changed(0))?
+                    }
+                }
             }
         })
     }
@@ -143,7 +147,7 @@ impl Queues {
         self.opened().await;
         let Some(home) = self.find_intact(&queue)? else { return Ok(0) };
         let changed = tokio::task::spawn_blocking(move || home.change(&change)).await;
-        changed.map_err(|error| error.to_string())
+        changed.map_err(|error| error.to_string())?
     }
 }
 
@@ -160,8 +164,8 @@ fn answer_push(pushed: Result<PushOutcome, Refusal>, is_current: bool) -> Answer
 
 impl Home {
     /// Makes a change. Returns how many jobs it concerns. Blocks.
-    fn change(&self, change: &QueueChange) -> usize {
-        match change {
+    fn change(&self, change: &QueueChange) -> Result<usize, String> {
+        Ok(match change {
             QueueChange::Retry(Some(job)) => self.retry(*job).into(),
             QueueChange::Retry(None) => self.store.restart_all(JobState::Failed),
             QueueChange::Discard(Some(job)) => self.discard(*job).into(),
@@ -174,9 +178,12 @@ impl Home {
                 self.change_by_reason(reason, *newest, |job| self.discard(job))
             }
             QueueChange::Pause | QueueChange::Resume => {
-                self.set_paused((*change == QueueChange::Pause).then_some(Pause::Everywhere));
+                let pause = (*change == QueueChange::Pause).then_some(Pause::Everywhere);
+                self.try_set_paused(pause).map_err(|error| {
+                    format!("the change holds only until the node is restarted, as it cannot be written down: {error}")
+                })?;
                 0
             }
-        }
+        })
     }
 }

@@ -64,7 +64,7 @@ impl QueueAt {
         Self { node: node.that_lets_stop(), at }
     }
 
-    /// All queues there: those that are open, and those with a [fault](QueueStatus::fault).
+    /// All queues there: those that are open, and those that [did not open](QueueStatus::is_closed).
     ///
     /// # Errors
     ///
@@ -173,7 +173,7 @@ impl QueueAt {
     /// All queues that are open there. Empty after an error, too, which is logged: prefer [`try_status`](Self::try_status).
     pub async fn status(&self) -> Vec<QueueStatus> {
         let mut queues = self.or_default(self.try_status().await);
-        queues.retain(|queue| queue.fault.is_none());
+        queues.retain(|queue| !queue.is_closed);
         queues
     }
 

@@ -85,6 +85,7 @@ impl Faults {
             is_paused: false,
             attempts: None,
             fault: Some(closed.reason.clone()),
+            is_closed: true,
             is_paused_everywhere: false,
         })
     }

@@ -3,12 +3,15 @@
 //! That the store lacks a job proves nothing: its directory may be new, salvaged or restored from a backup. So each opening of
 //! the queue that makes copies is a *run* with a random id, and each copy has a mark: the run, and the number of its job. The
 //! job is over only if the store descends from that run, and had got past that number when the run ended.
+//!
+//! The runs of a deleted queue stay in a *tombstone*, as a node with its copies may be down for any time.
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 
+use dchan_core::internal::files::create_dir;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -35,8 +38,9 @@ pub(super) struct History {
     runs: Mutex<Runs>,
 }
 
+/// What tells which jobs a store has had.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Runs {
+pub(super) struct Runs {
     /// The store is older than this file, so it may have copies without marks.
     is_inherited: bool,
     /// Each with the number of the first job after it, once it has ended.
@@ -51,12 +55,13 @@ impl CopyMark {
 }
 
 impl History {
-    /// Reads the history of a store that was just opened, and ends its last run. Blocks.
+    /// Reads the history of a store that was just opened, and ends its last run. A new store descends from the deleted one of
+    /// its name. Blocks.
     pub(super) fn open(dir: &Path, next_number: u64) -> Self {
-        let stored = fs::read(dir.join(FILE)).ok();
-        let stored = stored.and_then(|bytes| postcard::from_bytes::<Runs>(&bytes).ok());
+        let stored = Runs::read(&dir.join(FILE));
         let mut has_changed = stored.is_none() && next_number == 0;
-        let mut runs = stored.unwrap_or(Runs { is_inherited: next_number > 0, runs: Vec::new() });
+        let mut runs = (stored.or_else(|| Runs::of_deleted(dir)))
+            .unwrap_or(Runs { is_inherited: next_number > 0, runs: Vec::new() });
         if let Some((_, end @ None)) = runs.runs.last_mut() {
             (*end, has_changed) = (Some(next_number), true);
         }
@@ -86,18 +91,49 @@ impl History {
         CopyMark { run: self.run, number }
     }
 
-    /// Whether the store has had the job of a copy. Nodes of release 0.3 make and keep no marks.
+    /// See [`Runs::has_had`].
     pub(super) fn has_had(&self, copy: Option<CopyMark>) -> bool {
-        let runs = self.runs.lock();
-        let Some(CopyMark { run, number }) = copy else { return runs.is_inherited };
-        runs.runs.iter().any(|(known, end)| *known == run && end.is_none_or(|end| number < end))
+        self.runs.lock().has_had(copy)
+    }
+
+    /// Writes the tombstone of a store that is empty and about to be deleted, unless it has never made copies. Blocks.
+    pub(super) fn bury(&self, next_number: u64) -> io::Result<()> {
+        let mut runs = self.runs.lock().clone();
+        if runs.runs.is_empty() && !runs.is_inherited {
+            return Ok(());
+        }
+        runs.runs.iter_mut().for_each(|(_, end)| _ = end.get_or_insert(next_number));
+        let tombstone = tombstone_of(&self.dir).ok_or(io::ErrorKind::InvalidInput)?;
+        create_dir(&tombstone)?;
+        runs.write(&tombstone)
     }
 }
 
 impl Runs {
+    /// Those of the last queue that was deleted from this directory.
+    pub(super) fn of_deleted(dir: &Path) -> Option<Self> {
+        Self::read(&tombstone_of(dir)?.join(FILE))
+    }
+
+    /// Whether the store has had the job of a copy. Nodes of release 0.3 make and keep no marks.
+    pub(super) fn has_had(&self, copy: Option<CopyMark>) -> bool {
+        let Some(CopyMark { run, number }) = copy else { return self.is_inherited };
+        self.runs.iter().any(|(known, end)| *known == run && end.is_none_or(|end| number < end))
+    }
+
+    /// `None` if the file is missing or damaged: the jobs of all copies count as missing then, which loses none.
+    fn read(file: &Path) -> Option<Self> {
+        postcard::from_bytes(&fs::read(file).ok()?).ok()
+    }
+
     fn write(&self, dir: &Path) -> io::Result<()> {
         write_file(dir, FILE, &postcard::to_allocvec(self).map_err(io::Error::other)?)
     }
+}
+
+/// The directory of the tombstone for `queues/NAME`: `deleted-queues/NAME`.
+fn tombstone_of(dir: &Path) -> Option<PathBuf> {
+    Some(dir.parent()?.with_file_name("deleted-queues").join(dir.file_name()?))
 }
 
 #[cfg(test)]

@@ -187,7 +187,8 @@ impl Home {
             jobs: self.counts(),
             is_paused: self.is_paused(),
             attempts: Some(self.settings().most()),
-            fault: None,
+            fault: self.store.fault().map(|fault| fault.to_string()),
+            is_closed: false,
             is_paused_everywhere: *self.pause.lock() == Some(Pause::Everywhere),
         }
     }
@@ -252,21 +253,24 @@ impl Home {
 
     /// Pauses the queue or ends that. A failure to write it down is logged: it holds until the process ends.
     pub(super) fn set_paused(&self, pause: Option<Pause>) {
-        let mut now = self.pause.lock();
-        let pause = pause.and(pause.max(*now));
-        if std::mem::replace(&mut *now, pause) == pause {
-            return;
+        if let Err(error) = self.try_set_paused(pause) {
+            warn!(queue = %self.name, %error, "cannot write down whether the queue is paused: after a restart it is as before");
         }
-        self.is_paused.store(pause.is_some(), Ordering::SeqCst);
-        let written = match pause {
+    }
+
+    /// As [`set_paused`](Self::set_paused), but returns the failure.
+    pub(super) fn try_set_paused(&self, pause: Option<Pause>) -> io::Result<()> {
+        let mut now = self.pause.lock();
+        *now = pause.and(pause.max(*now));
+        self.is_paused.store(now.is_some(), Ordering::SeqCst);
+        self.changed.notify_one();
+        match *now {
+            // The file decides, as an earlier write may have failed.
+            pause if pause == read_pause(&self.dir) => Ok(()),
             Some(Pause::Here) => write_file(&self.dir, PAUSED, &[]),
             Some(Pause::Everywhere) => write_file(&self.dir, PAUSED, EVERYWHERE),
             None => remove(&self.dir, PAUSED),
-        };
-        if let Err(error) = written {
-            warn!(queue = %self.name, %error, "cannot write down whether the queue is paused: after a restart it is as before");
         }
-        self.changed.notify_one();
     }
 
     pub(super) fn is_paused(&self) -> bool {

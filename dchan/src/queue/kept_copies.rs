@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tracing::warn;
 
 use super::{
-    history::CopyMark,
+    history::{CopyMark, Runs},
     home::{Unstored, split_headers, with_headers},
     open::{dir_of, name_of},
     push::Refusal,
@@ -182,6 +182,20 @@ impl KeptCopies {
         let stores = std::mem::take(&mut *self.stores.lock().await);
         for store in stores.values() {
             store.close().await;
+        }
+    }
+}
+
+/// Removes the copies of the jobs that were deleted with their queue, which had these runs.
+pub(super) fn drop_deleted(store: &Store, runs: &Runs) {
+    for state in [State::Delayed, State::Waiting] {
+        let mut last = None;
+        while let page = store.list(state, last, PAGE)
+            && let Some(end) = page.last()
+        {
+            last = Some(end.number);
+            let deleted = page.iter().filter(|copy| runs.has_had(Label::of(copy).mark));
+            store.finish(&deleted.map(|copy| copy.id).collect::<Vec<_>>());
         }
     }
 }

@@ -12,7 +12,8 @@ use super::{JobState, Place, home::Unstored, store::StoreError};
 pub struct Push<T> {
     place: Place,
     job: T,
-    id: JobId,
+    /// `None`: a random one.
+    id: Option<JobId>,
     headers: Headers,
     delay: Duration,
     unique: Option<Box<str>>,
@@ -142,8 +143,14 @@ impl<T> fmt::Debug for Push<T> {
 
 impl<T> Push<T> {
     pub(super) fn new(place: Place, job: T) -> Self {
-        let id = JobId(fastrand::u128(..));
-        Self { place, job, id, headers: Headers::default(), delay: Duration::ZERO, unique: None }
+        Self {
+            place,
+            job,
+            id: None,
+            headers: Headers::default(),
+            delay: Duration::ZERO,
+            unique: None,
+        }
     }
 
     /// Lets no worker have the job before `delay` is over. The time runs while this process does not; after a restart nobody
@@ -167,7 +174,7 @@ impl<T> Push<T> {
     /// while this queue has one with the id, nor within 10 s after another node has stored one for this node. Other queues
     /// have ids of their own. [`with_outcome`](Self::with_outcome) tells whether the job was added.
     pub fn id(mut self, id: JobId) -> Self {
-        self.id = id;
+        self.id = Some(id);
         self
     }
 
@@ -203,6 +210,7 @@ impl<T: Serialize + Send + 'static> Push<T> {
     /// If the future is dropped, the job may have been added or not.
     pub async fn with_outcome(self) -> Result<PushOutcome, PushError<T>> {
         let Self { place, job, id, mut headers, delay, unique } = self;
+        let (is_random, id) = (id.is_none(), id.unwrap_or_else(|| JobId(fastrand::u128(..))));
         headers.check().map_err(PushError::Headers)?;
         let message = match StoredMessage::new(&job) {
             Ok(message) => message,
@@ -215,7 +223,12 @@ impl<T: Serialize + Send + 'static> Push<T> {
             Place::Elsewhere(keepers) => keepers.push(unstored).await,
         };
         span.end(pushed.as_ref().err().map(Refusal::kind));
-        pushed.map_err(|refusal| match refusal {
+        // Only this push can have added a job with a random id, however late its repeat was.
+        let own = |outcome: PushOutcome| match is_random && outcome.id() == id {
+            true => PushOutcome::Added(id),
+            false => outcome,
+        };
+        pushed.map(own).map_err(|refusal| match refusal {
             Refusal::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
             Refusal::Disk(reason) => PushError::Disk { job, reason },
             Refusal::NoKeeper(reason) => PushError::NoKeeper { job, reason },

@@ -26,6 +26,7 @@ use super::{
     at::nodes_with_queues,
     faults::Faults,
     feeder::Feeder,
+    history::Runs,
     home::{Home, Pause},
     keeper::{FOR_ALL, Keepers, QUEUES_TAG},
     kept_copies::KeptCopies,
@@ -275,6 +276,11 @@ impl Queues {
         }
     }
 
+    /// The runs of a queue that was deleted here, unless it exists again.
+    pub(super) fn tombstone(&self, name: &Namespace) -> Option<Runs> {
+        Runs::of_deleted(&self.dir_of(name).ok().filter(|dir| !dir.exists())?)
+    }
+
     // ---- faults ----
 
     /// Starts the task that keeps the faults in the metrics up to date, unless it runs. A keeper also tries again to open what
@@ -398,7 +404,7 @@ impl Queues {
         let jobs = tokio::task::spawn_blocking(move || emptied.discard_all(None)).await;
         let jobs = jobs.map_err(|error| error.to_string())?;
         if home.settings().copies() > 0 {
-            // Copies that outlived the queue would bring their jobs back.
+            // Otherwise the copies would stay until this node is restarted, and be taken over if it is lost before.
             for holder in home.copies.others() {
                 home.agree_with(holder).await.map_err(|error| {
                     format!("its {jobs} jobs are discarded, but the queue stays, as node {holder} may have copies: {error}")
@@ -408,8 +414,13 @@ impl Queues {
         self.open.lock().remove(&name);
         home.close_for_deletion();
         home.closed().await;
-        let deleted = tokio::task::spawn_blocking(move || Store::delete(&dir)).await;
-        deleted.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let deleting = tokio::task::spawn_blocking(move || {
+            let buried = home.copies.history.bury(home.store.next_number());
+            buried
+                .map_err(|error| format!("cannot write down that the queue is deleted: {error}"))?;
+            Store::delete(&dir).map_err(|error| error.to_string())
+        });
+        deleting.await.map_err(|error| error.to_string())??;
         info!(queue = %name, jobs, "queue deleted");
         Ok(jobs)
     }

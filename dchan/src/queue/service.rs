@@ -10,7 +10,7 @@ use dchan_core::{CallError, Headers, JobCounts, JobId, Namespace, Node, NodeId, 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    history::CopyMark,
+    history::{CopyMark, Runs},
     home::Unstored,
     info::{JobState, QueueJob},
     open::Settings,
@@ -76,6 +76,8 @@ pub(super) enum Request {
         queue: Namespace,
         holder: NodeId,
         copies: usize,
+        /// The holder has removed the copies that [`Answer::Deleted`] has named, and has more.
+        has_dropped_deleted: bool,
     },
 }
 
@@ -101,6 +103,8 @@ pub(super) enum Answer {
     Copy(Option<Pushed>),
     /// Why the request was not carried out.
     Refused(String),
+    /// The queue was deleted, with the jobs of these runs.
+    Deleted(Runs),
 }
 
 /// A copy of a job for the disk of another node.
@@ -158,10 +162,13 @@ pub struct QueueStatus {
     /// How many times workers may begin a job. `None` if the node is of release 0.3, or the queue is not open.
     #[serde(default)]
     pub attempts: Option<u32>,
-    /// Why the queue is not open: its jobs are neither counted nor given to workers. Only
-    /// [`try_status`](super::QueueAt::try_status) returns such queues.
+    /// Why the queue is damaged, or did not open.
     #[serde(default)]
     pub fault: Option<String>,
+    /// The queue did not open, so its jobs are neither counted nor given to workers. Only
+    /// [`try_status`](super::QueueAt::try_status) returns such queues.
+    #[serde(default)]
+    pub is_closed: bool,
     /// The pause is for all nodes, so one that gets the queue later is paused, too.
     #[serde(default)]
     pub(super) is_paused_everywhere: bool,

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::{
-    kept_copies::{Orphan, PAGE, TAKEN, read_copy},
+    kept_copies::{Orphan, PAGE, TAKEN, drop_deleted, read_copy},
     open::{OpenQueueError, Settings},
     queues::Queues,
     reconcile::PATIENCE,
@@ -71,14 +71,18 @@ impl Queues {
 
     /// Tells a home that this node has copies of its jobs: it may have lost the queue. Returns whether it has heard that.
     async fn remind(&self, queue: Namespace, home: NodeId, store: &Store) -> bool {
-        let mut kept = [State::Waiting, State::Delayed]
-            .into_iter()
-            .flat_map(|state| store.list(state, None, 1));
-        let Some(copy) = kept.find_map(|copy| read_copy(store, &copy)) else { return false };
-        let request =
-            Request::Reconcile { queue, holder: self.node().id(), copies: copy.holders.len() };
-        let answer = ask_only(self.node(), home, OPERATIONS, request, PATIENCE).await;
-        matches!(answer, Ok(Answer::Changed(_)))
+        for has_dropped_deleted in [false, true] {
+            let states = [State::Waiting, State::Delayed].into_iter();
+            let mut kept = states.flat_map(|state| store.list(state, None, 1));
+            let Some(copy) = kept.find_map(|copy| read_copy(store, &copy)) else { break };
+            let (queue, holder, copies) = (queue.clone(), self.node().id(), copy.holders.len());
+            let request = Request::Reconcile { queue, holder, copies, has_dropped_deleted };
+            match ask_only(self.node(), home, OPERATIONS, request, PATIENCE).await {
+                Ok(Answer::Deleted(runs)) => drop_deleted(store, &runs),
+                answer => return matches!(answer, Ok(Answer::Changed(_))),
+            }
+        }
+        false
     }
 
     /// Takes over the jobs of which it is this node's turn, as their home has been `away` for so long.

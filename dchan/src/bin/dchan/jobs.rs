@@ -4,16 +4,19 @@ use std::{collections::BTreeMap, time::SystemTime};
 
 use anyhow::anyhow;
 use dchan::{
-    JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueError, QueueJob, QueueStatus,
+    Founder, JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueError, QueueJob,
+    QueueStatus,
 };
 use futures::future::join_all;
 use serde::Serialize;
+use tracing::warn;
 
 use crate::{
     args::{Discarded, JobsArgs, ShownState, WhichJobs},
     escape::{Escaped, Excerpt, Quoted},
     exit::{Exit, Failure},
     json::Text,
+    log::TARGET,
     node::{shut_down, start},
     output::write_to_stdout,
     stop::Stop,
@@ -42,6 +45,8 @@ struct Asking<'a> {
     addrs: BTreeMap<NodeId, String>,
     /// The first error of each node.
     errors: BTreeMap<NodeId, QueueError>,
+    /// What else makes the result incomplete: damaged queues, and founders that miss a change.
+    faults: Vec<String>,
 }
 
 /// A queue on one node.
@@ -82,12 +87,13 @@ impl<'a> Asking<'a> {
     fn new(node: &'a Node) -> Self {
         let view = node.view().borrow().clone();
         let addrs = view.nodes.iter().map(|(id, entry)| (*id, entry.addr.to_string())).collect();
-        Self { node, addrs, errors: BTreeMap::new() }
+        Self { node, addrs, errors: BTreeMap::new(), faults: Vec::new() }
     }
 
     /// Makes the changes that the arguments ask for, and returns what is to be shown.
     async fn show(&mut self, args: &JobsArgs) -> Result<String, Failure> {
         let found = self.find(args.queue.as_ref()).await;
+        self.note_founders_down(args).await;
         let Some(queue) = &args.queue else { return Ok(self.overview(&found, args.json)) };
         if found.is_empty() {
             let error = anyhow!("no node has a queue {}", Quoted(queue.as_str()));
@@ -115,7 +121,7 @@ impl<'a> Asking<'a> {
         Ok(text)
     }
 
-    /// Finds open queues: all, or those with this name. One that is not open is an error of its node.
+    /// Finds open queues: all, or those with this name. Notes those that are damaged or not open.
     async fn find(&mut self, queue: Option<&Namespace>) -> Vec<Found> {
         let node = self.node;
         let ask = async |id| (id, node.queues_at(id).try_status().await);
@@ -123,13 +129,12 @@ impl<'a> Asking<'a> {
         for (id, queues) in join_all(node.nodes_with_queues().into_iter().map(ask)).await {
             let queues = self.note(id, queues).unwrap_or_default().into_iter();
             for status in queues.filter(|status| queue.is_none_or(|name| status.name == *name)) {
-                match &status.fault {
-                    None => found.push(Found { node: id, addr: self.addr(id), status }),
-                    Some(fault) => {
-                        let name = Quoted(status.name.as_str());
-                        let reason = format!("its queue {name} is not open: {fault}");
-                        self.errors.entry(id).or_insert(QueueError::Refused(reason));
-                    }
+                if let Some(fault) = &status.fault {
+                    let (addr, name) = (self.addr(id), Quoted(status.name.as_str()));
+                    self.faults.push(format!("node {addr}: queue {name}: {}", Escaped(fault)));
+                }
+                if !status.is_closed {
+                    found.push(Found { node: id, addr: self.addr(id), status });
                 }
             }
         }
@@ -137,9 +142,31 @@ impl<'a> Asking<'a> {
         found
     }
 
+    /// Tells of founders that have left the view, as most founders keep queues. Of other nodes nothing is known then.
+    async fn note_founders_down(&mut self, args: &JobsArgs) {
+        let is_for_one_job =
+            |change| matches!(change, QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)));
+        let is_for_all = args.delete || change(args).is_some_and(|change| !is_for_one_job(change));
+        // A membership without votes has none.
+        let founders = self.node.founders().await.unwrap_or_default();
+        for Founder { addr, .. } in founders.into_iter().filter(|founder| !founder.listed) {
+            if is_for_all {
+                self.faults.push(format!(
+                    "the founder {addr} is down: if it keeps queues, repeat this when it is back"
+                ));
+            } else {
+                warn!(target: TARGET, "the founder {addr} is down: if it keeps queues, their jobs are left out");
+            }
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.errors.is_empty() && self.faults.is_empty()
+    }
+
     fn overview(&self, found: &[Found], as_json: bool) -> String {
         match found {
-            [] if !as_json && !self.errors.is_empty() => String::new(),
+            [] if !as_json && !self.is_complete() => String::new(),
             found => overview(found, as_json),
         }
     }
@@ -210,7 +237,7 @@ impl<'a> Asking<'a> {
 
     /// Says what was done, and whether that holds for all nodes.
     fn line(&self, done: &str) -> String {
-        if self.errors.is_empty() {
+        if self.is_complete() {
             format!("{done}\n")
         } else {
             format!("{done}, but not on all nodes\n")
@@ -234,7 +261,7 @@ impl<'a> Asking<'a> {
             }
             error => format!("node {}: {}", self.addr(*node), Escaped(&error.to_string())),
         };
-        let lines: Vec<_> = self.errors.iter().map(said).collect();
+        let lines: Vec<_> = self.errors.iter().map(said).chain(self.faults.clone()).collect();
         (!lines.is_empty()).then(|| Failure::new(Exit::Broken, anyhow!(lines.join("\nerror: "))))
     }
 }

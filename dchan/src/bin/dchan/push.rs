@@ -48,6 +48,9 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
             return Err(Failure::new(Exit::Start, error));
         }
     };
+    if has_disk(&node) {
+        warn!(target: TARGET, "the jobs go into this command's own data directory, and run only while a node has it open: start `dchan node` with it afterwards, or push without one");
+    }
     info!(target: TARGET, addr = %node.addr(), queue = %args.queue, "ready");
     let source = Source::new(args.files.clone(), args.null);
     let counts = Arc::new(InputCounts::default());
@@ -74,8 +77,9 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     shut_down(node).await;
     let Pushing { pushed, known, .. } = pushing;
     let returned = counts.read.load(Ordering::Relaxed).saturating_sub(pushed + known);
-    if done.is_err() || returned > 0 {
-        stderr::print(&pushing.account());
+    let account = pushing.account();
+    if !account.is_empty() {
+        stderr::print(&account);
     }
     stderr::print_last(&format!("pushed={pushed} known={known} returned={returned}\n"));
     match done {
@@ -98,12 +102,14 @@ async fn open(node: &Node, args: &PushArgs) -> Result<Queue<Payload>, OpenQueueE
     args.copies.into_iter().fold(opening, |opening, copies| opening.copies(copies)).await
 }
 
+/// Whether the node stores its jobs itself.
+fn has_disk(node: &Node) -> bool {
+    node.nodes_with_queues().contains(&node.id())
+}
+
 /// Warns if `attempts` changes those of jobs that are in the queue already.
 async fn warn_of_other_attempts(node: &Node, queue: &Queue<Payload>, attempts: u32) {
-    let mut homes = node.nodes_with_queues();
-    if homes.contains(&node.id()) {
-        homes = vec![node.id()];
-    }
+    let homes = if has_disk(node) { vec![node.id()] } else { node.nodes_with_queues() };
     // A keeper that does not answer gets no job either.
     let ask = async |at| timeout(STATUS_TIMEOUT, node.queues_at(at).try_status()).await.ok()?.ok();
     let all = join_all(homes.into_iter().map(ask)).await.into_iter().flatten().flatten();

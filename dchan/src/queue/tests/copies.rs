@@ -140,3 +140,27 @@ async fn pushes_leave_room_for_their_copies_and_a_deleted_queue_leaves_none() {
     assert_eq!(web.queues_at(NodeId(1)).delete(&name("q")).await, Ok(at_first));
     assert_eq!([copies(&keepers[1], 1).await, copies(&keepers[2], 1).await], [[]; 2]);
 }
+
+#[tokio::test]
+async fn a_queue_that_is_deleted_while_a_holder_is_down_does_not_come_back() {
+    for is_used_again in [false, true] {
+        let rig = Rig::new();
+        let (home, holder, web) =
+            (rig.keeper(1).await, rig.keeper(2).await, rig.without_disk(9).await);
+        push(&home, 0..10).await;
+        holder.shutdown().await.unwrap();
+        // Its program has opened the queue.
+        home.shutdown().await.unwrap();
+        let home = rig.keeper(1).await;
+        assert_eq!(web.queues_at(home.id()).delete(&name("q")).await, Ok(10));
+        let holder = rig.keeper(2).await;
+        let again = u32::from(is_used_again);
+        if is_used_again {
+            push(&home, 10..11).await;
+        }
+        let are_gone = async || copies(&holder, 1).await.len() == again as usize;
+        until("the old copies are gone", are_gone).await;
+        assert_eq!(counts(&home, "q").waiting, again as usize);
+        assert_eq!(rig.dir(1).join("queues/q").exists(), is_used_again);
+    }
+}

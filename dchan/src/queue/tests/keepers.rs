@@ -231,3 +231,17 @@ async fn the_beginning_of_a_large_job_is_shown() {
         assert_eq!(there.excerpt(queue.name(), id).await, Ok(Some(shown)));
     }
 }
+
+#[tokio::test]
+async fn a_pause_that_cannot_be_written_down_is_an_error() {
+    let rig = Rig::new();
+    let keeper = rig.keeper(1).await;
+    let (queue, there) = (keeper.queue::<u32>("q").await.unwrap(), keeper.queues_at(keeper.id()));
+    let in_the_way = rig.dir(1).join("queues/q/paused");
+    std::fs::create_dir(&in_the_way).unwrap();
+    let paused = there.try_change(queue.name(), QueueChange::Pause).await;
+    assert!(matches!(paused, Err(QueueError::Refused(_))) && queue.is_paused(), "{paused:?}");
+    std::fs::remove_dir(&in_the_way).unwrap();
+    assert_eq!(there.try_change(queue.name(), QueueChange::Pause).await, Ok(0));
+    assert!(in_the_way.is_file());
+}

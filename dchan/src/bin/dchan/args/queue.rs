@@ -18,10 +18,10 @@ pub(crate) struct PushArgs {
     /// Push nothing while a job with this key is in the queue
     #[arg(long, value_name = "KEY")]
     pub(crate) unique: Option<String>,
-    /// How many times workers may begin a job, for all jobs of the queue: 1 to 15 [default: 15, or as the last one who set it]
+    /// How many times workers may begin a job, 1 to 15, also those that wait at the same keeper. Give it with each push [default: 15, or as last set at that keeper]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=15))]
     pub(crate) attempts: Option<u8>,
-    /// Have so many other nodes store each job, which go on if the first one is lost [default: 0, or as the last one who set it]
+    /// Have so many other nodes store each job, which go on if the first one is lost. Give it with each push [default: 0, or as last set at that keeper]
     #[arg(long, value_name = "N")]
     pub(crate) copies: Option<usize>,
     /// Add a header to each job: a text that its worker finds by the key. May be given several times
