@@ -1,9 +1,17 @@
+use std::time::Duration;
+
 use anyhow::Context;
 use dchan::{Headers, Node, Receipt, Receiver, Sender, Server, ShutdownError};
-use tokio::sync::oneshot;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
 
 use super::incoming::Incoming;
 use crate::{Msg, Side, node};
+
+/// How long the last messages may take to be settled.
+const SETTLED_WITHIN: Duration = Duration::from_secs(60);
 
 /// One end of a channel: a node, and what it has opened.
 pub(crate) struct End {
@@ -82,6 +90,11 @@ impl Side for End {
     async fn end(self) -> anyhow::Result<()> {
         if let Some(sender) = self.sender {
             sender.flush().await?;
+            // That has not waited for a receiver that may miss copies.
+            let deadline = Instant::now() + SETTLED_WITHIN;
+            while sender.ledger().in_flight > 0 && Instant::now() < deadline {
+                sleep(Duration::from_millis(10)).await;
+            }
             let ledger = sender.ledger();
             // A receiver that may miss copies may also leave before it has taken them. The driver counts the others.
             let done = ledger.taken + ledger.dropped.left;
