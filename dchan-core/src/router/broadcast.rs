@@ -247,7 +247,8 @@ impl Route {
 
     /// Records that the lane has accepted a copy of the last broadcast. The caller holds the lock of the router's state.
     fn on_copied(&self, mark: CopyMark) {
-        let is_first = self.ahead().next_copy.swap(mark.number + 1, Ordering::Relaxed) == 0;
+        let is_first = self.ahead().next_copy.load(Ordering::Relaxed) == 0;
+        self.ahead().next_copy.store(mark.number + 1, Ordering::Relaxed);
         self.ahead().has_missed.store(false, Ordering::Release);
         if is_first && let Self::Remote(lane) = self {
             lane.peer().inspect(|peer| peer.watch_port());

@@ -63,7 +63,11 @@ impl ReceiptCell {
 
     /// The node's own entry with this key, which begins with `dchan.`: set by the node that has sent the message.
     pub(crate) fn node_entry(&self, key: &str) -> Option<String> {
-        self.node_entries.get()?.lock().get(key).map(String::from)
+        self.read_node_entry(key, |value| value.into())
+    }
+
+    fn read_node_entry<R>(&self, key: &str, read: impl FnOnce(&str) -> R) -> Option<R> {
+        self.node_entries.get()?.lock().get(key).map(read)
     }
 
     /// Adds an entry of the node to the message, unless it has one with this key. It goes with the message to any
@@ -79,7 +83,7 @@ impl ReceiptCell {
 
     /// The id that the job has had since its first attempt. `None` during that.
     pub(crate) fn job(&self) -> Option<JobId> {
-        self.node_entry(JOB)?.parse().ok()
+        self.read_node_entry(JOB, str::parse)?.ok()
     }
 
     /// Sets the id of the job, unless it has one from an earlier attempt.
@@ -95,12 +99,12 @@ impl ReceiptCell {
     /// The number that tells a job of a queue from earlier and later ones with its id. The outer `None`: no queue keeps
     /// the job. The inner one: its queue has given it none.
     pub(crate) fn stamp(&self) -> Option<Option<u64>> {
-        self.node_entry(QUEUED).map(|stamp| u64::from_str_radix(&stamp, 16).ok())
+        self.read_node_entry(QUEUED, |stamp| u64::from_str_radix(stamp, 16).ok())
     }
 
     /// Whether a queue keeps the job until it is done.
     pub(crate) fn is_queued(&self) -> bool {
-        self.node_entry(QUEUED).is_some()
+        self.stamp().is_some()
     }
 
     /// Copies the headers and the id of a job to this receipt, which is that of its dead letter.

@@ -31,7 +31,11 @@ pub(crate) struct ViewSync {
     /// The version with the newest receiver of this node.
     opened: AtomicU64,
     /// The version that all routers have.
-    applied: watch::Sender<Version>,
+    applied: AtomicU64,
+    /// The same, for those that wait.
+    changes: watch::Sender<Version>,
+    /// The highest version that a peer has named. While the routers have it, a broadcast takes no lock here.
+    highest_required: AtomicU64,
     required: Mutex<BTreeMap<NodeId, Required>>,
 }
 
@@ -95,17 +99,23 @@ impl ViewSync {
         if version > known.newest.version {
             known.newest = new;
         }
+        self.highest_required.fetch_max(version.0, SeqCst);
     }
 
     /// Records that all routers have lanes to the receivers of this version.
     pub(crate) fn on_applied(&self, version: Version) {
-        self.applied.send_replace(version);
+        self.applied.store(version.0, SeqCst);
+        self.changes.send_replace(version);
     }
 
     /// The version that a broadcast which begins now must wait for. `None` if the routers have it. `current`: the version
     /// of this node's view.
     pub(crate) fn awaited(&self, current: Version) -> Option<AwaitedView> {
-        let (applied, mut required) = (self.applied(), self.required.lock());
+        let applied = self.applied();
+        if current.0.max(self.highest_required.load(SeqCst)) <= applied.0 {
+            return None;
+        }
+        let mut required = self.required.lock();
         required.retain(|_, known| known.advance(applied));
         let named = required.values().filter(|known| !known.is_overdue()).map(|known| known.newest);
         named.chain((current > applied).then(|| AwaitedView::new(current))).max()
@@ -113,12 +123,12 @@ impl ViewSync {
 
     /// Waits until the routers have this version. Returns `false` if its deadline passes before.
     pub(crate) async fn wait_for(&self, awaited: AwaitedView) -> bool {
-        let mut applied = self.applied.subscribe();
+        let mut applied = self.changes.subscribe();
         let applied = applied.wait_for(|version| *version >= awaited.version);
         timeout_at(awaited.deadline, applied).await.is_ok()
     }
 
     fn applied(&self) -> Version {
-        *self.applied.borrow()
+        Version(self.applied.load(SeqCst))
     }
 }
