@@ -111,7 +111,8 @@ impl Node {
     }
 
     /// Changes the queue with that name on all nodes that may have it, at the same time, as `dchan jobs` does. Returns for
-    /// each of them how many jobs that concerns, or why it has not confirmed the change.
+    /// each of them how many jobs that concerns, or why it has not confirmed the change. Of the nodes that have left the
+    /// membership view, only founders are in the result. A pause makes the queue on keepers that lack it.
     ///
     /// # Cancel safety
     ///

@@ -435,3 +435,29 @@ async fn a_job_that_workers_cannot_read_is_a_trouble_until_one_can() {
     has(&queue, [0; 4]).await;
     assert!(cluster.node(2).overview().next().await.troubles.is_empty());
 }
+
+#[cfg(all(feature = "grpc", feature = "raft"))]
+#[tokio::test]
+async fn a_founder_that_is_down_is_an_error_of_a_change_of_the_whole_queue() {
+    use dchan::{FounderChange, Node, QueueChange, QueueError};
+
+    let dir = tempfile::tempdir().unwrap();
+    let keeper =
+        |at: &str| Node::builder("127.0.0.1:0").data_dir(dir.path().join(at)).keep_queues();
+    let first = keeper("a").start().await.unwrap();
+    let mut others = Vec::new();
+    for at in ["b", "c"] {
+        others.push(keeper(at).peers([first.addr()]).join().start().await.unwrap());
+        let added = others.last().unwrap().addr().clone();
+        first.change_founders(FounderChange::add(added)).await.unwrap();
+    }
+    let (queue, down) = (first.queue::<u32>("q").await.unwrap(), others.pop().unwrap());
+    let id = down.id();
+    down.shutdown().await.unwrap();
+    soon("it has left", first.view().clone().wait_for(|view| !view.nodes.contains_key(&id)))
+        .await
+        .unwrap();
+    let mut made = first.change_queue(queue.name(), QueueChange::Pause).await;
+    made.retain(|(_, made)| made.is_err());
+    assert_eq!(made, [(id, Err(QueueError::FounderDown))]);
+}

@@ -83,13 +83,13 @@ impl Node {
         let out_of_reach = || CallError::Busy { name: format!("node {to}"), within: silence };
         let no_service = || match inner.peers.silence_of(to) {
             _ if inner.is_closing() => CallError::NodeStopped { may_have_run: false },
-            Duration::ZERO => no_server(to),
+            Duration::ZERO if inner.peers.may_live(to, process) => no_server(to),
             // The lane was given up, which does not show that the node lacks the service.
             _ => out_of_reach(),
         };
         tokio::select! {
             biased;
-            () = inner.peers.replaced_or_gone(to, process) => return Err(out_of_reach()),
+            () = inner.peers.found_gone(to, process) => return Err(out_of_reach()),
             answered = client.wait_for_servers(1) => answered.map_err(|_| no_service())?,
             () = sleep(silence) => return Err(out_of_reach()),
         }

@@ -90,6 +90,16 @@ impl Peers {
         self.until(|| process != self.shared.me.boot && peer().is_some_and(is_gone)).await;
     }
 
+    /// Waits until this very process is presumed gone. Unlike [`replaced_or_gone`](Self::replaced_or_gone), it goes on
+    /// waiting if this node knows only an earlier process of the node.
+    pub(crate) async fn found_gone(&self, node: NodeId, process: Boot) {
+        let is_gone = |peer: Arc<Peer>| {
+            peer.info().is_some_and(|info| info.boot == process) && peer.is_presumed_gone()
+        };
+        let peer = || self.map.lock().get(&node).cloned();
+        self.until(|| peer().is_some_and(is_gone)).await;
+    }
+
     /// Waits until a process no longer [may live](Self::may_live).
     pub(crate) async fn presumed_gone(&self, node: NodeId, process: Boot) {
         self.until(|| !self.may_live(node, process)).await;

@@ -39,6 +39,9 @@ pub enum QueueError {
     /// The node is of an earlier release, which does not know the request.
     #[error("it runs an earlier release of dchan, which cannot do that")]
     Unsupported,
+    /// The node is a founder that has left the membership view. If it keeps queues, it misses the change.
+    #[error("it is a founder that is down: if it keeps queues, repeat this when it is back")]
+    FounderDown,
 }
 
 /// The nodes that may have queues on their disk.
@@ -49,13 +52,20 @@ pub(crate) fn nodes_with_queues(node: &Node) -> Vec<NodeId> {
 }
 
 /// Changes a queue on all nodes that may have it, at the same time. Returns how many jobs that concerns on each.
+/// Founders that are down are errors, as most founders keep queues, unless the change is for a single job.
 pub(crate) async fn change_everywhere(
     node: &Node,
     queue: &Namespace,
     change: &QueueChange,
 ) -> Vec<(NodeId, Result<usize, QueueError>)> {
     let ask = async |at| (at, QueueAt::new(node, at).try_change(queue, change.clone()).await);
-    join_all(nodes_with_queues(node).into_iter().map(ask)).await
+    // A membership without votes has none.
+    let mut down = node.founders().await.unwrap_or_default();
+    let is_for_one = matches!(change, QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)));
+    down.retain(|founder| !founder.listed && !is_for_one);
+    let mut all = join_all(nodes_with_queues(node).into_iter().map(ask)).await;
+    all.extend(down.iter().map(|founder| (founder.id, Err(QueueError::FounderDown))));
+    all
 }
 
 impl QueueAt {

@@ -4,8 +4,7 @@ use std::{collections::BTreeMap, time::SystemTime};
 
 use anyhow::anyhow;
 use dchan::{
-    Founder, JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueError, QueueJob,
-    QueueStatus,
+    JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueError, QueueJob, QueueStatus,
 };
 use futures::future::join_all;
 use serde::Serialize;
@@ -45,7 +44,7 @@ struct Asking<'a> {
     addrs: BTreeMap<NodeId, String>,
     /// The first error of each node.
     errors: BTreeMap<NodeId, QueueError>,
-    /// What else makes the result incomplete: damaged queues, and founders that miss a change.
+    /// The queues that are damaged or not open.
     faults: Vec<String>,
 }
 
@@ -93,7 +92,14 @@ impl<'a> Asking<'a> {
     /// Makes the changes that the arguments ask for, and returns what is to be shown.
     async fn show(&mut self, args: &JobsArgs) -> Result<String, Failure> {
         let found = self.find(args.queue.as_ref()).await;
-        self.note_founders_down(args).await;
+        let down = self.founders_down().await;
+        if args.delete {
+            self.errors.extend(down.iter().map(|founder| (*founder, QueueError::FounderDown)));
+        } else if change(args).is_none() || found.is_empty() {
+            for addr in down.into_iter().map(|founder| self.addr(founder)) {
+                warn!(target: TARGET, "the founder {addr} is down: if it keeps queues, their jobs are left out");
+            }
+        }
         let Some(queue) = &args.queue else { return Ok(self.overview(&found, args.json)) };
         if found.is_empty() {
             let error = anyhow!("no node has a queue {}", Quoted(queue.as_str()));
@@ -142,22 +148,12 @@ impl<'a> Asking<'a> {
         found
     }
 
-    /// Tells of founders that have left the view, as most founders keep queues. Of other nodes nothing is known then.
-    async fn note_founders_down(&mut self, args: &JobsArgs) {
-        let is_for_one_job =
-            |change| matches!(change, QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)));
-        let is_for_all = args.delete || change(args).is_some_and(|change| !is_for_one_job(change));
+    /// The founders that have left the view. Most founders keep queues, and of other nodes nothing is known then.
+    async fn founders_down(&mut self) -> Vec<NodeId> {
         // A membership without votes has none.
         let founders = self.node.founders().await.unwrap_or_default();
-        for Founder { addr, .. } in founders.into_iter().filter(|founder| !founder.listed) {
-            if is_for_all {
-                self.faults.push(format!(
-                    "the founder {addr} is down: if it keeps queues, repeat this when it is back"
-                ));
-            } else {
-                warn!(target: TARGET, "the founder {addr} is down: if it keeps queues, their jobs are left out");
-            }
-        }
+        self.addrs.extend(founders.iter().map(|founder| (founder.id, founder.addr.to_string())));
+        founders.iter().filter(|founder| !founder.listed).map(|founder| founder.id).collect()
     }
 
     fn is_complete(&self) -> bool {

@@ -245,3 +245,14 @@ async fn a_pause_that_cannot_be_written_down_is_an_error() {
     assert_eq!(there.try_change(queue.name(), QueueChange::Pause).await, Ok(0));
     assert!(in_the_way.is_file());
 }
+
+#[tokio::test]
+async fn the_first_request_to_a_restarted_keeper_is_answered() {
+    let rig = Rig::new();
+    let (mut keeper, web) = (rig.keeper(1).await, rig.without_disk(9).await);
+    for _ in 0..5 {
+        assert_eq!(web.queues_at(keeper.id()).try_status().await, Ok(Vec::new()));
+        keeper.shutdown().await.unwrap();
+        keeper = rig.keeper(1).await;
+    }
+}
