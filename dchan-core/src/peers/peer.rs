@@ -351,9 +351,11 @@ impl Peer {
         wanted || self.requests.lock().has_waiting()
     }
 
-    /// Whether a dial has failed, and there was no connection since.
+    /// Whether a dial has failed, and there was no connection since. If both nodes dial at once, one dial may fail after
+    /// the other has connected them.
     pub(super) fn has_failed(&self) -> bool {
-        self.state.lock().dial_failed.is_some()
+        let state = self.state.lock();
+        state.dial_failed.is_some() && state.connection.is_none()
     }
 
     /// When the last connection to the peer ended. `None` if there is one now, if one is needed, or if there never was
