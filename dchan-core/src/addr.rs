@@ -2,11 +2,13 @@ use std::{fmt, net::SocketAddr, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// The network address of a node: `host:port`, without a scheme. Parsing checks the syntax.
+/// The network address of a node: `host:port`, without a scheme.
 ///
-/// The host is a name, an IPv4 address, or an IPv6 address in brackets. A name has letters, digits, `-`, `.` and `_`.
-/// Only the transport looks it up, so without IP it may stand for anything: over Unix sockets, `orders:7` may be the
-/// file `/run/shop/orders.7`.
+/// The host is a name, an IPv4 address, or an IPv6 address in brackets. A name consists of letters, digits, `-`, `.`
+/// and `_`.
+///
+/// Parsing checks only the syntax. The transport resolves the host, so a transport that does not use IP can interpret
+/// it freely. For example, a transport over Unix sockets could map `orders:7` to the file `/run/shop/orders.7`.
 ///
 /// ```
 /// use dchan_core::Addr;
@@ -21,10 +23,10 @@ use serde::{Deserialize, Serialize};
 pub struct Addr(Arc<str>);
 
 impl Addr {
-    /// The length of the longest address in bytes. A DNS name has at most 253.
+    /// The maximum length of an address, in bytes. A DNS name has at most 253 bytes.
     pub const MAX: usize = 260;
 
-    /// Returns the host, as TLS needs it: an IPv6 address has no brackets.
+    /// Returns the host in the form that TLS needs, without the brackets of an IPv6 address.
     pub fn host(&self) -> &str {
         let (host, _) = split(&self.0).unwrap_or((&self.0, ""));
         host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host)
@@ -35,15 +37,17 @@ impl Addr {
         split(&self.0).and_then(|(_, port)| port.parse().ok()).unwrap_or(0)
     }
 
-    /// Returns the same host with another port.
+    /// Returns an address with the same host and the given port.
     #[must_use]
     pub fn with_port(&self, port: u16) -> Self {
         let host = split(&self.0).map_or(&*self.0, |(host, _)| host);
         Self(format!("{host}:{port}").into())
     }
 
-    /// Whether the host is a loopback IP address or `localhost`, so that only processes on the same machine can reach
-    /// this address. Other names are not looked up: for them this is `false`.
+    /// Returns `true` if the host is a loopback IP address or `localhost`, so that only processes on the same machine
+    /// can reach this address.
+    ///
+    /// Other host names are not resolved, and return `false`.
     pub fn is_loopback(&self) -> bool {
         match self.host().parse::<std::net::IpAddr>() {
             Ok(ip) => ip.is_loopback(),
@@ -51,19 +55,19 @@ impl Addr {
         }
     }
 
-    /// Returns the address as text.
+    /// Returns the address as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Splits a text at its last colon into host and port, without checking them. An IPv6 host keeps its brackets. `None`:
-/// there is no colon.
+/// Splits a string at its last colon into host and port, without validating them. An IPv6 host keeps its brackets.
+/// Returns `None` if there is no colon.
 fn split(text: &str) -> Option<(&str, &str)> {
     text.rsplit_once(':')
 }
 
-/// Why a text is not a valid [`Addr`].
+/// The error returned when a string is not a valid [`Addr`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address: expected host:port, {reason}")]
 pub struct AddrError {
@@ -74,7 +78,7 @@ pub struct AddrError {
 impl FromStr for Addr {
     type Err = AddrError;
 
-    /// Checks the length, the port, and which characters the host has. Does not resolve the host.
+    /// Parses an address, and validates its length, its port and the characters of its host. Does not resolve the host.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let refuse = |reason| {
             // The text may come from a peer, so the error contains only its start.

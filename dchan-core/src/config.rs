@@ -1,50 +1,64 @@
-//! The settings of a node.
+//! Node configuration: defaults and validation.
 
 use std::time::Duration;
 
-/// The settings of a node. All have defaults.
+/// The configuration of a node. Every setting has a default.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// The name of the cluster. Nodes of other clusters are refused. Default `dchan`.
+    /// The name of the cluster. The node refuses connections from nodes with another cluster name. Default `dchan`.
     pub cluster_name: String,
     /// Intervals and timeouts.
     pub times: Times,
     /// Limits on sizes and counts.
     pub limits: Limits,
-    /// The seed of all random choices, such as jitter and the first receiver of each sender. Random by default.
+    /// The seed for all random choices, such as backoff jitter and the first receiver that each sender uses. Random by
+    /// default.
     pub seed: u64,
-    /// Whether this node matches the fields of messages, jobs, requests and answers by their names only. Default `false`:
-    /// a field whose name the receiver lacks is matched by its position if all fields have kept their places and kinds,
-    /// with a warning. That keeps a renamed field, and takes a field that was replaced by another one for that.
+    /// Whether this node matches the fields of messages, jobs, requests and answers by name only when the sender's type
+    /// differs from the receiver's (schema evolution). Default `false`.
     ///
-    /// With `true`, such a field counts as removed, and a renamed one needs `#[serde(alias)]`. A message that a node of
-    /// version 0.3 sends without its schema is refused, so upgrade all nodes first.
+    /// With `false`, a field whose name the receiver does not know is matched by position, with a warning, provided
+    /// that all fields have kept their positions and kinds. A renamed field therefore keeps its value, but a field that
+    /// was replaced by an unrelated one is mistaken for a renamed field.
+    ///
+    /// With `true`, such a field counts as removed, and a renamed field needs `#[serde(alias)]`. The node also rejects
+    /// messages that a node of version 0.3 sends without their schema, so upgrade all nodes before you enable this.
     pub strict_field_names: bool,
 }
 
-/// Intervals and timeouts. They must be in this order: `heartbeat ≤ suspect ≤ silence ≤ lane`.
+/// The intervals and timeouts of a node.
+///
+/// The values must satisfy `heartbeat ≤ suspect ≤ silence ≤ lane`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Times {
-    /// How often each end of a connection sends a heartbeat. Default 250 ms. Shorter intervals detect failures sooner,
-    /// and cost one small frame per connection each time.
+    /// The interval at which each side of a connection sends a heartbeat. Default 250 ms.
+    ///
+    /// A shorter interval detects failures sooner. Each heartbeat costs one small frame per connection.
     pub heartbeat: Duration,
-    /// After so much silence, no new messages are sent to a peer. Default 750 ms. Raise this and `silence` if processes
-    /// or networks pause for longer.
+    /// How long a peer may be silent before the node stops sending new messages to it. Default 750 ms.
+    ///
+    /// Raise this and `silence` if your processes or networks can pause for longer.
     pub suspect: Duration,
-    /// After so much silence, a connection is closed and established again. Default 3 s.
+    /// How long a peer may be silent before the node closes the connection and reconnects. Default 3 s.
     pub silence: Duration,
-    /// After so long without a connection, a peer is given up: whether messages that were sent to it were taken is
-    /// unknown. Default 30 s. Longer times survive longer outages, and keep sent messages in memory meanwhile.
+    /// How long a peer may stay disconnected before the node gives up on it. Default 30 s.
+    ///
+    /// The outcome of the unacknowledged messages sent to that peer is then unknown. A longer timeout tolerates longer
+    /// outages, but keeps those messages in memory for longer.
     pub lane: Duration,
-    /// How long a handshake may take. Default 5 s. Unknown hosts can use one of `limits.handshakes` for so long.
+    /// The timeout for the handshake of a connection. Default 5 s.
+    ///
+    /// An unknown host can occupy one of the `limits.handshakes` slots for this long.
     pub handshake: Duration,
-    /// The first and the longest pause between attempts to connect. The pause doubles each time. Default 50 ms and 2 s.
-    /// After an outage, a peer is found again within the longest pause.
+    /// The initial and the maximum delay between connection attempts. Default 50 ms and 2 s.
+    ///
+    /// The node uses exponential backoff with jitter: the delay doubles after each attempt, and the actual wait is
+    /// between half of the delay and all of it. After an outage, the node tries a peer again within the maximum delay.
     pub redial: (Duration, Duration),
     /// How long the receiver of a private channel waits for each message: see
-    /// [`Receiver::item_within`](crate::Receiver::item_within). Default: as long as it takes.
+    /// [`Receiver::item_within`](crate::Receiver::item_within). By default there is no timeout.
     pub item: Option<Duration>,
 }
 
@@ -52,41 +66,56 @@ pub struct Times {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The largest encoded message in bytes. Default 64 MiB. The lower limit of both nodes applies, but every receiver
-    /// accepts messages of up to 64 KiB. Use the same value on all nodes: a message that one receiver returns is
-    /// dropped if it is too large for the others. Worst case memory: one such message beyond the capacity of each
-    /// receiver, and one for each receiver that the node sends to.
+    /// The maximum size of an encoded message, in bytes. Default 64 MiB.
+    ///
+    /// The lower of the sending and the receiving node's limits applies, but every receiver accepts messages of up to
+    /// 64 KiB. Use the same value on all nodes: if one receiver hands a message back and it is too large for the other
+    /// receivers, the message is dropped.
+    ///
+    /// Worst-case memory: one message of this size beyond the capacity of each receiver, and one for each receiver that
+    /// the node sends to.
     pub message: u64,
-    /// The memory for messages that were accepted for other nodes and are not taken, in bytes. Default 256 MiB. When it
-    /// is used up, senders wait, and continue in turn as messages are taken.
+    /// The memory, in bytes, for messages that this node has accepted for other nodes and that are not yet taken.
+    /// Default 256 MiB.
     ///
-    /// In addition, each receiver that is sent to may use 64 KiB, so that a stopped receiver does not block the others,
-    /// and one message for each receiver and each permit may exceed the limit, as its size is not known before it is
-    /// encoded. Messages for receivers in the same process are not encoded and do not count: the capacity of those
-    /// receivers limits them.
+    /// When this budget is exhausted, senders wait (backpressure). They resume in turn as messages are taken.
     ///
-    /// Jobs at workers may use the same amount again. It is counted separately, so that long jobs do not block other
-    /// channels.
+    /// The node can exceed the budget in these ways:
+    ///
+    /// - Each receiver that the node sends to may use another 64 KiB, so that a stalled receiver does not block the
+    ///   others.
+    /// - One message per receiver and per permit may exceed the limit, because its size is unknown until it is encoded.
+    /// - Jobs that workers hold have a separate budget of the same size, so that long-running jobs do not block other
+    ///   channels.
+    ///
+    /// Messages for receivers in the same process are not encoded and do not count. The capacity of those receivers
+    /// limits them.
     pub retained: u64,
-    /// The most bytes in flight to one peer. Default 4 MiB. Below this limit, the amount follows the rate and the round
-    /// trip of the path: one with 1 Gbit/s and a round trip of 100 ms holds 12 MiB, and needs up to five times as much if
-    /// it loses packets. Transports have their own limits: gRPC 4 MiB, QUIC 3 MiB for one channel and 6 MiB for all.
+    /// The maximum number of bytes in flight to one peer (the flow control window). Default 4 MiB.
     ///
-    /// In addition, messages that the connection can send within 100 ms may wait: at least 4 times and at most 16 times
-    /// this limit. Beyond that, senders wait until half of it is sent, even if receivers have room. A channel without
-    /// waiting messages may still send one.
+    /// Below this limit, the window adapts to the throughput and the round-trip time of the path. A path with 1 Gbit/s
+    /// and a round-trip time of 100 ms holds 12 MiB, and needs up to five times as much if it loses packets. Transports
+    /// have their own limits: 4 MiB for gRPC, and for QUIC 3 MiB per channel and 6 MiB in total.
+    ///
+    /// In addition, the node buffers as many messages as the connection can send in 100 ms: at least 4 times and at
+    /// most 16 times this limit. When that buffer is full, senders wait until half of it has been sent, even if
+    /// receivers have free capacity. A channel that has no buffered messages may still send one.
     pub link: u64,
-    /// How many lanes one peer may open to this node, including closed ones that it has not confirmed. Default 65,536,
-    /// of about 300 bytes each.
+    /// The maximum number of lanes that one peer may open to this node. Default 65,536.
+    ///
+    /// A lane is the ordered, flow-controlled stream from one sending node to one receiver. A closed lane counts until
+    /// the peer confirms that it is closed. Each lane uses about 300 bytes.
     pub lanes: usize,
-    /// How many connections may be in their handshake at a time. Default 256, of about 16 KiB each.
+    /// The maximum number of concurrent connection handshakes. Default 256. Each uses about 16 KiB.
     pub handshakes: usize,
-    /// How many requests of one peer may be open at a time. Default 256, of up to
-    /// [`Requests::MAX`](crate::Requests::MAX) each.
+    /// The maximum number of concurrent [`Requests`](crate::Requests) from one peer. Default 256. Each uses up to
+    /// [`Requests::MAX`](crate::Requests::MAX) bytes.
     pub questions: usize,
-    /// How many peers that are not in the membership view may be connected, or have been and left closed lanes behind.
-    /// These are nodes that are about to join, and any host that claims to be one. Default 1,024, of about 10 KiB each
-    /// in addition to what each peer may use. Raise it if more nodes join at once.
+    /// The maximum number of peers outside the membership view (the node's cached membership list). Default 1,024.
+    ///
+    /// These peers are nodes that are about to join, and any host that claims to be such a node. A peer counts while it
+    /// is connected, and afterwards if it has left closed lanes behind. Each uses about 10 KiB in addition to the
+    /// memory that any peer may use. Raise the limit if more nodes join at the same time.
     pub strangers: usize,
 }
 
@@ -130,10 +159,10 @@ impl Default for Limits {
     }
 }
 
-/// One year. Much longer durations would overflow an `Instant`.
+/// The upper bound for every interval and timeout: one year. Much longer durations would overflow an `Instant`.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// A setting that is invalid.
+/// The error returned for an invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} is {found}: expected {expected}")]
 pub struct ConfigError {
@@ -143,14 +172,18 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// Creates an error for a setting: its name, its value, and what was expected.
+    /// Creates an error from the name of a setting, its value, and a description of the expected value.
     pub fn new(field: &'static str, found: impl Into<String>, expected: impl Into<String>) -> Self {
         Self { field, found: found.into(), expected: expected.into() }
     }
 }
 
 impl Config {
-    /// Checks all settings, and that they fit each other.
+    /// Validates each setting, and checks that the settings are consistent with each other.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ConfigError`] that names the first invalid setting, its value and the expected range.
     pub fn check(&self) -> Result<(), ConfigError> {
         let name = self.cluster_name.len();
         if !(1..=255).contains(&name) {
@@ -183,8 +216,8 @@ impl Config {
 }
 
 impl Times {
-    /// Checks that each time is at least 1 ms, at least as long as the one that must end before it, and at most a year.
-    /// `item` may have any value.
+    /// Checks that each duration is between 1 ms and one year, and no shorter than the duration that must expire before
+    /// it. `item` may have any value.
     fn check(&self) -> Result<(), ConfigError> {
         let least = Duration::from_millis(1);
         let order = [

@@ -1,4 +1,4 @@
-//! Headers: a few texts beside the value of a message.
+//! Message headers: key-value strings that accompany the value of a message.
 
 mod block;
 
@@ -6,10 +6,10 @@ use std::fmt;
 
 pub(crate) use self::block::{HeaderBlock, put_block};
 
-/// The headers of a message: a small map from keys to values, which are texts.
+/// The headers of a message: a small map from string keys to string values.
 ///
-/// [`Sender::send_with`](crate::Sender::send_with) and [`Permit::header`](crate::Permit::header) send them. They arrive
-/// in a [`Delivery`](crate::Delivery::headers) or a [`Job`](crate::Job::headers).
+/// Send headers with [`Sender::send_with`](crate::Sender::send_with) or [`Permit::header`](crate::Permit::header). Read
+/// them with [`Delivery::headers`](crate::Delivery::headers) or [`Job::headers`](crate::Job::headers).
 ///
 /// ```
 /// # use dchan_core::Delivery;
@@ -24,49 +24,50 @@ pub struct Headers {
     entries: Vec<u8>,
 }
 
-/// Why a message cannot have these headers.
+/// The error returned by [`Headers::check`] for headers that cannot be sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HeadersError {
-    /// They have more than [`Headers::MAX`] bytes.
+    /// The headers exceed [`Headers::MAX`] bytes.
     #[error("the headers have {size} bytes: expected at most {}", Headers::MAX)]
     TooLarge {
-        /// How many they have.
+        /// The encoded size of the headers, in bytes.
         size: usize,
     },
-    /// This key begins with `dchan.`.
+    /// A key begins with the reserved prefix `dchan.`.
     #[error("the key {0:?} of a header begins with \"dchan.\", which is reserved")]
     Reserved(String),
 }
 
 impl Headers {
-    /// The most bytes that the headers of a message may have, with one or two bytes for the length of each text.
+    /// The maximum total size of a message's headers in bytes, including one or two bytes for the length of each key
+    /// and each value.
     pub const MAX: usize = 8 * 1024;
 
-    /// Keys that begin with this are used by nodes.
+    /// The prefix of the keys that are reserved for nodes.
     pub(crate) const RESERVED: &str = "dchan.";
 
-    /// The value for this key, if there is one.
+    /// Returns the value for `key`, or `None` if there is no such header.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.iter().find(|(found, _)| *found == key).map(|(_, value)| value)
     }
 
-    /// All keys and their values, in the order in which they were set.
+    /// Returns an iterator over the keys and values, in the order in which they were set.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         Entries(&self.entries)
     }
 
-    /// How many keys there are.
+    /// Returns the number of headers.
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// Whether there are no headers.
+    /// Returns `true` if there are no headers.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// The headers of a message that has none.
+    /// Returns a shared, empty set of headers.
     pub(crate) fn none() -> &'static Self {
         static NONE: Headers = Headers { entries: Vec::new() };
         &NONE
@@ -88,11 +89,11 @@ impl Headers {
         put_entry(&mut self.entries, key, value);
     }
 
-    /// Checks the headers before a message is sent with them.
+    /// Checks that a message can be sent with these headers.
     ///
     /// # Errors
     ///
-    /// No message can have them.
+    /// Returns a [`HeadersError`] if the headers are too large or use a reserved key.
     pub fn check(&self) -> Result<(), HeadersError> {
         let size = self.size();
         if size > Self::MAX {
@@ -109,7 +110,7 @@ impl Headers {
         self.entries.len()
     }
 
-    /// By how many bytes the headers make a message larger: with those for their length.
+    /// Returns the number of bytes that the headers add to a message, including their length prefix.
     pub(crate) fn size_in_message(&self) -> usize {
         let digits = usize::BITS - (self.size() | 1).leading_zeros();
         digits.div_ceil(7) as usize + self.size()
@@ -117,7 +118,7 @@ impl Headers {
 }
 
 impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Headers {
-    /// Collects keys and values. Of several values for one key, the last stays.
+    /// Collects key-value pairs. If a key occurs more than once, the last value wins.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut headers = Self::default();
         entries.into_iter().for_each(|(key, value)| headers.set(key.as_ref(), value.as_ref()));
@@ -126,7 +127,7 @@ impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Headers {
 }
 
 impl PartialEq for Headers {
-    /// The order does not matter.
+    /// Compares the keys and values, ignoring their order.
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.iter().all(|(key, value)| other.get(key) == Some(value))
     }
@@ -140,7 +141,7 @@ impl fmt::Debug for Headers {
     }
 }
 
-/// Encoded headers that were not read yet. Ends before an entry that cannot be decoded.
+/// An iterator over encoded headers. Stops at the first entry that cannot be decoded.
 struct Entries<'a>(&'a [u8]);
 
 impl<'a> Iterator for Entries<'a> {
@@ -155,18 +156,18 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Splits a text from what follows it.
+/// Splits a length-prefixed string from the bytes that follow it.
 #[inline]
 fn take_text(from: &[u8]) -> Option<(&str, &[u8])> {
     let (text, rest) = take_part(from)?;
     Some((str::from_utf8(text).ok()?, rest))
 }
 
-/// Splits bytes that begin with their length from what follows them.
+/// Splits a length-prefixed byte string from the bytes that follow it.
 #[inline]
 fn take_part(from: &[u8]) -> Option<(&[u8], &[u8])> {
     match from {
-        // Nearly all are short.
+        // Fast path: nearly all lengths fit in one byte.
         [len @ ..0x80, rest @ ..] => rest.split_at_checked(usize::from(*len)),
         _ => postcard::take_from_bytes(from).ok(),
     }
@@ -180,7 +181,7 @@ fn put_entry(entries: &mut Vec<u8>, key: &str, value: &str) {
     }
 }
 
-/// Appends a length as postcard encodes it: 7 bits a byte, the lowest first.
+/// Appends a length as a postcard varint: 7 bits per byte, least significant first.
 fn put_length(to: &mut Vec<u8>, mut len: usize) {
     while len > 0x7f {
         to.push(len as u8 | 0x80);

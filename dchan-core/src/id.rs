@@ -33,34 +33,40 @@ macro_rules! number {
 }
 
 number!(
-    /// The id of a node: 64 random bits, which are created with its data directory and kept there.
+    /// The id of a node: 64 random bits, generated when its data directory is created and stored there.
     NodeId, u64, "{:016x}"
 );
 number!(
-    /// The id of one process: 64 random bits, which are new at every start.
+    /// The id of one process of a node: 64 random bits, generated at every start.
     ///
-    /// If a node has a new boot id, the process with the previous one is gone.
+    /// If a node appears with a new boot id, the process with the previous boot id is gone.
     Boot, u64, "{:016x}"
 );
 number!(
-    /// The number of a node's current life. It is kept in the data directory, and raised at every start and whenever
-    /// the node finds that it was removed from the membership view.
+    /// The incarnation number (epoch) of a node.
+    ///
+    /// It is stored in the data directory. The node increments it at every start, and whenever it finds that it was
+    /// removed from the membership view.
     Incarnation, u64, "{}"
 );
 number!(
-    /// The id of a cluster: 128 random bits, which are created with the cluster.
+    /// The id of a cluster: 128 random bits, generated when the cluster is created.
     ClusterId, u128, "{:032x}"
 );
 number!(
-    /// The id of a job, which stays the same in each attempt: see [`Job::id`](crate::Job::id).
+    /// The id of a job, which is the same in every attempt: see [`Job::id`](crate::Job::id).
     JobId, u128, "{:032x}"
 );
 number!(
-    /// The id of a lane, which its sending node chooses. It is never reused within a [`Boot`].
+    /// The id of a lane: the ordered, flow-controlled stream from one sending node to one receiver.
+    ///
+    /// The sending node chooses the id, and never reuses it within one [`Boot`].
     LaneId, u64, "{}"
 );
 
-/// The number of changes that a membership view has seen. Views of one cluster with the same version are equal.
+/// The version of a membership view: the number of changes applied to it.
+///
+/// Two views of the same cluster with the same version are equal.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -69,31 +75,33 @@ pub struct Version(pub u64);
 impl FromStr for JobId {
     type Err = ParseIntError;
 
-    /// Reads an id as it is displayed: 32 hexadecimal digits.
+    /// Parses an id in the format in which it is displayed: 32 hexadecimal digits.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         u128::from_str_radix(text, 16).map(Self)
     }
 }
 
-/// What identifies a lane: the process that sends on it, and its id there. The ids of its jobs follow from that.
+/// A hash of the identity of a lane: its sending process and its id in that process. The ids of the lane's jobs are
+/// derived from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct JobOrigin(u128);
 
 impl JobOrigin {
-    /// The origin of jobs that the process `sender` sends on a lane. `lane`: numbers that only this lane has there.
+    /// Creates the origin of the jobs that the process `sender` sends on a lane. `lane` holds numbers that identify the
+    /// lane within that process.
     pub(crate) fn new(sender: Boot, lane: &[u64]) -> Self {
         let mix_in = |origin, number: &u64| mix(origin ^ u128::from(*number));
         Self(lane.iter().fold(mix(sender.0.into()), mix_in))
     }
 
-    /// The id of the job with this number in the lane.
+    /// Returns the id of the job with this number in the lane.
     pub(crate) fn job(self, number: u64) -> JobId {
         JobId(mix(self.0 ^ u128::from(number)))
     }
 }
 
-/// Spreads each bit over all 128. Two numbers never have the same result. It must stay as it is: the nodes that send and
-/// process a job both calculate its id.
+/// A bijective mixing function that spreads each input bit over all 128 output bits. It must never change, because the
+/// sending node and the processing node both compute the id of a job.
 fn mix(number: u128) -> u128 {
     const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
     let half = |number: u128| (number ^ (number >> 64)).wrapping_mul(ODD);
@@ -102,25 +110,25 @@ fn mix(number: u128) -> u128 {
 }
 
 impl LaneId {
-    /// Carries heartbeats, credit and other control messages.
+    /// The lane for heartbeats, credit and other control messages.
     pub const CONTROL: LaneId = LaneId(0);
-    /// Carries requests and answers, such as those of Raft.
+    /// The lane for node-to-node requests and their answers, such as those of Raft.
     pub const REQUESTS: LaneId = LaneId(1);
-    /// The first lane for messages.
+    /// The lowest id of a lane for channel messages.
     pub const FIRST: LaneId = LaneId(16);
 
-    /// Whether this lane carries messages of a channel.
+    /// Returns `true` if this lane carries the messages of a channel.
     pub fn is_data(self) -> bool {
         self >= Self::FIRST
     }
 }
 
-/// The id of a receiver, which is never reused.
+/// The id of a receiver. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReceiverId {
     /// The process that opened the receiver.
     pub boot: Boot,
-    /// The number of the receiver in its process, from 0 on.
+    /// The number of the receiver within its process, starting at 0.
     pub counter: u64,
 }
 
@@ -130,9 +138,10 @@ impl fmt::Display for ReceiverId {
     }
 }
 
-/// The name of a channel, which connects its senders and receivers.
+/// The name of a channel, which connects its senders and receivers. Other systems call this a subject, a topic or a
+/// queue name.
 ///
-/// It has 1 to [`Namespace::MAX`] bytes of UTF-8. `*` and `>` are reserved.
+/// A name is 1 to [`Namespace::MAX`] bytes of UTF-8. The characters `*` and `>` are reserved.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 #[doc(alias = "topic")]
@@ -141,10 +150,15 @@ impl fmt::Display for ReceiverId {
 pub struct Namespace(Arc<str>);
 
 impl Namespace {
-    /// The length of the longest name in bytes.
+    /// The maximum length of a name, in bytes.
     pub const MAX: usize = 255;
 
-    /// Creates a name if it has 1 to [`MAX`](Self::MAX) bytes, and neither `*` nor `>`.
+    /// Creates a channel name.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`NamespaceError`] if `name` is empty, is longer than [`MAX`](Self::MAX) bytes, or contains `*` or
+    /// `>`.
     pub fn new(name: &str) -> Result<Self, NamespaceError> {
         match name.len() {
             0 => return Err(NamespaceError::Empty),
@@ -157,20 +171,21 @@ impl Namespace {
         }
     }
 
-    /// Returns the name.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Creates a name for a new private channel. It is random, as every process that knows it may send.
+    /// Creates a name for a new private channel. The name is random, because any process that knows it can send to the
+    /// channel.
     pub(crate) fn private() -> Self {
-        // The standard library draws the keys of its hashes from the operating system.
+        // The standard library seeds `RandomState` from the operating system's random source.
         let random = || RandomState::new().hash_one(0u8);
         Self(format!("{}private/{:016x}{:016x}", Self::INTERNAL, random(), random()).into())
     }
 
-    /// Whether the name is that of a private channel, of a receiver for answers, or of a service of a single node: the
-    /// membership view has none of them.
+    /// Returns whether the name belongs to a private channel, an answer receiver or a single-node service. None of
+    /// these is listed in the membership view.
     pub(crate) fn is_unlisted(&self) -> bool {
         let is_listed_service = |name: &str| !name.starts_with(Self::INTERNAL);
         self.is_internal()
@@ -178,12 +193,12 @@ impl Namespace {
             && self.tapped().is_none()
     }
 
-    /// The channel for copies of the messages of this one.
+    /// Returns the tap channel, which carries copies of this channel's messages.
     pub(crate) fn tap(&self) -> Self {
         Self(format!("{}{}{self}", Self::INTERNAL, Self::TAP).into())
     }
 
-    /// The channel whose messages are copied to this one. `None` for all others.
+    /// Returns the channel that this channel taps, or `None` if this is not a tap channel.
     pub(crate) fn tapped(&self) -> Option<Self> {
         let name = self.0.strip_prefix(Self::INTERNAL)?.strip_prefix(Self::TAP)?;
         Some(Self(name.into()))
@@ -191,7 +206,7 @@ impl Namespace {
 
     const TAP: &str = "tap/";
 
-    /// Whether the channel is that of a service: its messages are requests.
+    /// Returns whether this is the request channel of a service.
     pub(crate) fn is_service(&self) -> bool {
         self.service().is_some()
     }
@@ -201,20 +216,20 @@ impl Namespace {
         self.0.strip_prefix(Self::SERVICE)
     }
 
-    /// What the name of a channel for requests begins with; that of the service follows.
+    /// The prefix of the name of a request channel. The name of the service follows it.
     #[doc(hidden)]
     pub const SERVICE: &str = "\u{1}call/";
 
-    /// Whether the name is one that nodes create themselves, for calls and private channels.
+    /// Returns whether this is a name that nodes generate themselves, as for calls and private channels.
     pub(crate) fn is_internal(&self) -> bool {
         self.0.starts_with(Self::INTERNAL)
     }
 
-    /// What such names begin with. Nobody types a control character.
+    /// The prefix of internal names. It is a control character, so that names typed by users do not collide with them.
     pub(crate) const INTERNAL: char = '\u{1}';
 }
 
-/// Why a name is not valid.
+/// The error returned for an invalid channel name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NamespaceError {
     /// The name is empty.
@@ -223,15 +238,15 @@ pub enum NamespaceError {
     /// The name is longer than [`Namespace::MAX`] bytes.
     #[error("the name of a namespace has {len} bytes: expected 1 to {}", Namespace::MAX)]
     TooLong {
-        /// Its length in bytes.
+        /// The length of the name, in bytes.
         len: usize,
     },
     /// The name contains a character that is reserved for patterns.
     #[error("the namespace {name:?} contains {found:?}, which is reserved")]
     Reserved {
-        /// The name.
+        /// The invalid name.
         name: String,
-        /// The character.
+        /// The reserved character.
         found: char,
     },
 }
@@ -251,7 +266,7 @@ impl From<Namespace> for String {
 
 impl fmt::Display for Namespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Names that the node uses itself are shown without their mark, which is a control character.
+        // Internal names are displayed without their prefix, which is a control character.
         f.write_str(self.0.strip_prefix(Self::INTERNAL).unwrap_or(&self.0))
     }
 }

@@ -1,7 +1,7 @@
-//! The core of dchan: everything that does not depend on the transport or the membership.
+//! The core of dchan: channels, jobs and calls, independent of the transport and of the membership protocol.
 //!
-//! Most users want the `dchan` crate, which combines this one with a transport and a membership. Use this crate to
-//! implement a [`Transport`] or a [`Membership`].
+//! Most applications should use the `dchan` crate, which combines this crate with a transport and a membership
+//! implementation. Depend on this crate directly to implement a [`Transport`] or a [`Membership`].
 
 mod addr;
 mod backoff;

@@ -1,5 +1,5 @@
-//! The trace that a task works for, as in the header `traceparent` of W3C. It goes with the messages and calls of the
-//! task.
+//! The task-local trace context, in the format of the W3C `traceparent` header. The task's messages and calls propagate
+//! it.
 
 use std::{
     future::Future,
@@ -10,24 +10,28 @@ use futures::future::Either;
 
 use crate::Headers;
 
-/// The header of a message that names its trace.
+/// The key of the header that carries the trace context.
 const KEY: &str = "traceparent";
-/// The most bytes that it may have: several times what W3C defines today. Calls of peers may name longer ones.
+/// The maximum length of a `traceparent` header, several times what W3C defines today. Calls from peers may carry
+/// longer values.
 const MAX: usize = 256;
 
 tokio::task_local! {
-    /// `None` if the task works for no trace although it is within such a task.
+    /// `None` if an inner scope has cleared the trace context of an outer scope.
     static CURRENT: Option<String>;
 }
 
-/// A task of this process has worked for a trace, or may have spans. As long as none has, messages need not look for one.
+/// Set once any task of this process has had a trace context or may have spans. Until then, sends skip the lookup.
 static IS_USED: AtomicBool = AtomicBool::new(false);
 
-/// Does `work` as a part of a trace: messages that it sends get the header `traceparent`, and calls that it makes belong
-/// to the trace, too, if they are in the same task. `traceparent`: as in the header of W3C, for example that of the job
-/// that the work is for. `None`: the work belongs to no trace.
+/// Runs `work` with a trace context, which propagates to the messages and calls that it sends.
 ///
-/// The handler of a [server](crate::Node::serve) does its work in the trace of the call without this.
+/// Messages get the `traceparent` header, and calls join the trace, provided that `work` sends them from the same task.
+/// `traceparent` has the format of the W3C header, and typically comes from the job that is being processed. With
+/// `None`, the work belongs to no trace.
+///
+/// The handler of a [server](crate::Node::serve) does not need this function, because it already runs in the trace of
+/// its call.
 ///
 /// ```
 /// # use dchan_core::{Sender, Worker};
@@ -52,7 +56,7 @@ pub fn in_trace<F: Future>(
     Either::Right(CURRENT.scope(traceparent.map(String::from), work))
 }
 
-/// As [`in_trace`], for work that is not async.
+/// Like [`in_trace`], for synchronous work.
 pub(crate) fn in_trace_sync<R>(traceparent: Option<&str>, work: impl FnOnce() -> R) -> R {
     if traceparent.is_none() && !is_used() {
         return work();
@@ -72,8 +76,8 @@ pub(crate) fn begin_use() {
     IS_USED.store(true, Ordering::Relaxed);
 }
 
-/// Adds the trace that this task works for, if there is one, to headers that name none. Returns whether they name one
-/// now.
+/// Adds the current task's trace context, if it has one, to headers that have none. Returns whether the headers now
+/// have a trace context.
 #[cold]
 pub(crate) fn add_to(headers: &mut Headers) -> bool {
     if of(headers).is_none()
@@ -84,22 +88,22 @@ pub(crate) fn add_to(headers: &mut Headers) -> bool {
     of(headers).is_some()
 }
 
-/// The trace that headers name.
+/// Returns the trace context in `headers`.
 pub(crate) fn of(headers: &Headers) -> Option<&str> {
     headers.get(KEY)
 }
 
-/// Adds a trace to headers. Its name must be [short](is_short).
+/// Sets the trace context in `headers`. The value must be [short enough](is_short).
 pub(crate) fn set(headers: &mut Headers, traceparent: &str) {
     headers.set(KEY, traceparent);
 }
 
-/// Whether the name of a trace is one for headers.
+/// Returns whether a trace context is short enough for a header.
 pub(crate) fn is_short(traceparent: &str) -> bool {
     traceparent.len() <= MAX
 }
 
-/// The trace that this task works for.
+/// Returns the trace context of the current task.
 pub(crate) fn current() -> Option<String> {
     CURRENT.try_with(Clone::clone).ok().flatten()
 }

@@ -1,4 +1,4 @@
-//! The receiver for answers. It is emptied on the thread on which they arrive.
+//! The receiver for answers, which is drained on the thread on which they arrive.
 
 use std::{
     sync::{
@@ -56,7 +56,7 @@ impl AnswerReceiver {
 
 impl Wake for AnswerReceiver {
     fn wake(self: Arc<Self>) {
-        // If another thread is emptying the inbox, it will do so once more.
+        // If another thread is draining the inbox, it sees the incremented count and drains the inbox once more.
         if self.wakes.fetch_add(1, Ordering::AcqRel) > 0 {
             return;
         }
@@ -68,14 +68,14 @@ impl Wake for AnswerReceiver {
     }
 }
 
-/// An answer without its headers. Nodes send none with answers so far.
+/// Strips the headers from an answer. Current nodes send no headers with answers.
 fn without_headers(mut flags: Flags, mut message: Bytes) -> Bytes {
     detach_headers(&mut flags, &mut message, &mut None);
     message
 }
 
-/// Passes answers to the calls of this process that wait for them, and handles notifications of other processes, such
-/// as that a caller has cancelled a call whose handler runs here.
+/// Passes answers to the waiting calls of this process, and handles notifications from other processes, such as the
+/// cancellation of a call whose handler runs here.
 fn deliver(calls: &Calls, batch: Batch) {
     let from = batch.from;
     let messages: Vec<Bytes> = match batch.body {

@@ -1,4 +1,4 @@
-//! One request to one server.
+//! The settings of a call, and the client-side state of one request to one server.
 
 use std::{
     sync::{
@@ -23,9 +23,9 @@ use crate::{
     trace_context,
 };
 
-/// The default time limit of a call.
+/// The default timeout of a call.
 const WITHIN: Duration = Duration::from_secs(10);
-/// Stands for no time limit: longer than any call, and short enough to be added to the current time.
+/// Represents the absence of a timeout: longer than any call, but short enough to be added to the current time.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 
 /// The settings of a call, which all of its requests share.
@@ -33,16 +33,16 @@ const FOREVER: Duration = Duration::from_secs(1 << 30);
 pub(super) struct Attempt {
     pub(super) deadline: Instant,
     pub(super) within: Duration,
-    /// The handler has no time limit, and is not stopped when the call is dropped.
+    /// Whether the handler has no timeout and keeps running when the call is dropped.
     to_completion: bool,
     trace: Option<String>,
-    /// Set if the handler may finish though its answer is not needed: enough other servers have answered.
+    /// Set once enough other servers have answered, so that the handler may finish although its answer is not needed.
     pub(super) is_enough: Option<Arc<AtomicBool>>,
 }
 
 impl Attempt {
-    /// The settings of a call that begins now. `within`: its time limit, by default 10 s. In a handler, the default and
-    /// the most is the time that is left of the call which the handler answers.
+    /// Creates the settings of a call that starts now. `within` is its timeout, by default 10 s. Inside a handler, the
+    /// remaining time of the call being answered is both the default and the maximum.
     pub(super) fn new(
         within: Option<Duration>,
         to_completion: bool,
@@ -56,8 +56,8 @@ impl Attempt {
         Self { deadline, within, to_completion, trace, is_enough: None }
     }
 
-    /// Begins the span of the call, if the current task is in one and the call has no trace of its own. The call belongs to
-    /// the trace of its span. `channel`: that of the requests.
+    /// Starts the span of the call, if the current task is in a span and the call has no trace of its own. The call
+    /// then belongs to the trace of that span. `channel` is the request channel.
     #[inline]
     pub(super) fn begin_span(&mut self, channel: &Namespace) -> OpenSpan {
         if trace_context::is_used() {
@@ -73,8 +73,8 @@ impl Attempt {
         self.to_completion || is_enough.is_some_and(|is| is.load(Ordering::Relaxed))
     }
 
-    /// Creates the request to send. It contains the time that is left, unless the call runs to completion: then the
-    /// handler has no time limit.
+    /// Creates the request to send. It carries the remaining time, unless the call runs to completion, in which case
+    /// the handler has no timeout.
     pub(super) fn request<Req>(&self, call: &Asked<'_>, body: Req) -> Request<Req> {
         Request {
             caller: call.calls.peers.shared.me.boot,
@@ -86,21 +86,22 @@ impl Attempt {
     }
 }
 
-/// One request to one server. Dropped before it is answered, it is cancelled.
+/// One request to one server. Dropping it before it is answered cancels the request.
 pub(super) struct Asked<'a> {
     calls: &'a Arc<Calls>,
     router: &'a Router,
     pub(super) attempt: &'a Attempt,
     pub(super) waiting: Waiting,
     pub(super) receipt: Arc<ReceiptCell>,
-    /// The request in the lane of the server that got it first, until the call is answered or that server is lost.
+    /// The request in the lane of the first server that got it. Cleared when the call is answered or that server is
+    /// lost.
     pub(super) open: Option<OpenCall>,
 }
 
 impl<'a> Asked<'a> {
-    /// Begins to wait for the answer to a request that the caller sends next. `destination`: the servers that may
-    /// get the request if the first one returns it. `rejects`: whether an answer has another type than the client
-    /// expects.
+    /// Registers for the answer to a request that the caller sends next. `destination` holds the servers that may get
+    /// the request if the first server hands it back. `rejects` checks whether the type of an answer is incompatible
+    /// with the client's.
     pub(super) fn new(
         calls: &'a Arc<Calls>,
         router: &'a Router,
@@ -113,9 +114,11 @@ impl<'a> Asked<'a> {
         Self { calls, router, attempt, waiting, receipt, open: None }
     }
 
-    /// Ends the call before it is answered: withdraws the request, or tells the server to stop the handler. Does
-    /// neither if the handler may finish. Returns whether a handler may have begun, or may still begin. Does nothing,
-    /// and returns `false`, if the call has ended before or no lane has accepted its request.
+    /// Cancels an unanswered call by withdrawing the request or by telling the server to stop the handler. Does neither
+    /// if the handler is allowed to finish.
+    ///
+    /// Returns whether a handler may have started or may still start. Does nothing and returns `false` if the call has
+    /// already ended or no lane accepted its request.
     pub(super) fn cancel(&mut self) -> bool {
         let Some(open) = self.open.take() else { return false };
         if self.attempt.may_finish() {

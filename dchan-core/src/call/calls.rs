@@ -1,4 +1,4 @@
-//! The calls of a node: those that wait for an answer, and those that its servers process.
+//! The call state of a node: outgoing calls that wait for an answer, and incoming calls that its servers are handling.
 
 use std::{
     any::Any,
@@ -30,7 +30,8 @@ use crate::{
     wire::Flags,
 };
 
-/// The capacity for answers that have arrived. They are taken at once, so it limits those on their way.
+/// The capacity of the receiver for answers. Answers are taken as soon as they arrive, so this limits the answers in
+/// flight.
 const ANSWERS: Volume = Volume { messages: 64 * 1024, bytes: 4 << 20 };
 
 /// The calls of a node.
@@ -41,16 +42,16 @@ pub(crate) struct Calls {
     pub(super) running: Arc<Running>,
     /// The routers to the answer receivers of other processes.
     routers: Mutex<HashMap<Boot, Arc<Router>>>,
-    /// The receiver for answers is open.
+    /// Completed once the receiver for answers is open.
     listening: Once,
-    /// A sender for each one that was sent in a message, until that has arrived (protocol rule 38).
+    /// One kept sender for each sender in transit in a message, until the latter has arrived (protocol rule 38).
     kept: Mutex<HashMap<u64, KeptSender>>,
 }
 
-/// A sender that is kept because another one of its channel was sent in a message.
+/// A sender that is kept alive because another sender of its channel is in transit in a message.
 struct KeptSender {
     sender: Arc<dyn Send + Sync>,
-    /// The message may come to another receiver, with the sender in it, until its outcome is known.
+    /// Whether the message, with the sender in it, can still be redelivered because its outcome is not yet known.
     may_come_again: bool,
     has_arrived: bool,
 }
@@ -60,14 +61,14 @@ pub(super) enum Answer {
     Encoded(Status, Bytes),
     /// A whole response, whose type was announced.
     Announced(Status, Bytes, Arc<AnnouncedType>),
-    /// Of a server in this process, not encoded.
+    /// The answer of a server in this process, which is not encoded.
     Here(Status, Option<Box<dyn AnswerValue>>),
 }
 
-/// An answer of unknown type: the client may expect another one.
+/// A type-erased answer. The client may expect a different type.
 pub(super) trait AnswerValue: Encodable + Send {
     fn into_any(self: Box<Self>) -> Box<dyn Any + Send>;
-    /// Whether the answer has that type.
+    /// Returns whether the answer has the type `other`.
     fn is(&self, other: std::any::TypeId) -> bool;
 }
 
@@ -84,8 +85,8 @@ impl<T: Serialize + Send + 'static> AnswerValue for T {
 impl Calls {
     pub(crate) fn new(peers: Arc<Peers>) -> Arc<Self> {
         Arc::new(Self {
-            // Begins at random: a server must not take requests of an earlier process of this node for those of this
-            // one.
+            // Start at a random number, so that a server cannot confuse the requests of this process with those of an
+            // earlier process of the same node.
             next: AtomicU64::new(1 + (peers.shared.random().u64(..) >> 8)),
             peers,
             waiting: Arc::default(),
@@ -96,12 +97,12 @@ impl Calls {
         })
     }
 
-    /// Opens the receiver for answers to this process, and starts to watch the time limits of its calls. Clients,
-    /// servers and senders in messages need both. Does nothing if that was done before.
+    /// Opens this process's receiver for answers, and starts enforcing the timeouts of its calls. Clients, servers and
+    /// senders in messages need both. Only the first call has an effect.
     pub(crate) fn listen(self: &Arc<Self>) {
         let shared = &self.peers.shared;
         let Some((name, id)) = answers_of(shared.me.boot) else { return };
-        // Other threads wait: an answer may come as soon as they have sent a request.
+        // Other threads must wait here, because an answer can arrive as soon as they have sent a request.
         self.listening.call_once(|| {
             let inbox =
                 Inbox::new(id, name, ANSWERS, shared.config.limits.message, false, Arc::default());
@@ -120,9 +121,9 @@ impl Calls {
         self.routers.lock().values().cloned().collect()
     }
 
-    /// Ends the calls of this process without an answer, as the node stops, and closes the routers for answers to other
-    /// processes. Returns the kept senders, for the caller to drop when it holds no lock: they may be the last that
-    /// keeps the node.
+    /// Ends the calls of this process without an answer because the node is stopping, and closes the routers for
+    /// answers to other processes. Returns the kept senders. The caller must drop them while it holds no lock, because
+    /// they may hold the last reference to the node.
     #[must_use]
     pub(crate) fn close(&self) -> impl Drop + use<> {
         self.waiting.clear();
@@ -137,8 +138,7 @@ impl Calls {
         (self.waiting.count(), self.running.count())
     }
 
-    /// How many senders are kept because another one of the same channel was sent in a message, and is not known to
-    /// have arrived.
+    /// Returns the number of senders kept for senders in transit that are not known to have arrived.
     #[cfg(test)]
     pub(crate) fn kept(&self) -> usize {
         self.kept.lock().len()
@@ -146,15 +146,15 @@ impl Calls {
 
     // ---- calls of this process ----
 
-    /// Registers a new call, whose answer can then arrive until `deadline`. The caller sends the request. `rejects`:
-    /// whether an answer has another type than the client expects.
+    /// Registers a new call, whose answer can then arrive until `deadline`. The caller sends the request. `rejects`
+    /// checks whether the type of an answer is incompatible with the client's.
     pub(super) fn wait(&self, deadline: Instant, rejects: RejectsType) -> Waiting {
         self.waiting.add(self.next.fetch_add(1, Ordering::Relaxed), deadline, rejects)
     }
 
-    /// Handles a message from another process, on the node `from`. An answer goes to the call that waits for it. A
-    /// [notification](Status) stops the handler of a cancelled call, releases a kept sender, or tells a receiver that a
-    /// sender is lost. `unverified`: the type of an answer, if that is not known to fit.
+    /// Handles a response from another process on the node `from`. An answer goes to the call that waits for it. A
+    /// [notification](Status) stops the handler of a cancelled call, releases a kept sender, or reports a lost sender
+    /// to a receiver. `unverified` is the type of an answer, unless that is known to be compatible.
     pub(super) fn on_response(
         &self,
         from: NodeId,
@@ -175,8 +175,8 @@ impl Calls {
         self.waiting.answer(id, answer, unverified);
     }
 
-    /// Tells a server to stop the handler of the call `id`, or not to begin it, as its caller does not wait any more.
-    /// Returns at once. `process`: that of the server, on the node `server`.
+    /// Tells a server to stop the handler of the call `id`, or not to start it, because the caller no longer waits.
+    /// Does not block. `process` is the server's process on the node `server`.
     pub(super) fn cancel(self: &Arc<Self>, server: NodeId, process: Boot, id: u64) {
         if process == self.peers.shared.me.boot {
             return self.running.cancel((server, id));
@@ -184,7 +184,8 @@ impl Calls {
         let Some(router) = self.router_to(server, process) else { return };
         let response = Response::<()> { id, status: Status::Cancelled, body: None };
         let mut message = Outgoing::new(response, Flags::default(), None);
-        // A call may be dropped anywhere, even while its runtime ends: only a task of the node may wait.
+        // A call can be dropped anywhere, even while its runtime shuts down, so any waiting is left to a task of the
+        // node.
         if router.assign(&mut message) == Err(Unassigned::Full) {
             let calls = self.clone();
             self.peers.shared.spawn_until_stopped(async move {
@@ -195,8 +196,8 @@ impl Calls {
 
     // ---- senders in messages ----
 
-    /// Keeps a sender while another one of its private channel is on its way in a message, so that the channel stays
-    /// open (protocol rule 38). Returns the number of the kept one.
+    /// Keeps a sender alive while another sender of its private channel is in transit in a message, so that the channel
+    /// stays open (protocol rule 38). Returns the number of the kept sender.
     pub(crate) fn keep(self: &Arc<Self>, sender: Arc<dyn Send + Sync>) -> u64 {
         self.listen();
         let id = self.next.fetch_add(1, Ordering::Relaxed);
@@ -205,26 +206,27 @@ impl Calls {
         id
     }
 
-    /// Keeps the sender with the number `id` until the outcome of its message is known, even if the sent one arrives
-    /// before.
+    /// Keeps the sender `id` until the outcome of the message is known, even if the passed sender arrives earlier.
     pub(crate) fn keep_until_outcome(&self, id: u64) {
         self.kept.lock().get_mut(&id).into_iter().for_each(|kept| kept.may_come_again = true);
     }
 
-    /// Records that the sent sender has arrived. Drops the kept one, unless the message may come again.
+    /// Records that the passed sender has arrived. Drops the kept sender, unless the message can still be redelivered.
     pub(crate) fn on_arrival(&self, id: u64) {
         let mut kept = self.kept.lock();
         let Some(known) = kept.get_mut(&id) else { return };
         known.has_arrived = true;
         let arrived = if known.may_come_again { None } else { kept.remove(&id) };
-        // Dropped after the lock is free.
+        // Drop the sender only after releasing the lock.
         drop(kept);
         drop(arrived);
     }
 
-    /// Records that the message has its outcome, and comes to no other receiver. Returns the kept sender if the sent
-    /// one has arrived, for the caller to drop: not under a lock. `Err(true)`: the sent one has not arrived, and the
-    /// other is still kept. `Err(false)`: none is kept any more.
+    /// Records that the message is settled and will not be redelivered.
+    ///
+    /// If the passed sender has arrived, returns the kept sender, which the caller must drop while it holds no lock.
+    /// Returns `Err(true)` if the passed sender has not arrived and a sender is still kept, and `Err(false)` if none is
+    /// kept any more.
     pub(crate) fn on_outcome(&self, id: u64) -> Result<Arc<dyn Send + Sync>, bool> {
         let mut kept = self.kept.lock();
         let Some(known) = kept.get_mut(&id) else { return Err(false) };
@@ -233,14 +235,14 @@ impl Calls {
         arrived.map(|kept| kept.sender).ok_or(true)
     }
 
-    /// Removes a [kept](Self::keep) sender, and returns it if it was still there, for the caller to drop: not under a
-    /// lock.
+    /// Removes a [kept](Self::keep) sender and returns it, if it still exists. The caller must drop it while it holds
+    /// no lock.
     pub(crate) fn release(&self, id: u64) -> Option<Arc<dyn Send + Sync>> {
         let kept = self.kept.lock().remove(&id);
         kept.map(|kept| kept.sender)
     }
 
-    /// Tells a process that a sender has arrived which it had sent in a message.
+    /// Notifies a process that the sender which it passed in a message has arrived.
     pub(crate) async fn report_arrival(&self, Keeper { node, process, number: id }: Keeper) {
         if process == self.peers.shared.me.boot {
             self.on_arrival(id);
@@ -251,8 +253,8 @@ impl Calls {
         }
     }
 
-    /// Tells the receiver of a private channel, which is at `node`, that a sender is lost which this process has passed
-    /// on. Returns when the receiver knows that, or when its process counts as gone.
+    /// Notifies the receiver of a private channel, which is on `node`, that a sender passed on by this process is lost.
+    /// Returns once the receiver has been notified or its process is considered gone.
     pub(crate) async fn report_loss(&self, receiver: ReceiverId, node: NodeId) {
         let (me, process) = (&self.peers.shared.me, receiver.boot);
         if process == me.boot {
@@ -270,8 +272,8 @@ impl Calls {
         }
     }
 
-    /// Tells the receiver with the number `counter` in this process that a sender of its channel is lost: the node
-    /// `from` has passed it on in a message, and it has not arrived.
+    /// Notifies the receiver number `counter` in this process that a sender of its channel is lost: the node `from`
+    /// passed it on in a message, and it did not arrive.
     fn on_sender_lost(&self, from: NodeId, counter: u64) {
         let shared = &self.peers.shared;
         if let Some(inbox) = shared.inbox(&ReceiverId { boot: shared.me.boot, counter }) {
@@ -304,9 +306,9 @@ impl Calls {
         }
     }
 
-    /// Sends a response to the answer receiver of a process. If that has no room, waits for it until `deadline`, if
-    /// there is one, or until the process counts as gone. Returns [`Unassigned::Faulty`] if the response cannot be
-    /// encoded, and [`Unassigned::Closed`] if it was given up.
+    /// Sends a response to the answer receiver of a process. If that receiver has no capacity, waits until `deadline`,
+    /// if there is one, or until the process is considered gone. Returns [`Unassigned::Faulty`] if the response cannot
+    /// be encoded, and [`Unassigned::Closed`] if the wait was abandoned.
     async fn tell<T: Serialize + Send + 'static>(
         &self,
         node: NodeId,
@@ -317,7 +319,7 @@ impl Calls {
         let router = self.router_to(node, process).ok_or(Unassigned::Closed)?;
         let mut message = Outgoing::new(response, Flags::default(), None);
         match router.assign(&mut message) {
-            // In a box, as few answers have to wait, and each call that is handled has room for this.
+            // Boxed, because few answers have to wait, and this future would enlarge that of every call being handled.
             Err(Unassigned::Full) => {
                 Box::pin(self.tell_in_line(&router, &mut message, node, process, deadline)).await
             }
@@ -325,8 +327,8 @@ impl Calls {
         }
     }
 
-    /// Waits until the answer receiver of a process has room for a response, and sends it. Gives up as
-    /// [`tell`](Self::tell).
+    /// Waits until the answer receiver of a process has capacity for a response, and sends it. Gives up under the same
+    /// conditions as [`tell`](Self::tell).
     async fn tell_in_line<T: Serialize + Send + 'static>(
         &self,
         router: &Arc<Router>,
@@ -354,8 +356,9 @@ impl Calls {
         }
     }
 
-    /// Returns the router to the answer receiver of a process. Creates one if there is none with a lane, and then
-    /// removes the other routers without a lane: their processes count as gone. Never `None`: see [`answers_of`].
+    /// Returns the router to the answer receiver of a process. If there is no such router with a lane, creates one and
+    /// removes all routers without a lane, whose processes are considered gone. Never returns `None`: see
+    /// [`answers_of`].
     fn router_to(&self, node: NodeId, process: Boot) -> Option<Arc<Router>> {
         let mut routers = self.routers.lock();
         if let Some(router) = routers.get(&process).filter(|router| router.has_lanes()) {
@@ -376,8 +379,8 @@ impl Calls {
 }
 
 impl Answer {
-    /// Decodes the answer. `None` if there is only a status, or if the answer has another type than the client expects.
-    /// `service`: the channel that the log names then. `host` opens the senders in the answer.
+    /// Decodes the answer. The value is `None` if the response has only a status, or if its type is incompatible with
+    /// the client's. `service` is the channel to name in the log in that case. `host` opens the senders in the answer.
     pub(super) fn read<T: DeserializeOwned + 'static>(
         self,
         service: &Namespace,

@@ -24,10 +24,10 @@ use crate::{
     wire::Flags,
 };
 
-/// Calls the servers of one name. Cheap to clone.
+/// A request/reply (RPC) client for the servers of one service.
 ///
-/// Each request goes to one server that has room for it. `Resp` is what the handler returns, a `Result` of its own
-/// included.
+/// Each request goes to one server that has a free slot for it. `Resp` is the return type of the handler, which can
+/// itself be a `Result`. Cloning a client is cheap.
 ///
 /// ```
 /// # use dchan_core::{CallError, Client};
@@ -39,7 +39,7 @@ pub struct Client<Req, Resp> {
     service: Arc<Service<Req, Resp>>,
 }
 
-/// What all clones of a client share.
+/// The state shared by all clones of a client.
 pub(super) struct Service<Req, Resp> {
     pub(super) name: String,
     pub(super) sender: Sender<Request<Req>>,
@@ -68,30 +68,32 @@ impl<Req, Resp> Client<Req, Resp> {
         Self { service: Arc::new(service) }
     }
 
-    /// The name of the service.
+    /// Returns the name of the service.
     pub fn name(&self) -> &str {
         &self.service.name
     }
 
-    /// Calls one server. The request is sent when the returned [`PendingCall`] is awaited.
+    /// Creates a call to one server. The request is sent when the returned [`PendingCall`] is awaited.
     ///
     /// # Errors
     ///
-    /// See [`CallError`].
+    /// Awaiting the call returns a [`CallError`] if there is no answer.
     pub fn call(&self, request: Req) -> PendingCall<Req, Resp> {
         PendingCall::new(self.service.clone(), request)
     }
 
-    /// Waits until at least `count` servers are in the membership view and have answered this node. They may be busy.
-    /// Servers that this node cannot reach do not count, so this may wait for ever: use a timeout.
+    /// Waits until at least `count` servers are in the membership view and have responded to this node.
+    ///
+    /// Busy servers count. Servers that this node cannot reach do not count, so this method can wait forever. Use it
+    /// with a timeout.
     ///
     /// # Errors
     ///
-    /// [`CallError::NodeStopped`].
+    /// Returns [`CallError::NodeStopped`] if this node has stopped.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn wait_for_servers(&self, count: usize) -> Result<(), CallError> {
         let waited = self.service.sender.wait_for_receivers(count).await;
         waited.map_err(|_| CallError::NodeStopped { may_have_run: false })
@@ -103,9 +105,10 @@ where
     Req: Serialize + Clone + Send + 'static,
     Resp: DeserializeOwned + Send + 'static,
 {
-    /// Calls one server on each node that has one, all at the same time. The servers are chosen at once, and get the
-    /// request when the returned [`Answers`] is first polled. It returns the answers in the order in which they arrive.
-    /// A server that is lost counts as an error at once.
+    /// Calls one server on every node that has one, concurrently (scatter-gather).
+    ///
+    /// The servers are chosen immediately, and the request is sent when the returned [`Answers`] is first polled.
+    /// Answers are returned in the order in which they arrive. A server that is lost counts as an error immediately.
     ///
     /// ```
     /// # use dchan_core::{Client, QuorumError};
@@ -131,8 +134,8 @@ where
     Req: Serialize + Send + 'static,
     Resp: DeserializeOwned + Send + 'static,
 {
-    /// Sends a request to one server, and returns its answer. Others get the request, too, if the first is lost or slow
-    /// and the options allow it.
+    /// Sends a request to one server and returns its answer. If the options allow it, retries or hedges the request
+    /// when that server is lost or slow.
     pub(super) async fn run(
         self: Arc<Self>,
         request: Req,
@@ -144,7 +147,7 @@ where
         let span = attempt.begin_span(self.sender.name());
         let answer = match copy {
             None => self.ask(request, &attempt, Destination::Any, &Mutex::default()).await,
-            // In a box, as it is several times as large.
+            // Boxed, because this future is several times larger than the other.
             Some(copy) => {
                 let asked =
                     Box::pin(self.ask_several(request, copy, attempt, retries, hedge_after));
@@ -155,8 +158,8 @@ where
         answer
     }
 
-    /// Sends a request to a server, and to another one if that server is lost or stops, as long as `retries` and the
-    /// retry budget allow it. With `hedge_after`, a second server may get it if the first is slow.
+    /// Sends a request to a server, and retries on another server if the first is lost or stops, as long as `retries`
+    /// and the retry budget allow. With `hedge_after`, a second server may also get the request if the first is slow.
     async fn ask_several(
         &self,
         mut request: Req,
@@ -184,9 +187,9 @@ where
         }
     }
 
-    /// Sends a request to one server. If that has accepted it and not answered after the time `after`, or a multiple of
-    /// it, also sends it to another one, if the retry budget allows it. Returns the first answer, or an error once all
-    /// servers that were asked have failed.
+    /// Sends a hedged request. Checks at intervals of `after` whether a server has accepted the first request without
+    /// answering it, and then sends the second request to another server if the retry budget allows. Returns the first
+    /// answer, or an error once all requests that were sent have failed.
     async fn ask_hedged(
         &self,
         [first, second]: [Req; 2],
@@ -199,7 +202,7 @@ where
             let Target { receiver, .. } = loop {
                 sleep(after.max(Duration::from_millis(1))).await;
                 let taken = *asked.lock();
-                // Before, the first request still waits for a server, and the second one would wait behind it.
+                // While the first request still waits for a server, the second would only queue behind it.
                 if let Some(taken) = taken {
                     break taken;
                 }
@@ -221,8 +224,8 @@ where
         }
     }
 
-    /// Sends a request to this server alone, and returns its answer. Returns an error as soon as the server's process
-    /// counts as gone, even if the membership view still has it.
+    /// Sends a request to this specific server and returns its answer. Returns an error as soon as the server's process
+    /// is considered gone, even if it is still in the membership view.
     async fn ask_only(
         &self,
         request: Req,
@@ -235,7 +238,7 @@ where
             biased;
             answer = self.ask(request, &attempt, destination, &asked) => answer,
             () = self.calls.peers.replaced_or_gone(server.node, server.receiver.boot) => {
-                // A request that was accepted may have arrived before.
+                // If the request was accepted, it may have arrived before the server was lost.
                 Err(if asked.lock().is_some() { CallError::ServerLost } else { self.no_server() })
             }
         };
@@ -243,8 +246,8 @@ where
         answer
     }
 
-    /// Sends a request to one server of `destination`, and returns its answer. Stores in `asked` which server has
-    /// accepted the request. If that returns it, another one of `destination` gets it.
+    /// Sends a request to one server of `destination` and returns its answer. Stores the server that accepted the
+    /// request in `asked`. If that server hands the request back, it is rerouted within `destination`.
     async fn ask(
         &self,
         request: Req,
@@ -267,7 +270,7 @@ where
         answer
     }
 
-    /// The runtime of the node. A program may poll a call elsewhere.
+    /// Returns the runtime of the node. The application may poll a call outside it.
     pub(super) fn runtime(&self) -> &Handle {
         &self.calls.peers.shared.runtime
     }
@@ -276,8 +279,8 @@ where
         CallError::NoServer { name: self.name.clone() }
     }
 
-    /// Puts a request into the lane to a server of `destination`, and waits until one has room. Returns an error if
-    /// there is no server for a while, or none has room in time.
+    /// Waits until a server of `destination` has capacity, and puts the request into its lane. Returns an error if
+    /// there is no server for a while, or if none has capacity before the deadline.
     fn send(
         &self,
         request: Req,
@@ -290,8 +293,8 @@ where
         if !matches!(assigned, Err(Unassigned::Full)) {
             return Either::Left(ready(self.sent(assigned, &message)));
         }
-        // In a box, as few calls have to wait here. A call gets its place in line when it is first polled, even if the
-        // task has used up its budget of the runtime: otherwise later calls of the task would overtake it.
+        // Boxed, because few calls wait here. `unconstrained` lets a call join the queue at its first poll even if the
+        // task has exhausted its tokio budget. Otherwise later calls of the same task would overtake it.
         let waiting = Box::pin(unconstrained(async move {
             let assigned = self.wait_for_room(&mut message, call.attempt, &destination).await?;
             self.sent(assigned, &message)
@@ -299,8 +302,8 @@ where
         Either::Right(in_runtime(self.runtime(), waiting))
     }
 
-    /// Converts the result of sending a request: the reason why no lane has accepted it becomes the error of the call.
-    /// [`Unassigned::Full`] must come from a wait for room: then the only server that may be asked is gone.
+    /// Converts the reason why no lane accepted a request into the error of the call. [`Unassigned::Full`] must come
+    /// from a wait for capacity, where it means that the only eligible server is gone.
     fn sent(
         &self,
         assigned: Result<OpenCall, Unassigned>,
@@ -311,14 +314,14 @@ where
                 let reason = message.fault.as_ref().map_or_else(String::new, reason_of);
                 CallError::Unencodable { reason }
             }
-            // The only server that may be asked is gone.
+            // The only eligible server is gone.
             Unassigned::Full => self.no_server(),
             Unassigned::Closed => CallError::NodeStopped { may_have_run: false },
         })
     }
 
-    /// Waits until a server has room for a request, and sends it. The outer result is an error if the time limit of the
-    /// call has passed, or there was no server for a while; the inner one, if no lane can accept the request.
+    /// Waits until a server has capacity for a request, and sends it. The outer result is an error if the call timed
+    /// out or there was no server for a while. The inner result is an error if no lane can accept the request.
     async fn wait_for_room(
         &self,
         message: &mut Outgoing<Request<Req>>,
@@ -328,7 +331,8 @@ where
         let router = self.sender.router();
         let no_server = async {
             let patience = self.calls.peers.shared.config.times.suspect;
-            // The view may lag, and a lone server may restart: there must be none for some time.
+            // The view may lag and a lone server may be restarting, so fail only if two consecutive checks find no
+            // server.
             let mut had_some = router.has_receivers();
             loop {
                 sleep(patience).await;

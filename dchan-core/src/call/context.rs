@@ -15,9 +15,9 @@ tokio::task_local! {
     static CURRENT: CallContext;
 }
 
-/// What a handler can know of the call that it answers.
+/// Information about the call that a handler is answering.
 ///
-/// Calls that the handler makes itself, in the same task, end no later than this one, and belong to the same trace.
+/// Calls that the handler makes from the same task inherit the deadline and the trace of this call.
 ///
 /// ```
 /// # use dchan_core::CallContext;
@@ -32,61 +32,64 @@ tokio::task_local! {
 #[derive(Clone, Debug)]
 pub struct CallContext {
     pub(super) from: NodeId,
-    /// The worker that takes the server's calls.
+    /// The worker that receives the server's requests.
     pub(super) server: ReceiverId,
     pub(super) deadline: Option<Instant>,
     pub(super) trace: Option<String>,
 }
 
 impl CallContext {
-    /// The context of the handler that runs in this task. `None` outside of handlers, and in tasks that a handler
-    /// spawns.
+    /// Returns the context of the handler that runs in the current task.
+    ///
+    /// Returns `None` outside a handler, and in tasks that a handler spawns.
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Clone::clone).ok()
     }
 
-    /// The node that has made the call.
+    /// Returns the id of the calling node.
     pub fn from(&self) -> NodeId {
         self.from
     }
 
-    /// How long the caller still waits. `None` if the handler runs to its end in any case.
+    /// Returns the time that remains until the caller's deadline.
+    ///
+    /// Returns `None` if the call runs [to completion](crate::PendingCall::to_completion).
     pub fn remaining(&self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// The trace that the call belongs to, as in the header `traceparent` of W3C.
+    /// Returns the trace context of the call, in the format of the W3C `traceparent` header.
     pub fn traceparent(&self) -> Option<&str> {
         self.trace.as_deref()
     }
 
-    /// The worker that takes the calls of the server whose handler this is.
+    /// Returns the id of the worker that receives the requests of this handler's server.
     pub(crate) fn server(&self) -> ReceiverId {
         self.server
     }
 
-    /// Begins the span of the handler, if the call has a trace. `channel`: that of the requests.
+    /// Starts the span of the handler, if the call has a trace. `channel` is the request channel.
     #[inline]
     pub(super) fn begin_span(&self, channel: &Namespace) -> OpenSpan {
         let span = self.traceparent().map(|trace| begin_handler(channel, trace));
         span.unwrap_or_default()
     }
 
-    /// Runs a handler, which may panic, in its span. This is its [`current`](Self::current) context.
+    /// Runs a handler's future in its span, with this as the [`current`](Self::current) context. The handler may panic.
     pub(super) fn run<T, F: Future<Output = thread::Result<T>>>(
         self,
         span: OpenSpan,
         handler: F,
     ) -> impl Future<Output = F::Output> + use<T, F> {
         let handler = match span.into_span() {
-            // What the handler sends belongs to its span.
+            // Messages and calls that the handler sends belong to its span.
             Some(span) => Either::Left(handler.inspect(record_panic).instrument(span)),
             None => Either::Right(in_trace(self.traceparent(), handler)),
         };
         CURRENT.scope(self, handler)
     }
 
-    /// Calls a handler, which returns a future. Until it has done so, this is its [`current`](Self::current) context.
+    /// Calls the handler function that creates the future, with this as the [`current`](Self::current) context.
     pub(super) fn enter<R>(&self, span: &OpenSpan, handler: impl FnOnce() -> R) -> R {
         let handler = || CURRENT.sync_scope(self.clone(), handler);
         match span.as_ref() {
@@ -96,7 +99,7 @@ impl CallContext {
     }
 }
 
-/// Marks the current span, which is that of the handler, as failed if the handler has panicked.
+/// Marks the current span, which is the handler's, as failed if the handler panicked.
 fn record_panic<T>(handled: &thread::Result<T>) {
     if handled.is_err() {
         record_error(&Span::current(), CallError::PANICKED);

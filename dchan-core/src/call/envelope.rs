@@ -1,4 +1,4 @@
-//! The messages that two processes exchange about a call.
+//! The wire format of requests and responses.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,26 +15,26 @@ pub(crate) struct Request<T> {
     pub(super) caller: Boot,
     /// The number of the call in that process.
     pub(super) id: u64,
-    /// How long the caller will still wait. `None`: the handler runs to its end in any case.
+    /// How long the caller will still wait. `None` if the handler runs to completion.
     pub(super) within: Option<TimeLeft>,
-    /// The trace that the call belongs to, as in the header `traceparent` of W3C.
+    /// The trace context of the call, in the format of the W3C `traceparent` header.
     pub(super) trace: Option<String>,
     pub(super) body: T,
 }
 
-/// The time for which a caller still waits. Encoded as milliseconds, counted when the request leaves: it may have
-/// waited for a server.
+/// The time for which a caller still waits. It is encoded in milliseconds, and computed when the request leaves,
+/// because the request may have waited for a server.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TimeLeft {
-    /// In the process of the caller.
+    /// The deadline, in the process of the caller.
     Until(Instant),
-    /// As it has arrived.
+    /// The remaining time, as decoded from a request.
     Millis(u32),
 }
 
 impl TimeLeft {
-    /// The time at which the caller stops waiting. If it is in another process, its remaining time is counted from
-    /// `began`, when this process has begun to handle the request.
+    /// Returns the time at which the caller stops waiting. For a caller in another process, the remaining time is
+    /// counted from `began`, when this process started to handle the request.
     pub(super) fn deadline(self, began: Instant) -> Instant {
         match self {
             Self::Until(deadline) => deadline,
@@ -48,7 +48,7 @@ impl Serialize for TimeLeft {
         let millis = match self {
             Self::Until(deadline) => {
                 let left = deadline.saturating_duration_since(Instant::now());
-                // Rounded up, as a limit of 0 would be over at once.
+                // Round up, because a timeout of 0 would expire immediately.
                 u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX)
             }
             Self::Millis(millis) => *millis,
@@ -71,7 +71,7 @@ pub(super) struct Response<T> {
     pub(super) body: Option<T>,
 }
 
-/// What a [`Response`] says. A process ignores responses with a status that it does not know.
+/// The kind of a [`Response`]. A process ignores responses with an unknown status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Status {
     /// The answer is in the body.
@@ -80,13 +80,13 @@ pub(super) enum Status {
     Panicked,
     /// The answer cannot be encoded, or is too large.
     Unencodable,
-    /// The call was dropped: the server that gets this must stop the handler.
+    /// The call was dropped. The server that receives this must stop the handler.
     Cancelled,
-    /// A sender has arrived that the process which gets this had sent in a message: see
-    /// [`PassedSender`](crate::channel::PassedSender). The ID is the number of the sender that it keeps.
+    /// A sender that the recipient of this response passed in a message has arrived: see
+    /// [`PassedSender`](crate::channel::PassedSender). The id is the number of the sender that the recipient keeps.
     SenderArrived,
-    /// A sender is lost that the process which sends this had passed on in a message. The ID is the number of the
-    /// private channel's receiver. Older versions ignore this.
+    /// A sender that the origin of this response passed on in a message is lost. The id is the number of the private
+    /// channel's receiver. Older versions ignore this status.
     SenderLost,
 }
 
@@ -97,18 +97,18 @@ pub(super) struct EncodedResponse {
     pub(super) status: Status,
     /// An `Option` of the answer or, with `announced_type`, the whole response.
     pub(super) body: Bytes,
-    /// The type of the response, if that was announced and is not known to fit.
+    /// The type of the response, if it was announced and is not known to be compatible.
     pub(super) announced_type: Option<Arc<AnnouncedType>>,
 }
 
 impl EncodedResponse {
-    /// Decodes all but the body. `None` if that fails, as for a status that this version does not know.
+    /// Decodes everything except the body. Returns `None` if that fails, for example for an unknown status.
     pub(super) fn read(message: &Bytes) -> Option<Self> {
         let ((id, status), body) = postcard::take_from_bytes::<(u64, Status)>(message).ok()?;
         Some(Self { id, status, body: message.slice_ref(body), announced_type: None })
     }
 
-    /// As [`read`](Self::read), for a response whose type was announced.
+    /// Like [`read`](Self::read), for a response whose type was announced.
     pub(super) fn read_as(announced_type: &Arc<AnnouncedType>, message: &Bytes) -> Option<Self> {
         let (id, status) = if announced_type.is_in_messages() {
             let Response { id, status, .. } =
@@ -122,14 +122,14 @@ impl EncodedResponse {
     }
 }
 
-/// The internal channel of a service.
+/// Returns the internal request channel of a service.
 pub(crate) fn service(name: &str) -> Result<Namespace, NamespaceError> {
     Namespace::new(name)?;
     Namespace::new(&format!("{}{name}", Namespace::SERVICE))
 }
 
-/// The answer receiver of a process, which is not in the membership view, and its channel. Never `None`, as the name of
-/// that channel is valid for every process.
+/// Returns the channel and the id of a process's answer receiver, which is not in the membership view. Never returns
+/// `None`, because the name of that channel is valid for every process.
 pub(super) fn answers_of(process: Boot) -> Option<(Namespace, ReceiverId)> {
     let name = Namespace::new(&format!("{}answers/{process}", Namespace::INTERNAL)).ok()?;
     Some((name, ReceiverId { boot: process, counter: u64::MAX }))
@@ -139,7 +139,7 @@ pub(super) fn answers_of(process: Boot) -> Option<(Namespace, ReceiverId)> {
 mod tests {
     use super::*;
 
-    /// If this fails, nodes of different versions cannot call each other: mend the code, not the bytes.
+    /// If this fails, nodes of different versions cannot call each other. Fix the code, not the bytes.
     #[test]
     fn the_bytes_of_a_call_stay() {
         let (caller, trace) = (Boot(7), Some("00-1-2-01".into()));

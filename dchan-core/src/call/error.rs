@@ -2,35 +2,38 @@ use std::{fmt, time::Duration};
 
 use crate::NodeId;
 
-/// Why a call has no answer. What the handler returns is an answer, an error of its own included.
+/// The error returned when a call produces no answer.
+///
+/// Whatever the handler returns is an answer, including an `Err` of the application's own type. Use
+/// [`may_have_run`](Self::may_have_run) to find out whether a retry is safe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// There was no server of that name for a while (`times.suspect`, 750 ms).
+    /// The service had no server for [`Times::suspect`](crate::Times::suspect) (750 ms by default).
     #[error("no server of {name:?}")]
     NoServer {
         /// The name of the service.
         name: String,
     },
-    /// No server accepted the request within the time limit of the call: all were busy, or could not be reached.
+    /// No server accepted the request before the call timed out. All servers were busy or unreachable.
     #[error("all servers of {name:?} were busy or out of reach for {within:?}")]
     Busy {
         /// The name of the service.
         name: String,
-        /// The time limit of the call.
+        /// The timeout of the call.
         within: Duration,
     },
-    /// There was no answer within the time limit. The handler was stopped at its next await, if the server could be
-    /// told.
+    /// No answer arrived before the call timed out. The handler is cancelled at its next `.await`, provided that the
+    /// server can be notified and the call does not run [to completion](crate::PendingCall::to_completion).
     #[error("no answer in {within:?}")]
     TimedOut {
-        /// The time limit of the call.
+        /// The timeout of the call.
         within: Duration,
     },
     /// The server's process is gone, or was unreachable for too long.
     #[error("the server was lost before it answered")]
     ServerLost,
-    /// The server's node stopped before the handler was done.
+    /// The server's node stopped before the handler finished.
     #[error("the server stopped before it answered")]
     ServerStopped,
     /// The handler panicked.
@@ -39,28 +42,31 @@ pub enum CallError {
     /// The request cannot be encoded, or is too large.
     #[error("the request cannot be sent: {reason}")]
     Unencodable {
-        /// Why.
+        /// A description of the error.
         reason: String,
     },
-    /// The server takes requests of another type.
+    /// The server expects requests of an incompatible type.
     #[error("the server takes requests of another type")]
     WrongRequest,
-    /// The answer has another type than the client expects, cannot be encoded, or is too large.
+    /// The answer's type is incompatible with the client's, or the answer cannot be encoded or is too large.
     #[error("the answer cannot be {}", if *.is_encoded { "decoded: it has another type" } else { "encoded, or is too large" })]
     WrongAnswer {
-        /// Whether the server could encode it.
+        /// `true` if the server encoded the answer but the client could not decode it. `false` if the server could not
+        /// encode it or it was too large.
         is_encoded: bool,
     },
     /// This node has stopped.
     #[error("this node has stopped")]
     NodeStopped {
-        /// Whether a handler may have begun.
+        /// Whether a handler may have started.
         may_have_run: bool,
     },
 }
 
 impl CallError {
-    /// Whether a handler may have begun. If not, the call can be repeated safely.
+    /// Returns `true` if a handler may have started for this call.
+    ///
+    /// If this returns `false`, the call is safe to retry even if it is not idempotent.
     pub fn may_have_run(&self) -> bool {
         match self {
             Self::NoServer { .. }
@@ -76,7 +82,7 @@ impl CallError {
         }
     }
 
-    /// The name of the variant, for spans.
+    /// Returns the name of the variant, for spans.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Self::NoServer { .. } => "NoServer",
@@ -92,16 +98,16 @@ impl CallError {
         }
     }
 
-    /// The [kind](Self::kind) that the span of the handler has, too.
+    /// The [kind](Self::kind) of a panic, which is also recorded in the handler's span.
     pub(super) const PANICKED: &'static str = "Panicked";
 
-    /// Combines the errors of two attempts of one call: returns `other` if only its handler may have run, otherwise
-    /// `self`.
+    /// Combines the errors of two attempts of one call. Returns `other` if it is the only one whose handler may have
+    /// run, and `self` otherwise.
     pub(crate) fn or_begun(self, other: Option<Self>) -> Self {
         other.filter(|other| other.may_have_run() && !self.may_have_run()).unwrap_or(self)
     }
 
-    /// Whether another server might have answered. If calls keep failing so at one server, it is left alone for a while.
+    /// Returns whether another server might have answered. Such errors count towards the server's circuit breaker.
     pub(super) fn is_fault_of_server(&self) -> bool {
         matches!(
             self,
@@ -113,28 +119,29 @@ impl CallError {
         )
     }
 
-    /// Whether an idempotent request may be sent again after this error: the server was lost or stopped, and its
+    /// Returns whether an idempotent request may be retried after this error: the server was lost or stopped, and its
     /// handler may have run.
     pub(super) fn is_for_another(&self) -> bool {
         matches!(self, Self::ServerLost | Self::ServerStopped)
     }
 }
 
-/// Too few servers have answered a call to all of them.
+/// The error returned when too few servers answer a [`call_all`](crate::Client::call_all).
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct QuorumError<Resp> {
-    /// How many answers were needed.
+    /// The number of answers that were required.
     pub needed: usize,
-    /// How many servers there are: as the caller has told, or those that its node knows of.
+    /// The number of servers: the number set with [`out_of`](crate::Answers::out_of) or the number that the calling
+    /// node knows of, whichever is larger.
     pub servers: usize,
-    /// The answers that came.
+    /// The answers that arrived.
     pub answers: Vec<(NodeId, Resp)>,
-    /// Why the others did not answer.
+    /// The errors of the servers that failed to answer.
     pub errors: Vec<(NodeId, CallError)>,
 }
 
-// Answers need not implement `Debug` for the error to be returned with `?`.
+// Implemented by hand so that the error works with `?` even if `Resp` does not implement `Debug`.
 impl<Resp> fmt::Debug for QuorumError<Resp> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("QuorumError")

@@ -16,18 +16,21 @@ use crate::{NodeId, lane::Target};
 
 type Ask<Resp> = dyn Fn(Target, Attempt) -> BoxFuture<'static, Result<Resp, CallError>> + Send;
 
-/// The answers of all servers to one request. As a stream, it returns each node with its answer or error. The methods
-/// wait until there are as many answers as needed.
+/// The answers of all servers to one request, returned by [`Client::call_all`](crate::Client::call_all).
 ///
-/// The servers get the request when this is first polled. If it is dropped, calls without an answer are cancelled.
+/// As a stream, it yields each server's node together with its answer or error. Alternatively, [`first`](Self::first),
+/// [`majority`](Self::majority), [`at_least`](Self::at_least) and [`all`](Self::all) wait for a required number of
+/// answers.
+///
+/// The request is sent when this value is first polled. Dropping it cancels the calls that have not been answered.
 #[must_use = "servers are asked when this is awaited"]
 pub struct Answers<Resp> {
-    /// `None` once the servers have got the request.
+    /// `None` once the calls have been created.
     ask: Option<Box<Ask<Resp>>>,
     targets: Vec<Target>,
     asked: FuturesUnordered<BoxFuture<'static, (NodeId, Result<Resp, CallError>)>>,
     within: Option<Duration>,
-    /// How many servers there are, if the caller has told.
+    /// The number of servers, if the caller has set it.
     out_of: Option<usize>,
     is_enough: Arc<AtomicBool>,
 }
@@ -53,52 +56,57 @@ impl<Resp: Send + 'static> Answers<Resp> {
         }
     }
 
-    /// Sets the time limit for each server, as [`PendingCall::within`](super::PendingCall::within) does for one.
+    /// Sets the timeout of the call to each server. See [`PendingCall::within`](super::PendingCall::within).
     pub fn within(mut self, time: Duration) -> Self {
         self.within = Some(time);
         self
     }
 
-    /// Sets the number of servers that [`majority`](Self::majority) and [`all`](Self::all) are based on. The default is
-    /// the number that the calling node knows of. This may differ between two callers, so that their majorities have no
-    /// server in common. If the node knows of more than `servers`, both methods fail without asking any.
+    /// Sets the total number of servers on which [`majority`](Self::majority) and [`all`](Self::all) are based.
+    ///
+    /// The default is the number of servers that the calling node knows of. Two callers can know of different numbers,
+    /// in which case their majorities may not overlap. Set a fixed number if quorums must intersect. If the node knows
+    /// of more than `servers` servers, both methods fail without sending the request.
     pub fn out_of(mut self, servers: usize) -> Self {
         self.out_of = Some(servers);
         self
     }
 
-    /// The number of servers: as [told](Self::out_of), or those that this node knows of.
+    /// Returns the number of servers set with [`out_of`](Self::out_of) or, by default, the number that this node knows
+    /// of.
     pub fn servers(&self) -> usize {
         self.out_of.unwrap_or(self.targets.len())
     }
 
-    /// Waits for the first answer. Handlers on the other servers are stopped.
+    /// Waits for the first answer, and cancels the handlers on the other servers.
     ///
     /// # Errors
     ///
-    /// No server has answered.
+    /// Returns a [`QuorumError`] if no server answers.
     pub async fn first(self) -> Result<(NodeId, Resp), QuorumError<Resp>> {
         let mut answers = self.enough(1, usize::MAX, false).await?;
-        // Without an answer, `enough` returns an error.
+        // `enough` returns an error unless there is an answer.
         Ok(answers.remove(0))
     }
 
-    /// Waits for answers of more than half of the servers. Handlers on the others may finish.
+    /// Waits for answers from more than half of the servers (a quorum). The handlers on the other servers are allowed
+    /// to finish.
     ///
     /// # Errors
     ///
-    /// Returned as soon as too many servers cannot answer any more, or at once if this node knows of too few.
+    /// Returns a [`QuorumError`] as soon as so many calls have failed that a majority is impossible. Fails immediately
+    /// if this node knows of too few servers, or of more than were set with [`out_of`](Self::out_of).
     pub async fn majority(self) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
         self.enough(servers / 2 + 1, servers, true).await
     }
 
-    /// Waits for answers of `needed` servers. Handlers on the others may finish.
+    /// Waits for answers from `needed` servers. The handlers on the other servers are allowed to finish.
     ///
     /// # Errors
     ///
-    /// Returned as soon as too many servers cannot answer any more, or at once if this node knows of too few or
-    /// `needed` is 0.
+    /// Returns a [`QuorumError`] as soon as so many calls have failed that `needed` answers are impossible. Fails
+    /// immediately if this node knows of too few servers, or if `needed` is 0.
     pub async fn at_least(self, needed: usize) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         self.enough(needed, usize::MAX, true).await
     }
@@ -107,16 +115,16 @@ impl<Resp: Send + 'static> Answers<Resp> {
     ///
     /// # Errors
     ///
-    /// Returned as soon as one server cannot answer any more, or at once if this node knows of none, or of fewer than
-    /// [told](Self::out_of).
+    /// Returns a [`QuorumError`] as soon as one call fails. Fails immediately if this node knows of no server, or of a
+    /// different number than was set with [`out_of`](Self::out_of).
     pub async fn all(self) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
         self.enough(servers, servers, true).await
     }
 
-    /// Waits for `needed` answers. Fails at once if `needed` is 0, or if this node knows of more than `most` servers:
-    /// `needed` was computed for at most so many. `others_finish`: handlers on the other servers are not stopped when
-    /// this returns.
+    /// Waits for `needed` answers. Fails immediately if `needed` is 0, or if this node knows of more than `most`
+    /// servers, the number for which `needed` was computed. With `others_finish`, the handlers on the other servers are
+    /// not cancelled when this returns.
     async fn enough(
         mut self,
         needed: usize,
@@ -133,7 +141,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
                 None => break,
             }
         }
-        // Not before: if the caller drops this while it waits, all handlers are stopped.
+        // Set this only now: if the caller drops the future while it waits, all handlers must be cancelled.
         self.is_enough.store(others_finish, Ordering::Relaxed);
         if is_possible && answers.len() >= needed && needed > 0 {
             return Ok(answers);
@@ -142,7 +150,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
         Err(QuorumError { needed, servers, answers, errors })
     }
 
-    /// Creates the calls to all servers, unless that was done before. They are sent when `asked` is polled.
+    /// Creates the calls to all servers, unless they already exist. They are sent when `asked` is polled.
     fn start(&mut self) {
         let Some(ask) = self.ask.take() else { return };
         let mut attempt = Attempt::new(self.within, false, None);

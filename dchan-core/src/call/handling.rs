@@ -1,4 +1,4 @@
-//! One request at a server: from the call of its handler to the answer.
+//! Handles one request at a server, from the call of its handler to the answer.
 
 use std::{
     sync::{
@@ -16,24 +16,25 @@ use tokio::time::Instant;
 use super::{Calls, envelope::Status, running::CallKey};
 use crate::{Boot, metrics::CallTimes};
 
-/// A handler that computes for longer than this before its first await should not hold up other calls.
+/// A handler that runs for longer than this before its first await is CPU-bound, and should not delay other calls.
 const SHORT: Duration = Duration::from_micros(20);
-/// So many in a row must be longer: the operating system may have interrupted one.
+/// The number of consecutive slow handlers after which handlers are spawned. One is not enough, because the operating
+/// system may have preempted it.
 const IN_A_ROW: u32 = 2;
-/// Handlers run apart for so many times as long as the last one took: so they hold up others for a hundredth of the
-/// time.
+/// Handlers are spawned for this multiple of the last slow handler's duration, so that slow handlers delay other calls
+/// for only a hundredth of the time.
 const APART: u32 = 100;
 
-/// Decides whether the handlers of a server are polled by the task that takes requests, or each by a task of its own.
+/// Decides whether a server polls its handlers inline, in the task that receives requests, or spawns a task for each.
 ///
-/// Most handlers are ready at once or wait for something: another task costs more than they do. Those that compute have
-/// to run side by side.
+/// Most handlers complete immediately or wait for something, and spawning a task would cost more than they do.
+/// CPU-bound handlers need their own tasks to run in parallel.
 #[derive(Debug)]
 pub(super) struct Pace {
     began: Instant,
-    /// How many handlers in a row were longer than [`SHORT`].
+    /// The number of consecutive handlers that took longer than [`SHORT`].
     long: AtomicU32,
-    /// Until when handlers run apart, in microseconds since `began`.
+    /// The time until which handlers are spawned, in microseconds since `began`.
     apart_until: AtomicU64,
 }
 
@@ -42,14 +43,14 @@ impl Pace {
         Self { began: Instant::now(), long: AtomicU32::new(0), apart_until: AtomicU64::new(0) }
     }
 
-    /// Whether each handler gets a task of its own now, as the last ones have computed for long.
+    /// Returns whether each handler currently gets its own task, because recent handlers were CPU-bound.
     pub(super) fn runs_apart(&self, now: Instant) -> bool {
         let until = self.apart_until.load(Ordering::Relaxed);
         until > 0 && u128::from(until) > (now - self.began).as_micros()
     }
 
-    /// Records how long a handler has computed before its first await. After several long ones in a row, handlers run
-    /// apart for a while.
+    /// Records how long a handler ran before its first await. After several consecutive slow handlers, handlers are
+    /// spawned for a while.
     fn record(&self, took: Duration) {
         if took <= SHORT {
             // Read first: a store would take the cache line from the other threads.
@@ -63,7 +64,7 @@ impl Pace {
     }
 }
 
-/// A call at its server.
+/// The server-side state of one call.
 pub(super) struct Handling {
     pub(super) calls: Arc<Calls>,
     pub(super) call: CallKey,
@@ -71,13 +72,13 @@ pub(super) struct Handling {
     pub(super) caller: Boot,
     pub(super) began: Instant,
     pub(super) deadline: Option<Instant>,
-    /// `None` if the handler runs apart.
+    /// `None` if the handler was spawned from the start.
     pub(super) pace: Option<Arc<Pace>>,
     pub(super) times: Arc<CallTimes>,
 }
 
 impl Handling {
-    /// Runs a handler until it has an answer. `None`: its caller does not wait any more.
+    /// Runs a handler until it has an answer. Returns `None` if the caller no longer waits.
     pub(super) async fn run<T: Serialize + Send + 'static>(
         self,
         mut handler: impl Future<Output = std::thread::Result<T>> + Unpin,
@@ -90,12 +91,12 @@ impl Handling {
         if let Poll::Ready(answer) = first {
             return Some(self.handled(answer, took));
         }
-        // Only now: most handlers need neither a timer nor an entry in the table.
+        // Register only now, because most handlers need neither a timer nor an entry in the table.
         let caller = self.deadline.map(|_| self.caller);
         let mut running = self.calls.running.begin(self.call, caller)?;
         let peers = &self.calls.peers;
         if caller.is_some_and(|caller| peers.has_lost(self.call.0, caller)) {
-            // The request had arrived before that was known.
+            // The request arrived before the caller was known to be lost.
             return None;
         }
         let timers = &peers.shared.timers;
@@ -116,7 +117,7 @@ impl Handling {
         }
     }
 
-    /// Counts a call whose handler has ended, and returns what its caller is told.
+    /// Counts a call whose handler has ended, and returns the response for its caller.
     fn handled<T>(&self, answer: std::thread::Result<T>, took: Duration) -> (Status, Option<T>) {
         match answer {
             Ok(answer) => {
@@ -127,7 +128,7 @@ impl Handling {
         }
     }
 
-    /// Counts a call whose handler has panicked, and returns what its caller is told.
+    /// Counts a call whose handler panicked, and returns the response for its caller.
     pub(super) fn panicked<T>(&self) -> (Status, Option<T>) {
         self.times.add_failed();
         (Status::Panicked, None)

@@ -1,10 +1,12 @@
-//! Calls: requests that are answered (protocol rules 33 to 36).
+//! Calls: request/reply on top of channels (protocol rules 33 to 36).
 //!
-//! A request is a message of an internal channel whose receivers are servers: [workers](crate::Worker) that run a
-//! handler for each job. The name of such a channel begins with a control character, so a receiver of the service's
-//! plain name gets no requests. The answer goes directly to the calling process. Each process has one receiver for
-//! answers, which is not in the membership view. The node empties it on the thread on which answers arrive, so that no
-//! answer waits for a request or for the application.
+//! A request is a message on an internal channel whose receivers are servers: [workers](crate::Worker) that run a
+//! handler for each job. The name of such a channel begins with a control character, so a plain receiver with the name
+//! of the service gets no requests.
+//!
+//! The answer goes directly to the calling process. Each process has one receiver for answers, which is not in the
+//! membership view. The node drains it on the thread on which the answers arrive, so an answer never waits behind a
+//! request or for the application.
 
 mod answers;
 mod attempt;

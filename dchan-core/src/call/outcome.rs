@@ -1,4 +1,4 @@
-//! What becomes of a request that a server has accepted.
+//! Determines the outcome of a request after a server has accepted it.
 
 use std::future::poll_fn;
 
@@ -41,7 +41,7 @@ where
             (Status::Answered, Some(answer)) => Ok(answer),
             (Status::Answered, None) => Err(CallError::WrongAnswer { is_encoded: true }),
             (Status::Panicked, _) => Err(CallError::Panicked),
-            // Unencodable: notifications do not come here.
+            // The status is `Unencodable`, because notifications never reach this point.
             _ => Err(CallError::WrongAnswer { is_encoded: false }),
         }
     }
@@ -56,7 +56,7 @@ where
             Outcome::Undecodable => CallError::WrongRequest,
             Outcome::Failed => CallError::ServerStopped,
             Outcome::Taken => {
-                // The answer is on its way, unless its process dies now.
+                // The answer is in flight, and will arrive unless the server's process dies first.
                 if let Some(target) = receipt.target() {
                     in_runtime(self.runtime(), Box::pin(self.has_ended(target))).await;
                 }
@@ -65,8 +65,8 @@ where
         }
     }
 
-    /// Waits until the process of a server has ended, or its host refuses connections. The process may still run then,
-    /// so only what may run twice can be repeated (protocol rule 3).
+    /// Waits until the process of a server has exited or its host refuses connections. In the latter case the process
+    /// may still be running, so only idempotent calls can be retried (protocol rule 3).
     async fn has_ended(&self, Target { node, receiver }: Target) {
         self.calls.peers.presumed_gone(node, receiver.boot).await;
     }

@@ -11,14 +11,16 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{CallError, client::Service};
 
-/// A call that has not been sent yet: set it up, then `await` it.
+/// A call that has not been sent yet, returned by [`Client::call`](crate::Client::call). Configure it, then `.await`
+/// it.
 ///
-/// The request is sent when this is first polled. It borrows nothing, so `JoinSet::spawn(client.call(request))` works.
+/// The request is sent when the call is first polled. The call borrows nothing, so it can be spawned directly, as in
+/// `JoinSet::spawn(client.call(request))`.
 ///
 /// # Cancel safety
 ///
-/// A call that is dropped before it is answered is cancelled: the handler is stopped at its next await, if the server
-/// can be told, unless the call runs [to completion](Self::to_completion).
+/// Dropping a call before it is answered cancels it. The handler is stopped at its next `.await`, provided that the
+/// server can be notified and the call does not run [to completion](Self::to_completion).
 #[must_use = "a call begins when it is awaited"]
 pub struct PendingCall<Req, Resp> {
     state: State<Req, Resp>,
@@ -36,25 +38,25 @@ struct NewCall<Req, Resp> {
     options: Options<Req>,
 }
 
-/// How many times the request of an idempotent call may be repeated, unless the caller says otherwise.
+/// The default maximum number of retries of an idempotent call.
 const RETRIES: u32 = 2;
 
-/// The settings of a call.
+/// The options that the caller has set for a call.
 #[derive(Clone)]
 pub(super) struct Options<Req> {
-    /// `None` stands for the time that is left of the call which the current handler answers, or else for the default.
+    /// The timeout. `None` means the remaining time of the call that the current handler answers, or else the default.
     pub(super) within: Option<Duration>,
     pub(super) to_completion: bool,
     pub(super) trace: Option<String>,
     /// Copies the request. `None` if the handler must not run more than once.
     pub(super) copy: Option<fn(&Req) -> Req>,
-    /// How many times the request may be repeated. `None` stands for [`RETRIES`].
+    /// The maximum number of retries. `None` means [`RETRIES`].
     pub(super) retries: Option<u32>,
     pub(super) hedge_after: Option<Duration>,
 }
 
 impl<Req> Options<Req> {
-    /// How many times the request may be repeated.
+    /// Returns the maximum number of retries.
     pub(super) fn retries(&self) -> u32 {
         self.retries.unwrap_or(if self.copy.is_some() { RETRIES } else { 0 })
     }
@@ -80,21 +82,23 @@ impl<Req, Resp> PendingCall<Req, Resp> {
         self
     }
 
-    /// Sets the time limit of the call, which includes waiting for a server. The server stops the handler at that time,
-    /// too. The default is 10 s. Within a handler, the default and the most is the time that is left of the call that
-    /// it answers.
+    /// Sets the timeout of the call, which includes the time spent waiting for a server. The default is 10 s.
+    ///
+    /// The deadline is propagated to the server, which cancels the handler when it expires. Inside a handler, the
+    /// remaining time of the call being answered is both the default and the maximum.
     pub fn within(self, time: Duration) -> Self {
         self.set(|options| options.within = Some(time))
     }
 
-    /// Lets the handler run to its end, even if the caller does not wait any more.
+    /// Lets the handler run to completion, even if the call times out or is dropped.
     pub fn to_completion(self) -> Self {
         self.set(|options| options.to_completion = true)
     }
 
-    /// Sets the trace that the call belongs to, as in the header `traceparent` of W3C: see
-    /// [`CallContext::traceparent`](super::CallContext::traceparent). The default, within a handler, is the trace of
-    /// the call that it answers.
+    /// Sets the trace context of the call, in the format of the W3C `traceparent` header.
+    ///
+    /// The handler can read it with [`CallContext::traceparent`](super::CallContext::traceparent). Inside a handler,
+    /// the default is the trace of the call being answered.
     pub fn traceparent(self, trace: impl Into<String>) -> Self {
         let trace = trace.into();
         self.set(|options| options.trace = Some(trace))
@@ -102,15 +106,17 @@ impl<Req, Resp> PendingCall<Req, Resp> {
 }
 
 impl<Req: Clone, Resp> PendingCall<Req, Resp> {
-    /// Allows the handler to run more than once. If a server is lost or stops, the request is sent again to another
-    /// one, at most twice unless [`retries`](Self::retries) sets another number.
+    /// Marks the call as idempotent, which allows its handler to run more than once.
     ///
-    /// A client repeats at most a fifth of its idempotent calls, but ten a second in any case.
+    /// If the server is lost or stops, the client retries the request on another server. It retries at most twice,
+    /// unless [`retries`](Self::retries) sets a different limit.
+    ///
+    /// Each client also has a retry budget: one retry for every five idempotent calls, plus ten retries per second.
     pub fn idempotent(self) -> Self {
         self.set(|options| options.copy = Some(Req::clone))
     }
 
-    /// Sets how many times the request may be repeated. Implies [`idempotent`](Self::idempotent).
+    /// Sets the maximum number of retries. Implies [`idempotent`](Self::idempotent).
     pub fn retries(self, retries: u32) -> Self {
         self.set(|options| {
             options.copy = Some(Req::clone);
@@ -118,9 +124,11 @@ impl<Req: Clone, Resp> PendingCall<Req, Resp> {
         })
     }
 
-    /// Sends the request to another server as well if there is no answer within `time`, and returns the first answer.
-    /// While no server has accepted the request, the time begins again. The second server is not asked if the client may
-    /// repeat no more calls. Implies [`idempotent`](Self::idempotent).
+    /// Hedges the request: if no answer arrives within `time`, also sends it to a second server, and returns whichever
+    /// answer arrives first. Implies [`idempotent`](Self::idempotent).
+    ///
+    /// If no server has accepted the request when `time` expires, the delay starts again. The second request is not
+    /// sent if the client's retry budget is exhausted.
     pub fn hedge_after(self, time: Duration) -> Self {
         self.set(|options| {
             options.copy = Some(Req::clone);

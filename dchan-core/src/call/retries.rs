@@ -1,24 +1,24 @@
-//! Limits how often calls are repeated, so that a failing service does not get several times as many requests.
+//! The retry budget, which keeps retries from multiplying the load on a failing service.
 
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-/// A fifth of the calls may be repeated, and ten a second in any case.
+/// The budget allows one retry per this many calls, plus [`EACH_SECOND`] retries per second.
 const CALLS_FOR_ONE: u32 = 5;
 const EACH_SECOND: u32 = 10;
-/// The most calls that count towards later retries.
+/// The maximum number of calls that can be saved up for later retries.
 const SAVED: u32 = 100 * CALLS_FOR_ONE;
 
-/// How often the calls of a client may be repeated.
+/// Limits how often the calls of one client are retried.
 #[derive(Debug)]
 pub(super) struct RetryBudget(Mutex<Spending>);
 
 #[derive(Debug)]
 struct Spending {
-    /// Calls that have not paid for a retry yet.
+    /// The number of calls that have not been spent on a retry yet.
     calls: u32,
     second: Instant,
-    /// Retries in the current second that no calls have paid for.
+    /// The number of retries requested in the current second beyond those that calls have earned.
     free: u32,
 }
 
@@ -27,13 +27,13 @@ impl RetryBudget {
         Self(Mutex::new(Spending { calls: 0, second: Instant::now(), free: 0 }))
     }
 
-    /// Counts a call that may be repeated.
+    /// Counts an idempotent call.
     pub(super) fn on_call(&self) {
         let mut spending = self.0.lock();
         spending.calls = (spending.calls + 1).min(SAVED);
     }
 
-    /// Whether one more call may be repeated now. If so, this retry is charged to the budget.
+    /// Charges one retry to the budget. Returns `false` if the budget is exhausted.
     pub(super) fn spend(&self) -> bool {
         let mut spending = self.0.lock();
         if spending.calls >= CALLS_FOR_ONE {

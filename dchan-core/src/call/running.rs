@@ -1,4 +1,4 @@
-//! The handlers that run on this node, and how their callers stop them.
+//! Tracks the handlers that run on this node, so that their callers can cancel them.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -16,10 +16,10 @@ use crate::{Boot, NodeId, peers::Peers};
 /// The node that made a call, and the number of the call there.
 pub(super) type CallKey = (NodeId, u64);
 
-/// How many cancellations that arrived without their request are remembered.
+/// The maximum number of remembered cancellations that arrived without their request.
 const EARLY: usize = 1024;
 
-/// The handlers of a node that were not ready at once.
+/// The handlers of a node that did not complete at their first poll.
 #[derive(Default)]
 pub(super) struct Running {
     state: Mutex<State>,
@@ -32,17 +32,17 @@ struct State {
     handlers: HashMap<CallKey, Handler>,
     /// Calls that were cancelled before their request arrived, or after their handler had ended.
     early: HashSet<CallKey>,
-    /// The same in the order of their arrival.
+    /// The entries of `early`, in the order of their arrival.
     early_order: VecDeque<CallKey>,
 }
 
 struct Handler {
-    /// The process that waits for the answer. `None`: the handler runs to its end in any case.
+    /// The process that waits for the answer. `None` if the handler runs to completion.
     caller: Option<Boot>,
     cancel: oneshot::Sender<()>,
 }
 
-/// One handler that runs. Dropped, it has ended.
+/// The registration of a running handler. Dropping it unregisters the handler.
 pub(super) struct RunningHandler {
     running: Arc<Running>,
     call: CallKey,
@@ -57,14 +57,14 @@ impl Running {
         self.state.lock().handlers.len()
     }
 
-    /// Whether the call was cancelled before its request arrived. Forgets the cancellation. Only the last [`EARLY`]
-    /// ones are remembered.
+    /// Returns whether the call was cancelled before its request arrived, and forgets that cancellation. Only the last
+    /// [`EARLY`] cancellations are remembered.
     pub(super) fn was_cancelled(&self, call: CallKey) -> bool {
         self.has_early.load(Ordering::Relaxed) && self.state.lock().early.remove(&call)
     }
 
-    /// Registers a handler, so that its caller can cancel it. `caller`: the process whose loss cancels it, too, if there
-    /// is one. Returns `None` if the caller has cancelled it already.
+    /// Registers a handler, so that its caller can cancel it. If `caller` is set, the loss of that process also cancels
+    /// the handler. Returns `None` if the call is already cancelled.
     pub(super) fn begin(
         self: &Arc<Self>,
         call: CallKey,
@@ -98,10 +98,10 @@ impl Running {
         self.has_early.store(true, Ordering::Relaxed);
     }
 
-    /// Stops the handlers whose callers are [lost](Peers::has_lost), as long as it is polled.
+    /// Cancels the handlers whose callers are [lost](Peers::has_lost). Runs for as long as it is polled.
     pub(super) async fn watch_callers(&self, peers: &Peers) {
         loop {
-            // Before the search, so that no notification is missed.
+            // Subscribe before searching, so that no notification is missed.
             let lost = peers.shared.process_lost.notified();
             self.cancel_if(|node, caller| peers.has_lost(node, caller));
             lost.await;

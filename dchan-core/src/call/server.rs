@@ -20,12 +20,14 @@ use crate::{
     metrics::CallTimes,
 };
 
-/// Answers calls until it is dropped. It accepts no new ones then, and finishes those that have begun.
+/// A handle to a running server, which answers calls until the handle is dropped.
+///
+/// After it is dropped, the server accepts no new calls and finishes the calls in progress.
 #[must_use = "a server that is dropped takes no calls"]
 pub struct Server {
     name: String,
     closing: CancellationToken,
-    /// Closed when the last call is answered.
+    /// Closed when the last call has been answered.
     ended: watch::Receiver<()>,
 }
 
@@ -36,12 +38,12 @@ impl fmt::Debug for Server {
 }
 
 impl Server {
-    /// The name of the service.
+    /// Returns the name of the service.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Accepts no new calls, and waits until those that have begun are answered.
+    /// Shuts the server down gracefully: stops accepting calls, and waits until the calls in progress are answered.
     ///
     /// # Cancel safety
     ///
@@ -51,12 +53,14 @@ impl Server {
         let _ended = self.ended.changed().await;
     }
 
-    /// Waits until the node shuts down and all calls that the server had begun are answered, or until the node has
+    /// Waits until the server has ended because of its node's shutdown.
+    ///
+    /// This completes when the node is shutting down and all calls in progress are answered, or when the node has
     /// stopped.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn closed(&mut self) {
         let _ended = self.ended.changed().await;
     }
@@ -81,7 +85,7 @@ where
     F: Fn(Req) -> Fut + Send + Sync + 'static,
     Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
 {
-    /// Serves in a task of its own, until the returned server is closed or dropped. `name`: that of the service.
+    /// Spawns a task that serves the service `name` until the returned server is closed or dropped.
     pub(crate) fn start(self, name: &str) -> Server {
         self.calls.listen();
         let times = self.worker.answer_calls();
@@ -94,7 +98,7 @@ where
         Server { name: name.into(), closing, ended }
     }
 
-    /// Accepts calls until `closing` is cancelled or the node shuts down. Returns when those that have begun are
+    /// Accepts calls until `closing` is cancelled or the node shuts down. Returns once the calls in progress are
     /// handled.
     async fn serve(self, closing: CancellationToken, times: Arc<CallTimes>) {
         let Self { mut worker, handler, calls } = self;
@@ -103,7 +107,7 @@ where
         let mut is_open = true;
         loop {
             let next = tokio::select! {
-                // A request that cannot be decoded is left out: its caller learns that from the outcome of the job.
+                // An undecodable request is skipped. Its caller learns of that from the outcome of the job.
                 next = worker.recv() => next,
                 () = closing.cancelled(), if is_open => {
                     is_open = false;
@@ -129,8 +133,8 @@ struct Dispatcher<F> {
 }
 
 impl<F> Dispatcher<F> {
-    /// Calls the handler for a request, unless the call was cancelled, and answers the caller. If the handler is not
-    /// ready at once, or the last ones have computed for long, a task of its own does the rest, and this returns.
+    /// Runs the handler for a request, unless the call was cancelled, and answers the caller. If the handler is not
+    /// ready immediately, or recent handlers were CPU-bound, spawns a task for the rest of the work and returns.
     async fn dispatch<Req, Fut>(&self, job: Job<Request<Req>>)
     where
         Req: Send + 'static,
@@ -148,10 +152,10 @@ impl<F> Dispatcher<F> {
         let deadline = within.map(|within| within.deadline(began));
         let context = CallContext { from, server: self.server, deadline, trace };
         let span = context.begin_span(job.channel());
-        // Here, so that the handler is called in the order of the requests.
+        // Call the handler before spawning, so that handlers are called in the order of the requests.
         let handler =
             catch_unwind(AssertUnwindSafe(|| context.enter(&span, || (self.handler)(body))));
-        // In a box of its own: the future below would have room for it several times.
+        // Boxed, because the future below would otherwise reserve space for it several times.
         let handler = handler
             .map(|handler| Box::pin(context.run(span, AssertUnwindSafe(handler).catch_unwind())));
         let runs_apart = self.pace.runs_apart(began);
@@ -165,12 +169,12 @@ impl<F> Dispatcher<F> {
                 Err(_panic) => Some(handling.panicked()),
             };
             if let Some((status, body)) = handled {
-                // Nobody waits for it after the time of the call, and it would keep the place of another one.
+                // Give up at the deadline: the caller no longer waits then, and the job would occupy a slot.
                 calls.answer(from, caller, Response { id, status, body }, deadline).await;
             }
             job.done();
         };
-        // The answer's `Serialize` may panic: then the job has failed, and the server goes on.
+        // The answer's `Serialize` implementation may panic. The job then fails, and the server keeps running.
         let mut answering = Box::pin(AssertUnwindSafe(answering).catch_unwind().map(drop));
         if runs_apart || poll!(&mut answering).is_pending() {
             self.calls.peers.shared.spawn_until_stopped(answering);

@@ -1,4 +1,4 @@
-//! The calls of this process that wait for answers, and their time limits.
+//! Tracks the calls of this process that wait for an answer, and enforces their timeouts with a heap of deadlines.
 
 use std::{
     cmp::Reverse,
@@ -16,27 +16,28 @@ use tokio::{
 use super::{calls::Answer, envelope::Response};
 use crate::{Timers, inbox::AnnouncedType};
 
-/// The deadlines of calls that have ended are removed when they are more than those of the calls that wait, and than
-/// this.
+/// The deadlines of ended calls are purged once the heap has more entries than this, and more than twice as many as
+/// there are waiting calls.
 const ENDED: usize = 1024;
-/// The most calls that are ended while the table is locked.
+/// The maximum number of calls that are timed out while the table is locked once.
 const AT_ONCE: usize = 1024;
 
 /// The calls that wait for an answer.
 ///
-/// One task looks after all of them. A timer for each would cost as much as the rest of its way through this table.
+/// One task enforces all of their timeouts. A timer per call would cost as much as all other work that this table does
+/// for the call.
 #[derive(Default)]
 pub(super) struct WaitingCalls {
     table: Mutex<Table>,
-    /// Wakes the task if a call ends before the next search.
+    /// Wakes the task when a new call's deadline is earlier than the next search.
     has_earlier: Notify,
 }
 
 #[derive(Default)]
 struct Table {
     calls: HashMap<u64, WaitingCall>,
-    /// The deadline and number of each call, the earliest first. Those of calls that have ended are removed later: most
-    /// calls end long before their deadline, and finding theirs here would cost more than all the rest.
+    /// The deadline and number of each call, earliest first. Entries of ended calls are removed lazily: most calls end
+    /// long before their deadline, and finding their entries here would cost more than all other work.
     deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
     /// When the task searches next. `None` if no call waits.
     next_search: Option<Instant>,
@@ -47,10 +48,10 @@ struct WaitingCall {
     end: oneshot::Sender<End>,
 }
 
-/// Whether a call rejects an answer, as the server's type differs from the one that the client expects.
+/// Checks whether a call must reject an answer because the server's type is incompatible with the client's.
 pub(super) type RejectsType = fn(&UnverifiedType<'_>) -> bool;
 
-/// An answer of a type that was not compared yet.
+/// An answer whose type has not been checked yet.
 pub(super) struct UnverifiedType<'a> {
     pub(super) announced: &'a AnnouncedType,
     /// The number of the message in its lane.
@@ -58,8 +59,8 @@ pub(super) struct UnverifiedType<'a> {
     pub(super) message: &'a [u8],
 }
 
-/// Whether an answer has another type than `Resp`, which the client expects. `false` also if the types cannot be
-/// compared.
+/// Returns whether the type of an answer is incompatible with `Resp`, which the client expects. Returns `false` if the
+/// types cannot be compared.
 pub(super) fn rejects<Resp: DeserializeOwned>(answer: &UnverifiedType<'_>) -> bool {
     answer.announced.rejects::<Response<Resp>>(answer.number, answer.message)
 }
@@ -67,13 +68,13 @@ pub(super) fn rejects<Resp: DeserializeOwned>(answer: &UnverifiedType<'_>) -> bo
 /// How a call ends, unless its node stops.
 pub(super) enum End {
     Answer(Answer),
-    /// The server's answer has another type than the client expects.
+    /// The type of the answer is incompatible with the client's.
     WrongType,
-    /// Its time limit has passed.
+    /// The call timed out.
     Late,
 }
 
-/// A call that waits for its end until this is dropped.
+/// The registration of a waiting call. Dropping it unregisters the call.
 pub(super) struct Waiting {
     calls: Arc<WaitingCalls>,
     pub(super) id: u64,
@@ -86,8 +87,8 @@ impl WaitingCalls {
         self.table.lock().calls.len()
     }
 
-    /// Adds the call `id`, which waits until `deadline`. `rejects`: whether an answer has another type than the client
-    /// expects.
+    /// Adds the call `id`, which waits until `deadline`. `rejects` checks whether the type of an answer is incompatible
+    /// with the client's.
     pub(super) fn add(
         self: &Arc<Self>,
         id: u64,
@@ -108,7 +109,8 @@ impl WaitingCalls {
         Waiting { calls: self.clone(), id, end }
     }
 
-    /// Delivers an answer, if the call still waits. `unverified`: its type, if that is not known to fit.
+    /// Delivers an answer, if the call is still waiting. `unverified` is the answer's type, unless that is known to be
+    /// compatible.
     pub(super) fn answer(
         &self,
         id: u64,
@@ -116,20 +118,20 @@ impl WaitingCalls {
         unverified: Option<UnverifiedType<'_>>,
     ) {
         let waiting = self.table.lock().calls.remove(&id);
-        // Not with the table locked: if the call is gone, a value of the application is dropped here.
+        // The table must be unlocked here: if the call is gone, this drops a value of the application.
         if let Some(WaitingCall { end, rejects, .. }) = waiting {
             let is_wrong = unverified.is_some_and(|unverified| rejects(&unverified));
             let _gone = end.send(if is_wrong { End::WrongType } else { End::Answer(answer()) });
         }
     }
 
-    /// Ends all calls, as the node stops.
+    /// Ends all calls, because the node is stopping.
     pub(super) fn clear(&self) {
         let calls = std::mem::take(&mut self.table.lock().calls);
         drop(calls);
     }
 
-    /// Ends calls that are late, as long as it is polled.
+    /// Times out calls whose deadline has passed. Runs for as long as it is polled.
     pub(super) async fn watch(&self, timers: &Timers) {
         loop {
             let next = self.search(Instant::now());
@@ -146,7 +148,7 @@ impl WaitingCalls {
         }
     }
 
-    /// Ends the calls that are late `now`. Returns the next deadline.
+    /// Times out the calls whose deadline has passed at `now`, and returns the next deadline.
     fn search(&self, now: Instant) -> Option<Instant> {
         loop {
             let mut table = self.table.lock();
@@ -174,7 +176,7 @@ impl Table {
         self.deadlines.push(Reverse((deadline, id)));
     }
 
-    /// Removes calls that are late `now`, at most [`AT_ONCE`].
+    /// Removes up to [`AT_ONCE`] calls whose deadline has passed at `now`.
     fn take_late(&mut self, now: Instant) -> Vec<WaitingCall> {
         let mut late = Vec::new();
         while late.len() < AT_ONCE
@@ -187,7 +189,7 @@ impl Table {
         late
     }
 
-    /// The deadline of the call that is late first. Removes those of calls that have ended before.
+    /// Returns the earliest deadline of a waiting call, and removes earlier entries of ended calls.
     fn next_deadline(&mut self) -> Option<Instant> {
         while let Some(Reverse((deadline, id))) = self.deadlines.peek() {
             if self.calls.contains_key(id) {

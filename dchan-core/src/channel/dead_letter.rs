@@ -2,21 +2,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Namespace, NodeId};
 
-/// A message that was given up: a worker [refused](crate::Job::refuse) it, or all of its
-/// [attempts](crate::OpenSender::attempts) have failed.
+/// A message that could not be processed: a worker [refused](crate::Job::refuse) it, or all of its
+/// [attempts](crate::OpenSender::attempts) failed.
 ///
-/// Dead letters are sent to the channel that [`dead_letters`](crate::OpenSender::dead_letters) names. To receive them,
-/// open a worker or a receiver of `DeadLetter<T>` there, where `T` is the type of the messages.
+/// The sending node forwards dead letters to the channel set with [`dead_letters`](crate::OpenSender::dead_letters)
+/// (the dead-letter queue). To receive them, open a worker or a receiver of `DeadLetter<T>` on that channel, where `T`
+/// is the type of the original messages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DeadLetter<T> {
-    /// Why the last attempt failed.
+    /// The reason why the last attempt failed.
     pub reason: String,
-    /// The number of attempts.
+    /// The number of attempts that were made.
     pub attempts: u8,
-    /// The channel of the message.
+    /// The channel that the message was sent to.
     pub channel: Namespace,
     /// The node that sent the message.
     pub from: NodeId,
-    /// The message. It must be the last field: its encoding is appended to that of the other fields.
+    /// The original message. This must remain the last field, because its encoding is appended to that of the other
+    /// fields.
     pub message: T,
 }

@@ -14,7 +14,7 @@ use crate::{
     wire::{Flags, Record, Records},
 };
 
-/// A queue of values is reused if it takes no more than so many bytes.
+/// The maximum allocation, in bytes, of a queue of values that is kept for reuse.
 const SPARE: usize = 16 * 1024;
 
 /// The batch that a receiver is processing.
@@ -26,7 +26,7 @@ pub(super) struct DecodedBatch<T> {
     /// The size of all its messages.
     bytes: u64,
     items: Items<T>,
-    /// The type that the sending node has announced, if it is not known to fit.
+    /// The type that the sending node announced, unless it is known to be compatible.
     announced_type: Option<Arc<AnnouncedType>>,
     /// Why the last message could not be decoded.
     error: Option<DecodeError>,
@@ -34,16 +34,16 @@ pub(super) struct DecodedBatch<T> {
 
 enum Items<T> {
     Records(Records),
-    /// Records of a type that may not fit.
+    /// Records whose type may be incompatible.
     Unverified(Records),
     Single(Single),
     /// A [`Values<T>`].
     Values(Box<dyn ErasedQueue>, PhantomData<fn() -> T>),
-    /// Values of another type than the receiver's, from a sender in this process.
+    /// Values from a sender in this process whose type differs from the receiver's.
     Foreign(ForeignValues),
 }
 
-/// Values of this process that are encoded, and decoded as the receiver's type.
+/// Values from this process that are converted by encoding them and decoding them as the receiver's type.
 struct ForeignValues {
     queue: Box<dyn ErasedQueue>,
     namespace: Namespace,
@@ -55,7 +55,7 @@ struct ForeignValues {
 
 struct Single {
     flags: Flags,
-    /// Without headers.
+    /// The pieces of the message, without its headers.
     pieces: Vec<Bytes>,
     /// The size with headers, if they were among the pieces.
     bytes: u64,
@@ -73,13 +73,14 @@ pub(super) struct Item<T> {
 }
 
 impl<T: Send + 'static> DecodedBatch<T> {
-    /// Prepares a batch from the inbox. Nothing is decoded yet: this decides whether the type of each message must be
-    /// checked first. `settles_on_next`: messages that were returned to the application may go back to their sender.
+    /// Prepares a batch from the inbox. This decodes nothing yet, and only decides whether the type of each message
+    /// must be checked first. With `settles_on_next`, messages that were returned to the application may still go back
+    /// to their sender.
     pub(super) fn new(batch: Batch, namespace: &Namespace, settles_on_next: bool) -> Self {
         let Batch { slot, from, first, bytes, body, announced_type, .. } = batch;
         let announced_type = match announced_type {
             Some(announced_type) => Some(announced_type).filter(|announced| !announced.fits()),
-            // Each copy for a tap brings its schema. Nodes of version 0.3 do not always announce that.
+            // Each copy for a tap carries its schema. Nodes of version 0.3 do not always announce this.
             None => namespace
                 .tapped()
                 .map(|_| AnnouncedType::with_schema(namespace, from, false).into()),
@@ -124,8 +125,8 @@ impl<T: Send + 'static> DecodedBatch<T> {
 }
 
 impl<T: DeserializeOwned + Send + 'static> DecodedBatch<T> {
-    /// Decodes the next message if the batch holds records whose type fits. `None` for other batches, at the end, and for
-    /// a message with headers.
+    /// Decodes the next message if the batch holds records of a compatible type. Returns `None` for other batches, at
+    /// the end of the batch, and for a message with headers.
     #[inline(always)]
     pub(super) fn next_record(&mut self, host: &Arc<dyn HostNode>) -> Option<Item<T>> {
         match &mut self.items {
@@ -190,7 +191,7 @@ impl<T: Send + 'static> DecodedBatch<T> {
     }
 
     /// Returns the size, the receipt and the sending node of a message that was lost because its decoding panicked.
-    /// `before`: the size of the messages before it in the batch.
+    /// `before` is the total size of the earlier messages in the batch.
     pub(super) fn lost(&mut self, before: u64) -> (u64, Option<Arc<ReceiptCell>>, NodeId) {
         let (behind, receipt) = match &mut self.items {
             Items::Records(records) | Items::Unverified(records) => {
@@ -198,7 +199,7 @@ impl<T: Send + 'static> DecodedBatch<T> {
             }
             Items::Single(single) => (0, single.receipt.take()),
             Items::Values(queue, _) => (queue.bytes(), None),
-            // Its message is still there.
+            // The message that caused the panic is still in the queue.
             Items::Foreign(ForeignValues { queue, .. }) => {
                 let lost = queue.pop();
                 (queue.bytes(), lost.and_then(|(_, lost)| lost.receipt()))
@@ -207,8 +208,8 @@ impl<T: Send + 'static> DecodedBatch<T> {
         (self.bytes.saturating_sub(before + behind), receipt, self.from)
     }
 
-    /// Puts the last removed messages back. Messages of another process stay in `messages`, as the sending node still
-    /// has them.
+    /// Puts the most recently removed messages back. Messages from another process stay in `messages`, because the
+    /// sending node still has them.
     pub(super) fn put_back(&mut self, messages: &mut Vec<LocalItem<T>>) {
         match &mut self.items {
             Items::Single(single) => single.returned &= messages.is_empty(),
@@ -228,8 +229,8 @@ impl<T: Send + 'static> DecodedBatch<T> {
         }
     }
 
-    /// Whether the messages are values of a sender in this process. `false` also for one that this process had encoded
-    /// for another receiver before.
+    /// Returns whether the messages are values from a sender in this process. Returns `false` for a message that this
+    /// process had already encoded for another receiver.
     pub(super) fn is_local(&self) -> bool {
         matches!(self.items, Items::Values(..) | Items::Foreign(..))
     }
@@ -260,13 +261,13 @@ impl<T: Send + 'static> DecodedBatch<T> {
 }
 
 impl ForeignValues {
-    /// Decodes the next message as the receiver's type. An item without a value does not fit.
+    /// Decodes the next message as the receiver's type. The item has no value if the message is incompatible.
     fn next<T: DeserializeOwned>(
         &mut self,
         host: &Arc<dyn HostNode>,
         error: &mut Option<DecodeError>,
     ) -> Option<Item<T>> {
-        // The message stays in the queue until then, as the code of users may panic.
+        // The message stays in the queue during the conversion, because user code may panic.
         let converted = convert(self.queue.first()?, &self.namespace, host);
         let (flags, sent) = self.queue.pop()?;
         let value = converted.map_err(|why| *error = Some(why)).ok();
@@ -276,12 +277,13 @@ impl ForeignValues {
     }
 }
 
-/// Joins messages that arrived in pieces. The memory is reused, as allocating it for each message would be slow.
+/// Reassembles messages that arrived in pieces. The buffer is reused, because allocating it for each message would be
+/// slow.
 #[derive(Default)]
 pub(super) struct ReassemblyBuffer(Vec<u8>);
 
 impl ReassemblyBuffer {
-    /// The most memory that is kept, in bytes.
+    /// The maximum capacity that is kept between messages, in bytes.
     const KEPT: usize = 2 << 20;
 
     /// Calls `read` with the pieces of a large message as one slice. Copies them if there are several.
@@ -312,8 +314,8 @@ fn decode<T: DeserializeOwned>(
     Item { value: super::decode(body, host), flags, bytes: body.len() as u64, receipt }
 }
 
-/// Decodes a message as the type of its receiver. `announced_type`: its own type, if that is not known to fit. `number`:
-/// that of the message, or of an earlier one of this type.
+/// Decodes a message as the receiver's type. `announced_type` is the sender's type, unless that is known to be
+/// compatible. `number` is the number of this message, or of an earlier message of the same type.
 pub(super) fn decode_as<T: DeserializeOwned>(
     announced_type: Option<&AnnouncedType>,
     number: u64,
@@ -323,14 +325,14 @@ pub(super) fn decode_as<T: DeserializeOwned>(
 ) -> Result<T, DecodeError> {
     super::passed::decode_by(host, || match announced_type {
         Some(announced_type) => announced_type.decode(number, message, host.field_matching()),
-        // The lane announces such a message, and postcard alone would take its schema for the value.
+        // The lane must announce such a message. Plain postcard would mistake its schema for the value.
         None if flags.has(Flags::DESCRIBED) => Err(DecodeError::Value),
         None => codec::decode(message).ok_or(DecodeError::Value),
     })
 }
 
-/// Decodes a value of this process as another type than that of its sender. `namespace`: its channel, for the log.
-/// `host` opens the senders in the value.
+/// Converts a value from this process to a type that differs from its sender's. `namespace` is the channel, for the
+/// log. `host` opens the senders in the value.
 pub(super) fn convert<T: DeserializeOwned>(
     value: &dyn Encodable,
     namespace: &Namespace,
@@ -342,7 +344,7 @@ pub(super) fn convert<T: DeserializeOwned>(
     Ok(finish(read, namespace, host.process().0, matching))
 }
 
-/// As [`convert`], for the answer to a call of the service `namespace`. Logs how the types differ.
+/// Like [`convert`], for the answer to a call of the service `namespace`. Logs how the types differ.
 pub(crate) fn convert_answer<T: DeserializeOwned>(
     answer: &dyn Encodable,
     namespace: &Namespace,

@@ -1,4 +1,4 @@
-//! The errors of channels, one type for each operation. Errors of sending return the message.
+//! The errors of channel operations, with one type per operation. Send errors return the message to the caller.
 
 use std::{fmt, time::Duration};
 
@@ -6,7 +6,7 @@ use crate::{MembershipError, Namespace, NamespaceError, NodeId};
 
 const CLOSED: &str = "the node has stopped, or the receiver of a private channel is gone";
 
-/// Why [`Sender::send`](crate::Sender::send) did not accept a message. Contains the message.
+/// The error returned by [`Sender::send`](crate::Sender::send). Contains the message that was not sent.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SendError<T> {
@@ -14,24 +14,24 @@ pub enum SendError<T> {
     Closed(T),
     /// The encoded message exceeds the size limit of this node or of the receiver.
     TooLarge {
-        /// The message.
+        /// The message that was not sent.
         value: T,
-        /// Its encoded size in bytes.
+        /// The encoded size of the message, in bytes.
         size: u64,
-        /// The lower of the two limits in bytes: see [`Limits::message`](crate::Limits::message).
+        /// The lower of the two limits, in bytes: see [`Limits::message`](crate::Limits::message).
         limit: u64,
     },
-    /// The `Serialize` implementation of the message returned an error.
+    /// The message's `Serialize` implementation returned an error, or the message's headers are invalid.
     Encode {
-        /// The message.
+        /// The message that was not sent.
         value: T,
-        /// The description of the error.
+        /// A description of the error.
         reason: String,
     },
 }
 
 impl<T> SendError<T> {
-    /// Returns the message.
+    /// Consumes the error and returns the message that was not sent.
     pub fn into_inner(self) -> T {
         match self {
             Self::Closed(value) | Self::TooLarge { value, .. } | Self::Encode { value, .. } => {
@@ -40,7 +40,7 @@ impl<T> SendError<T> {
         }
     }
 
-    /// Returns the error without the message, which is `Send + Sync + 'static` for every type of message.
+    /// Drops the message and returns the remaining error, which is `Send + Sync + 'static` regardless of `T`.
     pub fn without_value(self) -> SendError<()> {
         match self {
             Self::Closed(_) => SendError::Closed(()),
@@ -49,7 +49,7 @@ impl<T> SendError<T> {
         }
     }
 
-    /// The name of the variant, for spans.
+    /// Returns the name of the variant, for spans.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Closed(_) => "Closed",
@@ -79,20 +79,20 @@ impl<T> fmt::Debug for SendError<T> {
 
 impl<T> std::error::Error for SendError<T> {}
 
-/// Why [`Sender::try_send`](crate::Sender::try_send) did not accept a message. Contains the message.
+/// The error returned by [`Sender::try_send`](crate::Sender::try_send). Contains the message that was not sent.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TrySendError<T> {
-    /// There are receivers, but none has room now.
+    /// The channel has receivers, but none of them has free capacity at the moment.
     Full(T),
-    /// There is no receiver.
+    /// The channel has no receiver.
     NoReceiver(T),
-    /// The message cannot be accepted later either.
+    /// The send failed permanently: trying again later will not help.
     Never(SendError<T>),
 }
 
 impl<T> TrySendError<T> {
-    /// Returns the message.
+    /// Consumes the error and returns the message that was not sent.
     pub fn into_inner(self) -> T {
         match self {
             Self::Full(value) | Self::NoReceiver(value) => value,
@@ -100,7 +100,7 @@ impl<T> TrySendError<T> {
         }
     }
 
-    /// Returns the error without the message, which is `Send + Sync + 'static` for every type of message.
+    /// Drops the message and returns the remaining error, which is `Send + Sync + 'static` regardless of `T`.
     pub fn without_value(self) -> TrySendError<()> {
         match self {
             Self::Full(_) => TrySendError::Full(()),
@@ -109,7 +109,7 @@ impl<T> TrySendError<T> {
         }
     }
 
-    /// The name of the variant, for spans.
+    /// Returns the name of the variant, for spans.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Full(_) => "Full",
@@ -137,18 +137,18 @@ impl<T> fmt::Debug for TrySendError<T> {
 
 impl<T> std::error::Error for TrySendError<T> {}
 
-/// Why [`Sender::send_timeout`](crate::Sender::send_timeout) did not accept a message. Contains the message.
+/// The error returned by [`Sender::send_timeout`](crate::Sender::send_timeout). Contains the message that was not sent.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SendTimeoutError<T> {
-    /// No receiver had room in time.
+    /// No receiver had free capacity before the timeout expired.
     Timeout(T),
-    /// The message cannot be accepted later either.
+    /// The send failed permanently: trying again later will not help.
     Never(SendError<T>),
 }
 
 impl<T> SendTimeoutError<T> {
-    /// Returns the message.
+    /// Consumes the error and returns the message that was not sent.
     pub fn into_inner(self) -> T {
         match self {
             Self::Timeout(value) => value,
@@ -174,79 +174,87 @@ impl<T> fmt::Debug for SendTimeoutError<T> {
 
 impl<T> std::error::Error for SendTimeoutError<T> {}
 
-/// Why [`Sender::reserve`](crate::Sender::reserve) did not return a permit.
+/// The error returned by [`Sender::reserve`](crate::Sender::reserve).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PermitError {
     /// The node has stopped, or the receiver of a private channel is gone.
     #[error("{CLOSED}")]
     Closed,
-    /// The permit was requested by the `Serialize` implementation of a message.
+    /// The permit was requested from within the `Serialize` implementation of a message.
     #[error("a permit cannot be reserved while a message is encoded")]
     Encoding,
 }
 
-/// Why a tracked message was not taken, or may not have been.
+/// The error returned by a [`Receipt`](crate::Receipt) if its message was not taken, or may not have been taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptError {
-    /// The message may have been taken or not: it was sent to a receiver whose process is gone or was unreachable for
-    /// too long, or this node has stopped since.
+    /// The message may or may not have been taken. It was sent to a receiver whose process is gone or was unreachable
+    /// for too long, or this node stopped after sending it.
     #[error("the receiver no longer answers: the message may have been taken or not")]
     Unknown,
     /// The receiver could not decode the message.
     #[error("the receiver could not decode the message")]
     Undecodable,
-    /// The node stopped while there was no receiver.
+    /// The node stopped while the channel had no receiver.
     #[error("the node stopped while there was no receiver")]
     NoReceiver,
-    /// A worker refused the message, or all attempts have failed: see
+    /// A worker refused the message, or all of its attempts failed: see
     /// [`OpenSender::attempts`](crate::OpenSender::attempts).
     #[error("the message was given up: all attempts have failed, or its worker refused it")]
     Failed,
-    /// The message was not taken in time. It may still be taken, and the receipt can be awaited again.
+    /// The message was not taken before the timeout expired. It may still be taken, and the receipt can be awaited
+    /// again.
     #[error("the message was not taken within {0:?}")]
     TimedOut(Duration),
 }
 
-/// Not all messages were taken.
+/// The error returned by [`Sender::flush`](crate::Sender::flush) if some messages were not taken, or may not have been
+/// taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "since the last flush {unknown} messages may have been taken or not, and {dropped} were dropped"
 )]
 pub struct FlushError {
-    /// Messages that may have been taken or not: see [`ReceiptError::Unknown`].
+    /// The number of messages that may or may not have been taken: see [`ReceiptError::Unknown`].
     pub unknown: u64,
-    /// Messages that were dropped and will not be taken.
+    /// The number of messages that were dropped and will never be taken.
     pub dropped: u64,
 }
 
-/// Why [`Receiver::recv`](crate::Receiver::recv) returned no message. More messages may follow.
+/// The error returned by [`Receiver::recv`](crate::Receiver::recv) and [`Worker::recv`](crate::Worker::recv).
+///
+/// More messages may follow after any error except [`NodeStopped`](Self::NodeStopped).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecvError {
-    /// A message cannot be decoded as `T`. It is dropped, and its sender is told. If the sender uses another type than
-    /// this receiver, none of its messages is returned, and a warning in the log names the field that differs.
+    /// A message cannot be decoded as `T`. The message is dropped and its sender is notified.
     ///
-    /// Only a [`Receiver`](crate::Receiver) returns this, unless it
-    /// [leaves such messages out](crate::OpenReceiver::skip_unreadable). A [`Worker`](crate::Worker) goes on with the
-    /// next job.
+    /// If the sender's type is incompatible with the receiver's, none of that sender's messages are delivered, and a
+    /// warning in the log names the field that differs.
+    ///
+    /// Only a [`Receiver`](crate::Receiver) returns this error, and only without
+    /// [`skip_unreadable`](crate::OpenReceiver::skip_unreadable). A [`Worker`](crate::Worker) skips the job and
+    /// continues with the next.
     #[error("a message from node {from} cannot be decoded")]
     Undecodable {
         /// The sending node.
         from: NodeId,
     },
-    /// A process that has sent messages is gone without closing its senders. Reported only on request: see
+    /// A process that sent messages to this receiver is gone without having closed its senders.
+    ///
+    /// This error is reported only on request: see
     /// [`OpenReceiver::report_lost_senders`](crate::OpenReceiver::report_lost_senders).
     #[error("node {from} is gone: messages that it had not delivered are lost")]
     SenderLost {
-        /// The node of that process.
+        /// The node of the lost process.
         from: NodeId,
     },
-    /// No message came in time: see [`Receiver::item_within`](crate::Receiver::item_within).
+    /// No message arrived before the timeout expired: see [`Receiver::item_within`](crate::Receiver::item_within).
     #[error("no message in {within:?}")]
     TimedOut {
-        /// The time.
+        /// The timeout that expired.
         within: Duration,
     },
     /// The node has stopped.
@@ -254,34 +262,34 @@ pub enum RecvError {
     NodeStopped,
 }
 
-/// Why [`Receiver::try_recv`](crate::Receiver::try_recv) has no message.
+/// The error returned by [`Receiver::try_recv`](crate::Receiver::try_recv).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TryRecvError {
-    /// No message is waiting.
+    /// No message is available at the moment.
     #[error("no message is waiting")]
     Empty,
-    /// The receiver is closed, and all messages are taken.
+    /// The receiver is closed, and all of its messages have been taken.
     #[error("the receiver is closed")]
     Closed,
-    /// An error of [`Receiver::recv`](crate::Receiver::recv).
+    /// An error that [`Receiver::recv`](crate::Receiver::recv) would also return.
     #[error(transparent)]
     Recv(#[from] RecvError),
 }
 
-/// Why a channel cannot be opened.
+/// The error returned when a channel cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The name is not valid.
+    /// The name of the channel is invalid.
     #[error(transparent)]
     Name(#[from] NamespaceError),
-    /// The receiver cannot be added to the membership view.
+    /// The receiver cannot be registered in the cluster's membership.
     #[error("the receiver cannot be registered")]
     Membership(#[from] MembershipError),
-    /// Another sender of this channel on this node has other [`attempts`](crate::OpenSender::attempts),
-    /// [`retry_after`](crate::OpenSender::retry_after) or [`dead_letters`](crate::OpenSender::dead_letters). They must be
-    /// the same.
+    /// Another sender of this channel on this node has different [`attempts`](crate::OpenSender::attempts),
+    /// [`retry_after`](crate::OpenSender::retry_after) or [`dead_letters`](crate::OpenSender::dead_letters) settings.
+    /// All senders of a channel on one node must use the same values.
     #[error(
         "another sender of '{channel}' on this node has other `attempts`, `retry_after` or `dead_letters`: they \
          must be the same"
@@ -290,15 +298,15 @@ pub enum OpenError {
         /// The name of the channel.
         channel: Namespace,
     },
-    /// The senders of this channel on this node choose receivers in too many ways: see
-    /// [`OpenSender::only`](crate::OpenSender::only).
+    /// The senders of this channel on this node already use the maximum number of different rules for choosing
+    /// receivers: see [`OpenSender::only`](crate::OpenSender::only).
     #[error(
         "the senders of '{channel}' on this node choose receivers in {max} ways already, which is the most"
     )]
     TooManyChoices {
         /// The name of the channel.
         channel: Namespace,
-        /// The limit.
+        /// The maximum number of different rules.
         max: usize,
     },
     /// The node has stopped.

@@ -26,50 +26,50 @@ use crate::{
     wire::{Flags, NackReason, Report},
 };
 
-/// A message that a [`Worker`](crate::Worker) processes. Dereferences to the message.
+/// A message that a [`Worker`](crate::Worker) is processing. Dereferences to the message.
 ///
-/// Call [`done`](Self::done) when it is processed. If the job is dropped instead, because its handler returned an
-/// error, panicked or was cancelled, another worker gets it. This requires a sender that is
-/// [`at_least_once`](crate::OpenSender::at_least_once) and allows [another attempt](crate::OpenSender::attempts).
-/// Otherwise the job is given up.
+/// Call [`done`](Self::done) to acknowledge the job once it is processed. If the job is dropped instead, for example
+/// because its handler returned an error, panicked or was cancelled, the attempt fails and the job is redelivered.
+/// Redelivery requires an [`at_least_once`](crate::OpenSender::at_least_once) sender and a remaining
+/// [attempt](crate::OpenSender::attempts). Otherwise the job fails permanently.
 ///
-/// A job keeps its node running.
+/// A job is *settled* once it is dropped or consumed by one of its methods. A job keeps its node running.
 #[must_use = "a job that is dropped is not done"]
 pub struct Job<T: Send + 'static> {
-    /// `None` once it is settled.
+    /// `None` once the job is settled.
     value: Option<T>,
     from: NodeId,
     id: crate::JobId,
-    /// Has the headers.
+    /// Holds the headers.
     receipt: Option<Arc<ReceiptCell>>,
     guard: JobGuard,
 }
 
-/// Reports the outcome of a job. If it is dropped before, the job has failed.
+/// Reports the outcome of a job. Dropping the guard before it has reported an outcome fails the job.
 struct JobGuard {
     shared: Arc<WorkerShared>,
     id: JobId,
     flags: Flags,
-    /// Only the owner of the job uses this. The lock makes the job `Sync`, as a queue is not.
+    /// Only the owner of the job uses this. The lock exists to make the job `Sync`, which an `ErasedQueue` is not.
     return_parts: Mutex<ReturnParts>,
     is_settled: bool,
 }
 
-/// What the sending node needs in addition to the value, if the job goes back to it.
+/// The data that the sending node needs, besides the value, if the job is returned to it.
 enum ReturnParts {
     /// The sending node still has the message.
     Nothing,
     /// The job was sent in this process: the queue that held the value, its size, and its receipt.
     Value(Box<dyn ErasedQueue>, u32, Option<Arc<ReceiptCell>>),
-    /// The message as it was sent, as the worker has only a decoded copy.
+    /// The message as it was sent. The worker has only a decoded copy.
     Whole(Body),
 }
 
-/// A job whose message was taken out. Dropped, it has failed.
+/// A job whose message has been moved out. Dropping it fails the job.
 pub(crate) struct OpenJob<T: Send + 'static>(Job<T>);
 
 impl<T: Send + 'static> OpenJob<T> {
-    /// The channel of the job.
+    /// Returns the channel of the job.
     pub(crate) fn channel(&self) -> &Namespace {
         self.0.channel()
     }
@@ -80,21 +80,28 @@ impl<T: Send + 'static> OpenJob<T> {
     }
 }
 
-/// Tells whether a [`done`](Job::done) counts. Await it to find out, or drop it.
+/// The confirmation of [`Job::done`]. Await it to learn whether the sending node accepted the acknowledgement, or drop
+/// it.
 ///
-/// Resolves to `false` if another worker was done first, or if the sending node is gone. Another worker gets the job if
-/// this one was unreachable for too long; the first `done` that reaches the sending node counts. If this node is still
-/// cut off, it resolves once there is a connection again, or to `false` after another `times.lane`. Nodes of the
-/// first release confirm nothing: with them it resolves to `true` at once.
+/// If a worker is unreachable for too long, its job is redelivered to another worker, and both may complete it. The
+/// first acknowledgement to reach the sending node wins. Awaiting a `Done` returns `true` if this acknowledgement won,
+/// and `false` if another worker completed the job first or the sending node is gone.
+///
+/// While this node is cut off from the sending node, the future waits for the connection to return. It resolves to
+/// `false` if that takes longer than a further [`Times::lane`](crate::Times::lane). Nodes of version 0.1 send no
+/// confirmations, so for their jobs it resolves to `true` immediately.
 pub struct Done {
     shared: Arc<WorkerShared>,
     id: JobId,
-    /// The number of the report with the outcome. `None` if no sending node waits for it.
+    /// The number of the report that carries the outcome. `None` if no sending node waits for it.
     report: Option<u64>,
 }
 
 impl<T: Send + 'static> Job<T> {
-    /// Marks the job as done. Await the result to find out whether that counts, or drop it.
+    /// Acknowledges the job as successfully processed.
+    ///
+    /// Await the returned [`Done`] to learn whether the sending node accepted the acknowledgement. You can also drop
+    /// it.
     pub fn done(mut self) -> Done {
         let is_first = !self.guard.return_parts.get_mut().is_done_elsewhere();
         let report = self.guard.settle_job(None, None).filter(|_| is_first);
@@ -102,45 +109,54 @@ impl<T: Send + 'static> Job<T> {
         Done { shared: self.guard.shared.clone(), id: self.guard.id, report }
     }
 
-    /// Returns the job for another attempt, as if it had been dropped. If its sender allows no other attempt, the job
-    /// is given up.
+    /// Fails this attempt and returns the job to its sender for a retry, as dropping the job does.
+    ///
+    /// If the sender allows no further attempt, the job fails permanently.
     pub fn retry(self) {
         self.fail("its worker asked for another attempt");
     }
 
-    /// Returns the job for another attempt, which begins after `time`, but at most after a day. Otherwise the sender
-    /// chooses the time: see [`retry_after`](crate::OpenSender::retry_after). Nodes of earlier releases do not wait.
+    /// Fails this attempt and returns the job for a retry after the delay `time`, which is capped at one day.
+    ///
+    /// This overrides the backoff that the sender has set with [`retry_after`](crate::OpenSender::retry_after). Nodes
+    /// older than version 0.3 retry without a delay.
     pub fn retry_in(mut self, time: Duration) {
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         self.nack(NackReason::Later("its worker asked for a later attempt".into(), millis));
     }
 
-    /// Returns the job for another attempt. If this was the last one, the [dead letter](crate::DeadLetter) contains the
-    /// reason, of which the first 1,000 bytes are kept.
+    /// Fails this attempt with a reason, and returns the job to its sender for a retry.
+    ///
+    /// If this was the last attempt, the [dead letter](crate::DeadLetter) contains the first 1,000 bytes of the reason.
     pub fn fail(mut self, reason: impl fmt::Display) {
         self.nack(NackReason::Failed(truncate_reason(&reason)));
     }
 
-    /// Gives the job up, as no attempt would succeed. The [dead letter](crate::DeadLetter) contains the first 1,000
-    /// bytes of the reason.
+    /// Fails the job permanently, without further retries. Use this when no attempt could succeed.
+    ///
+    /// The [dead letter](crate::DeadLetter) contains the first 1,000 bytes of the reason.
     pub fn refuse(mut self, reason: impl fmt::Display) {
         self.nack(NackReason::Refused(truncate_reason(&reason)));
     }
 
-    /// Returns the job without counting an attempt. Another worker gets it, or this one if it is open.
+    /// Requeues the job without counting an attempt.
+    ///
+    /// The job is redelivered to another worker, or to this worker if it is still open.
     #[doc(alias = "nack")]
     #[doc(alias = "requeue")]
     pub fn hand_back(mut self) {
         self.nack(NackReason::Returned);
     }
 
-    /// The number of this attempt, from 1 on. It stops counting at 16.
+    /// Returns the number of this attempt, starting at 1. The count saturates at 16.
     pub fn attempt(&self) -> u32 {
         u32::from(self.guard.flags.attempts()) + 1
     }
 
-    /// The id of the job: the same in each attempt and in the [dead letter](crate::DeadLetter), and unique in the
-    /// cluster. It may change with an attempt if a node of an earlier release sends or processes the job.
+    /// Returns the id of the job, which can serve as an idempotency key.
+    ///
+    /// The id is unique in the cluster, and is the same in every attempt and in the [dead letter](crate::DeadLetter).
+    /// It can change between attempts if a node older than version 0.3 sends or processes the job.
     ///
     /// ```
     /// # use dchan_core::{Job, JobId};
@@ -154,16 +170,21 @@ impl<T: Send + 'static> Job<T> {
         self.id
     }
 
-    /// What the sender has set with [`Permit::header`](crate::Permit::header), and the [trace](crate::in_trace) that
-    /// the job belongs to. Empty if a node of an earlier release is at either end.
+    /// Returns the headers that the sender set, including the [trace context](crate::in_trace) of the job.
+    ///
+    /// The headers are empty if the sending or the receiving node is older than version 0.3. See also
+    /// [`Permit::header`](crate::Permit::header).
     pub fn headers(&self) -> &Headers {
         self.receipt.as_ref().map_or(Headers::none(), |receipt| receipt.headers())
     }
 
-    /// Creates a span for this attempt at the job, as a child of the span in which the job was sent. Within another span,
-    /// it is a child of that one, and linked to the sender's. What the worker sends within it belongs to the same trace.
+    /// Creates a tracing span for this attempt at the job.
     ///
-    /// The span is disabled unless the feature `opentelemetry` of the crate `dchan` is on, or another
+    /// The span is a child of the span in which the job was sent. If this method is called inside another span, the new
+    /// span is a child of that span instead, and is linked to the sender's span. Messages that the worker sends inside
+    /// the new span belong to the same trace.
+    ///
+    /// The span is disabled unless the `opentelemetry` feature of the `dchan` crate is enabled or another
     /// [`Propagator`](crate::Propagator) is set.
     ///
     /// ```
@@ -181,32 +202,32 @@ impl<T: Send + 'static> Job<T> {
         processing_job(self.channel(), self.headers(), self.id, self.attempt())
     }
 
-    /// The channel of the job.
+    /// Returns the channel of the job.
     fn channel(&self) -> &Namespace {
         &self.guard.shared.inbox.namespace
     }
 
-    /// The node that sent it.
+    /// Returns the id of the node that sent the job.
     pub fn from(&self) -> NodeId {
         self.from
     }
 
-    /// Whether the job is a request whose caller had stopped waiting before it was sent. The server does not call the
-    /// handler for it.
+    /// Returns whether the job is a request whose caller stopped waiting before it was sent. The server does not run
+    /// the handler for such a request.
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.guard.flags.is_withdrawn()
     }
 
-    /// Separates the message from its job, which must still be reported as done: if it is dropped, it has failed.
+    /// Separates the message from its job. The job must still be reported as done: dropping it fails the job.
     pub(crate) fn into_parts(mut self) -> (T, OpenJob<T>) {
         let value = self.value.take().expect("a job has its message until it is settled");
-        // Nothing of it is left to be returned.
+        // The message is moved out, so it can no longer be returned to its sender.
         *self.guard.return_parts.get_mut() = ReturnParts::Nothing;
         (value, OpenJob(self))
     }
 
-    /// Settles the job as not done, for the reason `why`. A sender in this process gets the message back, as it has
-    /// kept no copy.
+    /// Settles the job with a negative acknowledgement. A sender in this process gets the message back, because it has
+    /// not kept a copy.
     fn nack(&mut self, why: NackReason) {
         let Some(value) = self.value.take() else { return };
         let return_parts =
@@ -227,8 +248,8 @@ impl<T: Send + 'static> Job<T> {
 }
 
 impl<T: DeserializeOwned + Send + 'static> Job<T> {
-    /// Decodes a job that has arrived. `None` if that fails: the job is then counted, logged and settled as undecodable
-    /// or, if decoding panics, as failed.
+    /// Decodes a job that has arrived. If that fails, counts and logs the job, settles it as undecodable (or as failed
+    /// if decoding panicked), and returns `None`.
     pub(super) fn decode(
         shared: &Arc<WorkerShared>,
         arrived: Arrived,
@@ -250,7 +271,7 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
                     Some(LocalItem { value, bytes, receipt, .. }) => {
                         (Ok(value), ReturnParts::Value(queue, bytes, receipt))
                     }
-                    // The sender has a type of its own, which may have the same encoding.
+                    // The sender uses a different Rust type, which may still have a compatible encoding.
                     None => {
                         let (sent, namespace) = (queue.first(), &shared.inbox.namespace);
                         let convert = |sent| catch(|| convert(sent, namespace, &shared.node));
@@ -279,7 +300,8 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
 }
 
 impl ReturnParts {
-    /// Whether another worker has finished the job, which was sent in this process. Other senders tell the inbox.
+    /// Returns whether another worker has completed this job, if it was sent in this process. Remote senders notify the
+    /// inbox instead.
     fn is_done_elsewhere(&self) -> bool {
         let receipt = match self {
             Self::Value(_, _, receipt) | Self::Whole(Body::Single { receipt, .. }) => {
@@ -291,7 +313,7 @@ impl ReturnParts {
         receipt.is_some_and(|receipt| receipt.outcome() == Some(Outcome::Taken))
     }
 
-    /// The message for a sender in this process, if it could not be decoded.
+    /// Returns the undecodable message, to be handed back to a sender in this process.
     fn into_body(self) -> Option<Body> {
         match self {
             Self::Whole(body) => Some(body),
@@ -304,7 +326,7 @@ impl From<DecodeError> for NackReason {
     fn from(error: DecodeError) -> Self {
         match error {
             DecodeError::Type(_) | DecodeError::Value => Self::Undecodable,
-            // This is no matter of types: another attempt may succeed.
+            // A panic is not a type mismatch, so another attempt may succeed.
             DecodeError::Panicked => {
                 Self::Failed("its worker panicked while it was decoded".into())
             }
@@ -312,14 +334,14 @@ impl From<DecodeError> for NackReason {
     }
 }
 
-/// Calls `decode`, which runs code of the application. A panic there is an error.
+/// Calls `decode`, which runs application code, and converts a panic into an error.
 fn catch<T>(decode: impl FnOnce() -> Result<T, DecodeError>) -> Result<T, DecodeError> {
     catch_unwind(AssertUnwindSafe(decode)).unwrap_or(Err(DecodeError::Panicked))
 }
 
 impl JobGuard {
-    /// Reports that the job is done or, with `nack`, why not. `value` returns the message to a sender in this process.
-    /// Returns the number of the report, or `None` if no sending node waits for it.
+    /// Reports that the job is done or, with `nack`, why it is not. `value` is the message to return to a sender in
+    /// this process. Returns the number of the report, or `None` if no sending node waits for it.
     fn settle_job(&mut self, nack: Option<NackReason>, value: Option<Body>) -> Option<u64> {
         self.is_settled = true;
         self.shared.inbox.with(|core| core.settle_job(self.id, self.flags, nack, value))
@@ -370,8 +392,8 @@ impl IntoFuture for Done {
     type Output = bool;
     type IntoFuture = Pin<Box<dyn Future<Output = bool> + Send>>;
 
-    /// Waits until the sending node has confirmed the outcome. Returns whether it counts: the job may have been given
-    /// to another worker before.
+    /// Waits until the sending node has confirmed the outcome, and returns whether it accepted this acknowledgement.
+    /// The job may have been redelivered to another worker in the meantime.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             match self.report {

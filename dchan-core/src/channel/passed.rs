@@ -1,8 +1,8 @@
-//! Senders as parts of messages (protocol rule 38).
+//! Sending a [`Sender`] inside a message (protocol rule 38).
 //!
-//! A [`Sender`] in a message is encoded as the channel that it belongs to. The process that decodes the message opens a
-//! sender of its own, and reports that. Until then, the process that has sent the message keeps a sender, too:
-//! otherwise the receiver could lose its last sender, and close, while another one is on its way.
+//! A sender in a message is encoded as the channel that it belongs to. The process that decodes the message opens its
+//! own sender and reports the arrival. Until then, the process that sent the message keeps a sender alive. Otherwise
+//! the receiver could lose its last sender and close while another sender is still in transit.
 
 use std::{
     cell::{Cell, RefCell},
@@ -22,29 +22,31 @@ pub(crate) struct PassedSender {
     /// membership view.
     pub(crate) receiver: Option<(ReceiverId, NodeId)>,
     at_least_once: bool,
-    /// The process that keeps a sender until this one has arrived.
+    /// The process that keeps a sender alive until this one has arrived.
     pub(crate) keeper: Keeper,
 }
 
-/// A process that keeps a sender. It is never optional, so that all senders are encoded as values of the same type.
+/// A process that keeps a sender alive during a transfer. It is unrelated to the keeper of a queue.
+///
+/// It is never optional, so that all senders are encoded as values of the same type.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Keeper {
     pub(crate) node: NodeId,
     pub(crate) process: Boot,
-    /// The number of the sender that it keeps. 0: none.
+    /// The number of the kept sender, or 0 if none is kept.
     pub(crate) number: u64,
 }
 
 thread_local! {
     /// The node that opens senders while this thread decodes a message.
     static HOST: RefCell<Option<Arc<dyn HostNode>>> = const { RefCell::new(None) };
-    /// Decoding has failed because the message has a sender, and `HOST` was not set.
+    /// Set when decoding failed because the message contains a sender and `HOST` was not set.
     static LACKS_HOST: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Decodes a message. `host` opens the senders in it.
 ///
-/// The first attempt is made without `host`: few messages have senders, and the others need not pay for them.
+/// The first attempt does not set `host`: few messages contain senders, and the others should not pay for them.
 #[inline]
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], host: &Arc<dyn HostNode>) -> Option<T> {
     codec::decode(bytes).or_else(|| decode_with_senders(bytes, host))
@@ -57,7 +59,7 @@ fn decode_with_senders<T: DeserializeOwned>(bytes: &[u8], host: &Arc<dyn HostNod
     again_with(host, || codec::decode(bytes)).flatten()
 }
 
-/// As [`decode`], with a function that decodes the message.
+/// Like [`decode`], with a custom function that decodes the message.
 pub(crate) fn decode_by<T, E>(
     host: &Arc<dyn HostNode>,
     decode: impl Fn() -> Result<T, E>,
@@ -85,15 +87,15 @@ impl Drop for Restored {
 }
 
 impl<T> Serialize for Sender<T> {
-    /// Encodes the sender as a part of a message. If its channel is private, this node keeps a sender until the encoded
-    /// one has arrived. Any other serializer gets an error.
+    /// Encodes the sender as part of a dchan message. If the channel is private, this node keeps it open until the
+    /// encoded sender has arrived. Fails with any other serializer.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if !router::is_encoding() {
             return Err(ser::Error::custom("a Sender can only be sent in a message of dchan"));
         }
         let (router, node) = (self.router(), self.host());
         let receiver = router.only_receiver();
-        // Only a private channel ends without senders, so none is kept for another one.
+        // Only a private channel closes when it has no senders, so other channels need no kept sender.
         let number = receiver.filter(|_| router::is_sending()).map_or(0, |receiver| {
             let (number, passed) = node.keep_sender(receiver, self.keep());
             router::pass(passed);
@@ -108,7 +110,8 @@ impl<T> Serialize for Sender<T> {
 }
 
 impl<'de, T> Deserialize<'de> for Sender<T> {
-    /// Opens the sender at the node that is decoding the message. Fails outside of a message, as there is no node then.
+    /// Opens the sender on the node that is decoding the message. Fails outside a dchan message, where there is no
+    /// node.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let passed = PassedSender::deserialize(deserializer)?;
         let Some(host) = HOST.with_borrow(Clone::clone) else {
@@ -125,7 +128,7 @@ impl<'de, T> Deserialize<'de> for Sender<T> {
 mod tests {
     use super::*;
 
-    /// If this fails, nodes of different versions cannot pass senders on to each other: mend the code, not the bytes.
+    /// If this fails, nodes of different versions cannot pass senders to each other. Fix the code, not the bytes.
     #[test]
     fn the_bytes_of_a_sender_stay() {
         let receiver = ReceiverId { boot: Boot(1), counter: 2 };

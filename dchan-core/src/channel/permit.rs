@@ -8,14 +8,16 @@ use crate::{
     router::{Reserved, Router},
 };
 
-/// Room for one message at a receiver. Dropping the permit releases the room.
+/// Reserved capacity for one message at a receiver, returned by [`Sender::reserve`].
+///
+/// Dropping the permit releases the capacity.
 pub struct Permit<'a, T> {
     sender: &'a Sender<T>,
     reservation: CreditReservation<&'a Router>,
     headers: Headers,
 }
 
-/// A [`Permit`] that owns its sender.
+/// A [`Permit`] that owns its sender, returned by [`Sender::reserve_owned`].
 pub struct OwnedPermit<T> {
     reservation: CreditReservation<Arc<Router>>,
     sender: Sender<T>,
@@ -25,7 +27,7 @@ pub struct OwnedPermit<T> {
 /// Reserved credit, which is released when this is dropped.
 pub(super) struct CreditReservation<R: Deref<Target = Router>> {
     router: R,
-    /// `None` once it is used.
+    /// `None` once the credit has been used.
     reserved: Option<Reserved>,
 }
 
@@ -35,8 +37,8 @@ impl<R: Deref<Target = Router>> CreditReservation<R> {
         Self { router, reserved: Some(reserved) }
     }
 
-    /// Sends a message with the reserved credit, so it need not wait. The credit is used up or released even if the
-    /// message is refused.
+    /// Sends a message with the reserved credit, without waiting. The credit is consumed or released even if the
+    /// message is rejected.
     fn send<T: Serialize + Send + 'static>(
         mut self,
         sender: &Sender<T>,
@@ -68,14 +70,17 @@ impl<'a, T: Serialize + Send + 'static> Permit<'a, T> {
         Self { sender, reservation, headers: Headers::default() }
     }
 
-    /// Adds a header to the message: a text that its receiver finds by the key. An earlier one with this key is
-    /// replaced. Within one process and between nodes, headers stay with the message until it is taken, also if it
-    /// needs several attempts or becomes a [dead letter](crate::DeadLetter).
+    /// Adds a header to the message, replacing any earlier header with the same key.
     ///
-    /// All keys and values of a message together have at most [`Headers::MAX`] bytes, which also count towards the
-    /// [limit](crate::Limits::message) for the message. Keys that begin with `dchan.` are reserved. If one of these
-    /// rules is broken, [`send`](Self::send) returns an error. Nodes of earlier releases get the message without its
-    /// headers.
+    /// A header is a string that the receiver looks up by its key. Headers stay with the message until it is taken,
+    /// both within a process and between nodes, across retries, and in a [dead letter](crate::DeadLetter). Nodes older
+    /// than version 0.3 receive the message without its headers.
+    ///
+    /// [`send`](Self::send) returns an error unless the headers follow these rules:
+    ///
+    /// - All keys and values together have at most [`Headers::MAX`] bytes. These bytes also count towards the [size
+    ///   limit](crate::Limits::message) of the message.
+    /// - No key begins with the reserved prefix `dchan.`.
     ///
     /// ```
     /// # use dchan_core::Sender;
@@ -89,12 +94,15 @@ impl<'a, T: Serialize + Send + 'static> Permit<'a, T> {
         self
     }
 
-    /// Sends a message with the reserved room.
+    /// Sends a message using the reserved capacity.
     ///
     /// # Errors
     ///
-    /// The message cannot be encoded or is too large, its [headers](Self::header) are not valid, its receiver is gone and
-    /// no other has room, or the node has stopped. The error contains the message.
+    /// Returns a [`TrySendError`], which contains the message, in these cases:
+    ///
+    /// - The message cannot be encoded or is too large, or its [headers](Self::header) are invalid.
+    /// - The receiver is gone and no other receiver has capacity.
+    /// - The node has stopped.
     pub fn send(self, value: T) -> Result<(), TrySendError<T>> {
         self.reservation.send(self.sender, self.headers, value)
     }
@@ -106,24 +114,24 @@ impl<T: Serialize + Send + 'static> OwnedPermit<T> {
         Self { sender, reservation, headers: Headers::default() }
     }
 
-    /// Adds a header to the message, as [`Permit::header`].
+    /// Adds a header to the message. See [`Permit::header`].
     pub fn header(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.headers.set(key.as_ref(), value.as_ref());
         self
     }
 
-    /// Sends a message with the reserved room, and returns the sender.
+    /// Sends a message using the reserved capacity, and returns the sender.
     ///
     /// # Errors
     ///
-    /// As [`Permit::send`]. The sender is dropped then.
+    /// Returns the same errors as [`Permit::send`]. The sender is dropped in that case.
     pub fn send(self, value: T) -> Result<Sender<T>, TrySendError<T>> {
         let Self { sender, reservation, headers } = self;
         reservation.send(&sender, headers, value)?;
         Ok(sender)
     }
 
-    /// Releases the room, and returns the sender.
+    /// Releases the reserved capacity without sending a message, and returns the sender.
     pub fn release(self) -> Sender<T> {
         self.sender
     }

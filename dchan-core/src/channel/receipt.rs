@@ -3,7 +3,9 @@ use std::{future::poll_fn, sync::Arc, time::Duration};
 use super::ReceiptError;
 use crate::lane::{Outcome, ReceiptCell};
 
-/// Tells the outcome of one message. Dropping the receipt has no effect on the message.
+/// A handle to the outcome of one message, returned by [`Sender::send_tracked`](crate::Sender::send_tracked).
+///
+/// Dropping the receipt has no effect on the message.
 #[derive(Debug)]
 #[must_use = "without waiting for it, a receipt says nothing: use `send` instead"]
 pub struct Receipt {
@@ -11,36 +13,38 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// The receipt of the message whose outcome will be stored in `cell`.
+    /// Creates the receipt for the message whose outcome will be stored in `cell`.
     pub(crate) fn new(cell: Arc<ReceiptCell>) -> Self {
         Self { cell }
     }
 
-    /// Waits until the receiver's application has taken the message or, if the receiver is a worker, has done the job.
+    /// Waits until the message is acknowledged: the receiving application has taken it or, if the receiver is a worker,
+    /// has completed the job.
     ///
     /// # Errors
     ///
-    /// All but [`ReceiptError::TimedOut`].
+    /// Returns a [`ReceiptError`] if the message was not taken or its outcome is unknown. Never returns
+    /// [`ReceiptError::TimedOut`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: call it again for the same outcome.
+    /// This method is cancel safe. Calling it again waits for the same outcome.
     #[doc(alias = "ack")]
     #[doc(alias = "acknowledged")]
     pub async fn taken(&mut self) -> Result<(), ReceiptError> {
         poll_fn(|cx| self.cell.poll(cx.waker()).map(result)).await
     }
 
-    /// Waits until the receiver's application has taken the message or, if the receiver is a worker, has done the job,
-    /// but no longer than `time`.
+    /// Waits until the message is acknowledged, like [`taken`](Self::taken), but for at most `time`.
     ///
     /// # Errors
     ///
-    /// All of [`ReceiptError`]. After [`ReceiptError::TimedOut`] the message may still be taken.
+    /// Returns the same errors as [`taken`](Self::taken), and [`ReceiptError::TimedOut`] if the timeout expires. The
+    /// message may still be taken after a timeout.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: call it again for the same outcome.
+    /// This method is cancel safe. Calling it again waits for the same outcome.
     pub async fn taken_within(&mut self, time: Duration) -> Result<(), ReceiptError> {
         match tokio::time::timeout(time, self.taken()).await {
             Ok(outcome) => outcome,
@@ -48,13 +52,13 @@ impl Receipt {
         }
     }
 
-    /// Returns the outcome if it is known already.
+    /// Returns the outcome of the message without waiting, or `None` if the message has no outcome yet.
     pub fn outcome(&self) -> Option<Result<(), ReceiptError>> {
         self.cell.outcome().map(result)
     }
 }
 
-/// Converts the outcome of a message to the result that a [`Receipt`] returns: all but `Taken` are errors.
+/// Converts the outcome of a message to the result of its [`Receipt`]. Every outcome except `Taken` is an error.
 fn result(outcome: Outcome) -> Result<(), ReceiptError> {
     match outcome {
         Outcome::Taken => Ok(()),

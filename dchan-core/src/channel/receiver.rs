@@ -30,14 +30,17 @@ use crate::{
     wire::Flags,
 };
 
-/// Receives messages of a channel. Each message goes to one of its receivers.
+/// The receiving half of a channel.
 ///
-/// A message is *taken* once `recv` has returned it; with [`settle_on_next`](crate::OpenReceiver::settle_on_next), once
-/// `recv` is called again after that. When a receiver is dropped, messages that are not taken go back to their senders,
-/// which send them to other receivers.
+/// A channel can have several receivers, which compete for its messages: each message goes to one of them.
 ///
-/// The receiver is also a [`Stream`] of the results of [`recv`](Self::recv), which ends when it is closed or the node
-/// has stopped.
+/// A message is *taken* (acknowledged) when `recv` returns it. With
+/// [`settle_on_next`](crate::OpenReceiver::settle_on_next), it is taken when the application next calls `recv`. When a
+/// receiver is dropped, the messages that it has not taken go back to their senders, which reroute them to other
+/// receivers.
+///
+/// A receiver is also a [`Stream`] of the results of [`recv`](Self::recv). The stream ends when the receiver is closed
+/// or the node has stopped.
 pub struct Receiver<T: Send + 'static> {
     inbox: Arc<Inbox>,
     node: Arc<dyn HostNode>,
@@ -47,12 +50,12 @@ pub struct Receiver<T: Send + 'static> {
     consumed: Volume,
     /// How many messages of `batch` were returned to the application.
     returned: u64,
-    /// Messages of `batch` that were returned and are taken with the next call, oldest first.
+    /// Messages of `batch` that were returned to the application and that the next call acknowledges, oldest first.
     unacked: Vec<Unacked>,
     /// A message of `batch` that cannot be decoded. The next call returns the error.
     undecodable: Option<Item<T>>,
-    /// The next poll must consume one unit of tokio's task budget. That happens once for each batch, as single messages
-    /// are too cheap.
+    /// Whether the next poll must consume one unit of tokio's task budget. This is done once per batch, because single
+    /// messages are too cheap to count.
     yield_due: bool,
     /// How soon the messages of `batch` must be acknowledged.
     urgency: AckUrgency,
@@ -66,36 +69,38 @@ pub struct Receiver<T: Send + 'static> {
     copies: Option<Box<Copies>>,
 }
 
-/// Options of a receiver.
+/// The options with which a receiver is opened.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) settle_on_next: bool,
 }
 
-/// A message that was returned and is not taken yet.
+/// A message that was returned to the application but is not yet taken.
 struct Unacked {
     bytes: u64,
     flags: Flags,
     receipt: Option<Arc<ReceiptCell>>,
 }
 
-/// A message, and how it was delivered.
+/// A received message with its delivery metadata, returned by [`Receiver::recv_delivery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delivery<T> {
     /// The message.
     pub value: T,
-    /// The node that sent it.
+    /// The node that sent the message.
     pub from: NodeId,
-    /// The message was sent to another receiver before, which did not take it. It may arrive after messages that were
-    /// sent later.
+    /// Whether the message was first sent to another receiver, which did not take it. A rerouted message may arrive
+    /// after messages that were sent later.
     pub rerouted: bool,
-    /// The message was sent to another receiver before, which may have taken it. Only with
-    /// [`at_least_once`](crate::OpenSender::at_least_once).
+    /// Whether the message was first sent to another receiver, which may have taken it, so that this delivery may be a
+    /// duplicate. This happens only with [`at_least_once`](crate::OpenSender::at_least_once).
     pub redelivered: bool,
-    /// How many [broadcasts](crate::Sender::broadcast) to this receiver were missed since the last `Delivery`: because it
-    /// [may miss](crate::OpenReceiver::may_miss) some and had no room, or because its node was cut off for too long. Those
-    /// before its first one do not count.
+    /// The number of [broadcasts](crate::Sender::broadcast) that this receiver missed since the previous `Delivery`.
+    ///
+    /// A receiver misses broadcasts if it was opened with [`may_miss`](crate::OpenReceiver::may_miss) and has no free
+    /// capacity, or if its node is cut off for too long. Broadcasts sent before the first one that it received do not
+    /// count.
     pub missed: u64,
     headers: Headers,
     /// `None` if messages have no spans.
@@ -112,8 +117,8 @@ impl<T: Send + 'static> fmt::Debug for Receiver<T> {
 }
 
 impl<T: Send + 'static> Receiver<T> {
-    /// A receiver for the messages in `inbox`. Unless the channel is private, the caller then registers it in the
-    /// membership view, so that senders find it.
+    /// Creates a receiver for the messages in `inbox`. Unless the channel is private, the caller then registers it in
+    /// the membership view, so that senders find it.
     pub(crate) fn new(inbox: Arc<Inbox>, node: Arc<dyn HostNode>, settings: Settings) -> Self {
         Self {
             inbox,
@@ -134,31 +139,36 @@ impl<T: Send + 'static> Receiver<T> {
         }
     }
 
-    /// The name of the channel.
+    /// Returns the name of the channel.
     pub fn namespace(&self) -> &Namespace {
         &self.inbox.namespace
     }
 
-    /// The id of this receiver in the membership view.
+    /// Returns the id of this receiver in the membership view.
     pub fn id(&self) -> ReceiverId {
         self.inbox.id
     }
 
-    /// Stops accepting new messages. Messages that are in flight still arrive: call [`recv`](Self::recv) until it
-    /// returns `None`. The receiver is removed from the membership view in the background.
+    /// Stops accepting new messages.
+    ///
+    /// Messages that are already in flight still arrive. To drain them, call [`recv`](Self::recv) until it returns
+    /// `None`. The receiver is removed from the membership view in the background.
     pub fn close(&mut self) {
         self.inbox.with(|core| core.close());
         self.node.unregister_receiver(&self.inbox);
     }
 
-    /// Returns all messages that the application has not received to their senders, which send them to other receivers.
-    /// Those that it has received are taken, also with [`settle_on_next`](crate::OpenReceiver::settle_on_next). Waits
-    /// until this receiver is removed from the membership view.
+    /// Closes the receiver and hands all messages that the application has not received back to their senders, which
+    /// reroute them to other receivers.
+    ///
+    /// Messages that the application has received count as taken, even with
+    /// [`settle_on_next`](crate::OpenReceiver::settle_on_next). This method waits until the receiver has been removed
+    /// from the membership view.
     ///
     /// # Cancel safety
     ///
-    /// The messages are returned at the first poll, or when the future is dropped. The removal continues in the
-    /// background.
+    /// The messages are handed back when the future is first polled or when it is dropped. The removal from the
+    /// membership view continues in the background.
     #[doc(alias = "nack")]
     #[doc(alias = "requeue")]
     pub async fn hand_back(mut self) {
@@ -166,17 +176,21 @@ impl<T: Send + 'static> Receiver<T> {
         self.node.receiver_unregistered(&self.inbox).await;
     }
 
-    /// As [`hand_back`](Self::hand_back), and also returns `untaken` to their senders: the last of the messages that
-    /// the last call has returned, in the same order, which the application could not process. The other messages of
-    /// that call are taken.
+    /// Closes the receiver like [`hand_back`](Self::hand_back), and also hands back received messages that the
+    /// application could not process.
     ///
-    /// This only works for receivers that [settle on next](crate::OpenReceiver::settle_on_next), and before the node is
-    /// [shut down](crate::Node::shutdown): otherwise the messages are taken already. Returns the messages for which
-    /// that is so.
+    /// `untaken` must be the last messages that the most recent receive call returned, in their original order. The
+    /// other messages of that call count as taken.
+    ///
+    /// Received messages can be handed back only if the receiver uses
+    /// [`settle_on_next`](crate::OpenReceiver::settle_on_next), and only before the node is [shut
+    /// down](crate::Node::shutdown). Otherwise they are already taken. The future resolves to the messages of `untaken`
+    /// that could not be handed back.
     ///
     /// # Cancel safety
     ///
-    /// The messages are returned when this is called. The removal from the membership view continues in the background.
+    /// The messages in `untaken` are handed back when this method is called, before the future is polled. The removal
+    /// from the membership view continues in the background.
     pub fn hand_back_with(mut self, untaken: Vec<T>) -> impl Future<Output = Vec<T>> {
         let taken = self.hand_back_untaken(untaken);
         async move {
@@ -187,34 +201,37 @@ impl<T: Send + 'static> Receiver<T> {
 }
 
 impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
-    /// Waits for the next message. Returns `None` when the receiver is closed and all messages are taken. It does not
-    /// end when the last sender is dropped, as another one may be opened, unless
-    /// [`close_when_done`](Self::close_when_done) was called.
+    /// Waits for the next message.
     ///
-    /// A single poll may be pending although a message has arrived, to let other tasks run. Use
-    /// [`try_recv`](Self::try_recv) to check without waiting.
+    /// Returns `None` once the receiver is closed and all of its messages are taken. Unlike a tokio channel, the
+    /// receiver does not close when the last sender is dropped, because another sender may be opened later. Call
+    /// [`close_when_done`](Self::close_when_done) to get that behaviour.
+    ///
+    /// To let other tasks run, a poll may return `Pending` although a message is available. Use
+    /// [`try_recv`](Self::try_recv) to check for a message without waiting.
     ///
     /// # Errors
     ///
-    /// See [`RecvError`]. After all but [`RecvError::NodeStopped`], more messages may come.
+    /// Returns a [`RecvError`]. More messages may follow after any error except [`RecvError::NodeStopped`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: a message is only removed when it is returned.
+    /// This method is cancel safe. If the future is dropped before it completes, no message has been received.
     pub async fn recv(&mut self) -> Result<Option<T>, RecvError> {
         self.yield_to_local_sender().await;
         poll_fn(|cx| self.poll_with_budget(cx, |value, _, _, _| value)).await
     }
 
-    /// As [`recv`](Self::recv), and tells how the message was delivered.
+    /// Waits for the next message like [`recv`](Self::recv), and returns it with its headers and other [`Delivery`]
+    /// metadata.
     ///
     /// # Errors
     ///
-    /// As [`recv`](Self::recv).
+    /// Returns the same errors as [`recv`](Self::recv).
     ///
     /// # Cancel safety
     ///
-    /// As [`recv`](Self::recv).
+    /// This method is cancel safe. If the future is dropped before it completes, no message has been received.
     pub async fn recv_delivery(&mut self) -> Result<Option<Delivery<T>>, RecvError> {
         self.yield_to_local_sender().await;
         let next = poll_fn(|cx| self.poll_with_budget(cx, Delivery::new)).await?;
@@ -225,19 +242,22 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         }))
     }
 
-    /// Waits for a message, and returns it with some of those that have arrived after it, up to `limit` together.
-    /// Appends them to `buffer` and returns their number, which is 0 when the receiver is closed and all messages are
-    /// taken, or if `limit` is 0.
+    /// Receives a batch of up to `limit` messages, appends them to `buffer`, and returns their number.
     ///
-    /// With [`settle_on_next`](crate::OpenReceiver::settle_on_next), all of them are taken with the next call.
+    /// This method waits for the first message only, and then adds messages that have already arrived, though not
+    /// necessarily all of them. It returns 0 if `limit` is 0, or if the receiver is closed and all of its messages are
+    /// taken.
+    ///
+    /// With [`settle_on_next`](crate::OpenReceiver::settle_on_next), the next call acknowledges the whole batch.
     ///
     /// # Errors
     ///
-    /// As [`recv`](Self::recv). An error after the first message is returned by the next call.
+    /// Returns the same errors as [`recv`](Self::recv). An error that occurs after the first message is returned by the
+    /// next call.
     ///
     /// # Cancel safety
     ///
-    /// As [`recv`](Self::recv).
+    /// This method is cancel safe. If the future is dropped before it completes, no message has been received.
     pub async fn recv_many(
         &mut self,
         buffer: &mut Vec<T>,
@@ -250,7 +270,7 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         buffer.push(first);
         let before = buffer.len() - 1;
         if self.skips_unreadable() {
-            // If decoding panics here, the next call leaves the message out.
+            // If decoding panics here, the next call skips the message.
             let _rest = self.catch_decoding(|receiver| receiver.take_rest(buffer, limit - 1));
         } else {
             self.take_rest(buffer, limit - 1);
@@ -258,11 +278,12 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         Ok(buffer.len() - before)
     }
 
-    /// Returns the next message if it has arrived.
+    /// Returns the next message if one is available, without waiting.
     ///
     /// # Errors
     ///
-    /// See [`TryRecvError`].
+    /// Returns a [`TryRecvError`] if no message is available, if the receiver is closed, or for any reason for which
+    /// [`recv`](Self::recv) fails.
     pub fn try_recv(&mut self) -> Result<T, TryRecvError> {
         self.settle_unacked();
         let next = match self.options {
@@ -277,23 +298,23 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         }
     }
 
-    /// As [`recv`](Self::recv), for synchronous code.
+    /// Receives the next message from synchronous code. This is the blocking version of [`recv`](Self::recv).
     ///
     /// # Errors
     ///
-    /// As [`recv`](Self::recv).
+    /// Returns the same errors as [`recv`](Self::recv).
     ///
     /// # Panics
     ///
-    /// Panics in async code, where it would block other tasks.
+    /// Panics if called from async code, where it would block other tasks.
     pub fn blocking_recv(&mut self) -> Result<Option<T>, RecvError> {
         block_on(self.recv())
     }
 }
 
 impl<T> Delivery<T> {
-    /// Combines a message with its origin. The flags tell whether it was sent to another receiver before. The receipt
-    /// has the headers.
+    /// Combines a message with its origin. The flags show whether it was first sent to another receiver, and the
+    /// receipt holds the headers.
     #[inline]
     fn new(value: T, flags: Flags, from: NodeId, receipt: Option<Arc<ReceiptCell>>) -> Self {
         let (rerouted, redelivered) = (flags.has(Flags::REROUTED), flags.has(Flags::REDELIVERED));
@@ -301,13 +322,15 @@ impl<T> Delivery<T> {
         Self { value, from, rerouted, redelivered, missed: 0, headers, channel: None }
     }
 
-    /// What the sender has set with [`Permit::header`](crate::Permit::header), and the
-    /// [trace](crate::in_trace) that the message belongs to. Empty if a node of an earlier release is at either end.
+    /// Returns the headers that the sender set, including the [trace context](crate::in_trace) of the message.
+    ///
+    /// The headers are empty if the sending or the receiving node is older than version 0.3. See also
+    /// [`Permit::header`](crate::Permit::header).
     pub fn headers(&self) -> &Headers {
         &self.headers
     }
 
-    /// Creates a span for the work on this message, as [`Job::span`](crate::Job::span) does for a job.
+    /// Creates a tracing span for processing this message, as [`Job::span`](crate::Job::span) does for a job.
     pub fn span(&self) -> Span {
         let channel = self.channel.as_ref();
         channel.map_or_else(Span::none, |channel| processing(channel, &self.headers))
@@ -319,7 +342,7 @@ impl<T: Send + 'static> Unpin for Receiver<T> {}
 impl<T: DeserializeOwned + Send + 'static> Stream for Receiver<T> {
     type Item = Result<T, RecvError>;
 
-    /// Returns what `recv` returns, and ends the stream after the error that the node has stopped.
+    /// Yields the results of `recv`. The stream ends after it has yielded [`RecvError::NodeStopped`].
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         if this.has_told_stop {
@@ -333,8 +356,8 @@ impl<T: DeserializeOwned + Send + 'static> Stream for Receiver<T> {
 
 impl<T: Send + 'static> Drop for Receiver<T> {
     fn drop(&mut self) {
-        // Messages that were returned last are taken: the application has had them, so another receiver must not get
-        // them.
+        // The most recently returned messages count as taken: the application has seen them, so they must not be
+        // rerouted to another receiver.
         self.hand_back_rest();
     }
 }

@@ -20,12 +20,16 @@ use crate::{
     wire::Flags,
 };
 
-/// Sends messages of a channel. Cloning is cheap. All senders of a channel on one node share the room that receivers
-/// have.
+/// The sending half of a channel.
 ///
-/// Each message goes to one receiver that has room. Receivers take turns, starting with a random one. Messages from one
-/// sender to one receiver arrive in order. Dropping a sender loses nothing: the node continues to deliver accepted
-/// messages.
+/// Each message goes to one receiver that has free buffer capacity. The sender load-balances round-robin, starting with
+/// a random receiver. Messages from one sender to one receiver arrive in order.
+///
+/// Cloning a sender is cheap. All senders of a channel on one node share the capacity that the receivers grant to that
+/// node. Dropping a sender loses no messages: the node continues to deliver the messages that it has accepted.
+///
+/// A message is *taken* when the receiving application has [received](crate::Receiver) it or a worker has
+/// [completed](crate::Job::done) it. It is *settled* when its outcome is final: taken, dropped or unknown.
 ///
 /// ```
 /// # use dchan_core::Sender;
@@ -34,13 +38,13 @@ use crate::{
 /// # Ok(()) }
 /// ```
 pub struct Sender<T> {
-    /// The router of `guard`, without another indirection.
+    /// The same router as in `guard`, stored here to save an indirection.
     router: Arc<Router>,
     guard: Arc<SenderGuard>,
     flags: Flags,
-    /// Returns the key of a message. Equal keys go to one receiver, in order.
+    /// Returns the key of a message. Messages with equal keys go to the same receiver, in order.
     key_of: Option<KeyOf<T>>,
-    /// New receivers get the last broadcast.
+    /// Whether the last broadcast is retained for new receivers.
     keeps_last: bool,
     /// The failures that this handle has reported.
     failures: FailureCursor,
@@ -50,11 +54,11 @@ pub struct Sender<T> {
 /// Returns the key of a message.
 pub(crate) type KeyOf<T> = Arc<dyn Fn(&T) -> Result<Key, EncodeError> + Send + Sync>;
 
-/// Shared by all clones. Keeps the router and the node.
+/// State shared by all clones of a sender. Keeps the router and the node alive.
 struct SenderGuard {
     router: Arc<Router>,
     node: Arc<dyn HostNode>,
-    /// The failures that any clone has reported. New clones start from there.
+    /// The failures that any clone has reported. New clones start from this position.
     failures: FailureCursor,
 }
 
@@ -72,7 +76,7 @@ impl<T> Clone for Sender<T> {
             flags: self.flags,
             key_of: self.key_of.clone(),
             keeps_last: self.keeps_last,
-            // The clone reports what no other one has reported.
+            // The clone reports only the failures that no other clone has reported yet.
             failures: self.guard.failures.clone(),
             message: PhantomData,
         }
@@ -103,27 +107,27 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Sends messages with equal keys to one receiver, in order.
+    /// Routes messages with equal keys to the same receiver, in order.
     pub(crate) fn set_key(&mut self, key_of: KeyOf<T>) {
         self.key_of = Some(key_of);
     }
 
-    /// Keeps the last broadcast for receivers that come later.
+    /// Retains the last broadcast for receivers that are opened later.
     pub(crate) fn set_keep_last(&mut self) {
         self.keeps_last = true;
     }
 
-    /// The router that distributes the messages of the channel. All senders of the channel in this node share it.
+    /// Returns the router that distributes the channel's messages. All senders of the channel on this node share it.
     pub(crate) fn router(&self) -> &Router {
         &self.router
     }
 
-    /// The node of the sender, which the sender keeps running.
+    /// Returns the node of the sender. The sender keeps it running.
     pub(crate) fn host(&self) -> &Arc<dyn HostNode> {
         &self.guard.node
     }
 
-    /// Whether a message may be sent to another receiver although the first one may have taken it.
+    /// Returns whether a message may be redelivered to another receiver although the first may have taken it.
     pub(super) fn is_at_least_once(&self) -> bool {
         self.flags.has(Flags::AT_LEAST_ONCE)
     }
@@ -133,29 +137,32 @@ impl<T> Sender<T> {
         self.guard.clone()
     }
 
-    /// The name of the channel. [`namespace`](Self::namespace) returns the same.
+    /// Returns the name of the channel.
     pub fn name(&self) -> &Namespace {
         &self.router().namespace
     }
 
-    /// The name of the channel: another name for [`name`](Self::name).
+    /// Returns the name of the channel. This is an alias of [`name`](Self::name).
     pub fn namespace(&self) -> &Namespace {
         self.name()
     }
 
-    /// Whether no more messages are accepted: the node has stopped, or the receiver of a
-    /// [private channel](crate::Node::channel) is gone or was unreachable for too long.
+    /// Returns `true` if the sender no longer accepts messages.
+    ///
+    /// This is the case when the node has stopped, or when the receiver of a [private channel](crate::Node::channel) is
+    /// gone or has been unreachable for too long.
     pub fn is_closed(&self) -> bool {
         self.router().is_closed()
     }
 
-    /// Waits until no more messages are accepted: until the node stops, or the receiver of a
-    /// [private channel](crate::Node::channel) is gone or was unreachable for too long. Receivers of other channels may
-    /// be opened and closed meanwhile.
+    /// Waits until the sender no longer accepts messages.
+    ///
+    /// This completes when the node stops, or when the receiver of a [private channel](crate::Node::channel) is gone or
+    /// has been unreachable for too long. A named channel stays open while its receivers come and go.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn closed(&self) {
         tokio::select! {
             () = self.guard.node.closing().cancelled() => {}
@@ -163,18 +170,20 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Waits until at least `count` receivers of this channel are ready: they are in the membership view, and have
-    /// answered this node. Messages that are sent after that go to all of them in turn.
+    /// Waits until at least `count` receivers of this channel are ready.
     ///
-    /// Receivers that this node cannot reach do not count, so this may wait for ever: use a timeout.
+    /// A receiver is ready when it is in the membership view (the node's cached membership list) and has responded to
+    /// this node. Messages sent afterwards are distributed over all ready receivers.
+    ///
+    /// Receivers that this node cannot reach do not count, so this method can wait forever. Use it with a timeout.
     ///
     /// # Errors
     ///
-    /// [`PermitError::Closed`]: the node has stopped, or the receiver of a private channel is gone.
+    /// Returns [`PermitError::Closed`] if the node has stopped, or if the receiver of a private channel is gone.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn wait_for_receivers(&self, count: usize) -> Result<(), PermitError> {
         tokio::select! {
             () = self.closed() => Err(PermitError::Closed),
@@ -182,30 +191,35 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Returns the outcomes of all messages that this node has accepted for this channel. Counting starts again after
-    /// its last sender here was dropped and everything is settled.
+    /// Returns counts of the outcomes of all messages that this node has accepted for this channel.
     ///
-    /// Up to 64 messages or 16 KiB per receiver count as in flight for up to one heartbeat (250 ms) after they are
-    /// taken, as receivers acknowledge small amounts together. With [`at_least_once`](crate::OpenSender::at_least_once)
-    /// they are acknowledged when the application calls `recv` again.
+    /// The counts restart from zero once the channel's last sender on this node has been dropped and all messages are
+    /// settled.
+    ///
+    /// Receivers batch their acknowledgements. Up to 64 messages or 16 KiB per receiver can therefore still count as in
+    /// flight for up to one heartbeat (250 ms) after they are taken. With
+    /// [`at_least_once`](crate::OpenSender::at_least_once), messages are acknowledged when the application next calls
+    /// `recv`.
     pub fn ledger(&self) -> Ledger {
         self.router().ledger()
     }
 
     /// Waits until all messages that this node has accepted for this channel so far are settled.
     ///
-    /// Asks receivers to acknowledge messages as soon as they are taken, so this takes one round trip after the last
-    /// one is. With a [receipt](Self::send_tracked), receivers do so without being asked. Does not wait for broadcasts to
-    /// receivers that [may miss](crate::OpenReceiver::may_miss) some.
+    /// The node asks the receivers to acknowledge each message as soon as it is taken, so the flush completes one round
+    /// trip after the last message is taken. Receivers always acknowledge messages with a [receipt](Self::send_tracked)
+    /// that promptly. The flush does not wait for broadcasts to receivers that were opened with
+    /// [`may_miss`](crate::OpenReceiver::may_miss).
     ///
     /// # Errors
     ///
-    /// Some messages of this channel were not taken since this handle was opened or last flushed. A clone starts with
-    /// the failures that no other clone had reported when it was created.
+    /// Returns a [`FlushError`] if any message of this channel was dropped, or ended with an unknown outcome, since
+    /// this handle was opened or last flushed. A clone also reports the failures that no other clone had reported when
+    /// it was created.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.router().flush().await;
         let ledger = self.ledger();
@@ -216,36 +230,39 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Waits until all messages that this node has accepted for this channel so far are settled, then drops this
-    /// sender. Clones are not affected.
+    /// [Flushes](Self::flush) the channel and then drops this sender. Its clones are not affected.
     ///
     /// # Errors
     ///
-    /// As [`flush`](Self::flush).
+    /// Returns the same errors as [`flush`](Self::flush).
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops the sender. The node continues to deliver.
+    /// Dropping the future drops the sender. The node continues to deliver the accepted messages.
     pub async fn close(self) -> Result<(), FlushError> {
         self.flush().await
     }
 }
 
 impl<T: Serialize + Send + 'static> Sender<T> {
-    /// Sends a message. Waits until a receiver has room for it, also while there is no receiver.
+    /// Sends a message, waiting until a receiver has capacity for it (backpressure).
     ///
-    /// `Ok` means that a receiver had room and that this process is now responsible for the delivery. The message
-    /// survives broken connections and receivers that return it, but it is lost if this process ends before
-    /// [`flush`](Self::flush), [`close`](Self::close) or a graceful shutdown. A message above 64 KiB may exceed the
-    /// receiver's room in bytes; it waits in this process until there is enough.
+    /// If the channel has no receiver, this method waits for one.
     ///
-    /// A single message is passed to the transport before this returns. Further messages are sent together, when the
-    /// calling task waits for something. In a loop, the task yields after about 140 KiB, or a few MiB through many
-    /// senders.
+    /// `Ok` means that a receiver had capacity and that this process is now responsible for the delivery. It is not an
+    /// acknowledgement from the receiver. The message survives broken connections and receivers that hand it back, but
+    /// it is lost if this process exits before [`flush`](Self::flush), [`close`](Self::close) or a graceful shutdown
+    /// completes. A message larger than 64 KiB may exceed the receiver's free capacity in bytes. It then waits in this
+    /// process until enough capacity is free.
+    ///
+    /// A single message is passed to the transport before this method returns. Further messages are batched, and sent
+    /// when the calling task next waits. A task that sends in a loop yields to the runtime after about 140 KiB, or
+    /// after a few MiB if it uses many senders.
     ///
     /// # Errors
     ///
-    /// See [`SendError`]. The error contains the message.
+    /// Returns a [`SendError`], which contains the message, if the channel is closed or if the message is too large or
+    /// cannot be encoded.
     ///
     /// # Cancel safety
     ///
@@ -254,8 +271,10 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         self.accept(value, None)
     }
 
-    /// As [`send`](Self::send), with [`Headers`]: texts that the receiver finds by their keys.
-    /// [`Permit::header`](crate::Permit::header) tells what holds for them.
+    /// Sends a message with [`Headers`], which are key-value strings that the receiver can read.
+    ///
+    /// In all other respects this is the same as [`send`](Self::send). See [`Permit::header`](crate::Permit::header)
+    /// for the rules that apply to headers.
     ///
     /// ```
     /// # use dchan_core::{Headers, Sender};
@@ -267,11 +286,11 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     ///
     /// # Errors
     ///
-    /// See [`SendError`]. With headers that are not valid it is [`SendError::Encode`].
+    /// Returns the same errors as [`send`](Self::send), and [`SendError::Encode`] if the headers are invalid.
     ///
     /// # Cancel safety
     ///
-    /// As [`send`](Self::send).
+    /// If the future is dropped before it completes, the message is dropped and not sent.
     pub async fn send_with(&self, headers: Headers, value: T) -> Result<(), SendError<T>> {
         match headers.check() {
             Ok(()) => self.accept(value, receipt_for(headers)).await,
@@ -279,26 +298,27 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// Sends a message and returns a receipt, which tells its outcome.
+    /// Sends a message and returns a [`Receipt`], which can be awaited for the message's acknowledgement.
     ///
     /// # Errors
     ///
-    /// As [`send`](Self::send).
+    /// Returns the same errors as [`send`](Self::send).
     ///
     /// # Cancel safety
     ///
-    /// As [`send`](Self::send).
+    /// If the future is dropped before it completes, the message is dropped and not sent.
     pub async fn send_tracked(&self, value: T) -> Result<Receipt, SendError<T>> {
         let cell = Arc::new(ReceiptCell::default());
         self.accept(value, Some(cell.clone())).await?;
         Ok(Receipt::new(cell))
     }
 
-    /// Sends a message if a receiver has room now.
+    /// Sends a message if a receiver has capacity for it now, without waiting.
     ///
     /// # Errors
     ///
-    /// See [`TrySendError`]. The error contains the message.
+    /// Returns a [`TrySendError`], which contains the message, if there is no receiver, if no receiver has capacity, or
+    /// for any reason for which [`send`](Self::send) fails.
     pub fn try_send(&self, value: T) -> Result<(), TrySendError<T>> {
         let mut message = Outgoing::new(value, self.flags, None);
         let span = message.begin_span("send", self.name());
@@ -314,15 +334,16 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         sent
     }
 
-    /// Sends a message. Waits no longer than `time` until a receiver has room for it.
+    /// Sends a message, waiting at most `time` for a receiver to have capacity for it.
     ///
     /// # Errors
     ///
-    /// See [`SendTimeoutError`]. The error contains the message.
+    /// Returns a [`SendTimeoutError`], which contains the message, if the timeout expires, or for any reason for which
+    /// [`send`](Self::send) fails.
     ///
     /// # Cancel safety
     ///
-    /// As [`send`](Self::send).
+    /// If the future is dropped before it completes, the message is dropped and not sent.
     pub async fn send_timeout(&self, value: T, time: Duration) -> Result<(), SendTimeoutError<T>> {
         let reserved = async { tokio::time::timeout(time, self.reserve()).await };
         let permit = match in_runtime(self.host().runtime(), pin!(reserved)).await {
@@ -344,44 +365,49 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         })
     }
 
-    /// As [`send`](Self::send), for synchronous code.
+    /// Sends a message from synchronous code. This is the blocking version of [`send`](Self::send).
     ///
     /// # Errors
     ///
-    /// As [`send`](Self::send).
+    /// Returns the same errors as [`send`](Self::send).
     ///
     /// # Panics
     ///
-    /// Panics in async code, where it would block other tasks.
+    /// Panics if called from async code, where it would block other tasks.
     pub fn blocking_send(&self, value: T) -> Result<(), SendError<T>> {
         super::decode::block_on(self.send(value))
     }
 
-    /// Waits until a receiver has room for a message, and reserves it. Room at a worker is not reserved: if another job
-    /// takes it first, the message that is sent with the permit waits in this process.
+    /// Waits until a receiver has capacity for one message, and reserves that capacity.
+    ///
+    /// A worker's slot is not reserved. If another job takes the slot first, the message sent with the permit waits in
+    /// this process.
     ///
     /// # Errors
     ///
-    /// See [`PermitError`].
+    /// Returns a [`PermitError`] if the channel is closed, or if this is called while a message is being encoded.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future reserves nothing, and loses the place in the queue.
+    /// If the future is dropped, nothing is reserved, and the caller loses its position in the queue of waiting
+    /// senders.
     pub async fn reserve(&self) -> Result<Permit<'_, T>, PermitError> {
         let reservation = CreditReservation::new(self.router(), self.reserve_credit().await?);
         Ok(Permit::new(self, reservation))
     }
 
-    /// As [`reserve`](Self::reserve), and returns a permit that owns the sender. Without a permit, the sender is
-    /// dropped.
+    /// Reserves capacity like [`reserve`](Self::reserve), and returns a permit that owns the sender.
+    ///
+    /// If no permit is returned, the sender is dropped.
     ///
     /// # Errors
     ///
-    /// As [`reserve`](Self::reserve).
+    /// Returns the same errors as [`reserve`](Self::reserve).
     ///
     /// # Cancel safety
     ///
-    /// As [`reserve`](Self::reserve).
+    /// If the future is dropped, nothing is reserved, and the caller loses its position in the queue of waiting
+    /// senders.
     pub async fn reserve_owned(self) -> Result<OwnedPermit<T>, PermitError> {
         let reservation = CreditReservation::new(self.router.clone(), self.reserve_credit().await?);
         Ok(OwnedPermit::new(self, reservation))

@@ -17,11 +17,11 @@ use crate::{
     timers::on_delivery,
 };
 
-/// Receives messages of a channel as [jobs](Job), which are processed until they are reported as done.
+/// Receives the messages of a channel as [jobs](Job), which the application acknowledges after processing them.
 ///
-/// A worker never has more jobs, including those in flight, than it was opened for, whatever the number of senders.
-/// Messages wait at their senders until a worker is free. Workers and plain receivers of one channel share its
-/// messages.
+/// A worker has a fixed number of slots (its concurrency, or prefetch limit), set when it is opened. It never holds
+/// more jobs than that, including jobs in flight to it, regardless of the number of senders. Messages wait at their
+/// senders until a worker has a free slot. Workers and plain receivers of the same channel compete for its messages.
 ///
 /// ```
 /// # use dchan_core::Worker;
@@ -34,30 +34,30 @@ use crate::{
 /// # Ok(()) }
 /// ```
 ///
-/// Dropping a worker returns the jobs that `recv` has not returned. Jobs that the application has are not affected.
+/// Dropping a worker hands the jobs that `recv` has not yet returned back to their senders. Jobs that the application
+/// already holds are not affected.
 pub struct Worker<T: Send + 'static> {
     shared: Arc<WorkerShared>,
-    /// Jobs that were removed from the inbox. More than one only for workers that may have many jobs.
+    /// Jobs already removed from the inbox. Only a worker with many slots has more than one here.
     ready: VecDeque<Arrived>,
     most_ready: usize,
     reassembly: ReassemblyBuffer,
     message: PhantomData<fn() -> T>,
 }
 
-/// Shared by a worker and its jobs. Keeps the node running, so that outcomes can be reported.
+/// State shared by a worker and its jobs. Keeps the node running, so that outcomes can be reported.
 pub(super) struct WorkerShared {
     pub(super) inbox: Arc<Inbox>,
     pub(super) node: Arc<dyn HostNode>,
 }
 
-/// Workers that may have more jobs than this are assumed to have short ones, and remove several at a time from the
-/// inbox: locking it costs as much as such a job.
+/// A worker with more slots than this is assumed to run short jobs, and removes them from the inbox in batches, because
+/// locking the inbox costs as much as one such job.
 const SHORT: usize = 64;
 
 impl<T: Send + 'static> Worker<T> {
-    /// A worker for the jobs in `inbox`, which the caller has [limited](crate::inbox::Core::work) to `places` jobs, and
-    /// registers in the membership view afterwards. With many places, the worker removes several jobs at once from the
-    /// inbox.
+    /// Creates a worker for the jobs in `inbox`. The caller must have [limited](crate::inbox::Core::work) the inbox to
+    /// `places` jobs, and registers the worker in the membership view afterwards.
     pub(crate) fn new(inbox: Arc<Inbox>, node: Arc<dyn HostNode>, places: u64) -> Self {
         let most_ready = if places > SHORT as u64 { SHORT / 2 } else { 1 };
         Self {
@@ -69,25 +69,26 @@ impl<T: Send + 'static> Worker<T> {
         }
     }
 
-    /// The name of the channel.
+    /// Returns the name of the channel.
     pub fn namespace(&self) -> &Namespace {
         &self.shared.inbox.namespace
     }
 
-    /// The id of this worker in the membership view.
+    /// Returns the id of this worker in the membership view.
     pub fn id(&self) -> ReceiverId {
         self.shared.inbox.id
     }
 
-    /// Marks the jobs as requests: their senders wait for answers, so outcomes need not be reported at once. Returns where
-    /// the server counts them.
+    /// Marks the worker's jobs as requests. Their senders wait for answers, so outcomes need not be reported
+    /// immediately. Returns the metrics in which the server counts the calls.
     pub(crate) fn answer_calls(&self) -> Arc<CallTimes> {
         self.shared.inbox.with(|core| core.answer_calls());
         self.shared.inbox.calls.get_or_init(Arc::default).clone()
     }
 
-    /// Stops accepting jobs. Those that `recv` has not returned go back to their senders. After that,
-    /// [`recv`](Self::recv) returns `None` once the application has settled its jobs.
+    /// Stops accepting jobs, and hands the jobs that `recv` has not yet returned back to their senders.
+    ///
+    /// Afterwards, [`recv`](Self::recv) returns `None` once the application has settled the jobs that it holds.
     pub fn close(&mut self) {
         let ready = std::mem::take(&mut self.ready);
         self.shared.inbox.with(|core| {
@@ -99,25 +100,28 @@ impl<T: Send + 'static> Worker<T> {
 }
 
 impl<T: DeserializeOwned + Send + 'static> Worker<T> {
-    /// Waits for the next job. Returns `None` when the worker is [closed](Self::close) or its node is shutting down,
-    /// and all jobs are settled.
+    /// Waits for the next job.
     ///
-    /// If the application has as many jobs as the worker was opened for, this waits until one of them is settled.
+    /// Returns `None` once the worker is [closed](Self::close) or its node is shutting down, and all of its jobs are
+    /// settled. If the application's jobs occupy all of the worker's slots, this method waits until one of them is
+    /// settled.
+    ///
+    /// A job that cannot be decoded as `T`, for example because its sender uses an incompatible type, does not cause an
+    /// error. The worker reports it to the sending node, counts it, logs it, and waits for the next job. The same
+    /// applies if the job's `Deserialize` implementation panics.
     ///
     /// # Errors
     ///
-    /// [`RecvError::NodeStopped`]. A job that cannot be decoded as `T`, for example because its sender uses another
-    /// type, is no error: it is reported to its sending node, counted and logged, and this waits for the next one. The
-    /// same is true if its `Deserialize` panics.
+    /// Returns [`RecvError::NodeStopped`] if the node has stopped.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: a job is only removed when it is returned.
+    /// This method is cancel safe. If the future is dropped before it completes, no job has been received.
     pub async fn recv(&mut self) -> Result<Option<Job<T>>, RecvError> {
         poll_fn(|cx| self.poll_recv(cx)).await
     }
 
-    /// Returns the next job. `None` if the worker takes no new ones and all that it had are settled.
+    /// Polls for the next job. Returns `None` if the worker accepts no new jobs and all of its jobs are settled.
     fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Job<T>>, RecvError>> {
         loop {
             let Some(arrived) = ready!(self.poll_arrived(cx))? else {
@@ -126,13 +130,13 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
             if let Some(job) = Job::decode(&self.shared, arrived, &mut self.reassembly) {
                 return Poll::Ready(Ok(Some(job)));
             }
-            // There may be many such jobs, and other tasks need their turn.
+            // There may be many undecodable jobs, so let other tasks run.
             ready!(tokio::task::coop::poll_proceed(cx)).made_progress();
         }
     }
 
-    /// Removes the next job from the inbox, which the caller must begin at once. `None` as for
-    /// [`poll_recv`](Self::poll_recv).
+    /// Removes the next job from the inbox. The caller must start it immediately. Returns `None` under the same
+    /// conditions as [`poll_recv`](Self::poll_recv).
     fn poll_arrived(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Arrived>, RecvError>> {
         if !self.ready.is_empty() && self.shared.inbox.returns_jobs() {
             let ready = std::mem::take(&mut self.ready);
@@ -149,8 +153,8 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
         turn.made_progress();
         on_delivery();
         if self.most_ready == 1 && self.ready.front().is_some_and(|job| !job.is_taken) {
-            // The job may block this thread. Tasks that were woken here, such as the writer of a connection, have their
-            // turn before: tokio lets no other thread take the one that was woken last.
+            // The job may block this thread, so first yield to the tasks that were woken here, such as the writer of a
+            // connection. Other threads cannot steal the most recently woken task from tokio's LIFO slot.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -1,18 +1,19 @@
-//! The block that precedes a message with headers on its way to another node: its length, then the entries.
+//! The wire format of headers: a block before the message, which holds its length and then the entries.
 //!
-//! Entries whose keys begin with `dchan.` are the sending node's own, and come last. Receivers ignore those that they do
-//! not know.
+//! Entries whose keys begin with `dchan.` are added by the sending node, and come last. Receivers ignore such entries
+//! if they do not know them.
 
 use super::{Entries, Headers, put_length, take_part};
 
-/// The most bytes of entries that a peer may send: more than [`Headers::MAX`], as later versions may add some.
+/// The maximum size of the entries that a peer may send. It exceeds [`Headers::MAX`], because later versions may add
+/// entries.
 const MOST: usize = 2 * Headers::MAX;
 
-/// The entries before a message of a peer.
+/// The encoded entries that precede a message from a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeaderBlock<'a>(&'a [u8]);
 
-/// Encodes a block by calls of `write`.
+/// Encodes a block, and passes its parts to `write`.
 pub(crate) fn put_block(headers: &Headers, node: &Headers, mut write: impl FnMut(&[u8])) {
     debug_assert!(node.size() <= HeaderBlock::NODE, "{node:?}");
     match headers.size() + node.size() {
@@ -28,7 +29,7 @@ pub(crate) fn put_block(headers: &Headers, node: &Headers, mut write: impl FnMut
 }
 
 impl<'a> HeaderBlock<'a> {
-    /// By how much the entries of the sending node may make a message larger than its limit, in bytes.
+    /// The number of bytes by which the sending node's own entries may push a message over its size limit.
     pub(crate) const NODE: usize = 1024;
 
     /// Splits a message into the block before it and its value. `None` if the block is damaged or too large.
@@ -39,12 +40,12 @@ impl<'a> HeaderBlock<'a> {
         (block.0.len() <= MOST && entries.0.is_empty()).then_some((block, value))
     }
 
-    /// As [`split`](Self::split), for a message that was checked when it arrived.
+    /// Like [`split`](Self::split), for a message that was validated when it arrived.
     pub(crate) fn split_checked(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
         take_part(message).map(|(block, value)| (Self(block), value))
     }
 
-    /// The headers that the sender has set, and the entries of its node.
+    /// Returns the headers that the application set, and the entries that the sending node added.
     pub(crate) fn entries(self) -> (Headers, Headers) {
         let (mut rest, mut node) = (Entries(self.0), self.0);
         while let Some((key, _)) = rest.next()

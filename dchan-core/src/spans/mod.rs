@@ -1,7 +1,8 @@
-//! Spans for messages, jobs and calls. Their names and attributes are those of OpenTelemetry's semantic conventions.
+//! Tracing spans for messages, jobs and calls. Their names and attributes follow OpenTelemetry's semantic conventions.
 //!
-//! There are none without a [`Propagator`]. Spans of what a task sends belong to its current span: without one, there is
-//! no trace to continue, and a stream of messages should not begin one for each.
+//! No spans are created without a [`Propagator`]. The span of a send is a child of the task's current span. If the task
+//! has no current span, the send gets none: there is no trace to continue, and a stream of messages should not start a
+//! new trace for each message.
 
 mod propagator;
 
@@ -22,13 +23,14 @@ const TARGET: &str = "dchan::traces";
 /// The name of this messaging and RPC system.
 const SYSTEM: &str = "dchan";
 
-/// A span that ends when this is dropped. As small as a pointer, as there is none for nearly all messages.
+/// An optional span that ends when this value is dropped. It is the size of a pointer, because nearly all messages have
+/// no span.
 #[derive(Debug, Default)]
 #[must_use = "the span ends when this is dropped"]
 pub struct OpenSpan(Option<Box<Span>>);
 
 impl OpenSpan {
-    /// `None` if the span is disabled.
+    /// Wraps `span`, or holds nothing if the span is disabled.
     fn new(span: Span) -> Self {
         Self((!span.is_disabled()).then(|| Box::new(span)))
     }
@@ -45,12 +47,12 @@ impl OpenSpan {
         self.0.as_deref()
     }
 
-    /// The span, for another owner.
+    /// Takes ownership of the span, if there is one.
     pub(crate) fn into_span(self) -> Option<Span> {
         self.0.map(|span| *span)
     }
 
-    /// Ends the span. `error`: why its operation has failed, in a word.
+    /// Ends the span. If its operation failed, `error` is a one-word name for the failure.
     #[inline]
     pub fn end(self, error: Option<&'static str>) {
         if let (Some(span), Some(error)) = (self.0, error) {
@@ -65,8 +67,9 @@ pub(crate) fn record_error(span: &Span, error: &'static str) {
     span.record("otel.status_code", "ERROR");
 }
 
-/// Begins the span of a message that this task sends, and adds the trace to its headers. Headers that name a trace are
-/// left as they are, and there is no span then. `operation`: what the application does, in a word.
+/// Starts the span of a message that this task sends, and adds the trace context to its headers. If the headers already
+/// have a trace context, leaves them unchanged and creates no span. `operation` is a one-word name for the
+/// application's operation.
 #[cold]
 pub(crate) fn begin_sending(
     operation: &'static str,
@@ -80,7 +83,7 @@ pub(crate) fn begin_sending(
     begin_child(span, |traceparent| trace_context::set(headers, &traceparent))
 }
 
-/// As [`begin_sending`], for a job that is put into a queue on disk.
+/// Like [`begin_sending`], for a job that is pushed to a queue on disk.
 #[doc(hidden)]
 pub fn begin_pushing(queue: &Namespace, job: JobId, headers: &mut Headers) -> OpenSpan {
     if !trace_context::is_used() {
@@ -91,8 +94,8 @@ pub fn begin_pushing(queue: &Namespace, job: JobId, headers: &mut Headers) -> Op
     span
 }
 
-/// Begins the span of a call that this task makes. `trace`: receives the context of the span. Does nothing if the call
-/// has a trace, or is one of dchan's own. `channel`: that of the requests.
+/// Starts the span of a call that this task makes, and stores the span's context in `trace`. Does nothing if the call
+/// already has a trace or is internal to dchan. `channel` is the request channel.
 #[cold]
 pub(crate) fn begin_call(channel: &Namespace, trace: &mut Option<String>) -> OpenSpan {
     match (service(channel), &trace) {
@@ -103,8 +106,8 @@ pub(crate) fn begin_call(channel: &Namespace, trace: &mut Option<String>) -> Ope
     }
 }
 
-/// Begins the span of a handler, as a child of the caller's span. Does nothing if the service is one of dchan's own.
-/// `channel`: that of the requests.
+/// Starts the span of a handler, as a child of the caller's span. Does nothing if the service is internal to dchan.
+/// `channel` is the request channel.
 #[cold]
 pub(crate) fn begin_handler(channel: &Namespace, traceparent: &str) -> OpenSpan {
     let (Some(propagator), Some(service)) = (propagator(), service(channel)) else {
@@ -115,13 +118,13 @@ pub(crate) fn begin_handler(channel: &Namespace, traceparent: &str) -> OpenSpan 
     OpenSpan::new(span)
 }
 
-/// The service whose requests go through this channel. `None` if nodes offer it to each other.
+/// Returns the service whose requests go through this channel, or `None` for internal node-to-node services.
 fn service(channel: &Namespace) -> Option<&str> {
     channel.service().filter(|_| !channel.is_unlisted())
 }
 
-/// Begins a child of the current span, and passes its context to `set`. If filters leave the child out, that is the
-/// context of the current span. Without a context there is no span.
+/// Starts a child of the current span, and passes its context to `set`. If a filter disables the child, passes the
+/// context of the current span instead. Returns no span if neither has a context.
 fn begin_child(span: impl FnOnce() -> Span, set: impl FnOnce(String)) -> OpenSpan {
     let Some(propagator) = propagator() else { return OpenSpan::default() };
     let current = Span::current();
@@ -138,8 +141,8 @@ fn begin_child(span: impl FnOnce() -> Span, set: impl FnOnce(String)) -> OpenSpa
     OpenSpan::new(span)
 }
 
-/// Creates a span for the work on a message with these headers. It is linked to the span of the sender, which is also
-/// its parent unless this task is within another span.
+/// Creates a span for processing a message with these headers. The span is linked to the sender's span, which is also
+/// its parent unless this task is inside another span.
 pub(crate) fn processing(channel: &Namespace, headers: &Headers) -> Span {
     let Some(propagator) = propagator() else { return Span::none() };
     let is_root = Span::current().is_none();
@@ -153,7 +156,7 @@ pub(crate) fn processing(channel: &Namespace, headers: &Headers) -> Span {
     span
 }
 
-/// As [`processing`], for an attempt at a job.
+/// Like [`processing`], for one attempt at a job.
 pub(crate) fn processing_job(
     channel: &Namespace,
     headers: &Headers,
@@ -173,7 +176,7 @@ fn record_job(span: &Span, job: JobId) {
 
 /// Creates a span for an operation on one message.
 fn message_span(kind: &str, operation_type: &str, operation: &str, channel: &Namespace) -> Span {
-    // Every process that knows the name of a private channel may send to it.
+    // Do not export the name of a private channel: any process that knows it can send to the channel.
     let channel = (!channel.is_internal()).then(|| channel.as_str());
     info_span!(
         target: TARGET,
@@ -206,7 +209,7 @@ fn call_span(kind: &str, service: &str) -> Span {
     )
 }
 
-/// The name of a span: what is done, and to which channel unless it is private.
+/// The name of a span: the operation, followed by the channel unless that is private.
 struct SpanName<'a> {
     operation: &'a str,
     channel: Option<&'a str>,

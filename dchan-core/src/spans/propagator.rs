@@ -4,26 +4,28 @@ use tracing::Span;
 
 use crate::trace_context;
 
-/// Connects the spans of this process with those of others: translates between a span of `tracing` and the header
-/// `traceparent` of W3C.
+/// Propagates trace context between processes, by translating between `tracing` spans and the W3C `traceparent` header.
 ///
-/// The feature `opentelemetry` of the crate `dchan` brings one. Write your own for another version of
-/// `tracing-opentelemetry`, or for another tracing system.
+/// The `opentelemetry` feature of the `dchan` crate provides an implementation. Implement this trait to use a different
+/// version of `tracing-opentelemetry`, or a different tracing system.
 pub trait Propagator: Send + Sync {
-    /// The header that names this span. `None` if the span belongs to no trace, for instance because no subscriber
-    /// records it.
+    /// Returns the `traceparent` value that identifies `span`.
+    ///
+    /// Returns `None` if the span belongs to no trace, for example because no subscriber records it.
     fn traceparent(&self, span: &Span) -> Option<String>;
 
-    /// Makes the span that `traceparent` names the parent of `span`, which was created just now.
+    /// Sets the parent of the newly created `span` to the span that `traceparent` identifies.
     fn set_parent(&self, span: &Span, traceparent: &str);
 
-    /// Links `span` to the one that `traceparent` names.
+    /// Links `span` to the span that `traceparent` identifies.
     fn add_link(&self, span: &Span, traceparent: &str);
 }
 
 static PROPAGATOR: OnceLock<&'static dyn Propagator> = OnceLock::new();
 
-/// Lets all nodes of this process create spans for messages, jobs and calls. Only the first call has an effect.
+/// Installs a propagator, which enables spans for the messages, jobs and calls of all nodes in this process.
+///
+/// Only the first call has an effect.
 pub fn set_propagator(propagator: &'static dyn Propagator) {
     PROPAGATOR.get_or_init(|| propagator);
     trace_context::begin_use();

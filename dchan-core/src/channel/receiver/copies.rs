@@ -1,4 +1,4 @@
-//! Counts the broadcasts that a receiver has missed (protocol rule 40).
+//! Detects missed and duplicate broadcasts from their sequence numbers (protocol rule 40).
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use crate::{
     lane::{CopyMark, ReceiptCell, SlotId},
 };
 
-/// The broadcasts that a receiver has had.
+/// Tracks which broadcasts a receiver has received.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    /// The stream of each lane. With more than [`MOST_STREAMS`], those with the oldest lanes are forgotten.
+    /// The stream of each lane. Beyond [`MOST_STREAMS`] entries, the oldest lanes are forgotten.
     lanes: BTreeMap<SlotId, Stream>,
     /// The number of the next broadcast of each stream.
     next: BTreeMap<Stream, u64>,
-    /// When the newest of those was sent that new receivers get as well, in microseconds since 1970.
+    /// The send time of the newest retained broadcast that was received, in microseconds since the Unix epoch.
     newest: u64,
-    /// How many were missed since that was told.
+    /// The number of missed broadcasts that have not been reported to the application yet.
     missed: u64,
 }
 
@@ -33,7 +33,7 @@ impl Copies {
         }
     }
 
-    /// Counts the broadcasts of a stream as missed that are between its last one and the number `next`.
+    /// Advances a stream to the number `next`, and counts the broadcasts in the gap as missed.
     fn skip_to(&mut self, stream: Stream, next: u64) {
         if let Some(known) = self.next.get_mut(&stream) {
             self.missed = self.missed.saturating_add(next.saturating_sub(*known));
@@ -41,13 +41,13 @@ impl Copies {
         }
     }
 
-    /// Counts a copy that has a mark. Returns whether the receiver must get it: not if it has had that one or a newer one,
-    /// and is only taken for a new receiver.
+    /// Counts a copy that has a mark, and returns whether to deliver it. A retained broadcast for new receivers is not
+    /// delivered if this receiver already got that broadcast or a newer one.
     fn on_marked(&mut self, lane: SlotId, from: NodeId, mark: CopyMark) -> bool {
         let CopyMark { stream, number, time, is_late } = mark;
         let stream = (from, stream);
         if let Some(before) = self.lanes.insert(lane, stream).filter(|before| *before != stream) {
-            // The node of an honest peer never does this.
+            // A well-behaved peer never changes the stream of a lane.
             self.next.remove(&before);
         }
         let is_known = self.next.get(&stream).is_some_and(|next| number < *next);
@@ -72,9 +72,11 @@ impl Copies {
 }
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Returns how many broadcasts were [missed](crate::Delivery::missed) and have not been told yet, by this or by
-    /// [`recv_delivery`](Self::recv_delivery). Those after the last message count, too, as soon as their sending node has
-    /// learnt that this receiver has taken all of its messages: after a round trip and up to one heartbeat (250 ms).
+    /// Returns the number of [missed](crate::Delivery::missed) broadcasts that neither this method nor
+    /// [`recv_delivery`](Self::recv_delivery) has reported yet.
+    ///
+    /// Broadcasts missed after the last received message are included once the sending node learns that this receiver
+    /// has taken all of its messages. That takes one round trip plus up to one heartbeat (250 ms).
     pub fn take_missed(&mut self) -> u64 {
         if let Some(copies) = &mut self.copies {
             self.inbox
@@ -86,7 +88,7 @@ impl<T: Send + 'static> Receiver<T> {
         self.take_missed_before()
     }
 
-    /// As [`take_missed`](Self::take_missed), without those after the last message.
+    /// Like [`take_missed`](Self::take_missed), but excludes broadcasts missed after the last received message.
     pub(super) fn take_missed_before(&mut self) -> u64 {
         self.copies.as_mut().map_or(0, |copies| std::mem::take(&mut copies.missed))
     }
@@ -101,7 +103,7 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         }
     }
 
-    /// Counts a message if it is a copy with a receipt. Returns whether the receiver must get it.
+    /// Counts a message if it is a copy with a receipt. Returns whether to deliver the message to the application.
     pub(super) fn needs(&mut self, item: &Item<T>) -> bool {
         let Some(receipt) = item.receipt.as_deref().filter(|_| item.flags.is_copy()) else {
             return true;

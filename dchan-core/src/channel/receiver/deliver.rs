@@ -18,11 +18,12 @@ use crate::{
     wire::Flags,
 };
 
-/// If a batch from a sender in this process has fewer messages than this, the receiver is faster than the sender.
+/// If a batch from a sender in this process has fewer messages than this, the receiver is outpacing the sender.
 const FEW: u64 = 32;
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Settles what `recv` has returned, returns all other messages to their senders, and closes the receiver.
+    /// Settles the messages that `recv` has returned, hands all other messages back to their senders, and closes the
+    /// receiver.
     pub(super) fn hand_back_rest(&mut self) {
         self.settle_unacked();
         self.inbox.record_taken(AckUrgency::None);
@@ -31,9 +32,11 @@ impl<T: Send + 'static> Receiver<T> {
         self.node.unregister_receiver(&self.inbox);
     }
 
-    /// Closes the receiver, and returns `untaken` and all messages after them to their senders. `untaken`: the last
-    /// messages that the application has received. The result has those that are taken already. If all of them are, the
-    /// receiver may stay open, and the caller must close it.
+    /// Closes the receiver, and hands `untaken` and all later messages back to their senders. `untaken` holds the last
+    /// messages that the application received.
+    ///
+    /// Returns the messages of `untaken` that are already taken. If that is all of them, the receiver may still be
+    /// open, and the caller must close it.
     pub(super) fn hand_back_untaken(&mut self, mut untaken: Vec<T>) -> Vec<T> {
         let opened = self.unacked.split_off(self.unacked.len().saturating_sub(untaken.len()));
         let last = untaken.split_off(untaken.len() - opened.len());
@@ -63,17 +66,17 @@ impl<T: Send + 'static> Receiver<T> {
         untaken
     }
 
-    /// Settles the messages that earlier calls have returned, if there are any: they are taken now.
+    /// Settles the messages that earlier calls returned as taken, if there are any.
     #[inline]
     pub(super) fn settle_unacked(&mut self) {
-        // Messages were returned and not settled, or a call panicked before it could return one.
+        // Either messages were returned and are not yet settled, or a call panicked before it could return one.
         if self.returned != self.consumed.messages {
             self.settle_unacked_now();
         }
     }
 
-    /// Records the messages that earlier calls have returned as taken, and acknowledges them now or later. Call only
-    /// [`settle_unacked`](Self::settle_unacked), which checks that there are any.
+    /// Records the messages that earlier calls returned as taken, and acknowledges them now or later. Call it through
+    /// [`settle_unacked`](Self::settle_unacked), which first checks that there are any.
     fn settle_unacked_now(&mut self) {
         let urgency = self.account_for_unacked();
         if self.returned != self.consumed.messages {
@@ -125,7 +128,7 @@ impl<T: Send + 'static> Receiver<T> {
         }
     }
 
-    /// Acknowledges taken messages at once if `urgency` requires it, and otherwise later, together with others. If the
+    /// Acknowledges taken messages immediately if `urgency` requires it, and otherwise later in a batch. If the current
     /// batch is empty, settles it and begins the next one.
     #[inline(always)]
     fn send_ack(&mut self, urgency: AckUrgency) {
@@ -164,8 +167,8 @@ impl<T: Send + 'static> Receiver<T> {
         self.yield_due = true;
     }
 
-    /// Yields if a sender in this process is about to send more. If sender and receiver lock the inbox for each
-    /// message, they are many times slower.
+    /// Yields if a sender in this process is about to send more, so that a batch can build up. Sender and receiver are
+    /// many times slower if both lock the inbox for each message.
     pub(super) async fn yield_to_local_sender(&mut self) {
         if std::mem::take(&mut self.caught_up) {
             tokio::task::yield_now().await;
@@ -182,8 +185,8 @@ impl Unacked {
 }
 
 impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
-    /// Appends up to `most` messages that have arrived after the last one to `buffer`. Stops at the end of the batch:
-    /// with fast senders there might be no end otherwise.
+    /// Appends up to `most` further messages that have already arrived to `buffer`. Stops at the end of the batch,
+    /// because fast senders could otherwise keep this running indefinitely.
     pub(super) fn take_rest(&mut self, buffer: &mut Vec<T>, most: usize) {
         for _ in 0..most {
             let next = if self.returned > 0 { self.next_of_batch() } else { None };
@@ -192,16 +195,18 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         }
     }
 
-    /// Returns the next message of the batch without settling earlier ones. `None` at the end of the batch, if its
-    /// messages must be settled [one by one](DecodedBatch::is_one_by_one) or were handed back to their senders, and for
-    /// one that cannot be decoded: the next call of [`poll_with`](Self::poll_with) returns that error.
+    /// Returns the next message of the batch without settling earlier ones.
+    ///
+    /// Returns `None` at the end of the batch, if its messages must be settled [one by
+    /// one](DecodedBatch::is_one_by_one), or if they were handed back to their senders. Also returns `None` for an
+    /// undecodable message, whose error the next call of [`poll_with`](Self::poll_with) returns.
     fn next_of_batch(&mut self) -> Option<T> {
         let batch = self.batch.as_mut().filter(|batch| !batch.is_one_by_one())?;
         if batch.is_empty() {
             return None;
         }
-        // Before the message is removed: if everything was returned to the senders meanwhile, a local value must still
-        // be in the batch.
+        // Check this before removing the message: if everything was handed back to the senders in the meantime, a local
+        // value must still be in the batch.
         self.returned += 1;
         if !self.inbox.begin_delivery(self.returned) {
             self.discard_batch();
@@ -223,8 +228,8 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         self.deliver(item, from, |value, _, _, _| value).ok()
     }
 
-    /// As [`poll_with`](Self::poll_with), but settles earlier messages first, and respects tokio's task budget and the
-    /// receiver's options.
+    /// Like [`poll_with`](Self::poll_with), but first settles earlier messages, and respects tokio's task budget and
+    /// the receiver's options.
     #[inline]
     pub(super) fn poll_with_budget<R>(
         &mut self,
@@ -242,11 +247,11 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         self.poll_with(Some(cx.waker()), make)
     }
 
-    /// Returns what `make` creates from the next message, its flags, its sending node and its receipt. Earlier messages
-    /// must be [settled](Self::settle_unacked). `waker` is called when a message arrives.
+    /// Polls for the next message, and returns the result of `make` for it, its flags, its sending node and its
+    /// receipt. Earlier messages must be [settled](Self::settle_unacked). `waker` is woken when a message arrives.
     ///
     /// The closure is passed down to the decoder, because returning a message through several result types would copy
-    /// it each time. The compiler would not inline this by itself, as there are several callers.
+    /// it each time. Inlining is forced, because the compiler would not inline a function with several callers.
     #[inline(always)]
     pub(super) fn poll_with<R>(
         &mut self,
@@ -275,7 +280,8 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
                 };
                 if let Some(item) = item {
                     if !undecodable && !self.needs(&item) {
-                        // Taken, as the application has had it or a newer one.
+                        // This duplicate or stale broadcast counts as taken: the application already received it or a
+                        // newer one.
                         let _left_out = self.deliver(item, from, |_, _, _, _| ());
                         self.settle_unacked();
                         continue;
@@ -322,8 +328,8 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         })
     }
 
-    /// Returns a decoded message. It is taken now, or with the next call if the receiver settles on next. A message
-    /// without a value is an error.
+    /// Returns a decoded message. The message is taken now or, with `settle_on_next`, at the next call. An item without
+    /// a value becomes an error.
     #[inline(always)]
     fn deliver<R>(
         &mut self,

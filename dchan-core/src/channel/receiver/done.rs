@@ -3,19 +3,24 @@
 use super::Receiver;
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Closes the receiver when its senders have finished, so that [`recv`](Self::recv) returns `None` as at the end of
-    /// a channel within a process: at least one sender was opened, every node with senders has dropped all of them or
-    /// has shut down, and all of their messages are taken. Before the first sender, the receiver waits.
+    /// Makes the receiver close once its senders have finished, so that [`recv`](Self::recv) returns `None` as it does
+    /// on an in-process channel.
     ///
-    /// If a node is lost instead, for example because its process was killed,
-    /// [`RecvError::SenderLost`](crate::RecvError::SenderLost) reports it once it was disconnected for `times.lane`, or
-    /// when a new process has taken its place. The receiver continues with the other senders, and closes after the last
-    /// one.
+    /// The receiver closes when all of these conditions hold:
     ///
-    /// A sender that is opened later uses other receivers, or waits for one. To receive from several senders in a row,
-    /// open each before the previous one finishes.
+    /// - At least one sender has been opened. Until then, the receiver waits.
+    /// - Every node with senders has dropped all of them or has shut down.
+    /// - All of their messages are taken.
     ///
-    /// Call this once, before the first `recv`: senders that were lost earlier are not reported.
+    /// If a sending node is lost instead, for example because its process was killed, `recv` returns
+    /// [`RecvError::SenderLost`](crate::RecvError::SenderLost). This happens once the node has been disconnected for
+    /// [`Times::lane`](crate::Times::lane), or when a new process has replaced it. The receiver continues with the
+    /// remaining senders, and closes after the last one finishes.
+    ///
+    /// A sender that is opened after the receiver has closed uses other receivers, or waits for one. To receive from
+    /// several senders in sequence, open each sender before the previous one finishes.
+    ///
+    /// Call this method once, before the first `recv`. Senders that were lost before the call are not reported.
     pub fn close_when_done(&mut self) {
         self.inbox.with(|core| core.close_when_done());
     }

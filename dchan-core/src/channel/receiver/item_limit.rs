@@ -1,4 +1,4 @@
-//! A time limit for each message.
+//! The receive timeout, which applies to each message separately.
 
 use std::{pin::Pin, task::Context, time::Duration};
 
@@ -13,20 +13,21 @@ use crate::RecvError;
 /// How long the receiver waits for each message.
 pub(super) struct ItemLimit {
     within: Duration,
-    /// Has the timer if the receiver is polled outside of a runtime.
+    /// The runtime that drives the timer if the receiver is polled outside a runtime.
     runtime: Handle,
-    /// Runs while the application waits.
+    /// Runs while the application waits for a message.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl ItemLimit {
-    /// `within`: how long `recv` waits for each message before it returns [`RecvError::TimedOut`]. The time starts when
-    /// `recv` finds no message.
+    /// Creates the timeout. `recv` returns [`RecvError::TimedOut`] after `within`, measured from the moment at which it
+    /// finds no message.
     pub(super) fn new(within: Duration, runtime: Handle) -> Self {
         Self { within, runtime, timer: None }
     }
 
-    /// Called when there is no message yet. Starts the timer if it does not run, and returns an error when it is over.
+    /// Starts the timer if it is not running, and returns an error once it has expired. Called while no message is
+    /// available.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<(), RecvError> {
         let within = self.within;
         let timer = self.timer.get_or_insert_with(|| {
@@ -40,16 +41,18 @@ impl ItemLimit {
         Err(RecvError::TimedOut { within })
     }
 
-    /// Stops the timer, as a message has come. The next one has its own time.
+    /// Stops the timer because a message has arrived. The wait for the next message starts a new timer.
     pub(super) fn on_item(&mut self) {
         self.timer = None;
     }
 }
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Limits how long [`recv`](Self::recv) waits for each message. Then it returns [`RecvError::TimedOut`], and waits
-    /// again when it is called again. Only waiting counts: the application may take its time between two calls. But if
-    /// a call is dropped while it waits, as in `select!`, the time goes on.
+    /// Sets a timeout for receiving each message.
+    ///
+    /// When the timeout expires, [`recv`](Self::recv) returns [`RecvError::TimedOut`], and the next call starts a new
+    /// timeout. Time that the application spends between calls does not count. However, if a waiting call is cancelled,
+    /// for example in `select!`, its timer keeps running.
     pub fn item_within(&mut self, time: Duration) {
         let limit = ItemLimit::new(time, self.node.runtime().clone());
         self.options.get_or_insert_default().item_limit = Some(limit);

@@ -1,4 +1,4 @@
-//! What `recv` does on request besides returning the next message.
+//! Optional behaviour of `recv`: skipping undecodable messages, and the timeout for each message.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::{Receiver, item_limit::ItemLimit};
 use crate::{NodeId, RecvError, lane::ReceiptCell, wire::Flags};
 
-/// Options that cost something for each message. A receiver without any of them has no `Options`.
+/// The options that add a cost to each message. A receiver that uses none of them has no `Options`.
 #[derive(Default)]
 pub(super) struct Options {
     pub(super) item_limit: Option<ItemLimit>,
@@ -19,32 +19,34 @@ pub(super) struct Options {
 }
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Leaves out messages that cannot be decoded as `T`, for example because their sender uses another type, and goes
-    /// on with the next one. Without this, [`recv`](Self::recv) returns [`RecvError::Undecodable`] for each, which ends
-    /// most loops; and if the `Deserialize` of a message panics, `recv` panics, too.
+    /// Makes the receiver skip messages that cannot be decoded as `T`, for example because their sender uses an
+    /// incompatible type.
     ///
-    /// Such a message is dropped, and its sender is told. The log says how the types differ, up to five times a minute
-    /// for a channel, and [`NamespaceMetrics::undecodable`](crate::NamespaceMetrics::undecodable) counts all of them.
-    /// Each message takes some nanoseconds more.
+    /// By default, [`recv`](Self::recv) returns [`RecvError::Undecodable`] for each such message, which ends most
+    /// receive loops, and it propagates a panic in the message's `Deserialize` implementation.
     ///
-    /// This is for receivers of [private channels](crate::Node::channel), and has the same effect as
+    /// A skipped message is dropped and its sender is notified. The log describes how the types differ, at most five
+    /// times a minute per channel, and [`NamespaceMetrics::undecodable`](crate::NamespaceMetrics::undecodable) counts
+    /// every skipped message. The option adds a few nanoseconds to each message.
+    ///
+    /// This method is meant for receivers of [private channels](crate::Node::channel). It has the same effect as
     /// [`OpenReceiver::skip_unreadable`](crate::OpenReceiver::skip_unreadable).
     pub fn skip_unreadable(&mut self) {
         self.options.get_or_insert_default().skips_unreadable = true;
     }
 
-    /// Whether messages that cannot be decoded are left out.
+    /// Returns whether undecodable messages are skipped.
     pub(super) fn skips_unreadable(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.skips_unreadable)
     }
 
-    /// Whether a call has panicked before it could return a message that it had removed.
+    /// Returns whether a receive call panicked after it removed a message and before it could return it.
     fn has_lost_message(&self) -> bool {
         self.returned != self.consumed.messages + self.unacked.len() as u64
     }
 
-    /// Calls `receive`, which decodes messages. Returns `None` if decoding panics and the receiver leaves out such
-    /// messages: the next [`settle_unacked`](Self::settle_unacked) settles it as undecodable.
+    /// Calls `receive`, which decodes messages. Returns `None` if decoding panics and the receiver skips undecodable
+    /// messages. The next [`settle_unacked`](Self::settle_unacked) then settles the message as undecodable.
     pub(super) fn catch_decoding<R>(&mut self, receive: impl FnOnce(&mut Self) -> R) -> Option<R> {
         match catch_unwind(AssertUnwindSafe(|| receive(self))) {
             Ok(received) => Some(received),
@@ -55,7 +57,7 @@ impl<T: Send + 'static> Receiver<T> {
 }
 
 impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
-    /// As [`poll_with`](Self::poll_with), for a receiver with options.
+    /// Like [`poll_with`](Self::poll_with), for a receiver with options.
     #[inline(never)]
     pub(super) fn poll_with_options<R>(
         &mut self,
@@ -75,7 +77,7 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
             if next.is_some() {
                 return Poll::Pending;
             }
-            // There may be many messages to leave out, and other tasks need their turn.
+            // There may be many messages to skip, so let other tasks run.
             ready!(tokio::task::coop::poll_proceed(cx)).made_progress();
         }
     }
@@ -84,14 +86,14 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     pub(super) fn try_with_options(&mut self) -> Poll<Result<Option<T>, RecvError>> {
         let next = |receiver: &mut Self| receiver.poll_readable(None, |value, _, _, _| value);
         next(self).unwrap_or_else(|| {
-            // Those that arrive meanwhile are left, as a sender may be faster than this.
+            // Look only at the messages that have arrived so far. A fast sender could otherwise keep this loop running.
             let arrived = self.inbox.queued().messages;
             (0..=arrived).find_map(|_| next(self)).unwrap_or(Poll::Pending)
         })
     }
 
-    /// As [`poll_with`](Self::poll_with), but returns `None` if the receiver has left out a message. The next call
-    /// continues with the one after it.
+    /// Like [`poll_with`](Self::poll_with), but returns `None` if the receiver skipped a message. The next call
+    /// continues with the following message.
     fn poll_readable<R>(
         &mut self,
         waker: Option<&Waker>,

@@ -1,4 +1,4 @@
-//! Passes messages to the router, and returns them to the caller if they are not accepted.
+//! Passes messages to the router, and returns rejected messages to the caller.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -15,13 +15,13 @@ use crate::{
 };
 
 impl<T: Serialize + Send + 'static> Sender<T> {
-    /// Waits until a receiver has credit for one message, and reserves that, unless the receiver is a worker.
+    /// Waits until a receiver has credit for one message, and reserves the credit unless the receiver is a worker.
     pub(super) async fn reserve_credit(&self) -> Result<Reserved, PermitError> {
         if must_yield() {
             yield_now().await;
         }
         if self.key_of.is_some() {
-            // Only the message tells which receiver will get it.
+            // The receiver depends on the key of the message, which is not known yet.
             let free = self.router().wait_for_keyed().await;
             return free.map(|()| Reserved::Nothing).ok_or(PermitError::Closed);
         }
@@ -35,7 +35,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// Sends a message with reserved credit, or on another lane if the one with that credit has ended. Errors return
+    /// Sends a message with reserved credit. If the lane of that credit has ended, uses another lane. An error contains
     /// the message.
     pub(in crate::channel) fn send_reserved(
         &self,
@@ -56,10 +56,10 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         sent
     }
 
-    /// Puts a message into a lane, and waits until one has credit. The lane is chosen and the message is encoded in one
-    /// step, in the poll that returns `Ready`.
+    /// Waits until a lane has credit, and puts the message into it. The lane is chosen and the message is encoded in
+    /// one step, in the poll that returns `Ready`.
     ///
-    /// This is not an `async fn`, as that would copy the message once more.
+    /// This is not an `async fn`, because that would copy the message once more.
     pub(super) fn accept(
         &self,
         value: T,
@@ -68,8 +68,8 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         self.accept_message::<true>(Outgoing::new(value, self.flags, receipt))
     }
 
-    /// As [`accept`](Self::accept). `MAY_HAVE_SPAN`: false for a message that has one. A parameter of the type, as a future
-    /// that polls its own type is not inlined.
+    /// Implements [`accept`](Self::accept). `MAY_HAVE_SPAN` is `false` if the message already has its span. It is a
+    /// const parameter because a future that polls its own type is not inlined.
     #[inline]
     #[expect(clippy::manual_async_fn, reason = "that would copy the message once more")]
     fn accept_message<const MAY_HAVE_SPAN: bool>(
@@ -83,7 +83,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
                     return self.accept_in(span, message).await;
                 }
             }
-            // Only once, and not after each wait for credit: other tasks may use up one budget after another.
+            // Yield only once, not after each wait for credit: other tasks could exhaust one budget after another.
             if must_yield() {
                 yield_now().await;
             }
@@ -103,8 +103,8 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// As [`accept`](Self::accept), for a message with a span, whose headers name the trace. The span ends with the result.
-    /// In a box of its own, so that other messages have no room for it.
+    /// Like [`accept`](Self::accept), for a message that has a span and carries the trace context in its headers. Ends
+    /// the span with the result. The future is boxed so that it does not enlarge the futures of untraced messages.
     #[cold]
     fn accept_in<'a>(
         &'a self,
@@ -118,13 +118,13 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         })
     }
 
-    /// Encodes a message once more if anyone taps the channel.
+    /// Encodes a copy of the message if the channel has a tap.
     #[inline]
     pub(super) fn copy_for_taps(&self, message: &Outgoing<T>) -> Option<Box<Requeued>> {
         if self.router().is_tapped() { self.router().copy_for_taps(message) } else { None }
     }
 
-    /// Gives a copy of a message that was accepted to those who tap the channel.
+    /// Sends the copy of an accepted message to the channel's taps.
     #[inline]
     pub(super) fn send_to_taps(&self, copy: Option<Box<Requeued>>) {
         if let Some(copy) = copy {
@@ -142,7 +142,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// As [`assign`](Self::assign), and requests what lanes lack.
+    /// Like [`assign`](Self::assign), and also requests the credit that lanes lack.
     pub(super) fn assign_now(&self, message: &mut Outgoing<T>) -> Result<(), Unassigned> {
         if self.key_of.is_some() {
             self.assign_by_key(message)
@@ -151,7 +151,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// Puts a message into the lane to the receiver of its key, or keeps it until that may have it.
+    /// Puts a message into the lane to the receiver of its key, or holds it until that receiver may have it.
     fn assign_by_key(&self, message: &mut Outgoing<T>) -> Result<(), Unassigned> {
         self.find_key(message)?;
         match message.key {
@@ -160,7 +160,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// Determines the key of a message, if the sender has been given keys.
+    /// Computes the key of a message, if the sender has a key function.
     fn find_key(&self, message: &mut Outgoing<T>) -> Result<(), Unassigned> {
         if let (Some(key_of), Some(value)) = (&self.key_of, &message.value) {
             match key_of(value) {
@@ -174,8 +174,8 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         Ok(())
     }
 
-    /// Returns a message that no lane has accepted, as an error. Call this only then: a message that was sent to
-    /// another process still has its value, too.
+    /// Converts a message that no lane accepted into an error. Do not call this for an accepted message: a message that
+    /// was sent to another process still has its value, too.
     #[cold]
     pub(super) fn send_result(&self, message: Outgoing<T>) -> Result<(), SendError<T>> {
         match (message.value, message.fault) {
@@ -185,7 +185,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// Returns the value to the application, with the reason why it cannot be sent.
+    /// Builds the error that returns the value to the application, with the reason why it cannot be sent.
     fn error_for_fault(value: T, fault: EncodeFault) -> SendError<T> {
         match fault {
             EncodeFault::Encode(error) => SendError::Encode { value, reason: error.to_string() },
@@ -195,7 +195,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// The result of a send that does not wait. `why`: why no lane has accepted the message.
+    /// Builds the result of a non-blocking send. `why` is the reason why no lane accepted the message.
     #[cold]
     pub(super) fn try_send_result(
         &self,

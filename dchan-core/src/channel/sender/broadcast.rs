@@ -9,8 +9,10 @@ use crate::{
 };
 
 impl<T: Serialize + Clone + Send + 'static> Sender<T> {
-    /// Sends a copy of the message to each [receiver](crate::Node::receiver) of the channel, and returns their number.
-    /// Without receivers that is 0. [Workers](crate::Node::worker) get none.
+    /// Publishes a copy of the message to every [receiver](crate::Node::receiver) of the channel (fan-out), and returns
+    /// the number of copies.
+    ///
+    /// Returns 0 if the channel has no receivers. [Workers](crate::Node::worker) do not receive broadcasts.
     ///
     /// ```
     /// # use dchan_core::{Node, SendError};
@@ -21,34 +23,40 @@ impl<T: Serialize + Clone + Send + 'static> Sender<T> {
     /// # Ok(()) }
     /// ```
     ///
-    /// Waits until each receiver can take one more message, and so for the slowest. All of them get the broadcasts of
-    /// one node in the same order, and each gets them in order with the other messages of this sender. A receiver that
-    /// this node has never reached is left out, and so is one without room whose process has ended.
+    /// This method waits until every receiver has capacity for one more message, so the slowest receiver applies
+    /// backpressure. It skips receivers that this node has never reached, and receivers that have no capacity and whose
+    /// process has exited.
     ///
-    /// A receiver gets the broadcast if it was opened before by this node, or by a node that has sent a message, a call or
-    /// an answer to this one since. The broadcast waits up to 2 s for the membership view to have such a receiver.
+    /// All receivers get the broadcasts of one node in the same order. At each receiver, broadcasts are also ordered
+    /// with the other messages of this sender.
     ///
-    /// A copy is for one receiver: if that leaves before it has taken the copy, no other one gets it, whatever the
-    /// options of the sender. [`flush`](Self::flush) waits for the copies, except those for receivers that
-    /// [may miss](crate::OpenReceiver::may_miss) some. It reports those whose receiver's process was lost, and not those
-    /// whose receiver was closed.
+    /// A receiver is guaranteed to be included if this node opened it before the broadcast, or if another node opened
+    /// it and has since sent a message, a call or an answer to this node. The broadcast waits up to 2 s for such a
+    /// receiver to appear in the membership view.
+    ///
+    /// Each copy belongs to one receiver. If that receiver leaves before it takes the copy, the copy is not redelivered
+    /// to another receiver, regardless of the sender's options. [`flush`](Self::flush) waits for the copies, except for
+    /// copies to receivers opened with [`may_miss`](crate::OpenReceiver::may_miss). It reports a copy as failed if the
+    /// receiver's process was lost, but not if the receiver was closed.
     ///
     /// # Errors
     ///
-    /// See [`SendError`]. The error contains the message, which no receiver has got: one that is too large for any of
-    /// them goes to none.
+    /// Returns a [`SendError`], which contains the message. No receiver has received a copy in that case: a message
+    /// that is too large for one receiver is sent to none.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped before it completes, no receiver has got the message.
+    /// If the future is dropped before it completes, no receiver gets the message.
     #[doc(alias = "publish")]
     #[doc(alias = "fanout")]
     pub async fn broadcast(&self, value: T) -> Result<usize, SendError<T>> {
         self.broadcast_with(Headers::default(), value).await
     }
 
-    /// As [`broadcast`](Self::broadcast), with headers, as [`Permit::header`](crate::Permit::header) sets them for one
-    /// receiver.
+    /// Publishes a message with [`Headers`] to every receiver of the channel, and returns the number of copies.
+    ///
+    /// In all other respects this is the same as [`broadcast`](Self::broadcast). See
+    /// [`Permit::header`](crate::Permit::header) for the rules that apply to headers.
     ///
     /// ```
     /// # use dchan_core::{Headers, Sender};
@@ -60,11 +68,11 @@ impl<T: Serialize + Clone + Send + 'static> Sender<T> {
     ///
     /// # Errors
     ///
-    /// As [`broadcast`](Self::broadcast), also if the headers are not valid.
+    /// Returns the same errors as [`broadcast`](Self::broadcast), and [`SendError::Encode`] if the headers are invalid.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped before it completes, no receiver has got the message.
+    /// If the future is dropped before it completes, no receiver gets the message.
     pub async fn broadcast_with(&self, headers: Headers, value: T) -> Result<usize, SendError<T>> {
         if let Err(error) = headers.check() {
             return Err(SendError::Encode { value, reason: error.to_string() });

@@ -1,10 +1,10 @@
-//! Which failures a sender has reported.
+//! Tracks which delivery failures a sender has already reported.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::lane::Ledger;
 
-/// The number of messages that were not taken, as last reported.
+/// The counts of unknown and dropped messages at the time of the last report.
 pub(super) struct FailureCursor {
     unknown: AtomicU64,
     dropped: AtomicU64,
@@ -16,8 +16,8 @@ impl FailureCursor {
         Self { unknown: ledger.unknown.into(), dropped: ledger.dropped.for_senders().into() }
     }
 
-    /// Returns how many more messages have an unknown outcome, and how many more were dropped, than last reported.
-    /// Marks them as reported.
+    /// Returns by how much the counts of unknown and dropped messages have grown since the last report, and marks these
+    /// failures as reported.
     pub(super) fn take_new(&self, ledger: &Ledger) -> (u64, u64) {
         let more = |seen: &AtomicU64, now| now - seen.fetch_max(now, Ordering::Relaxed).min(now);
         (more(&self.unknown, ledger.unknown), more(&self.dropped, ledger.dropped.for_senders()))
