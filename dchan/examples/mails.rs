@@ -1,12 +1,13 @@
-//! A web server that hands mails over to a queue and answers at once. They wait on disk until a worker has sent them:
+//! A web server that pushes emails to a durable queue and responds immediately. Each email stays on
+//! disk until a worker has sent it:
 //!
 //! ```sh
 //! cargo run --release --example mails
 //! curl --data ann@example.org http://127.0.0.1:8080
 //! ```
 //!
-//! Kill it at any moment, and start it again: each mail that it has accepted is sent. The worker is in the same process here,
-//! and could be in any other one of the cluster.
+//! You can kill the server at any time and restart it: every email that it accepted is still sent.
+//! Here the worker runs in the same process, but it could run on any node of the cluster.
 
 #![allow(clippy::print_stdout, reason = "this is what it is for")]
 
@@ -26,7 +27,7 @@ struct Mail {
     to: String,
 }
 
-/// The longest address, in bytes.
+/// The maximum length of an email address, in bytes.
 const LONGEST: usize = 254;
 
 #[tokio::main]
@@ -55,7 +56,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     Ok(done?)
 }
 
-/// Puts a mail into the queue. 202: it is on disk, and will be sent.
+/// Pushes an email to the queue. Status 202 means that the job is fsynced and will be sent.
 async fn accept(
     request: Request<Incoming>,
     mails: Queue<Mail>,
@@ -64,7 +65,8 @@ async fn accept(
     let to = body.ok().and_then(|body| String::from_utf8(body.to_bytes().into()).ok());
     let (status, text) = match to.filter(|to| to.contains('@')) {
         None => (StatusCode::BAD_REQUEST, "expected an address\n".into()),
-        // A second one to the same address waits until the first is sent.
+        // `unique` deduplicates: while an email to this address is in the queue, another push adds
+        // nothing and returns the id of the existing job.
         Some(to) => match mails.push(Mail { to: to.clone() }).unique(to).await {
             Ok(id) => (StatusCode::ACCEPTED, format!("{id}\n")),
             Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
@@ -75,12 +77,13 @@ async fn accept(
     Ok(response)
 }
 
-/// Sends the mails that are in the queue, until the node shuts down.
+/// Sends the queued emails until the node shuts down.
 async fn send_mails(node: Node) -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut mails = node.worker::<Mail>("mails").at_once(4).await?;
     while let Some(mail) = mails.recv().await? {
         tokio::spawn(async move {
-            // Here it would talk to a mail server. If that fails, `?` or `mail.fail(reason)` leads to another attempt.
+            // A real worker would contact a mail server here. On an error, returning early with `?`
+            // or calling `mail.fail(reason)` schedules a retry.
             tokio::time::sleep(Duration::from_millis(200)).await;
             println!("sent mail {} to {}", mail.id(), mail.to);
             mail.done();

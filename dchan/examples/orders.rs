@@ -1,5 +1,5 @@
-//! Three nodes in one process found a cluster over loopback. One sends orders, the two others receive
-//! them, and one of those is stopped on the way: no order is lost, and none is worked on twice.
+//! Three nodes in one process form a cluster over loopback. One node sends orders and the other two
+//! receive them. One receiver shuts down partway through, and no order is lost or processed twice.
 //!
 //!     cargo run --release --example orders
 
@@ -22,14 +22,14 @@ struct Order {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    // A cluster is founded by all its founders together: so they start together.
+    // The first start waits for all founders (Raft voters), so start them concurrently.
     let [a, b, c] = free_addresses()?;
     let founders = [a.as_str(), b.as_str(), c.as_str()];
     let start = |listen: &str| Node::builder(listen).cluster("shop").peers(founders).start();
     let (shop, store, depot) = tokio::try_join!(start(&a), start(&b), start(&c))?;
     println!("three nodes at {a}, {b} and {c}");
 
-    // Messages of another type, which any program of the cluster can send, are left out.
+    // Any program in the cluster can send to this channel, so skip messages of other types.
     let at_store = store.receiver::<Order>("orders").skip_unreadable().await?;
     let at_depot = depot.receiver::<Order>("orders").skip_unreadable().await?;
     let store_takes = tokio::spawn(work(at_store));
@@ -40,13 +40,13 @@ async fn main() -> Result<(), Error> {
     let sender = tx.clone();
     let sending = tokio::spawn(async move {
         for id in 1..=ORDERS {
-            // Ok: a receiver has room for it.
+            // Returns once a receiver has buffer capacity for the order.
             sender.send(Order { id, item: "widget".into() }).await?;
         }
         Ok::<_, dchan::SendError<Order>>(())
     });
 
-    // The depot closes in the midst of it. What it has not taken goes to the store.
+    // Shut down the depot mid-stream. The orders that it has not taken are rerouted to the store.
     while tx.ledger().taken < ORDERS / 4 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -56,7 +56,7 @@ async fn main() -> Result<(), Error> {
 
     sending.await??;
     let mut receipt = tx.send_tracked(Order { id: ORDERS + 1, item: "gadget".into() }).await?;
-    // Ok: an application has taken it.
+    // Returns once a receiver has taken (acknowledged) the order.
     receipt.taken_within(Duration::from_secs(30)).await?;
     tx.flush().await?;
 
@@ -74,7 +74,7 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Takes orders until the node stops.
+/// Receives orders until the node stops, and returns their ids.
 async fn work(mut orders: Receiver<Order>) -> Result<Vec<u64>, RecvError> {
     let mut taken = Vec::new();
     loop {
@@ -86,7 +86,7 @@ async fn work(mut orders: Receiver<Order>) -> Result<Vec<u64>, RecvError> {
     }
 }
 
-/// Addresses that nobody uses. Real nodes have fixed ones.
+/// Returns three free loopback addresses. In production, founders have fixed addresses.
 fn free_addresses() -> std::io::Result<[String; 3]> {
     let at = || TcpListener::bind("127.0.0.1:0");
     let sockets = [at()?, at()?, at()?];

@@ -1,5 +1,6 @@
-//! Three nodes in one process. One sends pictures, two shrink them, and fail now and then: each picture is done all the
-//! same, but for one that cannot be, which is kept aside with the reason.
+//! A work queue with retries and dead letters, on three nodes in one process. One node sends
+//! pictures, and two workers shrink them and fail at random. Retries complete every job except one
+//! invalid picture, which goes to a dead-letter channel together with the reason.
 //!
 //!     cargo run --release --example pictures
 
@@ -39,14 +40,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let kind = if number == 42 { "txt" } else { "png" };
         tx.send(Picture { name: format!("{number}.{kind}") }).await?;
     }
-    // Some were given up.
+    // `flush` returns an error because one job has failed permanently.
     println!("{}", tx.flush().await.expect_err("one of them is no picture"));
     if let Some(DeadLetter { message, reason, attempts, .. }) = failed.recv().await? {
         println!("{} after {attempts} attempt: {reason}", message.name);
     }
     println!("{}", tx.ledger());
 
-    // What is in hand is finished first.
+    // A graceful shutdown lets the workers finish the jobs that they have started.
     for machine in machines {
         machine.shutdown().await?;
     }
@@ -58,18 +59,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     Ok(())
 }
 
-/// Deals with pictures until the node is shut down.
+/// Processes pictures until the node shuts down.
 async fn work(machine: u32, mut pictures: Worker<Picture>) -> Result<(), dchan::RecvError> {
     while let Some(picture) = pictures.recv().await? {
-        // Several at once, up to `at_once`.
+        // Jobs run concurrently, up to the `at_once` limit.
         tokio::spawn(async move {
             match shrink(&picture).await {
                 Ok(()) => {
                     picture.done();
                 }
-                // Nobody can.
+                // A permanent error: no retry could succeed.
                 Err(error) if error.kind() == ErrorKind::InvalidData => picture.refuse(error),
-                // Another worker may have more luck. To drop it has the same effect, without a reason.
+                // A transient error: the job is retried. Dropping the job has the same effect, but
+                // records no reason.
                 Err(error) => {
                     println!("machine {machine}, {}: {error}", picture.name);
                     picture.fail(error);

@@ -1,5 +1,5 @@
-//! Settings that reach every process, also those that start later. Two machines work with them, a third one joins, and
-//! then another publisher takes over.
+//! Distributes settings as a retained message, so that they also reach processes that start later.
+//! Two machines use the settings, a third one joins, and then a new publisher takes over.
 //!
 //!     cargo run --release --example settings
 
@@ -15,7 +15,7 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Settings {
-    /// How wide pictures become, in pixels.
+    /// The target width of pictures, in pixels.
     width: u32,
 }
 
@@ -33,12 +33,13 @@ async fn main() -> Result<(), Error> {
     sleep(Duration::from_secs(1)).await;
     println!("{} machines get new settings", publisher.broadcast(Settings { width: 1200 }).await?);
 
-    // This one starts later, and has the present settings at once.
+    // This machine starts later, and immediately receives the current settings.
     let late = join().start().await?;
     tokio::spawn(work(3, late.clone()));
     sleep(Duration::from_secs(1)).await;
 
-    // The settings end with their publisher, so the next one publishes them again.
+    // The retained value disappears with its publisher, so the new publisher sends the settings
+    // again.
     drop(publisher);
     office.shutdown().await?;
     let next = publish(&founder, Settings { width: 1600 }).await?;
@@ -51,14 +52,14 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Publishes settings. They last as long as the sender.
+/// Publishes the settings. They are retained until the returned sender is dropped.
 async fn publish(node: &Node, settings: Settings) -> Result<Sender<Settings>, Error> {
     let publisher = node.sender::<Settings>("settings").keep_last().await?;
     publisher.broadcast(settings).await?;
     Ok(publisher)
 }
 
-/// The settings as they are now, for any number of tasks.
+/// Subscribes to the settings, and shares the current value with any number of tasks.
 async fn follow_settings(node: &Node) -> Result<watch::Receiver<Settings>, Error> {
     let mut updates = node.receiver::<Settings>("settings").skip_unreadable().await?;
     let first = updates.recv().await?.ok_or("the node has stopped")?;
@@ -71,7 +72,7 @@ async fn follow_settings(node: &Node) -> Result<watch::Receiver<Settings>, Error
     Ok(settings)
 }
 
-/// Works with the settings until the node is shut down.
+/// Prints each new value of the settings until the node shuts down.
 async fn work(machine: u32, node: Node) -> Result<(), Error> {
     let mut settings = follow_settings(&node).await?;
     loop {
@@ -79,7 +80,7 @@ async fn work(machine: u32, node: Node) -> Result<(), Error> {
             "machine {machine} makes pictures of {} pixels",
             settings.borrow_and_update().width
         );
-        // A worker would read `settings.borrow()` for each picture instead.
+        // A real worker would instead read `settings.borrow()` for each picture.
         settings.changed().await?;
     }
 }

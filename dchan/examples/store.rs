@@ -1,16 +1,16 @@
-//! A key-value store on three nodes, and one of them stops on the way. A value is written when a majority of the
-//! servers has it, and a read asks a majority: two of three in each case, so that at least one server knows the newest
-//! value.
+//! A key-value store with quorum reads and writes, built on scatter-gather calls. It runs on three
+//! nodes, and one of them shuts down partway through. Each write and each read must reach two of
+//! the three servers, so every read includes at least one server that has the newest value.
 //!
 //!     cargo run --release --example store
 //!
-//! What it does not do:
+//! Limitations:
 //!
-//! - The servers keep their entries in memory only. One that has stopped must not come back without them, as its empty
-//!   answers would count for a majority.
+//! - The servers keep their entries in memory only. A stopped server must not rejoin without its
+//!   entries, because its empty replies would count towards a quorum.
 //! - The number of servers is fixed.
-//! - A write that fails may have reached some servers, and may be read later.
-//! - Nothing joins a read and a write: of two writes at the same time, one wins.
+//! - A failed write may have reached some servers, and a later read may return its value.
+//! - There is no atomic read-modify-write. Of two concurrent writes, one wins.
 
 #![allow(clippy::print_stdout, reason = "this is what it is for")]
 
@@ -31,15 +31,15 @@ enum Request {
     Write { key: String, entry: Entry },
 }
 
-/// The greater entry is the newer one. If two writers have chosen the same version, the greater value wins, on every
-/// server.
+/// A versioned value. Entries are ordered by version and then by value, so all servers pick the
+/// same winner if two writers choose the same version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Entry {
     version: u64,
     value: Option<u64>,
 }
 
-/// Answers each request with the newest entry that the node has of the key.
+/// Starts a server that replies to each request with its newest entry for the key.
 async fn serve(node: &Node) -> Result<Server, OpenError> {
     let entries = Arc::new(Mutex::new(HashMap::<String, Entry>::new()));
     let handler = move |request| {
@@ -71,7 +71,8 @@ impl Store {
     async fn read(&self, key: &str) -> Result<Option<u64>, QuorumError<Entry>> {
         let entry = self.ask(Request::Read { key: key.into() }).await?;
         if entry.value.is_some() {
-            // Its writer may not have reached a majority yet. Now no later read can find an older entry.
+            // Read repair: the writer may not have reached a majority yet. Writing the entry back
+            // ensures that no later read returns an older one.
             self.ask(Request::Write { key: key.into(), entry }).await?;
         }
         Ok(entry.value)
@@ -84,9 +85,10 @@ impl Store {
         Ok(())
     }
 
-    /// Asks all servers, and returns the newest entry of the majority that answers first.
+    /// Sends the request to all servers, and returns the newest entry among the first majority to
+    /// reply.
     async fn ask(&self, request: Request) -> Result<Entry, QuorumError<Entry>> {
-        // A majority of the servers that are there would be too few when some are not.
+        // Without `out_of`, the quorum would shrink when servers are down.
         let answers = self.0.call_all(request).out_of(SERVERS).majority().await?;
         Ok(answers.into_iter().map(|(_, entry)| entry).max().unwrap_or_default())
     }
@@ -130,7 +132,7 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes to a key of this writer's own, and to one that others write to at the same time.
+/// Writes to a key that only this writer uses, and to a key that all writers use concurrently.
 async fn write_all(store: &Store, own: &str) -> Result<(), Error> {
     for value in 1..=WRITES {
         store.write(own, value).await?;

@@ -1,5 +1,6 @@
-//! One trace through two programs: a shop asks a warehouse for its stock, and sends it an order. A collector gets the
-//! spans of both, here at port 4317 of this machine, or where `OTEL_EXPORTER_OTLP_ENDPOINT` says:
+//! One distributed trace across two programs: a shop calls a warehouse to check its stock, and then
+//! sends it an order. Both export their spans to the collector at `OTEL_EXPORTER_OTLP_ENDPOINT`,
+//! which defaults to port 4317 on this machine:
 //!
 //! ```sh
 //! cargo run --example traces -- warehouse
@@ -28,15 +29,15 @@ async fn main() -> Result<(), Error> {
     }
 }
 
-/// Sends the spans of this program to the collector. There is nothing in it that is special to dchan, which only needs its
-/// feature `opentelemetry`.
+/// Exports this program's spans to the collector. This is the usual OpenTelemetry setup: dchan only
+/// needs its `opentelemetry` feature enabled.
 fn export_spans(program: &'static str) -> Result<SdkTracerProvider, Error> {
     let exporter = SpanExporter::builder().with_tonic().build()?;
     let resource = Resource::builder().with_service_name(program).build();
     let provider = SdkTracerProvider::builder().with_batch_exporter(exporter);
     let provider = provider.with_resource(resource).build();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer(program));
-    // Openraft has spans for its own work, which belongs to no request.
+    // Filter out the spans that openraft creates for its internal work.
     let filter = Targets::new().with_default(LevelFilter::INFO);
     let filter = filter.with_target("openraft", LevelFilter::OFF);
     tracing_subscriber::registry().with(filter).with(layer).try_init()?;
@@ -61,7 +62,7 @@ pub(crate) async fn shop(warehouse: &str) -> Result<(), Error> {
     Ok(spans.shutdown()?)
 }
 
-/// Handles a request. A web framework creates such a span for each.
+/// Handles a request. A web framework would create a span like this for each request.
 #[instrument(name = "POST /orders", skip_all, fields(otel.kind = "server"))]
 async fn order(
     item: &str,
@@ -84,7 +85,7 @@ pub(crate) async fn warehouse(listen: &str) -> Result<(), Error> {
     println!("the warehouse is open at {}", node.addr());
     let work = async {
         while let Some(order) = orders.recv().await? {
-            // What is sent in the span of a job belongs to the trace of the job.
+            // Messages sent inside the job's span belong to the job's trace.
             let done = ship(&order, order.attempt(), &shipped).instrument(order.span()).await;
             match done {
                 Ok(()) => drop(order.done()),
@@ -106,7 +107,7 @@ async fn count(item: String) -> u32 {
     item.len() as u32
 }
 
-/// Ships an item. The first attempt fails, so that the trace shows two.
+/// Ships an item. The first attempt fails on purpose, so that the trace shows a retry.
 async fn ship(item: &str, attempt: u32, shipped: &Sender<String>) -> Result<(), Error> {
     if attempt == 1 {
         error!("no parcel is large enough"); // marks the span as failed
