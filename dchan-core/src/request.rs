@@ -1,7 +1,7 @@
-//! Requests and answers between nodes, which use the same connections as messages. Raft uses them.
+//! Internal requests between nodes, which share the connections used for messages. Raft uses them.
 //!
-//! [`Requests`] is a handle to a bounded queue. The node serves this queue through its connections; a test can serve it
-//! in any other way.
+//! [`Requests`] is a handle to a bounded queue. The node serves this queue over its connections; a test can serve it in
+//! any other way.
 
 use std::time::Duration;
 
@@ -13,42 +13,42 @@ use tokio::{
 
 use crate::{Addr, Boot, ClusterId, ErrorKind, Incarnation, NodeId};
 
-/// Sends requests to other nodes. Cloning is cheap.
+/// A handle that a membership uses to send requests to other nodes. Cloning it is cheap.
 #[derive(Clone, Debug)]
 pub struct Requests {
     calls: mpsc::Sender<Call>,
 }
 
-/// What a node has said of itself in its handshake.
+/// The information that a peer sent about itself in its handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Its node id.
+    /// The peer's node id.
     pub id: NodeId,
-    /// The id of its process.
+    /// The id of the peer's process.
     pub boot: Boot,
-    /// The number of its current life.
+    /// The peer's incarnation number.
     pub incarnation: Incarnation,
-    /// Its address.
+    /// The peer's advertised address.
     pub addr: Addr,
-    /// Its cluster, if it knows one.
+    /// The id of the peer's cluster, if the peer knows it.
     pub cluster: Option<ClusterId>,
 }
 
-/// A call of the membership that the node must carry out.
+/// An operation that the node performs on behalf of its membership.
 #[derive(Debug)]
 pub enum Call {
-    /// Find out which node is at an address.
+    /// Identifies the node at an address.
     Identify(Identify),
-    /// Send a request to a node.
+    /// Sends a request to a node.
     Ask(Ask),
 }
 
-/// Asks which node is at an address.
+/// A request to identify the node at an address.
 #[derive(Debug)]
 pub struct Identify {
-    /// The address.
+    /// The address to connect to.
     pub at: Addr,
-    /// When the caller stops waiting.
+    /// The time at which the caller stops waiting.
     pub deadline: Instant,
     /// Receives the result.
     pub reply: oneshot::Sender<Result<PeerInfo, RequestError>>,
@@ -59,28 +59,28 @@ pub struct Identify {
 pub struct Ask {
     /// The node that must answer.
     pub to: NodeId,
-    /// Its address, if there is no connection to it.
+    /// The address to connect to if there is no connection to the node yet.
     pub at: Addr,
-    /// The content of the request.
+    /// The payload of the request.
     pub body: Bytes,
-    /// When the caller stops waiting.
+    /// The time at which the caller stops waiting.
     pub deadline: Instant,
-    /// Receives the answer.
+    /// Receives the reply.
     pub reply: oneshot::Sender<Result<Bytes, RequestError>>,
 }
 
-/// A request from another node.
+/// An incoming request from another node.
 #[derive(Debug)]
 pub struct Question {
     /// The requesting node.
     pub from: NodeId,
-    /// The content of the request.
+    /// The payload of the request.
     pub body: Bytes,
-    /// Receives the answer. Dropping it tells the requesting node that there is none.
+    /// Sends the reply. Dropping it tells the requesting node that there will be no reply.
     pub reply: oneshot::Sender<Bytes>,
 }
 
-/// Why a request was not answered.
+/// The error returned when a request gets no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
@@ -94,19 +94,19 @@ pub enum RequestError {
         /// The description of the failure.
         reason: String,
     },
-    /// The deadline has passed. The other node may have received the request.
+    /// The request timed out. The other node may have received it.
     #[error("no response in time")]
     TimedOut,
-    /// The connection has ended. The other node may have received the request.
+    /// The connection closed before the reply arrived. The other node may have received the request.
     #[error("the connection ended before the response arrived")]
     Broken,
-    /// The other node has too many open requests, and has rejected this one.
+    /// The other node rejected the request because it has too many pending requests.
     #[error("the other node has too many open requests")]
     Busy,
-    /// The request or its answer is larger than [`Requests::MAX`].
+    /// The request or its reply is larger than [`Requests::MAX`].
     #[error("a request or response of {len} bytes: expected at most {}", Requests::MAX)]
     TooLarge {
-        /// Its length in bytes.
+        /// The length of the request or reply in bytes.
         len: usize,
     },
     /// This node is shutting down.
@@ -115,37 +115,39 @@ pub enum RequestError {
 }
 
 impl Requests {
-    /// The size of the largest request or answer in bytes.
+    /// The maximum size of a request or reply in bytes.
     pub const MAX: usize = 4 << 20;
 
-    /// Creates a handle and the receiving end of its queue, which holds up to `queue` calls. The node, or a test in its
-    /// place, takes them from there and replies to each.
+    /// Creates a handle and the receiving end of its queue, which holds up to `queue` calls.
+    ///
+    /// The node, or a test that stands in for it, receives the calls and replies to each one.
     pub fn channel(queue: usize) -> (Self, mpsc::Receiver<Call>) {
         let (calls, served) = mpsc::channel(queue);
         (Self { calls }, served)
     }
 
-    /// Returns which node is at an address, after at most `within`. Establishes a connection if there is none.
+    /// Returns the identity of the node at an address, and connects to it if necessary. Times out after `within`.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe. The connection may still be established.
+    /// This method is cancel safe. The connection may still be established after the future is dropped.
     pub async fn identify(&self, at: &Addr, within: Duration) -> Result<PeerInfo, RequestError> {
         let at = at.clone();
         self.call(within, |deadline, reply| Call::Identify(Identify { at, deadline, reply })).await
     }
 
-    /// Sends a request to the node `to`, and waits for its answer for at most `within`. `at`: the address to dial if
-    /// there is no connection to the node.
+    /// Sends a request to the node `to`, and waits up to `within` for the reply.
+    ///
+    /// `at` is the address to connect to if there is no connection to the node yet.
     ///
     /// # Errors
     ///
-    /// After [`RequestError::TimedOut`] and [`RequestError::Broken`], the other node may have received the request:
-    /// repeat it only if that does no harm.
+    /// Returns a [`RequestError`] if there is no reply. After [`RequestError::TimedOut`] or [`RequestError::Broken`],
+    /// the other node may have received the request, so retry only if the request is idempotent.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future discards the answer. The other node may have received the request.
+    /// Dropping the future discards the reply. The other node may have received the request.
     pub async fn ask(
         &self,
         to: NodeId,
@@ -160,8 +162,7 @@ impl Requests {
         self.call(within, |deadline, reply| Call::Ask(Ask { to, at, body, deadline, reply })).await
     }
 
-    /// Queues a call to another node, which this node makes through its connections, and waits for its result for at
-    /// most `within`.
+    /// Queues a call for this node to make over its connections, and waits up to `within` for the result.
     async fn call<T>(
         &self,
         within: Duration,

@@ -13,21 +13,22 @@ use crate::queue::{FOR_ALL, OWN, QUEUES_TAG};
 use crate::transport_choice::{BuiltInTransport, TransportSecurity};
 use crate::{Node, StartError, prebound::PreboundTransport, transport_choice::TransportChoice};
 
-/// A node to be started.
+/// Configures and starts a [`Node`]. Created by [`Node::builder`].
 ///
 /// # Founders
 ///
-/// The founders of a cluster are the nodes that bootstrap it, and that vote in Raft. All founders must be started with
-/// the same list of [`founders`](Self::founders), in the same spelling. The cluster starts when all of them are
-/// running; later a majority is enough.
+/// Founders are the Raft voters of a cluster, and the nodes that bootstrap it. Start all of them with the same list of
+/// [`founders`](Self::founders), and spell each address the same way everywhere. A new cluster forms once all founders
+/// are running. After that, it only needs a quorum (a majority of the founders).
 ///
-/// - By default a node is a founder. The list may contain its own address or leave it out. A node without a list founds a
-///   cluster alone.
-/// - After [`join`](Self::join), a node is not a founder: it joins the cluster of the listed ones, without a vote.
-/// - After [`join_unless_founder`](Self::join_unless_founder), a node is a founder if its address is listed.
+/// - By default, a node is a founder. The list can include or omit the node's own address. Without a list, the node
+///   bootstraps a single-node cluster.
+/// - With [`join`](Self::join), the node joins the cluster of the listed founders as a non-voting member.
+/// - With [`join_unless_founder`](Self::join_unless_founder), the node is a founder if its address is in the list, and
+///   a non-voting member otherwise.
 ///
-/// A node with a [`data_dir`](Self::data_dir) that it has used before returns to the cluster that it was in, whatever
-/// the builder says.
+/// A node that restarts with an existing [`data_dir`](Self::data_dir) rejoins its previous cluster, regardless of these
+/// settings.
 #[derive(Debug)]
 #[must_use = "a node starts with `start`"]
 pub struct Builder {
@@ -50,7 +51,7 @@ pub struct Builder {
     membership: Option<Arc<dyn Membership>>,
 }
 
-/// Whether a node joins a cluster that others have founded.
+/// Whether a node joins an existing cluster instead of being one of its founders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JoinMode {
     Never,
@@ -59,7 +60,8 @@ enum JoinMode {
 }
 
 impl Node {
-    /// Prepares a node that listens at `host:port`. Port 0 asks for a free port.
+    /// Returns a [`Builder`] for a node that listens on `host:port`. With port 0, the operating system assigns a free
+    /// port.
     pub fn builder(listen: impl ToString) -> Builder {
         Builder::new(listen.to_string())
     }
@@ -88,84 +90,97 @@ impl Builder {
         }
     }
 
-    /// The name of the cluster, from 1 to 255 bytes. Nodes of other clusters are refused. Default
-    /// `dchan`.
+    /// Sets the name of the cluster, which must be 1 to 255 bytes long. The default is `dchan`.
+    ///
+    /// The node refuses connections from nodes with a different cluster name.
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.config.cluster_name = name.into();
         self
     }
 
-    /// The founders of the cluster, as `host:port`: at most 15, including this node if it is one. See
-    /// [Founders](Self#founders).
+    /// Sets the addresses of the cluster's founders (Raft voters), each as `host:port`.
     ///
-    /// [`peers`](Self::peers) is another name for this.
+    /// A cluster has at most 15 founders, including this node if it is one. See [Founders](Self#founders).
+    /// [`peers`](Self::peers) is an alias of this method.
     pub fn founders(mut self, founders: impl IntoIterator<Item = impl ToString>) -> Self {
         self.peers = founders.into_iter().map(|founder| founder.to_string()).collect();
         self
     }
 
-    /// The founders of the cluster: another name for [`founders`](Self::founders).
+    /// Sets the addresses of the cluster's founders. This is an alias of [`founders`](Self::founders).
     pub fn peers(self, peers: impl IntoIterator<Item = impl ToString>) -> Self {
         self.founders(peers)
     }
 
-    /// Joins the cluster of the [`founders`](Self::founders) as a node that has no vote, instead of founding it with
-    /// them. The list must not contain this node.
+    /// Makes the node join the cluster of the [`founders`](Self::founders) as a non-voting member.
+    ///
+    /// The list of founders must not contain this node.
     pub fn join(mut self) -> Self {
         self.joins = JoinMode::Always;
         self
     }
 
-    /// Joins the cluster of the [`founders`](Self::founders), unless this node is one of them: then it founds the
-    /// cluster with the others. So all nodes can be started with the same list.
+    /// Makes the node a founder if it is listed in [`founders`](Self::founders), and a non-voting member otherwise.
     ///
-    /// The node is a founder if its advertised address is listed: `localhost` is the same as `127.0.0.1`, and upper
-    /// case the same as lower case. Other names are not resolved. If such a name leads to this node,
-    /// [`start`](Self::start) returns an error that says so.
+    /// This lets you start all nodes with the same list.
+    ///
+    /// The node looks for its advertised address in the list. The comparison ignores case and treats `localhost` as
+    /// `127.0.0.1`, but does not resolve other host names. If such a name turns out to refer to this node,
+    /// [`start`](Self::start) returns an error that explains the problem.
     pub fn join_unless_founder(mut self) -> Self {
         self.joins = JoinMode::UnlessFounder;
         self
     }
 
-    /// The address at which other nodes reach this one, as `host:port`: needed behind a proxy, and if the node listens
-    /// at all addresses of its machine. Default: the address at which it listens.
+    /// Sets the address, as `host:port`, that other nodes use to reach this node. The default is the listen address.
+    ///
+    /// You must set it if the node is behind a proxy or listens on a wildcard address such as `0.0.0.0`.
     pub fn advertise(mut self, addr: impl ToString) -> Self {
         self.advertise = Some(addr.to_string());
         self
     }
 
-    /// The directory for the node's identity, its Raft log and its queues. It is created if it is missing, and locked while
-    /// the node runs. Messages are not stored, except jobs of [queues](crate::Queue). Default: none. Then everything is in
-    /// memory, and the node is a new one at each start.
+    /// Sets the directory that stores the node's identity, its Raft log and its queues.
+    ///
+    /// The node creates the directory if necessary, and locks it while running. Only the jobs of [queues](crate::Queue)
+    /// are written to disk; other messages are not.
+    ///
+    /// By default there is no data directory. The node then keeps all state in memory and has a new identity after each
+    /// start.
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
         self
     }
 
-    /// Keeps [queues](crate::Queue) for nodes without a data directory, and goes on with those that are in its own one, whether
-    /// a program here uses them or not. Needs a [`data_dir`](Self::data_dir). `dchan node` does this.
+    /// Makes the node a keeper, which stores [queues](crate::Queue) on behalf of nodes without a data directory.
+    ///
+    /// A keeper also resumes all queues in its data directory at startup, even if the local program never opens them.
+    /// This option requires a [`data_dir`](Self::data_dir). `dchan node` uses it.
     #[cfg(feature = "queue")]
     pub fn keep_queues(mut self) -> Self {
         self.keeps_queues = true;
         self
     }
 
-    /// Adds a label, which all nodes see in their [`View`](crate::View).
+    /// Adds a tag (a key-value label) to the node. All nodes can read it in their membership [`View`](crate::View).
     pub fn tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.tags.push((key.into(), value.into()));
         self
     }
 
-    /// Sends messages over gRPC, the default: a pair of nodes shares one stream. All nodes of a cluster must use the
-    /// same transport.
+    /// Selects the gRPC transport, which is the default.
+    ///
+    /// All channels between two nodes share one stream. All nodes of a cluster must use the same transport.
     #[cfg(feature = "grpc")]
     pub fn grpc(mut self) -> Self {
         self.transport = Some(TransportChoice::BuiltIn(BuiltInTransport::Grpc));
         self
     }
 
-    /// Sends messages over QUIC: a pair of nodes shares one connection, in which each channel has a stream of its own.
-    /// So a channel does not wait for packets that another one has lost. All nodes of a cluster must use the same
+    /// Selects the QUIC transport.
+    ///
+    /// Two nodes share one connection, in which each channel has its own stream. A channel therefore does not wait for
+    /// packets that another channel has lost (no head-of-line blocking). All nodes of a cluster must use the same
     /// transport.
     ///
     /// ```no_run
@@ -183,25 +198,30 @@ impl Builder {
         self
     }
 
-    /// Sets the certificates of the node, and encrypts its connections. The node accepts only peers with a certificate
-    /// of the same authority, for the host that they advertise. `dchan certs` makes such certificates.
+    /// Enables mutual TLS with the given certificates.
     ///
-    /// Without certificates, a node uses loopback addresses only, unless [`insecure`](Self::insecure) is called.
+    /// The node encrypts its connections, and accepts a peer only if the peer's certificate was issued by the same
+    /// certificate authority (CA) and is valid for the host that the peer advertises. `dchan certs` creates such
+    /// certificates.
+    ///
+    /// Without certificates, a node is restricted to loopback addresses, unless you call [`insecure`](Self::insecure).
     #[cfg(any(feature = "grpc", feature = "quic"))]
     pub fn tls(mut self, tls: dchan_core::tls::Tls) -> Self {
         self.security.tls = Some(tls);
         self
     }
 
-    /// Allows any address without certificates: any machine that can reach the node can then read and send everything.
-    /// With certificates this has no effect.
+    /// Allows non-loopback addresses without TLS certificates.
+    ///
+    /// Peers are then not authenticated: any machine that can reach the node can read and send any message. This option
+    /// has no effect if the node has certificates.
     #[cfg(any(feature = "grpc", feature = "quic"))]
     pub fn insecure(mut self) -> Self {
         self.security.insecure = true;
         self
     }
 
-    /// Changes limits and times.
+    /// Modifies the node's limits and timeouts. See [`Config`].
     ///
     /// ```
     /// let builder = dchan::Node::builder("127.0.0.1:0").config(|c| c.limits.message = 1 << 20);
@@ -211,46 +231,57 @@ impl Builder {
         self
     }
 
-    /// Changes the limits and times of Raft. The cluster's name and founders are set by
-    /// [`cluster`](Self::cluster) and [`peers`](Self::peers).
+    /// Modifies the limits and timeouts of Raft.
+    ///
+    /// Set the cluster name and the founders with [`cluster`](Self::cluster) and [`founders`](Self::founders) instead;
+    /// they override the values set here.
     #[cfg(feature = "raft")]
     pub fn raft(mut self, change: impl FnOnce(&mut dchan_raft::RaftConfig)) -> Self {
         change(&mut self.raft);
         self
     }
 
-    /// The longest round trip between founders. Above 75 ms, set it on all nodes: elections and requests then take longer in
-    /// proportion. Sets `raft.times` as [`Times::for_round_trip`](dchan_raft::Times::for_round_trip).
+    /// Scales the Raft timeouts to the longest round-trip time between founders.
+    ///
+    /// If that time exceeds 75 ms, set it on all nodes. Leader elections and Raft requests then take proportionally
+    /// longer. This method sets `raft.times` to the result of
+    /// [`Times::for_round_trip`](dchan_raft::Times::for_round_trip).
     #[cfg(feature = "raft")]
     pub fn round_trip(mut self, longest: std::time::Duration) -> Self {
         self.raft.times = dchan_raft::Times::for_round_trip(longest);
         self
     }
 
-    /// Uses this transport instead of a built-in one. Certificates and permitted addresses are up to the transport: the
-    /// node does not start if `tls` was called, too.
+    /// Uses a custom transport instead of a built-in one.
+    ///
+    /// A custom transport is responsible for its own certificates and for restricting addresses. The node fails to
+    /// start if you also call `tls`.
     pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
         self.transport = Some(TransportChoice::Custom(transport));
         self
     }
 
-    /// Uses this membership instead of Raft. Then the node has a random id, `data_dir` has no effect, and `founders`
-    /// and `join` are checked but not used.
+    /// Uses a custom membership instead of Raft.
+    ///
+    /// The node then has a random id, and uses `data_dir` only for queues. `founders` and `join` are validated but
+    /// otherwise ignored.
     pub fn membership(mut self, membership: Arc<dyn Membership>) -> Self {
         self.membership = Some(membership);
         self
     }
 
-    /// Starts the node, and returns once it is part of the cluster. A founder of a new cluster waits for all
-    /// other founders.
+    /// Starts the node, and returns it once it is a member of the cluster.
+    ///
+    /// A founder of a new cluster waits until all other founders are running.
     ///
     /// # Errors
     ///
-    /// See [`StartError`]. After an error, no part of the node is left running.
+    /// Returns a [`StartError`] if the configuration is invalid, or if the node cannot open its data directory, listen
+    /// or join the cluster. No part of the node keeps running after an error.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops what was started.
+    /// Dropping the future stops everything that it has started.
     pub async fn start(mut self) -> Result<Node, StartError> {
         self.config.check()?;
         let addrs = self.check_addrs()?;
@@ -271,7 +302,7 @@ impl Builder {
         starting.await
     }
 
-    /// Starts the node with a transport that listens at `local`.
+    /// Starts the node on a transport that is already listening on `local`.
     async fn start_listening(
         mut self,
         addrs: CheckedAddrs,
@@ -299,8 +330,8 @@ impl Builder {
         Ok(node)
     }
 
-    /// Returns the caller's own transport as it is, or makes a built-in one with the certificates of the builder. Fails
-    /// if there is none, or if there are certificates for the caller's own.
+    /// Returns the custom transport, or builds a built-in one with the builder's certificates. Fails if there is no
+    /// transport, or if certificates were set together with a custom transport.
     fn take_transport(&mut self) -> Result<Arc<dyn Transport>, StartError> {
         match self.transport.take() {
             None => Err(StartError::NoTransport),
@@ -316,7 +347,7 @@ impl Builder {
         }
     }
 
-    /// Returns the caller's own membership, or makes one by Raft, which also brings the node's identity.
+    /// Returns the custom membership, or creates the Raft membership, which also provides the node's identity.
     fn take_membership(&mut self, founders: Vec<Addr>) -> Result<NodeMembership, StartError> {
         if let Some(membership) = self.membership.take() {
             return Ok((None, membership));
@@ -324,7 +355,7 @@ impl Builder {
         self.raft_membership(founders)
     }
 
-    /// Makes the Raft membership of the node, and opens its data directory.
+    /// Opens the data directory and creates the Raft membership.
     #[cfg(feature = "raft")]
     fn raft_membership(&mut self, founders: Vec<Addr>) -> Result<NodeMembership, StartError> {
         use dchan_raft::{DataDir, RaftMembership};
@@ -341,7 +372,7 @@ impl Builder {
         Ok((Some(identity), Arc::new(membership)))
     }
 
-    /// Fails, as the feature `raft` is off.
+    /// Always fails, because the `raft` feature is disabled.
     #[cfg(not(feature = "raft"))]
     fn raft_membership(&mut self, _founders: Vec<Addr>) -> Result<NodeMembership, StartError> {
         Err(StartError::NoMembership)

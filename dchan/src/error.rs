@@ -1,54 +1,54 @@
 use dchan_core::{Addr, AddrError, ConfigError};
 
-/// Why a node did not start. No part of it is left running.
+/// The error returned when a node fails to start. No part of the node keeps running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A setting is outside its range.
+    /// A setting is outside its valid range.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// An address cannot be parsed.
     #[error("{field}: {source}")]
     Addr {
-        /// The setting.
+        /// The name of the setting that contains the address.
         field: &'static str,
-        /// What is wrong with it.
+        /// The parse error.
         source: AddrError,
     },
-    /// The node has no certificate, and an address is not a loopback one: any machine on the way could read and send
-    /// everything.
+    /// An address is not a loopback address, and the node has no certificate. Any machine on the network path could
+    /// read and send messages.
     #[error(
         "{addr} is not a loopback address, and the node has no certificate: give it one with `tls` \
          (`dchan certs` makes them), or do without any proof with `insecure`"
     )]
     Unprotected {
-        /// The address to listen at, the advertised one, or that of a peer.
+        /// The offending address: the listen address, the advertised address or the address of a founder.
         addr: Addr,
     },
-    /// The certificate is for other hosts than the advertised one, so that all peers would refuse the node.
+    /// The node's certificate is not valid for its advertised host, so all peers would refuse the node.
     #[error(
         "the certificate is for {}, and others reach this node at {host}: give it a certificate for that \
          host (`dchan certs issue {host}` makes one), or advertise a host that it is for",
         names.join(", ")
     )]
     Certificate {
-        /// The hosts that the certificate is for.
+        /// The hosts for which the certificate is valid.
         names: Vec<String>,
         /// The host that the node advertises.
         host: String,
     },
-    /// The builder has certificates for a transport that is not a built-in one, and cannot pass them on.
+    /// Certificates were set together with a custom transport. The builder can only pass them to a built-in transport.
     #[error("`tls` is for the transports of dchan: give the certificates to your own one yourself")]
     TlsOfOwn,
-    /// The features `grpc` and `quic` are off, and the builder has no other transport.
+    /// The `grpc` and `quic` features are disabled, and no custom transport was set.
     #[error(
         "there is no transport: enable the feature `grpc` or `quic`, or give one with `transport`"
     )]
     NoTransport,
-    /// The feature `raft` is off, and the builder has no other membership.
+    /// The `raft` feature is disabled, and no custom membership was set.
     #[error("there is no membership: enable the feature `raft`, or give one with `membership`")]
     NoMembership,
-    /// The node is to keep queues, and has no directory for them.
+    /// `keep_queues` was set without a data directory.
     #[cfg(feature = "queue")]
     #[error("a node that keeps queues needs a data directory: give it one with `data_dir`")]
     NoDataDir,
@@ -56,21 +56,21 @@ pub enum StartError {
     #[cfg(feature = "raft")]
     #[error(transparent)]
     DataDir(#[from] dchan_raft::DataDirError),
-    /// Raft cannot be set up: a setting is outside its range, or its log cannot be read.
+    /// Raft cannot be initialized, because a setting is outside its valid range or the Raft log cannot be read.
     #[cfg(feature = "raft")]
     #[error(transparent)]
     Raft(#[from] dchan_raft::NewError),
-    /// The node cannot answer over HTTP at the address that [`http`](crate::Builder::http) names, for instance as another
-    /// process does.
+    /// The HTTP server cannot listen on the address given to [`http`](crate::Builder::http), for example because
+    /// another process is using it.
     #[cfg(feature = "http")]
     #[error("cannot listen for HTTP at {addr}")]
     Http {
-        /// The address.
+        /// The listen address of the HTTP server.
         addr: Addr,
-        /// The error of the operating system.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The node cannot listen, or cannot become part of the cluster.
+    /// The node cannot listen on its address or cannot join the cluster.
     #[error(transparent)]
     Node(#[from] dchan_core::StartError),
 }

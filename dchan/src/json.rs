@@ -1,38 +1,38 @@
-//! Values of any type as JSON.
+//! Formats values of any type as JSON.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// Appends a value of any type to a text, as `serde_json` writes it on one line. Characters that do not print are
-/// escaped, so that none commands a terminal.
+/// Appends a value of any type to a string as single-line JSON, in the same form as `serde_json`. Non-printable
+/// characters are escaped, so that the output cannot control a terminal.
 pub struct JsonWriter<'a> {
     to: &'a mut String,
-    /// The most bytes that the text may have: a few bytes of a message can stand for many long names.
+    /// The maximum length of the output in bytes. A few bytes of a message can expand to many long field names.
     limit: usize,
-    /// Where bytes go that are the whole value. `None`: they are written as a list of numbers.
+    /// Receives the value if it consists only of a byte string. If `None`, bytes are written as an array of numbers.
     bytes: Option<&'a mut Option<Bytes>>,
 }
 
-/// The only key of the map as which serde_json's `RawValue` is sent, as JSON.
+/// The only key, in JSON form, of the map that represents serde_json's `RawValue` in a message.
 const RAW_JSON_KEY: &str = "\"$serde_json::private::RawValue\"";
 
-/// Writes a key, which is always a text in JSON.
+/// Writes a map key, which is always a string in JSON.
 pub struct Key<'a>(pub JsonWriter<'a>);
 
 impl<'a> JsonWriter<'a> {
-    /// `limit`: the most bytes that `to` may have.
+    /// Creates a writer that fails when `to` exceeds `limit` bytes.
     pub fn new(to: &'a mut String, limit: usize) -> Self {
         Self { to, limit, bytes: None }
     }
 
-    /// Puts the value there if it is bytes, instead of writing it.
+    /// Stores the value in `bytes` instead of writing it, if the value is a byte string.
     pub fn with_bytes(self, bytes: &'a mut Option<Bytes>) -> Self {
         Self { bytes: Some(bytes), ..self }
     }
 
-    /// A writer for a part of the value.
+    /// Returns a writer for a nested value.
     fn part(&mut self) -> JsonWriter<'_> {
         JsonWriter::new(self.to, self.limit)
     }
@@ -42,17 +42,17 @@ impl<'a> JsonWriter<'a> {
         if self.to.len() <= self.limit { Ok(()) } else { Err(E::custom("too long as JSON")) }
     }
 
-    /// Writes a text that is JSON itself, on one line.
+    /// Writes text that is already JSON, on a single line.
     fn raw<E: Error>(self, json: &str) -> Result<(), E> {
         serde_json::from_str::<IgnoredAny>(json).map_err(E::custom)?;
-        // In valid JSON these are white space, and all others that do not print are in strings.
+        // In valid JSON, these characters are whitespace. All other non-printable characters are inside strings.
         for char in json.chars().filter(|char| !matches!(char, '\n' | '\r' | '\t')) {
             write_printed(self.to, char).map_err(E::custom)?;
         }
         self.put("")
     }
 
-    /// Writes a map whose first key was read. `first`: that key as JSON. `None`: there was none.
+    /// Writes a map whose first key has already been read. `first` is that key as JSON, or `None` if the map is empty.
     pub fn map<'de, A: MapAccess<'de>>(
         mut self,
         first: Option<&str>,
@@ -183,7 +183,7 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
     }
 }
 
-/// Shows a text as a string of JSON, without control characters and marks that change the direction of a text.
+/// Displays text as a JSON string, with control characters and bidirectional marks escaped.
 pub struct JsonText<'a>(pub &'a str);
 
 impl std::fmt::Display for JsonText<'_> {
@@ -202,7 +202,7 @@ impl std::fmt::Display for JsonText<'_> {
     }
 }
 
-/// Writes a character of a string, escaped if it does not print.
+/// Writes one character of a string, and escapes it if it is not printable.
 fn write_printed(to: &mut impl Write, char: char) -> std::fmt::Result {
     if is_printed(char) {
         return to.write_char(char);
@@ -210,7 +210,7 @@ fn write_printed(to: &mut impl Write, char: char) -> std::fmt::Result {
     char.encode_utf16(&mut [0; 2]).iter().try_for_each(|unit| write!(to, "\\u{unit:04x}"))
 }
 
-/// Whether a terminal shows a character as itself, behind another one: some are marks on a letter.
+/// Returns whether a character is printable when it follows another character, as combining marks do.
 fn is_printed(char: char) -> bool {
     if char.is_ascii() {
         return !char.is_ascii_control();

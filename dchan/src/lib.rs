@@ -1,9 +1,12 @@
-//! Channels that span a cluster: `tokio::sync::mpsc`, where sender and receiver may be in different
-//! processes on different machines.
+//! Channels, job queues and request/reply calls between processes, without a broker.
 //!
-//! Any node opens a [`Worker`], a [`Receiver`] or a [`Sender`] of a channel by its name. Every message goes directly
-//! from the sender's process to the process of one receiver, in order and with backpressure. The sender's node knows
-//! whether it was delivered. There is no broker: Raft only keeps the list of receivers.
+//! dchan works like `tokio::sync::mpsc`, except that the sender and the receiver can be in different processes on
+//! different machines. Each process runs a [`Node`], and any node can open a [`Sender`], a [`Receiver`] or a [`Worker`]
+//! on a channel by its name. Messages travel directly from the sending process to one receiving process, in order and
+//! with backpressure, and the sending node tracks whether each message was delivered. Raft only stores the list of
+//! nodes and receivers; messages never pass through it.
+//!
+//! # Example
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -14,22 +17,22 @@
 //!
 //! # #[cfg(all(feature = "grpc", feature = "raft"))]
 //! # async fn quick_start() -> Result<(), Box<dyn std::error::Error>> {
-//! // With `.founders([…])`, several nodes found a cluster together.
+//! // This node bootstraps a cluster alone. Use `.founders([…])` for several Raft voters.
 //! let node = dchan::Node::builder("127.0.0.1:7001").cluster("shop").data_dir("./data").start().await?;
 //!
 //! let mut orders = node.worker::<Order>("orders").await?; // on any node
 //! tokio::spawn(async move {
 //!     while let Some(order) = orders.recv().await? {
-//!         ship(&order).await?; // an error, a panic, a crash, a shutdown: another worker gets it
+//!         ship(&order).await?; // the job is redelivered after an error, panic, crash or shutdown
 //!         order.done();
 //!     }
 //!     Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
 //! });
 //!
 //! let tx = node.sender::<Order>("orders").at_least_once().await?; // on any node
-//! // Ok: a worker has room for it.
+//! // `send` returns when a worker has a free slot for the job.
 //! tx.send(Order { id: 1, item: "widget".into() }).await?;
-//! // Ok: it is done.
+//! // The receipt completes when a worker has acknowledged the job.
 //! let mut receipt = tx.send_tracked(Order { id: 2, item: "gadget".into() }).await?;
 //! receipt.taken_within(Duration::from_secs(30)).await?;
 //!
@@ -38,27 +41,38 @@
 //! # async fn ship(order: &Order) -> Result<(), std::io::Error> { Ok(()) }
 //! ```
 //!
-//! For streams of data, where messages are not jobs of their own, use [`Receiver`]s instead of [`Worker`]s. For
-//! requests that need an answer, there are [`Server`]s and [`Client`]s.
+//! # Where to start
 //!
-//! The name of a channel is its [`Namespace`]. Messages are encoded with postcard, and sender and receiver need types
-//! that fit, as with JSON.
+//! | Task | API |
+//! |---|---|
+//! | Start a node, and bootstrap or join a cluster | [`Node::builder`], [`Builder`] |
+//! | Stream messages | [`Sender`], [`Receiver`] |
+//! | Process jobs with acknowledgements and retries | [`Worker`], [`Job`] |
+//! | Store jobs on disk until they are done | [`Queue`] |
+//! | Publish to all receivers | [`Sender::broadcast`] |
+//! | Make request/reply calls | [`Client`], [`Server`] |
+//! | Monitor nodes and channels | [`Health`], [`Metrics`], [`overview`] |
+//! | Test an application on an in-memory cluster | [`testing`] |
+//!
+//! The name of a channel is a [`Namespace`]. Messages are encoded with postcard. The sender and the receiver can use
+//! different types if these are compatible: as with JSON, fields can be added, removed and reordered (schema
+//! evolution).
 //!
 //! # Features
 //!
-//! | feature | default | brings |
+//! | Feature | Default | Enables |
 //! |---|---|---|
-//! | `grpc` | yes | the gRPC transport, which is the default |
-//! | `quic` | yes | the QUIC transport: see [`Builder::quic`]. Without `grpc`, it is the default |
-//! | `raft` | yes | the Raft membership, which is the default |
-//! | `queue` | yes | [queues](Queue) of jobs on disk |
-//! | `http` | yes | probes, metrics and a page with what is going on, over HTTP |
-//! | `cli` | yes | the binary `dchan`; enables `grpc` and `raft` |
-//! | `full` | yes | all of these |
-//! | `opentelemetry` | no | spans for messages, jobs and calls, which continue the traces of `tracing-opentelemetry` |
+//! | `grpc` | yes | The gRPC transport, which nodes use by default, and the modules `grpc` and `tls`. |
+//! | `quic` | yes | The QUIC transport ([`Builder::quic`]), and the modules `quic` and `tls`. Nodes use it by default if `grpc` is disabled. |
+//! | `raft` | yes | The Raft membership, which nodes use by default, and the module `raft`. |
+//! | `queue` | yes | Durable job [queues](Queue) on disk. |
+//! | `http` | yes | An HTTP server for health probes, Prometheus metrics and a status page. |
+//! | `cli` | yes | The `dchan` binary, and the features `grpc`, `raft`, `queue` and `http`. The binary supports QUIC if `quic` is enabled as well. |
+//! | `full` | yes | The features `grpc`, `quic`, `raft`, `queue`, `http` and `cli`. |
+//! | `opentelemetry` | no | Spans for messages, jobs and calls, which continue the traces of `tracing-opentelemetry` across processes. |
 //!
-//! If the features bring no transport or no membership, the builder must be given one: see [`Transport`] and
-//! [`Membership`].
+//! If both `grpc` and `quic` are disabled, you must pass a [`Transport`] to the builder. If `raft` is disabled, you
+//! must pass a [`Membership`].
 
 mod builder;
 mod error;
@@ -98,9 +112,9 @@ pub use queue::{
     QueueError, QueueJob, QueueStatus, salvage,
 };
 
-/// The interfaces for writing a transport or a membership.
+/// The core crate, with the interfaces for implementing a transport or a membership.
 pub use dchan_core as core;
-/// Certificates, by which nodes know each other.
+/// Certificates for mutual TLS between nodes.
 #[cfg(any(feature = "grpc", feature = "quic"))]
 pub use dchan_core::tls;
 #[cfg(feature = "raft")]
@@ -110,7 +124,7 @@ pub use dchan_transport_grpc as grpc;
 #[cfg(feature = "quic")]
 pub use dchan_transport_quic as quic;
 
-/// The examples of the pages for users compile.
+/// Compiles the examples in the manual as doctests.
 #[cfg(all(doctest, feature = "grpc", feature = "http", feature = "raft"))]
 mod pages {
     #[doc = include_str!("../../README.md")]

@@ -15,15 +15,26 @@ use crate::queue::{
     OpenQueue, QueueAt, QueueChange, QueueError, Queues, change_everywhere, nodes_with_queues,
 };
 
-/// A node of a cluster. Cheap to clone.
+/// A handle to a running node, which is this process's member of the cluster.
 ///
-/// The node runs until [`shutdown`](Self::shutdown). If instead the last clone and the last sender, receiver and worker
-/// that it opened are dropped, it stops abruptly: its connections break, and others see it in their
-/// [`view`](dchan_core::Node::view) until its lease expires. All other methods are those of [`dchan_core::Node`], to
-/// which this one derefs: [`receiver`](dchan_core::Node::receiver), [`sender`](dchan_core::Node::sender),
-/// [`ledger`](dchan_core::Node::ledger), [`health`](dchan_core::Node::health), [`metrics`](dchan_core::Node::metrics),
-/// [`view`](dchan_core::Node::view), [`addr`](dchan_core::Node::addr) and others.
-// A type of its own, so that `Node::builder` can be in this crate.
+/// Start a node with [`Node::builder`]. Cloning the handle is cheap, and all clones refer to the same node.
+///
+/// Most methods come from [`dchan_core::Node`], to which this type dereferences:
+///
+/// - Channels and jobs: [`sender`](dchan_core::Node::sender), [`receiver`](dchan_core::Node::receiver) and
+///   [`worker`](dchan_core::Node::worker).
+/// - Request/reply: [`serve`](dchan_core::Node::serve) and [`client`](dchan_core::Node::client).
+/// - Monitoring: [`health`](dchan_core::Node::health), [`metrics`](dchan_core::Node::metrics) and
+///   [`ledger`](dchan_core::Node::ledger).
+/// - Cluster information: [`view`](dchan_core::Node::view) and [`addr`](dchan_core::Node::addr).
+///
+/// # Stopping a node
+///
+/// Call [`shutdown`](Self::shutdown) for a graceful shutdown. If you instead drop all clones of the node and all
+/// senders, receivers and workers that it opened, the node stops abruptly. Its connections break, and it remains in the
+/// membership [`view`](dchan_core::Node::view) of other nodes until its lease (the time for which a node may be silent)
+/// expires.
+// This is a separate type so that `Node::builder` can be defined in this crate.
 #[derive(Clone)]
 pub struct Node {
     core: dchan_core::Node,
@@ -34,7 +45,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Adds to a node what this crate has. `data_dir`: where it can keep queues. `lane`: its `times.lane`.
+    /// Wraps a core node and adds the features of this crate. `data_dir` is the directory for queues, and `lane` is the
+    /// node's `times.lane`.
     #[cfg_attr(not(feature = "queue"), expect(unused_variables, reason = "they are for queues"))]
     pub(crate) fn new(core: dchan_core::Node, data_dir: Option<&Path>, lane: Duration) -> Self {
         #[cfg(feature = "opentelemetry")]
@@ -57,7 +69,7 @@ impl Node {
         }
     }
 
-    /// Adds the HTTP server, which shows the node from now on.
+    /// Attaches the HTTP server, which reports on this node from now on.
     #[cfg(feature = "http")]
     pub(crate) fn with_http(mut self, server: crate::http::Server) -> Self {
         server.attach(&self.core);
@@ -65,7 +77,7 @@ impl Node {
         self
     }
 
-    /// Where the node answers over [HTTP](crate::Builder::http). `None` if it does not.
+    /// Returns the address of the node's [HTTP server](crate::Builder::http), or `None` if it has none.
     #[cfg(feature = "http")]
     pub fn http_addr(&self) -> Option<std::net::SocketAddr> {
         self.http.as_ref().map(crate::http::Server::addr)
@@ -76,21 +88,23 @@ impl Node {
         &self.queues
     }
 
-    /// Opens a queue when the result is awaited: its jobs wait on disk until a [worker](dchan_core::Node::worker) of the
-    /// channel with that name has done them.
+    /// Opens a durable job queue. Configure the returned [`OpenQueue`], then await it.
     ///
-    /// What is [set](OpenQueue) for a queue holds until another program sets something else, also after a restart.
+    /// The queue stores each job on disk until a [worker](dchan_core::Node::worker) on the channel with the same name
+    /// has completed it. The queue's [settings](OpenQueue) persist across restarts, until a program sets different
+    /// ones.
     ///
-    /// The files are in `queues` in this node's [data directory](crate::Builder::data_dir). A node without one, such as that
-    /// of a short process, hands its jobs to a node that [keeps queues](crate::Builder::keep_queues).
+    /// The files are in the `queues` subdirectory of this node's [data directory](crate::Builder::data_dir). A node
+    /// without a data directory, such as a short-lived process, sends its jobs to a
+    /// [keeper](crate::Builder::keep_queues), which stores the queue for it.
     ///
     /// # Errors
     ///
-    /// See [`OpenQueueError`](crate::OpenQueueError).
+    /// Returns an [`OpenQueueError`](crate::OpenQueueError) if the queue cannot be opened.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the queue may be open or not. It has no effect on later calls.
+    /// If the future is dropped, the queue may or may not have been opened. Later calls are not affected.
     #[cfg(feature = "queue")]
     #[doc(alias = "durable")]
     #[doc(alias = "persistent")]
@@ -98,25 +112,28 @@ impl Node {
         OpenQueue::new(self.core.clone(), self.queues.clone(), name)
     }
 
-    /// The nodes that may have queues on their disk.
+    /// Returns the ids of the nodes that may have queues on their disks.
     #[cfg(feature = "queue")]
     pub fn nodes_with_queues(&self) -> Vec<NodeId> {
         nodes_with_queues(&self.core)
     }
 
-    /// The queues on the disk of that node, which may be this one: to look at them from outside.
+    /// Returns a handle for inspecting the queues on the disk of node `at`, which can be this node.
     #[cfg(feature = "queue")]
     pub fn queues_at(&self, at: NodeId) -> QueueAt {
         QueueAt::new(&self.core, at)
     }
 
-    /// Changes the queue with that name on all nodes that may have it, at the same time, as `dchan jobs` does. Returns for
-    /// each of them how many jobs that concerns, or why it has not confirmed the change. Of the nodes that have left the
-    /// membership view, only founders are in the result. A pause makes the queue on keepers that lack it.
+    /// Applies a change to the named queue on all nodes that may store it, concurrently. `dchan jobs` does the same.
+    ///
+    /// Returns one entry per node, with either the number of affected jobs or the reason why the node did not confirm
+    /// the change. Nodes that have left the membership view are omitted, except that founders (Raft voters) are
+    /// reported as errors if the change is not limited to a single job. Pausing a queue creates it on any
+    /// [keeper](crate::Builder::keep_queues) that does not have it yet.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, each node may have made the change or not.
+    /// If the future is dropped, each node may or may not have applied the change.
     #[cfg(feature = "queue")]
     pub async fn change_queue(
         &self,
@@ -126,18 +143,24 @@ impl Node {
         change_everywhere(&self.core, name, &change).await
     }
 
-    /// Looks at the whole cluster: its nodes, what waits, runs and fails in its channels, and what is wrong.
+    /// Returns an [`Overview`] for monitoring the whole cluster: its nodes, the waiting, running and failed work in its
+    /// channels, and any problems.
     pub fn overview(&self) -> Overview {
         Overview::new(&self.core)
     }
 
-    /// Stops the node in good order, within 10 s: receivers return the messages that are not taken, senders deliver
-    /// what they have accepted, the node leaves the membership, closes its connections and ends all its tasks. Senders
-    /// and receivers that still exist return errors from now on.
+    /// Shuts the node down gracefully, within 10 s.
+    ///
+    /// Receivers return the messages that the application has not taken, and senders deliver the messages that they
+    /// have accepted. The node then leaves the cluster, closes its connections and ends all of its tasks. Any remaining
+    /// senders and receivers return errors from then on.
+    ///
+    /// See [`dchan_core::Node::shutdown`] for how running jobs and handlers are treated.
     ///
     /// # Errors
     ///
-    /// See [`ShutdownError`].
+    /// Returns a [`ShutdownError`] if accepted messages were dropped or have an unknown outcome, or if the node could
+    /// not leave the cluster in time. The node has stopped in either case.
     ///
     /// # Cancel safety
     ///
@@ -146,11 +169,11 @@ impl Node {
         self.shutdown_in(dchan_core::Node::shutdown).await
     }
 
-    /// As [`shutdown`](Self::shutdown), but within `time`.
+    /// Shuts the node down gracefully like [`shutdown`](Self::shutdown), but within `time` instead of 10 s.
     ///
     /// # Errors
     ///
-    /// See [`ShutdownError`].
+    /// Returns the same errors as [`shutdown`](Self::shutdown).
     ///
     /// # Cancel safety
     ///
@@ -159,7 +182,7 @@ impl Node {
         self.shutdown_in(|core| core.shutdown_within(time)).await
     }
 
-    /// Stops the node by `shutdown`, and closes its queues. Jobs of these that other nodes have are left there.
+    /// Stops the node with the given function, and closes its queues. Jobs that are already on other nodes stay there.
     async fn shutdown_in<F>(
         self,
         shutdown: impl FnOnce(dchan_core::Node) -> F,

@@ -11,8 +11,8 @@ use dchan_core::{
 };
 use parking_lot::Mutex;
 
-/// A transport that listens before its node is started. So the node knows its address when it names the founders, even
-/// if it listens at port 0.
+/// A transport that starts listening before its node starts. This lets the node put its actual address into the list of
+/// founders even if it was configured with port 0.
 #[derive(Debug)]
 pub(crate) struct PreboundTransport {
     transport: Arc<dyn Transport>,
@@ -21,7 +21,7 @@ pub(crate) struct PreboundTransport {
 }
 
 impl PreboundTransport {
-    /// Listens, and returns the transport with the address of its listener.
+    /// Starts listening, and returns the transport and the address of its listener.
     pub(crate) async fn listen(
         transport: Arc<dyn Transport>,
         at: &Addr,
@@ -32,8 +32,9 @@ impl PreboundTransport {
     }
 }
 
-/// Listens with the transport, whose own error is the inner one. The outer one is [`StartError::Runtime`]: the runtime
-/// has no I/O or no timer. tokio reports that by a panic, which the panic hook still prints.
+/// Starts listening. The inner error comes from the transport. The outer error is [`StartError::Runtime`], which means
+/// that the runtime has no I/O driver or no timer. tokio reports this with a panic, which is caught here but still
+/// printed by the panic hook.
 async fn listen(
     transport: &dyn Transport,
     at: &Addr,
@@ -63,7 +64,7 @@ impl Transport for PreboundTransport {
         self.transport.name()
     }
 
-    /// Returns the listener that was made before the node started. Fails if the node has taken it already.
+    /// Returns the listener that was created before the node started. Fails if the node has already taken it.
     async fn listen(&self, at: &Addr) -> Result<Box<dyn Listener>, Error> {
         let listener = self.listener.lock().take();
         listener.ok_or_else(|| Error::new(ErrorKind::InUse, "listen at", at))

@@ -2,15 +2,15 @@ use std::net::IpAddr;
 
 use dchan_core::Addr;
 
-/// Returns the first of these addresses that is the same as `addr`, perhaps in another spelling.
+/// Returns the first address in `among` that is equivalent to `addr`, even if it is spelled differently.
 pub(crate) fn find_same<'a>(addr: &Addr, among: &'a [Addr]) -> Option<&'a Addr> {
     among
         .iter()
         .find(|other| other.port() == addr.port() && is_same_host(addr.host(), other.host()))
 }
 
-/// Whether two hosts are known to be the same: equal IP addresses, equal names, or `localhost` and 127.0.0.1 or ::1.
-/// `false` can also mean a name that was not resolved.
+/// Returns whether two hosts are known to be the same: equal IP addresses, equal names, or `localhost` and either
+/// 127.0.0.1 or ::1. Names are not resolved, so `false` does not prove that the hosts differ.
 fn is_same_host(one: &str, other: &str) -> bool {
     let ip = |host: &str| host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
     // No other name is resolved.
@@ -26,7 +26,7 @@ fn is_same_host(one: &str, other: &str) -> bool {
     }
 }
 
-/// A host name in lower case, without a dot at its end.
+/// Returns the host name in lower case and without a trailing dot.
 fn normalized(host: &str) -> String {
     host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase()
 }

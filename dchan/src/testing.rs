@@ -1,7 +1,8 @@
-//! Clusters in the memory of a test: no ports, no files, and a network that fails on request.
+//! In-memory clusters for testing applications, with fault injection.
 //!
-//! The application gets the [`Node`](crate::Node) that it has in production. With tokio's paused clock, time costs
-//! nothing.
+//! A test [`Cluster`] opens no ports, and writes no files unless you give it a data directory. Your application uses
+//! the same [`Node`](crate::Node) type as in production. With tokio's paused clock, timeouts elapse without any real
+//! waiting.
 //!
 //! ```rust,test_harness
 //! use dchan::testing::Cluster;
@@ -23,24 +24,25 @@
 //! }
 //! ```
 //!
-//! The page *Testing your application*, `docs/testing.md`, has a table of faults, what a paused clock does to timeouts,
-//! and pitfalls.
+//! The page *Testing your application* (`docs/testing.md`) lists the available faults, explains how a paused clock
+//! affects timeouts, and describes common pitfalls.
 //!
-//! # What differs from production
+//! # Differences from production
 //!
-//! Nodes share one view of nodes and receivers instead of keeping it by Raft: it changes at once, and only an
-//! [isolated](Cluster::isolate) node is without it. A node whose [`shutdown`](crate::Node::shutdown) is dropped midway
-//! stays in the view until it is [killed](Cluster::kill). Everything above that and above the transport is the same,
-//! and messages between nodes are encoded.
+//! Test nodes do not run Raft. They share one membership view (the list of nodes and receivers), which changes
+//! instantly and which only an [isolated](Cluster::isolate) node cannot reach. If a [`shutdown`](crate::Node::shutdown)
+//! future is dropped before it completes, the node stays in the view until it is [killed](Cluster::kill). All layers
+//! above the membership and the transport are the same as in production, and messages between nodes are serialized.
 //!
 //! # Repeating a run
 //!
-//! A test that fails prints the seed of its cluster. With that in the variable `DCHAN_SEED`, or given to
-//! [`seed`](StartCluster::seed), the cluster does the same again at the same times: delays, broken connections, pauses
-//! between attempts, and who gets which message. That holds under a paused clock, for the same version of dchan, and if
-//! the test itself does the same again. A `select!` that is not `biased`, the order of a `HashMap`, other threads,
-//! random numbers of the test's own and the names of several [private channels](dchan_core::Node::channel) can each
-//! change the run.
+//! A failing test prints the seed of its cluster. To reproduce the run, set the environment variable `DCHAN_SEED` to
+//! that seed or pass it to [`seed`](StartCluster::seed). The cluster then repeats the same delays, broken connections,
+//! retry backoffs and message routing at the same times.
+//!
+//! This requires a paused clock, the same version of dchan and a deterministic test. A `select!` that is not `biased`,
+//! the iteration order of a `HashMap`, other threads, the test's own random numbers and the names of multiple [private
+//! channels](dchan_core::Node::channel) can each change the run.
 
 mod cluster;
 mod membership;
@@ -52,7 +54,7 @@ pub use cluster::Cluster;
 pub use dchan_core::{Misfit, NotStorable, received_as, record, replay};
 pub use start::StartCluster;
 
-/// The examples of the page run.
+/// Runs the examples in `docs/testing.md` as doctests.
 #[cfg(all(doctest, feature = "grpc", feature = "raft"))]
 #[doc = include_str!("../../docs/testing.md")]
 struct Page;

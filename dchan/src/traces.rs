@@ -1,4 +1,4 @@
-//! Connects spans with those of other processes through `tracing-opentelemetry`.
+//! Propagates trace context between processes through `tracing-opentelemetry`.
 
 use std::sync::Once;
 
@@ -10,7 +10,7 @@ use opentelemetry::{
 use tracing::{Span, info};
 use tracing_opentelemetry::{OpenTelemetrySpanExt, SetParentError};
 
-/// Lets the nodes of this process create spans. They cost next to nothing as long as no subscriber records them.
+/// Enables spans for all nodes in this process. Spans cost almost nothing unless a subscriber records them.
 pub(crate) fn begin() {
     set_propagator(&OpenTelemetry);
 }
@@ -22,7 +22,7 @@ impl Propagator for OpenTelemetry {
         let context = span.context();
         let context = context.span().span_context().clone();
         if !context.is_valid() {
-            // The span is in no trace, so this only tells why.
+            // The span is not part of a trace. This call only finds out whether the layer is missing.
             report_missing_layer(span.set_parent(Context::new()));
             return None;
         }
@@ -45,7 +45,7 @@ impl Propagator for OpenTelemetry {
     }
 }
 
-/// Says once why there are no traces, although there is a subscriber for spans.
+/// Logs once that the subscriber has no OpenTelemetry layer, which explains why there are no traces.
 fn report_missing_layer(set: Result<(), SetParentError>) {
     static ONCE: Once = Once::new();
     if matches!(set, Err(SetParentError::LayerNotFound)) {
@@ -55,7 +55,8 @@ fn report_missing_layer(set: Result<(), SetParentError>) {
     }
 }
 
-/// Reads the header `traceparent`. Later versions of it may have more fields. `None` if it is not valid.
+/// Parses a `traceparent` header, or returns `None` if it is invalid. Later versions of the header may have more
+/// fields.
 fn parse(traceparent: &str) -> Option<SpanContext> {
     let mut fields = traceparent.split('-');
     let mut field = |len| fields.next().filter(|field| is_lower_hex(field, len));
@@ -69,7 +70,7 @@ fn parse(traceparent: &str) -> Option<SpanContext> {
     context.is_valid().then_some(context)
 }
 
-/// Whether a field has so many digits, as W3C wants them.
+/// Returns whether a field consists of exactly `len` lower-case hex digits, as W3C Trace Context requires.
 fn is_lower_hex(field: &str, len: usize) -> bool {
     field.len() == len && field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

@@ -7,13 +7,13 @@ use dchan_core::Transport;
 pub(crate) enum TransportChoice {
     /// A transport that the caller has configured.
     Custom(Arc<dyn Transport>),
-    /// A transport of dchan, which is configured when the node starts.
+    /// A built-in transport, which is configured when the node starts.
     #[cfg(any(feature = "grpc", feature = "quic"))]
     BuiltIn(BuiltInTransport),
 }
 
 impl TransportChoice {
-    /// The transport of a node whose builder names none: gRPC, or QUIC if only that feature is on. `None` without both.
+    /// Returns the default transport: gRPC if that feature is enabled, otherwise QUIC, or `None` if neither is enabled.
     pub(crate) fn default_choice() -> Option<Self> {
         #[cfg(feature = "grpc")]
         let choice = Some(Self::BuiltIn(BuiltInTransport::Grpc));
@@ -36,7 +36,7 @@ mod built_in {
 
     use crate::StartError;
 
-    /// The transports that dchan comes with.
+    /// The built-in transports.
     #[derive(Clone, Copy, Debug)]
     pub(crate) enum BuiltInTransport {
         #[cfg(feature = "grpc")]
@@ -45,7 +45,7 @@ mod built_in {
         Quic,
     }
 
-    /// The certificates of a transport, or that it may do without.
+    /// The TLS settings of a built-in transport.
     #[derive(Debug, Default)]
     pub(crate) struct TransportSecurity {
         pub(crate) tls: Option<Tls>,
@@ -53,12 +53,12 @@ mod built_in {
     }
 
     impl BuiltInTransport {
-        /// Makes the transport.
+        /// Creates the transport.
         pub(crate) fn build(
             self,
             TransportSecurity { tls, insecure }: TransportSecurity,
         ) -> Arc<dyn Transport> {
-            // Both transports have these methods, and no common trait for them.
+            // Both transports have these methods, but share no trait for them.
             macro_rules! secured {
                 ($transport:expr) => {{
                     let transport = $transport;
@@ -76,9 +76,9 @@ mod built_in {
     }
 
     impl TransportSecurity {
-        /// Checks that the certificate is for the host of `me`, the advertised address. Without a certificate, checks
-        /// that all addresses are loopback ones, unless `insecure` allows others. Otherwise an address would fail only
-        /// when it is used.
+        /// Checks that the certificate is valid for the host of `me`, the advertised address. Without a certificate,
+        /// checks that all addresses are loopback addresses, unless `insecure` is set. Without this check, a bad
+        /// address would only fail on first use.
         pub(crate) fn check<'a>(
             &self,
             me: &'a Addr,

@@ -1,29 +1,29 @@
-//! What the receivers, workers and servers of a node do.
+//! Activity statistics of a node's receivers, workers and servers.
 
 use std::{sync::Arc, time::Duration};
 
 use super::{Inner, Node};
 use crate::{JobId, Namespace, ReceiverId, inbox::Inbox, metrics::CallCounts};
 
-/// A receiver, worker or server of a node, and what it does. Counts begin at 0 when it is opened.
+/// The activity of one receiver, worker or server. Its counters start at 0 when it is opened.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ReceiverActivity {
-    /// Its id in the membership view.
+    /// The receiver's id in the membership view.
     pub id: ReceiverId,
-    /// Its channel. That of a server is internal.
+    /// The name of the channel. For a server, this is an internal name.
     pub namespace: Namespace,
-    /// What it is.
+    /// The kind of receiver, with the statistics for that kind.
     pub kind: ActivityKind,
 }
 
-/// What a receiver is, with what it does.
+/// The kind of a receiver, with the statistics for that kind.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum ActivityKind {
     /// A plain receiver.
     Receiver {
-        /// How many messages it has taken. Less after a sending node has gone.
+        /// The number of messages taken. It decreases when a sending node goes away.
         taken: u64,
     },
     /// A worker.
@@ -32,48 +32,50 @@ pub enum ActivityKind {
     Server {
         /// The name of the service.
         service: String,
-        /// How many calls it can process at once.
+        /// The number of slots, which is the maximum number of concurrent calls.
         places: u64,
-        /// How many it processes now.
+        /// The number of calls in progress.
         running: u64,
-        /// All that it has handled.
+        /// The counters for all calls that the server has handled.
         calls: CallCounts,
     },
 }
 
-/// What a worker does.
+/// The activity of a worker.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct WorkerActivity {
-    /// How many jobs it may have at once.
+    /// The number of slots, which is the maximum number of jobs that the worker can hold at once.
     pub places: u64,
-    /// How many the application has now.
+    /// The number of jobs that the application is processing.
     pub running: u64,
-    /// The job that it has had for longest, and for how long. `None` for workers with more than 64 places.
+    /// The id and running time of the longest-running job. Always `None` for workers with more than 64 slots.
     pub oldest: Option<(JobId, Duration)>,
-    /// How many jobs it has done.
+    /// The number of completed jobs.
     pub done: u64,
-    /// How many attempts have failed.
+    /// The number of failed attempts.
     pub failed: u64,
-    /// How many have failed since the last job that it has done.
+    /// The number of failed attempts since the last completed job.
     pub failed_in_row: u64,
-    /// Why the last one of these has failed.
+    /// The reason for the most recent of those failures.
     pub last_failure: Option<Arc<str>>,
-    /// Why a recent job has not fitted its type.
+    /// The reason why a recent job could not be decoded as the worker's type.
     pub unreadable: Option<Arc<str>>,
 }
 
 impl Node {
-    /// What the receivers, workers and servers of this node do, without those of private channels and taps. Locks each of
-    /// them briefly.
+    /// Returns the activity of this node's receivers, workers and servers, excluding private channels and taps. Briefly
+    /// locks each of them.
     #[doc(hidden)]
     pub fn activity(&self) -> Vec<ReceiverActivity> {
         self.inner().activity()
     }
 
-    /// The receivers that hold up broadcasts of this node: the channel, the receiver, its node, and for how long it has
-    /// taken nothing since a broadcast first had to wait for it. A slow receiver is listed, too, with a short time. Locks
-    /// the router of each channel briefly.
+    /// Returns the receivers that are blocking this node's broadcasts.
+    ///
+    /// Each entry has the channel, the receiver, its node, and how long the receiver has taken no message since a
+    /// broadcast first had to wait for it. A receiver that is merely slow is also listed, with a short time. Briefly
+    /// locks the router of each channel.
     #[doc(hidden)]
     pub fn stalled_broadcasts(&self) -> Vec<(Namespace, ReceiverId, crate::NodeId, Duration)> {
         let mut stalled = Vec::new();
@@ -85,7 +87,7 @@ impl Node {
         stalled
     }
 
-    /// Waits until the node begins to close its channels, or has stopped. For tasks that must end with it.
+    /// Waits until the node starts closing its channels or has stopped. Intended for tasks that must end with the node.
     #[doc(hidden)]
     pub async fn closing(&self) {
         self.inner().closing.cancelled().await;

@@ -11,10 +11,10 @@ use crate::{
     router::{Choice, Pick},
 };
 
-/// The default number of calls that a server processes at the same time.
+/// The default number of calls that a server processes concurrently.
 const AT_ONCE: usize = 256;
 
-/// Opens a server when it is awaited. It can be set up before.
+/// Configures a [`Server`]. Created by [`Node::serve`]; await it to open the server.
 #[must_use = "a server is opened when this is awaited"]
 pub struct OpenServer<Req, F> {
     node: Node,
@@ -24,7 +24,7 @@ pub struct OpenServer<Req, F> {
     request: PhantomData<fn(Req)>,
 }
 
-/// Opens a client when it is awaited.
+/// Configures a [`Client`]. Created by [`Node::client`]; await it to open the client.
 #[must_use = "a client is opened when this is awaited"]
 pub struct OpenClient<Req, Resp> {
     node: Node,
@@ -46,13 +46,15 @@ impl<Req, Resp> fmt::Debug for OpenClient<Req, Resp> {
 }
 
 impl Node {
-    /// Opens a server when the result is awaited. It answers calls of this name with what `handler` returns, until the
-    /// [`Server`] is dropped.
+    /// Opens a request/reply server for the service `name`. Configure the returned [`OpenServer`], then await it.
     ///
-    /// `handler` is called for one request after another, and for those of one client in the order of the calls. The
-    /// futures that it returns run concurrently. Their output is the answer, even if it is an `Err`. A future is
-    /// dropped at its next await when its caller does not wait any more, unless the call runs
-    /// [to completion](crate::PendingCall::to_completion). A channel may have the same name.
+    /// The server answers each call with the output of `handler` until the [`Server`] is dropped. Service names are
+    /// separate from channel names, so a channel can have the same name.
+    ///
+    /// `handler` is invoked for one request at a time, and the requests of one client arrive in the order of its calls.
+    /// The futures that `handler` returns run concurrently. The output of a future is sent as the reply, even if it is
+    /// an `Err`. If the caller stops waiting, the future is cancelled at its next await point, unless the call was made
+    /// with [`to_completion`](crate::PendingCall::to_completion).
     ///
     /// ```
     /// # use dchan_core::{Node, OpenError};
@@ -63,11 +65,11 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// See [`OpenError`].
+    /// Returns an [`OpenError`] if the server cannot be opened.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future opens nothing.
+    /// If the future is dropped, no server is opened.
     pub fn serve<Req, F, Fut>(&self, name: &str, handler: F) -> OpenServer<Req, F>
     where
         Req: DeserializeOwned + Send + 'static,
@@ -78,7 +80,7 @@ impl Node {
         OpenServer { node, name, handler, at_once: AT_ONCE, request: PhantomData }
     }
 
-    /// Opens a client when the result is awaited. It calls the servers of this name.
+    /// Opens a request/reply client for the service `name`. Configure the returned [`OpenClient`], then await it.
     ///
     /// ```
     /// # use dchan_core::{Client, Node};
@@ -90,11 +92,11 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// See [`OpenError`].
+    /// Returns an [`OpenError`] if the client cannot be opened.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future opens nothing.
+    /// If the future is dropped, no client is opened.
     pub fn client<Req, Resp>(&self, name: &str) -> OpenClient<Req, Resp>
     where
         Req: Serialize + Send + 'static,
@@ -106,8 +108,10 @@ impl Node {
 }
 
 impl<Req, F> OpenServer<Req, F> {
-    /// Sets how many calls the server processes at the same time, from 1 to 100,000. Other numbers are replaced by the
-    /// nearest of these. The default is 256. Further calls wait at their callers for any server that has room.
+    /// Sets the server's concurrency: the maximum number of calls that it processes at the same time.
+    ///
+    /// The value is clamped to the range 1 to 100,000. The default is 256. Additional calls wait on the calling node
+    /// until any server has a free slot.
     pub fn at_once(mut self, calls: usize) -> Self {
         self.at_once = calls;
         self
@@ -115,8 +119,9 @@ impl<Req, F> OpenServer<Req, F> {
 }
 
 impl<Req, Resp> OpenClient<Req, Resp> {
-    /// Calls only servers on nodes with this [tag](Node::set_tags). Call it again for nodes that have all of several
-    /// tags.
+    /// Restricts the client to servers on nodes with the given [tag](Node::set_tags).
+    ///
+    /// Call this method repeatedly to require several tags.
     ///
     /// ```
     /// # use dchan_core::{Client, Node, OpenError, Pick};
@@ -126,14 +131,17 @@ impl<Req, Resp> OpenClient<Req, Resp> {
     /// # Ok(()) }
     /// ```
     ///
-    /// While no node with a server has the tag, calls fail with [`CallError::NoServer`](crate::CallError::NoServer).
-    /// [`call_all`](Client::call_all) asks those with the tag.
+    /// While no server runs on a node with the tag, calls fail with
+    /// [`CallError::NoServer`](crate::CallError::NoServer). The restriction also applies to
+    /// [`call_all`](Client::call_all).
     pub fn only(mut self, key: &str, value: &str) -> Self {
         self.choice.only(key, value);
         self
     }
 
-    /// Sets which server gets the next call, among those that have room. By default, that is the less busy of two.
+    /// Sets the load-balancing strategy, which chooses among the servers that have a free slot.
+    ///
+    /// By default, the client compares two servers and calls the less busy one.
     pub fn pick(mut self, pick: Pick) -> Self {
         self.choice.pick = Some(pick);
         self
@@ -149,7 +157,7 @@ where
     type Output = Result<Server, OpenError>;
     type IntoFuture = Opening<Server>;
 
-    /// Opens a worker for the requests, and starts to answer them.
+    /// Opens a worker for the requests, and starts answering them.
     fn into_future(self) -> Self::IntoFuture {
         self.node.inner().clone().opening(async move {
             let channel = service(&self.name)?;

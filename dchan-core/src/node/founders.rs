@@ -2,18 +2,22 @@ use super::Node;
 use crate::{Founder, FounderChange, MembershipError};
 
 impl Node {
-    /// Returns the founders of the cluster: the nodes that vote. A majority of them must run, so that channels can be opened.
+    /// Returns the founders (Raft voters) of the cluster.
+    ///
+    /// Opening a receiver, worker or server requires a quorum: a majority of the founders must be running.
     ///
     /// # Errors
     ///
-    /// The membership is one of your own that has no votes, or the node has stopped.
+    /// Returns an error if the node uses a custom membership that has no voters, or if the node has stopped.
     pub async fn founders(&self) -> Result<Vec<Founder>, MembershipError> {
         self.inner().membership.founders().await
     }
 
-    /// Changes who votes, while messages flow. Returns when that is done, and waits while there is no leader: limit the time.
+    /// Adds, removes or replaces a founder (Raft voter) without interrupting message traffic.
     ///
-    /// A cluster that was founded by one node gets three founders by two calls:
+    /// Returns when the change is complete. It waits for as long as the cluster has no leader, so apply a timeout.
+    ///
+    /// This example grows a cluster from one founder to three:
     ///
     /// ```no_run
     /// # async fn grow(node: &dchan_core::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -26,11 +30,12 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`MembershipError::FoundersNotChanged`] says what is in the way, such as a node that does not run.
+    /// Returns [`MembershipError::FoundersNotChanged`] with the reason if the change is not possible, for example
+    /// because a node is not running.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the change may be made or not. It does no harm to repeat it.
+    /// If the future is dropped, the change may or may not take effect. It is safe to repeat the call.
     pub async fn change_founders(&self, change: FounderChange) -> Result<(), MembershipError> {
         self.inner().membership.change_founders(change).await
     }

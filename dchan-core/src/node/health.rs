@@ -1,4 +1,4 @@
-//! The health of a node.
+//! Liveness and readiness of a node.
 
 use std::{fmt, sync::atomic::Ordering::Relaxed};
 
@@ -7,46 +7,47 @@ use tracing::{Level, error, info, warn};
 
 use super::{Inner, Node};
 
-/// The health of a node: see [`Node::health`].
+/// The liveness and readiness of a node. Returned by [`Node::health`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Health {
-    /// The node is running. If this is false, it stays so: restart the process.
+    /// Whether the node is running. Once this is `false`, the node does not recover, and you must restart the process.
     pub live: bool,
-    /// The node is part of its cluster, so that channels can be opened. Open channels keep working without that.
+    /// Whether the node is a member of its cluster and can open channels. Channels that are already open keep working
+    /// while the node is not ready.
     pub ready: bool,
-    /// Why the node is not live or not ready. Empty if it is both.
+    /// The reasons why the node is not live or not ready. Empty if the node is healthy.
     pub reasons: Vec<NotReady>,
 }
 
-/// Why a node is not ready, or not live.
+/// A reason why a node is not ready or not live.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub enum NotReady {
-    /// The node has stopped. Not live.
+    /// The node has stopped. It is not live.
     Stopped,
     /// The node is shutting down.
     Stopping,
-    /// A critical task has ended. Not live.
+    /// A critical task has ended. The node is not live.
     TaskEnded {
         /// The name of the task.
         task: &'static str,
     },
-    /// The membership has stopped. Not live.
+    /// The membership has stopped. The node is not live.
     MembershipStopped,
     /// The membership has a problem that an operator must solve.
     Fault {
         /// The description of the problem.
         what: String,
     },
-    /// The membership view does not contain this process: it was removed, or has not rejoined yet.
+    /// This process is not in the membership view, because it was removed or has not rejoined yet.
     NotListed,
-    /// No leader with a majority has answered lately.
+    /// No leader with a quorum has responded recently.
     NoQuorum,
 }
 
 impl NotReady {
-    /// Whether only a restart helps.
+    /// Returns whether the node can only recover through a restart.
     fn is_final(&self) -> bool {
         matches!(self, Self::Stopped | Self::TaskEnded { .. } | Self::MembershipStopped)
     }
@@ -81,8 +82,8 @@ impl fmt::Display for Health {
 }
 
 impl Health {
-    /// The health of a node that is not ready for these reasons. Without any, it is ready. It is live unless only a
-    /// restart helps.
+    /// Derives the health from a list of reasons. The node is ready if the list is empty, and live unless a reason
+    /// requires a restart.
     pub(super) fn of(reasons: Vec<NotReady>) -> Self {
         let live = !reasons.iter().any(NotReady::is_final);
         Self { live, ready: reasons.is_empty(), reasons }
@@ -98,8 +99,8 @@ impl Health {
         }
     }
 
-    /// The level to log the health at: `INFO` if the node is ready, or not ready only because it was asked to stop,
-    /// otherwise `WARN` if it is live, and `ERROR` if not.
+    /// Returns the log level: `INFO` if the node is ready or was asked to stop, otherwise `WARN` if it is live and
+    /// `ERROR` if it is not.
     fn level(&self) -> Level {
         let wanted = |reason| matches!(reason, &NotReady::Stopping | &NotReady::Stopped);
         match self.live {
@@ -111,16 +112,18 @@ impl Health {
 }
 
 impl Node {
-    /// Returns the health of the node, for liveness and readiness probes. This is cheap: it only reads the current
-    /// state. Changes are logged within about two seconds.
+    /// Returns the health of the node, for liveness and readiness probes.
+    ///
+    /// This method is cheap, because it only reads the current state. The node also logs each change of its health
+    /// within about two seconds.
     pub fn health(&self) -> Health {
         self.inner().health()
     }
 }
 
 impl Inner {
-    /// Checks the tasks, the membership and the view of the node, and returns all reasons why it is not ready. Reasons
-    /// that follow from a shutdown are left out.
+    /// Checks the node's tasks, membership and view, and returns all reasons why it is not ready. Reasons that are only
+    /// consequences of a shutdown are omitted.
     pub(super) fn health(&self) -> Health {
         if self.shared.stopping.is_cancelled() {
             return Health::of(vec![NotReady::Stopped]);

@@ -1,4 +1,4 @@
-//! Starting a node, and what its tasks share.
+//! Node startup, and the state that a node's tasks share.
 
 mod activity;
 mod call;
@@ -64,37 +64,37 @@ use reconcile::PendingReconcile;
 use shutdown::LeaveWhenDropped;
 use tags::ChangedTags;
 
-/// The length of the queues between the membership and the connections, in both directions.
+/// The capacity of the request queues between the membership and the connections, in each direction.
 const QUEUE: usize = 1024;
 
-/// A node of a cluster. Cloning is cheap.
+/// A handle to a running node, which is this process's member of the cluster. Cloning the handle is cheap.
 ///
-/// The node runs until [`shutdown`](Self::shutdown), or until the last clone and all of its senders and receivers are
-/// dropped. In the second case it stops abruptly: other nodes are not told.
+/// Call [`shutdown`](Self::shutdown) for a graceful shutdown. If you instead drop all clones of the node and all of its
+/// senders and receivers, the node stops abruptly without notifying other nodes.
 #[derive(Clone)]
 pub struct Node {
     guard: Arc<NodeGuard>,
 }
 
-/// The options of a new node.
+/// The options for [`Node::start`].
 #[derive(Debug)]
 pub struct NodeOptions {
-    /// The id of the node, which must stay the same while its data directory exists.
+    /// The id of the node. It must stay the same for as long as the node's data directory exists.
     pub id: NodeId,
-    /// The number of the node's current life.
+    /// The node's incarnation number, which distinguishes this run of the node from earlier ones.
     pub incarnation: Incarnation,
-    /// The address to listen on. Port 0 chooses a free port.
+    /// The address to listen on. With port 0, a free port is assigned.
     pub listen: Addr,
-    /// The address that other nodes use, if it differs from `listen`.
+    /// The address that other nodes use to reach this node, if it differs from `listen`.
     pub advertise: Option<Addr>,
-    /// Labels that other nodes can read.
+    /// The node's tags: key-value labels that other nodes can read.
     pub tags: OrdMap<String, String>,
-    /// The settings.
+    /// The node's limits, timeouts and other settings.
     pub config: Config,
 }
 
 impl NodeOptions {
-    /// Creates the options of a new node with a random id and default settings.
+    /// Creates options with a random node id and default settings.
     pub fn new(listen: Addr) -> Self {
         Self {
             id: NodeId(fastrand::u64(..)),
@@ -107,7 +107,7 @@ impl NodeOptions {
     }
 }
 
-/// Why a node did not start.
+/// The error returned when a node fails to start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -117,7 +117,7 @@ pub enum StartError {
     /// The tokio runtime lacks a feature that nodes need.
     #[error("the tokio runtime: {missing}")]
     Runtime {
-        /// What is missing, and how to enable it.
+        /// A description of the missing feature and how to enable it.
         missing: &'static str,
     },
     /// The node cannot listen on its address.
@@ -136,7 +136,7 @@ pub(crate) struct Inner {
     /// The view that routers were last updated to. Locked before `routers`.
     applied_view: Mutex<Arc<View>>,
     routers: Mutex<BTreeMap<(Namespace, Choice), Arc<Router>>>,
-    /// The ledger of removed routers. Changed while `routers` is locked.
+    /// The combined ledger of all removed routers. Only changed while `routers` is locked.
     retired: Mutex<Ledger>,
     /// Receivers whose registration has completed. If the membership view loses them, they are added again.
     registered: Mutex<BTreeSet<ReceiverId>>,
@@ -144,15 +144,15 @@ pub(crate) struct Inner {
     pending_reconcile: PendingReconcile,
     tags: ChangedTags,
     pub(crate) calls: Arc<Calls>,
-    /// They answer until they are dropped.
+    /// The servers of this node's internal services. They answer calls until they are dropped.
     node_services: Mutex<Vec<Server>>,
-    /// The clients for those of other nodes, until this one stops.
+    /// Cached clients for the internal services of other nodes, kept until this node stops.
     node_clients: Mutex<BTreeMap<ReceiverId, NodeClient>>,
     job_counts: JobCounters,
     field_matching: FieldMatching,
-    /// A shutdown has begun: workers finish their jobs first, and then the node is `closing`.
+    /// Whether a shutdown has begun. Workers finish their jobs first, and only then is `closing` cancelled.
     is_stopping: AtomicBool,
-    /// Cancelled when no more channels are opened and no more messages are accepted.
+    /// Cancelled when the node stops opening channels and accepting messages.
     closing: CancellationToken,
 }
 
@@ -164,15 +164,16 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    /// Starts a node. Returns once it is part of the cluster.
+    /// Starts a node, and returns it once it is a member of the cluster.
     ///
     /// # Errors
     ///
-    /// See [`StartError`]. No task is left running.
+    /// Returns a [`StartError`] if the configuration or the runtime is unsuitable, or if the node cannot listen or join
+    /// the cluster. No task keeps running after an error.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops all tasks that were started.
+    /// Dropping the future stops all tasks that it has started.
     pub async fn start(
         options: NodeOptions,
         transport: Arc<dyn Transport>,
@@ -181,8 +182,8 @@ impl Node {
         Self::start_boxed(options, transport, membership).await
     }
 
-    /// Does what [`start`](Self::start) describes. As a plain function that returns a box, it is compiled once, with
-    /// this crate. An async function is compiled in every program that awaits it, with all that it calls: here most of
+    /// Boxes the future of [`start`](Self::start), so that it is compiled only once, in this crate. An async function
+    /// would be compiled again in every program that awaits it, along with everything it calls, which here is most of
     /// the node.
     fn start_boxed(
         options: NodeOptions,
@@ -192,7 +193,7 @@ impl Node {
         Box::pin(Self::start_here(options, transport, membership))
     }
 
-    /// Does what [`start`](Self::start) describes. Only [`start_boxed`](Self::start_boxed) calls it.
+    /// Implements [`start`](Self::start). Only [`start_boxed`](Self::start_boxed) calls it.
     async fn start_here(
         options: NodeOptions,
         transport: Arc<dyn Transport>,
@@ -244,44 +245,45 @@ impl Node {
         Ok(node)
     }
 
-    /// The state that all clones of the node share.
+    /// Returns the state that all clones of the node share.
     pub(crate) fn inner(&self) -> &Arc<Inner> {
         self.guard.inner()
     }
 
-    /// The same node, for what lives in it: this handle does not keep it running.
+    /// Returns a handle that does not keep the node running, for components that the node itself owns.
     #[doc(hidden)]
     pub fn that_lets_stop(&self) -> Self {
         Self { guard: Arc::new(NodeGuard::that_lets_stop(self.inner().clone())) }
     }
 
-    /// The id of the node.
+    /// Returns the id of the node.
     pub fn id(&self) -> NodeId {
         self.inner().shared.me.id
     }
 
-    /// The name of the cluster: see [`Config::cluster_name`](crate::Config::cluster_name).
+    /// Returns the name of the cluster. See [`Config::cluster_name`](crate::Config::cluster_name).
     pub fn cluster_name(&self) -> &str {
         &self.inner().shared.config.cluster_name
     }
 
-    /// The address at which other nodes can reach this one.
+    /// Returns the advertised address, which other nodes use to reach this node.
     pub fn addr(&self) -> &Addr {
         &self.inner().shared.me.addr
     }
 
-    /// The membership view: all nodes and receivers that this node knows.
+    /// Returns a watch receiver for the membership view, which is this node's cached list of all nodes and receivers.
     pub fn view(&self) -> watch::Receiver<Arc<View>> {
         self.inner().shared.view.clone()
     }
 
-    /// The state of the connections to other nodes.
+    /// Returns a watch receiver for the state of the connections to other nodes.
     pub fn links(&self) -> watch::Receiver<Links> {
         self.inner().shared.links.subscribe()
     }
 
-    /// Returns the outcomes of the messages that this node has accepted for a channel. Once its last sender is dropped
-    /// and everything is settled, they begin again at zero.
+    /// Returns the outcome counters for the messages that this node has accepted for a channel.
+    ///
+    /// The counters reset to zero once the channel's last sender on this node is dropped and all messages are settled.
     pub fn ledger(&self, namespace: &str) -> Ledger {
         let Ok(name) = Namespace::new(namespace) else { return Ledger::default() };
         let mut sum = Ledger::default();
@@ -289,14 +291,15 @@ impl Node {
         sum
     }
 
-    /// The number of running tasks, for tests and metrics. Those of the membership and the transport are not counted.
+    /// Returns the number of tasks that the node is running, for tests and metrics. Tasks of the membership and the
+    /// transport are not counted.
     pub fn tasks(&self) -> usize {
         self.inner().shared.tasks.len()
     }
 }
 
 impl Inner {
-    /// A node without channels. The caller starts its tasks.
+    /// Creates the state of a node without channels. The caller starts its tasks.
     fn new(shared: Arc<Shared>, membership: Arc<dyn Membership>) -> Arc<Self> {
         let peers = Peers::new(shared.clone());
         Arc::new(Self {
@@ -320,23 +323,22 @@ impl Inner {
         })
     }
 
-    /// Whether the node accepts no messages and opens no channels any more. `false` also at the beginning of a
-    /// shutdown, while workers finish their jobs.
+    /// Returns whether the node has stopped accepting messages and opening channels. This is still `false` in the first
+    /// phase of a shutdown, while workers finish their jobs.
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.is_cancelled()
     }
 
-    /// The inboxes of all receivers and workers in this process, including those for private channels and for answers
-    /// to calls.
+    /// Returns the inboxes of all receivers and workers on this node, including those for private channels and replies.
     fn inboxes(&self) -> Vec<Arc<Inbox>> {
         self.shared.inboxes.lock().values().cloned().collect()
     }
 
-    /// The outcomes of all messages that this node has accepted, without those of calls and private channels.
+    /// Returns the outcomes of all messages that this node has accepted, excluding calls and private channels.
     fn total_ledger(&self) -> Ledger {
         let routers = self.routers.lock();
         let mut sum = *self.retired.lock();
-        // What becomes of the jobs of queues is in their files.
+        // Durable queues record the outcomes of their jobs in their own files.
         let counted = routers
             .values()
             .filter(|router| !router.namespace.is_internal() && !router.choice.for_queue);
@@ -344,7 +346,7 @@ impl Inner {
         sum
     }
 
-    /// Counts one sender of the router less. After the last one, the router is removed once everything is settled.
+    /// Decrements the router's count of senders. At zero, the router is removed once all messages are settled.
     fn release(self: &Arc<Self>, router: &Arc<Router>) {
         if router.release() && !self.is_closing() {
             let (inner, router) = (self.clone(), router.clone());
@@ -352,7 +354,7 @@ impl Inner {
         }
     }
 
-    /// The routers of a channel: one for each way to choose receivers.
+    /// Returns the routers of a channel, one for each way of choosing receivers.
     fn routers_of(&self, namespace: &Namespace) -> Vec<Arc<Router>> {
         let routers = self.routers.lock();
         let from = (namespace.clone(), Choice::default());
@@ -360,12 +362,12 @@ impl Inner {
         all.map(|(_, router)| router.clone()).collect()
     }
 
-    /// The routers of all channels that have senders here or messages in flight, without those for answers to calls.
+    /// Returns the routers of all channels with local senders or messages in flight, excluding the routers for replies.
     fn all_routers(&self) -> Vec<Arc<Router>> {
         self.routers.lock().values().cloned().collect()
     }
 
-    /// The routers of all channels that have senders here or messages in flight, and those for answers to calls.
+    /// Returns the routers of all channels with local senders or messages in flight, including the routers for replies.
     fn routers_with_answers(&self) -> Vec<Arc<Router>> {
         [self.all_routers(), self.calls.routers()].concat()
     }

@@ -18,8 +18,10 @@ use crate::{
 pub(super) type Opening<T> = Pin<Box<dyn Future<Output = Result<T, OpenError>> + Send>>;
 
 impl Node {
-    /// Opens a private channel, which no other node can find: its sender is a field of a message, as any other, and may
-    /// be cloned and passed on. The process that gets it sends straight to this one.
+    /// Creates a private channel, which has no name that other nodes could look up.
+    ///
+    /// To share the channel, send its [`Sender`] inside a message, like any other field. The sender can be cloned and
+    /// forwarded, and every process that receives it sends directly to this process.
     ///
     /// ```
     /// # use dchan_core::{Client, Node, Sender};
@@ -33,10 +35,12 @@ impl Node {
     /// # Ok(()) }
     /// ```
     ///
-    /// [`recv`](Receiver::recv) returns `None` after the last sender, wherever that was. If a process with a sender is
-    /// lost, [`RecvError::SenderLost`](crate::RecvError::SenderLost) says so before. When the receiver is dropped,
-    /// sending fails and [`closed`](Sender::closed) returns. [`item_within`](Receiver::item_within) limits how long
-    /// each message may take, and [`skip_unreadable`](Receiver::skip_unreadable) leaves out messages of another type.
+    /// [`recv`](Receiver::recv) returns `None` after the last sender in any process has been dropped. If a process that
+    /// holds a sender is lost, `recv` first returns [`RecvError::SenderLost`](crate::RecvError::SenderLost). When the
+    /// receiver is dropped, sends fail and [`closed`](Sender::closed) completes.
+    ///
+    /// Use [`item_within`](Receiver::item_within) to set a timeout for each message, and
+    /// [`skip_unreadable`](Receiver::skip_unreadable) to skip messages of an incompatible type.
     pub fn channel<T>(&self) -> (Sender<T>, Receiver<T>)
     where
         T: Serialize + DeserializeOwned + Send + 'static,
@@ -52,7 +56,7 @@ impl Node {
 }
 
 impl Inner {
-    /// Makes a future that opens a channel, and that any executor may poll.
+    /// Wraps a future that opens a channel so that any executor can poll it.
     pub(super) fn opening<T: 'static>(
         &self,
         opens: impl Future<Output = Result<T, OpenError>> + Send + 'static,

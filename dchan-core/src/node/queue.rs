@@ -1,4 +1,4 @@
-//! Sending the jobs of durable queues, and finding out what has become of them.
+//! Sends the jobs of durable queues to workers, and reports their outcomes.
 
 mod find;
 #[cfg(test)]
@@ -23,15 +23,15 @@ use crate::{
     router::{Choice, Router},
 };
 
-/// What the metrics say of the queues of a node.
+/// The sources of the metrics for a node's queues.
 #[derive(Default)]
 pub(super) struct JobCounters {
-    /// Count the jobs of each queue when they are asked.
+    /// One callback per queue, which counts its jobs on demand.
     counters: Mutex<BTreeMap<Namespace, JobCounter>>,
     faults: Mutex<BTreeMap<Namespace, String>>,
 }
 
-/// `None` if the queue is closed.
+/// Counts the jobs of a queue. Returns `None` if the queue is closed.
 type JobCounter = Box<dyn Fn() -> Option<JobCounts> + Send + Sync>;
 
 impl JobCounters {
@@ -45,69 +45,71 @@ impl JobCounters {
     }
 }
 
-/// Sends the jobs of a queue, which keeps them until they are done.
+/// Sends jobs to workers on behalf of a durable queue, which stores them until they are done.
 ///
-/// They go to the workers of a channel, and not to its plain receivers. It does not keep its node running.
+/// Jobs go only to the workers of the channel, never to its plain receivers. A `QueueSender` does not keep its node
+/// running.
 pub struct QueueSender {
     router: Arc<Router>,
     host: NodeGuard,
     outcomes: Arc<Outcomes>,
 }
 
-/// A job that a queue has [lent](QueueSender::lend) to a worker. If that worker is lost, it can report the job as done for as
-/// long as this is kept.
+/// A job that a queue has [lent](QueueSender::lend) to a worker. As long as this value exists, a worker that was
+/// considered lost can still report the job as done.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct LentJob(Arc<ReceiptCell>);
 
 impl LentJob {
-    /// Whether the job has had its final outcome.
+    /// Returns whether the job has a final outcome.
     pub fn is_settled(&self) -> bool {
         self.0.outcome().is_some()
     }
 }
 
-/// A job of a queue.
+/// A job that a durable queue sends to a worker.
 #[derive(Clone, Debug)]
 pub struct QueuedJob {
-    /// Its id, which workers see.
+    /// The id of the job, which is visible to workers.
     pub id: JobId,
-    /// How many attempts there were.
+    /// The number of previous attempts.
     pub attempts: u32,
-    /// Its headers.
+    /// The headers of the job.
     pub headers: Headers,
-    /// Its content.
+    /// The payload of the job.
     pub message: StoredMessage,
 }
 
-/// What has become of a job of a queue.
+/// The outcome of sending a queued job to a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobOutcome {
-    /// A worker has done it.
+    /// A worker completed the job.
     Done,
-    /// The attempt has failed.
+    /// The attempt failed.
     Failed {
-        /// Why.
+        /// The reason for the failure.
         reason: String,
-        /// The time after which the worker wants to have the next attempt.
+        /// The delay that the worker requested before the next attempt.
         retry_in: Option<Duration>,
     },
-    /// The worker says that no attempt will succeed.
+    /// The worker refused the job, because no attempt can succeed.
     Refused {
-        /// Why.
+        /// The reason for the refusal.
         reason: String,
     },
-    /// The worker was lost, and another one gets the job. This is not the end: another outcome will follow.
+    /// The worker was lost, and the job is redelivered to another worker. This outcome is not final: another one
+    /// follows.
     Lost,
-    /// No worker can read it, or has room for one so large.
+    /// No worker can decode the job or accept a job of its size.
     Unreadable,
-    /// No worker has begun it, and none will.
+    /// No worker started the job, and it was returned to the queue.
     Returned,
-    /// The node has stopped. A worker may have the job.
+    /// The node has stopped. A worker may still have the job.
     Unknown,
 }
 
-/// Outcomes that the queue has not taken yet. There are as many as workers have jobs of it.
+/// Outcomes that the queue has not collected yet. Their number is bounded by the number of its jobs that workers hold.
 #[derive(Default)]
 struct Outcomes {
     waiting: Mutex<VecDeque<(JobId, JobOutcome)>>,
@@ -121,7 +123,7 @@ impl Outcomes {
     }
 }
 
-/// Learns what becomes of one job.
+/// Observes the outcome of one job.
 struct Watched {
     id: JobId,
     failure: Mutex<Option<JobOutcome>>,
@@ -160,18 +162,20 @@ impl Passed for Watched {
 }
 
 impl Node {
-    /// Opens the sender of a queue. Its jobs go to the workers of the channel `name`, also to those that are opened later.
-    /// There should be one for each name.
+    /// Opens the sender that a durable queue uses to dispatch its jobs.
+    ///
+    /// The jobs go to the workers of the channel `name`, including workers that open later. Open only one such sender
+    /// per name.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`].
+    /// Returns an [`OpenError`] if the sender cannot be opened.
     pub fn queue_sender(&self, name: &str) -> Result<QueueSender, OpenError> {
         self.open_queue_sender(name, Choice::for_queue())
     }
 
-    /// As [`queue_sender`](Self::queue_sender), for a queue that keeps each job which no worker has. A job that a worker
-    /// returns or loses goes to no other one before the queue [lends](QueueSender::lend) it again.
+    /// Like [`queue_sender`](Self::queue_sender), but the queue takes back every job that no worker holds. A job that a
+    /// worker returns or loses is not redelivered until the queue [lends](QueueSender::lend) it again.
     #[doc(hidden)]
     pub fn queue_lender(&self, name: &str) -> Result<QueueSender, OpenError> {
         self.open_queue_sender(name, Choice::for_lender())
@@ -183,8 +187,9 @@ impl Node {
         Ok(QueueSender { router, host, outcomes: Arc::default() })
     }
 
-    /// Adds the jobs of a queue to the [metrics](Self::metrics). `count` is called for these each time, and returns `None`
-    /// once the queue is closed.
+    /// Adds the job counts of a queue to the node's [metrics](Self::metrics).
+    ///
+    /// `count` is called each time the metrics are collected, and must return `None` once the queue is closed.
     pub fn count_jobs(
         &self,
         queue: Namespace,
@@ -193,7 +198,7 @@ impl Node {
         self.inner().job_counts.counters.lock().insert(queue, Box::new(count));
     }
 
-    /// Sets or clears the [fault](crate::Metrics::queue_faults) of a queue. Returns whether that has changed it.
+    /// Sets or clears the [fault](crate::Metrics::queue_faults) of a queue. Returns whether the fault changed.
     #[doc(hidden)]
     pub fn set_queue_fault(&self, queue: &Namespace, fault: Option<String>) -> bool {
         let mut faults = self.inner().job_counts.faults.lock();
@@ -205,16 +210,16 @@ impl Node {
 }
 
 impl QueueSender {
-    /// Waits until a worker has room for a job. `false`: the node has stopped.
+    /// Waits until a worker has a free slot. Returns `false` if the node has stopped.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn has_room(&self) -> bool {
         self.router.reserve_in_line().await.is_some()
     }
 
-    /// Whether a worker has room for a job now.
+    /// Returns whether a worker has a free slot right now.
     pub fn has_room_now(&self) -> bool {
         self.router.reserve().is_ok()
     }
@@ -223,24 +228,28 @@ impl QueueSender {
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn closed(&self) {
         self.router.closed().await;
     }
 
-    /// Sends a job. If no worker has room, it waits in this process: call [`has_room`](Self::has_room) before.
+    /// Sends a job. If no worker has a free slot, the job is buffered in this process, so call
+    /// [`has_room`](Self::has_room) first.
     pub fn send(&self, job: QueuedJob) {
         self.lend(job, None, None);
     }
 
-    /// As [`has_room`](Self::has_room), but the worker's place is kept from other nodes until the result is dropped.
+    /// Like [`has_room`](Self::has_room), but reserves the worker's slot against other nodes until the result is
+    /// dropped.
     #[doc(hidden)]
     pub async fn keep_place(&self) -> Option<impl Send + '_> {
         self.router.keep_place().await
     }
 
-    /// As [`send`](Self::send). `stamp` tells the job from earlier and later ones with its id. `lost`: what this has
-    /// returned for an earlier attempt whose worker was lost, so that only the first `done` counts.
+    /// Like [`send`](Self::send), but returns a handle to the job.
+    ///
+    /// `stamp` distinguishes the job from earlier and later jobs with the same id. `lost` is the handle from an earlier
+    /// attempt whose worker was lost; passing it ensures that only the first `done` counts.
     #[doc(hidden)]
     pub fn lend(&self, job: QueuedJob, stamp: Option<u64>, lost: Option<LentJob>) -> LentJob {
         let QueuedJob { id, attempts, headers, message } = job;
@@ -262,31 +271,31 @@ impl QueueSender {
         lent
     }
 
-    /// Takes back the jobs that wait in this process for a worker. Their outcome is `Unreadable` if some worker has failed
-    /// to read them, and otherwise `Returned`.
+    /// Takes back the jobs that are waiting in this process for a worker. The outcome of each is `Unreadable` if a
+    /// worker failed to decode it, and `Returned` otherwise.
     #[doc(hidden)]
     pub fn recall(&self) {
         self.router.recall();
     }
 
-    /// Whether the node has stopped, or stops.
+    /// Returns whether the node is stopping or has stopped.
     #[doc(hidden)]
     pub fn is_closed(&self) -> bool {
         self.router.is_closed()
     }
 
-    /// Waits for outcomes, and moves all that there are to `into`.
+    /// Waits until at least one outcome is available, then moves all available outcomes to `into`.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn outcomes(&self, into: &mut Vec<(JobId, JobOutcome)>) {
         while !self.take_outcomes(into) {
             self.outcomes.added.notified().await;
         }
     }
 
-    /// Moves all outcomes that there are to `into`. Returns whether there were some.
+    /// Moves all available outcomes to `into` without waiting. Returns whether there were any.
     pub fn take_outcomes(&self, into: &mut Vec<(JobId, JobOutcome)>) -> bool {
         let mut waiting = self.outcomes.waiting.lock();
         let has_some = !waiting.is_empty();
@@ -294,7 +303,7 @@ impl QueueSender {
         has_some
     }
 
-    /// The most bytes that a job may have, with the schema of its type.
+    /// Returns the maximum size of a job in bytes, including the schema of its type.
     pub fn max_message(&self) -> u64 {
         self.router.max_message
     }

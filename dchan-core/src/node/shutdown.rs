@@ -1,4 +1,4 @@
-//! Shutting a node down.
+//! Graceful and abrupt shutdown of a node.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -12,41 +12,49 @@ use tracing::{info, warn};
 use super::{Inner, Node};
 use crate::{CallContext, Ledger, MembershipError, timers::in_runtime};
 
-/// The default time limit of a shutdown.
+/// The default timeout of a graceful shutdown.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// About 34 years. Longer durations would overflow an `Instant`.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 
-/// What failed during a shutdown. The node has stopped in any case, and no task is left.
+/// The error returned when a graceful shutdown was incomplete. The node has still stopped, and none of its tasks
+/// remain.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ShutdownError {
-    /// Some messages that this node had accepted were not taken, or may not have been.
+    /// Some messages that this node had accepted were dropped or have an unknown outcome.
     #[error("{unknown} messages may have been taken or not, and {dropped} were dropped")]
     Astray {
-        /// Messages whose receiver did not answer in time. They may have been taken or not.
+        /// The number of messages whose receiver did not respond in time. They may or may not have been taken.
         unknown: u64,
-        /// Messages without a receiver.
+        /// The number of messages that were dropped because they had no receiver.
         dropped: u64,
     },
-    /// The node is still in the membership view. The other nodes will remove it when they miss it.
+    /// The node could not remove itself from the membership view. The other nodes remove it once they detect that it is
+    /// gone.
     #[error("the node could not leave the cluster in time")]
     Membership(#[source] MembershipError),
 }
 
 impl Node {
-    /// Shuts the node down within 10 s. Receivers return messages that are not taken, accepted messages are delivered,
-    /// the node leaves the membership view, closes its connections, and ends all of its tasks. Senders and receivers
-    /// that still exist return errors from now on.
+    /// Shuts the node down gracefully, within 10 s.
     ///
-    /// It waits for jobs and handlers that have begun, for most of that time. A task that holds a [`Job`](crate::Job)
-    /// settles it before it calls this. If a handler of this node calls this, the others are waited for. It ends with
-    /// the node, without an answer and before this returns: one that has to answer spawns a task for the shutdown.
+    /// Receivers return the messages that the application has not taken, and senders deliver the messages that they
+    /// have accepted. The node then leaves the membership view, closes its connections and ends all of its tasks. Any
+    /// remaining senders and receivers return errors from then on.
+    ///
+    /// The node waits for running jobs and handlers for up to 80% of the timeout. A task that holds a
+    /// [`Job`](crate::Job) should therefore settle it before calling this method.
+    ///
+    /// If one of this node's handlers calls this method, the node waits only for the other handlers. The calling
+    /// handler is cancelled with the node before this method returns, and sends no reply. A handler that must reply
+    /// should spawn a task for the shutdown.
     ///
     /// # Errors
     ///
-    /// See [`ShutdownError`].
+    /// Returns a [`ShutdownError`] if accepted messages were dropped or have an unknown outcome, or if the node could
+    /// not leave the cluster in time. The node has stopped in either case.
     ///
     /// # Cancel safety
     ///
@@ -55,11 +63,11 @@ impl Node {
         self.shutdown_within(DEADLINE).await
     }
 
-    /// As [`shutdown`](Self::shutdown), with another time limit.
+    /// Shuts the node down gracefully like [`shutdown`](Self::shutdown), but within `time` instead of 10 s.
     ///
     /// # Errors
     ///
-    /// See [`ShutdownError`].
+    /// Returns the same errors as [`shutdown`](Self::shutdown).
     ///
     /// # Cancel safety
     ///
@@ -68,18 +76,17 @@ impl Node {
         self.shutdown_boxed(time).await
     }
 
-    /// Does what [`shutdown_within`](Self::shutdown_within) describes. It is compiled with this crate, as
+    /// Boxes the future of [`shutdown_within`](Self::shutdown_within), so that it is compiled only in this crate. See
     /// [`start_boxed`](Self::start_boxed).
     fn shutdown_boxed(self, time: Duration) -> BoxFuture<'static, Result<(), ShutdownError>> {
         let runtime = self.inner().shared.runtime.clone();
         Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_here(time))))
     }
 
-    /// Does what [`shutdown_within`](Self::shutdown_within) describes. Only [`shutdown_boxed`](Self::shutdown_boxed)
-    /// calls it.
+    /// Implements [`shutdown_within`](Self::shutdown_within). Only [`shutdown_boxed`](Self::shutdown_boxed) calls it.
     async fn shutdown_here(self, time: Duration) -> Result<(), ShutdownError> {
         let inner = self.inner().clone();
-        // This may be a handler of the node: to wait for its end would take all the time.
+        // The caller may be one of this node's handlers. Waiting for it to finish would use up the whole timeout.
         let call = CallContext::current();
         if let Some(server) = call.and_then(|call| inner.shared.inbox(&call.server())) {
             server.with(|core| core.stop_within_job());
@@ -90,8 +97,9 @@ impl Node {
         let _abort = Abort(inner.clone());
         let time = time.min(FOREVER);
         let now = Instant::now();
-        // The last three twentieths are for leaving the membership view and for closing connections. A job that takes
-        // too long leaves some time for the messages that were accepted, and goes back to its sender as begun.
+        // Jobs get 80% of the time, so that a slow job leaves some time for settling accepted messages. Such a job is
+        // returned to its sender and counts as started. The last 15% is for leaving the membership view and closing
+        // connections.
         let [finished_by, settled_by, left_by] =
             [16, 17, 18].map(|twentieths| now + time / 20 * twentieths);
         let _late = timeout_at(finished_by, inner.finish_work()).await;
@@ -116,15 +124,15 @@ impl Node {
         left_list.map_err(ShutdownError::Membership)
     }
 
-    /// Stops the node abruptly, as if its last clone, sender and receiver had been dropped: for the test clusters of
-    /// the facade.
+    /// Stops the node abruptly, as if its last clone, sender and receiver had been dropped. Used by the test clusters
+    /// of the `dchan` crate.
     #[doc(hidden)]
     pub fn abort(&self) {
         self.inner().abort();
     }
 }
 
-/// Stops the node abruptly when it is dropped, at the end of a shutdown or before.
+/// Stops the node abruptly when dropped, which happens when a shutdown completes or is cancelled.
 struct Abort(Arc<Inner>);
 
 impl Drop for Abort {
@@ -133,13 +141,15 @@ impl Drop for Abort {
     }
 }
 
-/// Stops the membership if the node's start or shutdown is cancelled. `None`: it has started or stopped as it should.
+/// Stops the membership if the node's startup or shutdown is cancelled. Set to `None` once the membership has started
+/// or stopped normally.
 pub(super) struct LeaveWhenDropped(pub(super) Option<Arc<Inner>>);
 
 impl Drop for LeaveWhenDropped {
     fn drop(&mut self) {
         if let Some(inner) = self.0.take() {
-            // Clones of the node may keep the membership. It would go on, and lock the data directory.
+            // Clones of the node can keep the membership alive. It would keep running and keep the data directory
+            // locked.
             let membership = inner.membership.clone();
             inner.shared.spawn_untracked(async move {
                 let _in_view = membership.leave(Duration::ZERO).await;
@@ -149,8 +159,8 @@ impl Drop for LeaveWhenDropped {
 }
 
 impl Inner {
-    /// Closes all senders, and makes all receivers return the messages that are not taken. Returns the ledger of the
-    /// node as it was before that.
+    /// Closes all senders, and makes all receivers return their untaken messages. Returns the node's ledger from before
+    /// the messages were returned.
     fn close_channels(&self) -> Ledger {
         self.close();
         let before = self.total_ledger();
@@ -160,16 +170,16 @@ impl Inner {
         before
     }
 
-    /// Leaves the jobs of queues, which are on disk, to the workers that have them. Nobody waits for their outcome.
+    /// Stops waiting for the outcomes of jobs from durable queues. The jobs are on disk, and stay with the workers that
+    /// hold them.
     fn leave_queued_jobs(&self) {
         let queues = self.all_routers().into_iter().filter(|router| router.choice.for_queue);
         queues.for_each(|router| router.leave_jobs());
     }
 
-    /// Closes all senders, and ends the calls that wait for an answer. No channel can be opened from now on.
+    /// Closes all senders, and ends the calls that are waiting for a reply. No channel can be opened afterwards.
     fn close(&self) {
-        // Channels are opened under one of these locks. So a new channel either sees the flag, or is closed by what
-        // follows.
+        // Channels are opened under one of these locks, so a new channel either sees the flag or is closed below.
         let routers = self.routers.lock();
         let inboxes = self.shared.inboxes.lock();
         routers.values().for_each(|router| router.close());
@@ -177,16 +187,16 @@ impl Inner {
         self.closing.cancel();
         drop((routers, inboxes));
         drop(kept);
-        // They have the node.
+        // The clients hold references to the node.
         let clients = std::mem::take(&mut *self.node_clients.lock());
         drop(clients);
     }
 
-    /// Waits until all accepted messages are settled. Drops those without a receiver, and gives up those that lost
-    /// processes have. Adds to `missable` how many copies it has given up that their receivers may miss.
+    /// Waits until all accepted messages are settled. Drops messages that have no receiver, and gives up messages held
+    /// by lost processes. Adds the number of abandoned broadcast copies for `may_miss` receivers to `missable`.
     async fn settle_all(&self, missable: &mut u64) {
         let settling = async {
-            // Again, as a message that fails becomes a dead letter of another channel.
+            // Repeat, because a failed message becomes a dead letter on another channel.
             while self.has_in_flight() {
                 for router in self.routers_with_answers() {
                     router.drain_or_drop().await;
@@ -200,8 +210,8 @@ impl Inner {
         }
     }
 
-    /// Gives receivers that may miss broadcasts `times.suspect` to take their copies, and then stops waiting for them. Adds
-    /// to `unknown` how many of these the ledger of the node counts as unknown. Never returns.
+    /// Gives `may_miss` receivers `times.suspect` to take their broadcast copies, then stops waiting for them. Adds the
+    /// number of copies that the node's ledger counts as unknown to `unknown`. Never returns.
     async fn give_up_missable(&self, unknown: &mut u64) {
         loop {
             sleep(self.shared.config.times.suspect).await;
@@ -214,10 +224,10 @@ impl Inner {
         }
     }
 
-    /// Gives up the lanes to processes that are lost, now and later. Never returns.
+    /// Gives up the lanes to lost processes, including processes that are lost later. Never returns.
     async fn give_up_lost(&self) {
         loop {
-            // Before the search, so that no notification is missed.
+            // Subscribe before checking the peers, so that no notification is missed.
             let lost = self.shared.process_lost.notified();
             let peers = self.peers.all();
             peers.iter().filter(|peer| peer.is_lost()).for_each(|peer| peer.give_up());
@@ -225,12 +235,12 @@ impl Inner {
         }
     }
 
-    /// Whether any accepted message is not settled.
+    /// Returns whether any accepted message is still unsettled.
     fn has_in_flight(&self) -> bool {
         self.routers_with_answers().iter().any(|router| router.ledger().in_flight > 0)
     }
 
-    /// Gives up all lanes if accepted messages are still not settled. Whether those were taken is unknown.
+    /// Gives up all lanes if any accepted message is still unsettled. The outcome of those messages is unknown.
     fn give_up_rest(&self) {
         for router in self.routers_with_answers() {
             let ledger = router.ledger();
@@ -260,8 +270,8 @@ impl Inner {
         join_all(peers.iter().map(|peer| peer.lanes_ended())).await;
     }
 
-    /// Tells all peers that this node stops, and waits until their connections have ended, but not longer than `time`.
-    /// Does not wait for peers that are presumed gone.
+    /// Notifies all peers that this node is stopping, and waits up to `time` for their connections to close. Does not
+    /// wait for peers that are presumed gone.
     async fn disconnect_peers(&self, time: Duration) {
         let deadline = Instant::now() + time;
         let mut peers = self.peers.all();
@@ -281,7 +291,7 @@ impl Inner {
         for inbox in self.inboxes() {
             inbox.hand_back_all();
         }
-        // No task is left that could settle messages, so waiting senders must be told now.
+        // No task remains that could settle messages, so waiting senders must be notified now.
         self.give_up_all();
         self.shared.tasks.close();
     }

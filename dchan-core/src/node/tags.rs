@@ -1,4 +1,4 @@
-//! The tags of a node, which its program can change while it runs.
+//! Node tags, which the application can change at run time.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,31 +9,31 @@ use parking_lot::Mutex;
 use super::{Inner, Node};
 use crate::{Change, NodeEntry, NodeId, View, timers::in_runtime};
 
-/// What the tags begin with that nodes set themselves.
+/// The key prefix that is reserved for tags that nodes set themselves.
 const RESERVED: &str = "dchan.";
 
-/// The most bytes of a key.
+/// The maximum length of a key in bytes.
 const MAX_KEY: usize = 255;
 
-/// The most bytes of all tags of a node, keys and values together. Each node of the cluster has them in memory.
+/// The maximum total size of a node's tag keys and values in bytes. Every node in the cluster keeps them in memory.
 const MAX_ALL: usize = 16 << 10;
 
-/// Why the tags of a node were not changed. None of them was.
+/// The error returned when a node's tags cannot be changed. None of the requested changes was applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TagError {
     /// The key of a tag is not valid.
     #[error("the key of tag {key:?} {fault}")]
     Key {
-        /// The key.
+        /// The invalid key.
         key: String,
-        /// What is wrong with it, and what was expected.
+        /// A description of the problem and of what was expected.
         fault: &'static str,
     },
-    /// The node would have too many tags, or too long ones.
+    /// The node's tags would exceed the total size limit.
     #[error("the tags of the node would have {len} bytes: expected at most {max}")]
     TooLarge {
-        /// The length of all keys and values in bytes.
+        /// The total length of all keys and values in bytes.
         len: usize,
         /// The limit in bytes.
         max: usize,
@@ -43,14 +43,14 @@ pub enum TagError {
     NodeStopped,
 }
 
-/// The tags that were changed since the node has started, with their latest values. `None`: it was removed.
+/// The latest value of each tag that has changed since the node started. `None` means that the tag was removed.
 ///
-/// Only these are compared with the membership view: a membership may have tags of its own.
+/// Only these tags are compared with the membership view, because a membership can add tags of its own.
 #[derive(Debug, Default)]
 pub(super) struct ChangedTags(Mutex<BTreeMap<String, Option<String>>>);
 
 impl ChangedTags {
-    /// Adds changes, unless the node would then have too many tags.
+    /// Records changes, unless the node's tags would then exceed the size limit.
     fn extend(
         &self,
         entry: Option<&NodeEntry>,
@@ -68,7 +68,7 @@ impl ChangedTags {
         Ok(())
     }
 
-    /// The change that gives the node in this entry of the view its latest tags. `None` if it has them.
+    /// Returns the change that updates this view entry to the latest tags, or `None` if the entry is up to date.
     pub(super) fn change_due(&self, id: NodeId, entry: &NodeEntry) -> Option<Change> {
         let tags = apply_to(&self.0.lock(), entry.tags.clone());
         let has_them = tags == entry.tags;
@@ -76,7 +76,7 @@ impl ChangedTags {
     }
 }
 
-/// Returns the tags with these changes.
+/// Returns the tags with the changes applied.
 fn apply_to(
     changes: &BTreeMap<String, Option<String>>,
     mut tags: OrdMap<String, String>,
@@ -107,11 +107,13 @@ fn check_key(key: &str) -> Result<(), TagError> {
 }
 
 impl Node {
-    /// Sets tags of this node: adds them, or replaces their values. Other tags stay. All nodes see the changes of one
-    /// call at the same time, in [`View::nodes`], and senders that choose receivers [by tag](crate::OpenSender::only)
-    /// follow them.
+    /// Adds tags (key-value labels) to this node, or replaces their values. Other tags are not affected.
     ///
-    /// Returns once this node's view has them. That waits while there is no leader or no quorum: use a timeout.
+    /// The changes of one call appear atomically in [`View::nodes`] on every node. Senders that select receivers [by
+    /// tag](crate::OpenSender::only) follow the changes.
+    ///
+    /// The future completes once this node's membership view contains the tags. It waits for as long as the cluster has
+    /// no leader or no quorum, so apply a timeout.
     ///
     /// ```
     /// # use dchan_core::{Node, TagError};
@@ -122,12 +124,13 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// See [`TagError`]. A key has 1 to 255 bytes, without `=`, spaces and control characters, and does not begin with
-    /// `dchan.`. All tags of a node together have at most 16 KiB.
+    /// Returns a [`TagError`] if a key is invalid, if the node's tags would exceed 16 KiB in total, or if the node has
+    /// stopped. A key must be 1 to 255 bytes long, must not contain `=`, whitespace or control characters, and must not
+    /// start with `dchan.`.
     ///
     /// # Cancel safety
     ///
-    /// Once the future was polled, the tags are set, even if it is dropped.
+    /// Once the future has been polled, the tags are set even if it is dropped.
     pub fn set_tags<K: Into<String>, V: Into<String>>(
         &self,
         tags: impl IntoIterator<Item = (K, V)>,
@@ -136,15 +139,17 @@ impl Node {
         self.change_tags(changes.collect())
     }
 
-    /// Removes tags of this node, as [`set_tags`](Self::set_tags) sets them. Keys that it does not have are left out.
+    /// Removes tags from this node. Keys that the node does not have are ignored.
+    ///
+    /// The change takes effect in the same way as with [`set_tags`](Self::set_tags).
     ///
     /// # Errors
     ///
-    /// As [`set_tags`](Self::set_tags).
+    /// Returns the same errors as [`set_tags`](Self::set_tags).
     ///
     /// # Cancel safety
     ///
-    /// As [`set_tags`](Self::set_tags).
+    /// Once the future has been polled, the tags are removed even if it is dropped.
     pub fn remove_tags<K: Into<String>>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -152,7 +157,7 @@ impl Node {
         self.change_tags(keys.into_iter().map(|key| (key.into(), None)).collect())
     }
 
-    /// The ids of the nodes that have this tag now, in order: see [`View::nodes_with`].
+    /// Returns the ids of the nodes that currently have the given tag, in ascending order. See [`View::nodes_with`].
     ///
     /// ```
     /// # fn example(node: dchan_core::Node) {
@@ -187,7 +192,7 @@ impl Inner {
         let me = self.shared.me.id;
         let mut view = self.shared.view.clone();
         self.tags.extend(view.borrow().nodes.get(&me), changes)?;
-        // One task makes all changes of this node's entry, so that none undoes a later one.
+        // A single task makes all changes to this node's entry, so that an older change never overwrites a newer one.
         self.request_reconcile();
         let boot = self.shared.me.boot;
         let is_done = |view: &Arc<View>| {

@@ -1,4 +1,4 @@
-//! Looking on while others send.
+//! Taps, which observe the messages of a channel without consuming them.
 
 use std::sync::Arc;
 
@@ -18,33 +18,35 @@ use crate::{
 };
 
 impl Node {
-    /// Opens a receiver that gets copies of the messages and jobs that any node sends to a channel, also of its
-    /// broadcasts. It takes nothing: the channel's receivers and workers get all that they would get without it. It never
-    /// holds up a sender, and [misses](crate::Delivery::missed) messages while it has no [room](OpenReceiver::capacity).
+    /// Opens a tap: a receiver that observes a channel without consuming its messages.
     ///
-    /// [Private](Node::channel) senders in the messages are closed. Nodes of versions before 0.3 send no copies. While a
-    /// channel is tapped, its senders encode each message once more.
+    /// The tap gets a copy of every message, job and broadcast that any node sends to the channel. The channel's
+    /// receivers and workers still get everything that they would get without it. A tap never applies backpressure to
+    /// senders; it [misses](crate::Delivery::missed) messages while its [buffer](OpenReceiver::capacity) is full.
+    ///
+    /// Senders of [private channels](Node::channel) inside the copies are closed. Nodes older than version 0.3 do not
+    /// send copies. While a channel is tapped, its senders encode each message one additional time.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`](crate::OpenError).
+    /// Returns an [`OpenError`](crate::OpenError) if the tap cannot be opened.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future opens nothing.
+    /// If the future is dropped, no tap is opened.
     pub fn tap<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> OpenReceiver<T> {
         self.receiver(name).into_tap()
     }
 }
 
 impl Inner {
-    /// Has the routers of a channel send copies to those who tap it, if there are any in this view.
+    /// Makes the routers of a channel send copies to its taps if this view has any, and stops the copies otherwise.
     pub(super) fn update_tap(self: &Arc<Self>, view: &View, channel: &Namespace) {
         let taps = channel.tap();
         let is_tapped = view.receivers_of(&taps).next().is_some();
         let routers = self.routers_of(channel);
         for router in routers.iter().filter(|router| router.is_tapped() != is_tapped) {
-            // An error means that the node stops.
+            // An error means that the node is stopping.
             let hold = || self.hold_router(view, taps.clone(), Choice::default()).ok();
             let to = is_tapped.then(hold).flatten();
             router.set_tap(to).inspect(|before| self.release(before));
@@ -52,8 +54,8 @@ impl Inner {
     }
 }
 
-/// The node of a tap, where senders of private channels are closed when they arrive. The true ones are on their way to
-/// the receivers of the channel.
+/// The host of a tap. It closes the senders of private channels that arrive in copied messages, because the working
+/// senders go to the channel's real receivers.
 pub(super) struct TapHost(pub(super) Arc<NodeGuard>);
 
 impl HostNode for TapHost {

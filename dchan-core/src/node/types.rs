@@ -1,4 +1,4 @@
-//! What a node has made of messages whose types differ from those of its receivers.
+//! Schema evolution on a node: decoding messages whose type differs from the receiver's.
 
 use serde::de::DeserializeOwned;
 
@@ -10,19 +10,22 @@ use crate::{
 };
 
 impl Node {
-    /// Returns the types whose fields this node has matched by their position, in messages, jobs, requests and answers.
-    /// The node keeps the 16 most recent types for each of the 512 most recent channels, also after their receivers have
-    /// closed.
+    /// Returns the types whose fields this node has matched by position instead of by name.
+    ///
+    /// This covers messages, jobs, requests and replies. The node remembers the 16 most recent types for each of the
+    /// 512 most recent channels, even after their receivers have closed.
     pub fn positional_matches(&self) -> Vec<PositionalMatch> {
         self.inner().field_matching.matches()
     }
 
-    /// Decodes a stored message of a queue as a worker of this node does: it follows
-    /// [`strict_field_names`](crate::Config::strict_field_names), and reports fields that are matched by position.
+    /// Decodes a message stored in a queue in the same way as a worker on this node would.
+    ///
+    /// It honours [`strict_field_names`](crate::Config::strict_field_names), and reports fields that are matched by
+    /// position.
     ///
     /// # Errors
     ///
-    /// If the message does not fit `T`.
+    /// Returns a [`Misfit`] if the message is not compatible with `T`.
     pub fn read_stored<T: DeserializeOwned>(
         &self,
         queue: &Namespace,

@@ -1,4 +1,4 @@
-//! Opening workers, setting what happens to failed jobs, and finishing jobs at shutdown.
+//! Opening workers, setting the policy for failed jobs, and finishing jobs during shutdown.
 
 use std::{fmt, future::IntoFuture, marker::PhantomData, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{
     router::{AttemptRules, Policy, Router},
 };
 
-/// Options of a new worker. Await it to open the worker.
+/// Configures a [`Worker`]. Created by [`Node::worker`]; await it to open the worker.
 #[must_use = "a worker is opened when this is awaited"]
 pub struct OpenWorker<T> {
     guard: Arc<NodeGuard>,
@@ -34,17 +34,20 @@ impl<T> fmt::Debug for OpenWorker<T> {
 }
 
 impl Node {
-    /// Opens a worker when the result is awaited: a receiver whose messages are [jobs](crate::Job), which are processed
-    /// until they are reported as done. It has one job at a time, unless [`at_once`](OpenWorker::at_once) says
-    /// otherwise.
+    /// Opens a worker on the channel `name`. Configure the returned [`OpenWorker`], then await it.
+    ///
+    /// A worker is a receiver with explicit acknowledgements: each message arrives as a [`Job`](crate::Job), which
+    /// counts as in progress until the application reports it as done. By default, a worker holds one job at a time.
+    /// Use [`at_once`](OpenWorker::at_once) to raise that limit.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`].
+    /// Returns an [`OpenError`] if the worker cannot be opened.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future opens nothing. If the worker is in the membership view already, it is removed.
+    /// If the future is dropped, no worker is opened. A worker that was already registered in the membership view is
+    /// removed again.
     pub fn worker<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> OpenWorker<T> {
         OpenWorker {
             guard: self.guard.clone(),
@@ -56,10 +59,13 @@ impl Node {
 }
 
 impl<T> OpenWorker<T> {
-    /// Sets how many jobs the worker may have, including those in flight: 1 to 100,000. Other numbers are set to the
-    /// nearest of these. Default 1. Use more for short jobs: with one, each waits for a round trip.
+    /// Sets the worker's number of slots (its concurrency or prefetch limit): how many jobs it can hold, including jobs
+    /// in flight to it.
     ///
-    /// If the process dies, all of these jobs count as started: see [`attempts`](crate::OpenSender::attempts).
+    /// The value is clamped to the range 1 to 100,000. The default is 1. Use a higher value for short jobs, because
+    /// with one slot every job waits for a network round trip.
+    ///
+    /// If the process dies, each of these jobs uses up one of its [`attempts`](crate::OpenSender::attempts).
     pub fn at_once(mut self, jobs: usize) -> Self {
         self.capacity.messages = jobs.max(1) as u64;
         self
@@ -89,8 +95,8 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
 }
 
 impl Inner {
-    /// Sets what happens to failed messages of a channel. Fails if another sender on this node has set something else.
-    /// Holds the router of the dead letter channel until this channel's router is removed.
+    /// Sets the policy for the failed messages of a channel. Fails if another sender on this node has set a different
+    /// policy. Holds the router of the dead-letter channel until this channel's router is removed.
     pub(super) fn set_policy(
         self: &Arc<Self>,
         router: &Arc<Router>,
@@ -115,9 +121,9 @@ impl Inner {
         }
     }
 
-    /// Closes all workers in this process, and has them removed from the membership view. They return the jobs in their
-    /// inboxes. Waits until the other jobs are settled, and up to `times.silence` until the sending nodes know it.
-    /// Senders and plain receivers still work, so that jobs can send their results.
+    /// Closes all workers on this node, and requests their removal from the membership view. The workers return the
+    /// jobs that are still in their inboxes. Waits until the running jobs are settled, and then up to `times.silence`
+    /// for the sending nodes to confirm. Senders and plain receivers keep working, so that jobs can send their results.
     pub(super) async fn finish_work(&self) {
         let workers: Vec<_> = self
             .inboxes()
@@ -132,13 +138,13 @@ impl Inner {
         for inbox in &workers {
             inbox.has_no_jobs().await;
         }
-        // A sending node that is gone confirms nothing. Others do at once, or when their connection is back.
+        // A sending node that is gone never confirms. The others confirm immediately or when they reconnect.
         let confirmed = join_all(workers.iter().map(|inbox| inbox.work_is_over()));
         let _unconfirmed = timeout(self.shared.config.times.silence, confirmed).await;
     }
 }
 
-/// The error for a channel that was opened in this node before, with other settings for failed messages.
+/// Returns the error for a channel that is already open on this node with a different policy for failed messages.
 fn conflict(router: &Router) -> OpenError {
     OpenError::Conflict { channel: router.namespace.clone() }
 }

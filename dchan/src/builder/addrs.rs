@@ -5,18 +5,18 @@ use super::{Builder, JoinMode};
 use crate::transport_choice::TransportChoice;
 use crate::{StartError, same_addr::find_same};
 
-/// The addresses of a node that is to be started.
+/// The validated addresses of a node that is about to start.
 pub(super) struct CheckedAddrs {
     pub(super) listen: Addr,
     pub(super) advertise: Option<Addr>,
     pub(super) peers: Vec<Addr>,
-    /// Whether the node joins the cluster of its peers, instead of founding one with them.
+    /// Whether the node joins as a non-voting member instead of being a founder.
     pub(super) joins: bool,
 }
 
 impl Builder {
-    /// Parses the addresses, and checks that they fit together and that a built-in transport may use them. Also decides
-    /// whether the node joins a cluster or founds one.
+    /// Parses the addresses, and checks that they are consistent and allowed for a built-in transport. Also decides
+    /// whether the node is a founder.
     pub(super) fn check_addrs(&self) -> Result<CheckedAddrs, StartError> {
         let listen = parse("listen", &self.listen)?;
         let advertise = self.advertise.as_deref().map(|addr| parse("advertise", addr));
@@ -63,7 +63,7 @@ pub(super) fn parse(field: &'static str, text: &str) -> Result<Addr, StartError>
     text.parse().map_err(|source| StartError::Addr { field, source })
 }
 
-/// Whether the address stands for all addresses of the machine.
+/// Returns whether the address is a wildcard address, such as `0.0.0.0`.
 fn is_wildcard(addr: &Addr) -> bool {
     addr.host().parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }

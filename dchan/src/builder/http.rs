@@ -3,32 +3,34 @@ use dchan_core::{Addr, tls::Tls};
 use super::{Builder, addrs::parse};
 use crate::{Node, StartError, http::Server};
 
-/// The HTTP server of a node that is to be started.
+/// The settings of an HTTP server that has not started yet.
 pub(super) struct ServerToStart {
-    /// Where it listens. `None`: there is none.
+    /// The listen address, or `None` if the node has no HTTP server.
     at: Option<Addr>,
     tls: Option<Tls>,
 }
 
 impl Builder {
-    /// Answers over HTTP at `host:port`, from the start of the node to its end. Port 0 asks for a free port, which
-    /// [`Node::http_addr`] tells. Default: none.
+    /// Serves health probes, metrics and a status page over HTTP on `host:port`. By default there is no HTTP server.
     ///
-    /// | path | what is there |
+    /// The server runs from the beginning of the node's startup until the node stops. With port 0, the operating system
+    /// assigns a free port, which [`Node::http_addr`] returns.
+    ///
+    /// | Path | Response |
     /// |---|---|
-    /// | `/live`, `/ready` | 200 or 503, and the [health](dchan_core::Node::health) as a text. A node that waits for others at its start is live |
-    /// | `/metrics` | the [metrics](dchan_core::Node::metrics) for Prometheus, at most a second old |
-    /// | `/` | a page that shows the cluster, and changes its queues |
+    /// | `/live`, `/ready` | Status 200 or 503, with the [health](dchan_core::Node::health) as text. A node that is waiting for other nodes at startup is live. |
+    /// | `/metrics` | The [metrics](dchan_core::Node::metrics) in the Prometheus format, at most one second old. |
+    /// | `/` | A page that shows the state of the cluster and can modify its queues. |
     ///
-    /// Probes and metrics need no certificate, at any address. The page is there at loopback addresses, for all programs on the
-    /// machine. Elsewhere it needs `https` and a client certificate of the cluster's authority, as nodes do: see
-    /// [`tls`](Self::tls).
+    /// The probes and metrics require no certificate on any address. On a loopback address, the page is open to every
+    /// program on the machine. On other addresses, it requires `https` and, like a node, a client certificate from the
+    /// cluster's certificate authority. See [`tls`](Self::tls).
     pub fn http(mut self, addr: impl ToString) -> Self {
         self.http = Some(addr.to_string());
         self
     }
 
-    /// Checks the address of the HTTP server.
+    /// Validates the address of the HTTP server and returns the server's settings.
     pub(super) fn http_server(&self) -> Result<ServerToStart, StartError> {
         let at = self.http.as_deref().map(|addr| parse("http", addr)).transpose()?;
         #[cfg(any(feature = "grpc", feature = "quic"))]
@@ -40,8 +42,8 @@ impl Builder {
 }
 
 impl ServerToStart {
-    /// Starts a node by `starting`, and answers from the beginning: a founder may wait for others for long, and must not look
-    /// dead meanwhile.
+    /// Starts the HTTP server, then awaits `starting`. The server comes first because a founder can wait a long time
+    /// for the other founders, and must pass liveness probes in the meantime.
     pub(super) async fn serve_from_start(
         self,
         starting: impl Future<Output = Result<Node, StartError>>,

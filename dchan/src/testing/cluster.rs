@@ -14,14 +14,15 @@ use super::{
 };
 use crate::Node;
 
-/// Nodes in this process, with a network between them that fails on request: see the [module](crate::testing).
+/// A cluster of nodes in this process, connected by a simulated network with fault injection.
 ///
-/// Nodes have numbers, from 0 on. Dropping the cluster kills all of them, and leaves no task.
+/// See the [module documentation](crate::testing) for an example. Nodes are numbered from 0. Dropping the cluster kills
+/// all nodes and leaves no tasks behind.
 ///
 /// # Panics
 ///
-/// All functions that take the number of a node panic if there is no such node, and those that take two also if both
-/// are the same.
+/// Every method that takes a node number panics if that node does not exist. Methods that take two node numbers also
+/// panic if they are equal.
 pub struct Cluster {
     seed: u64,
     config: Config,
@@ -40,7 +41,7 @@ struct State {
 }
 
 impl Cluster {
-    /// A cluster of so many nodes, to be awaited.
+    /// Starts a cluster with the given number of nodes. Configure the returned [`StartCluster`], then await it.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -83,19 +84,22 @@ impl Cluster {
         Process::start(options, self.network.transport(&addr), member, dir.as_deref()).await
     }
 
-    /// The node with that number: what the application has in production, too. It runs until it is shut down or killed,
-    /// even if the application drops it. After a [`restart`](Self::restart) there is another one.
+    /// Returns the node with the given number, as the same type that the application uses in production.
+    ///
+    /// The node runs until it is shut down or killed, even if the application drops its handle. A
+    /// [`restart`](Self::restart) replaces it with a new node.
     #[track_caller]
     pub fn node(&self, at: usize) -> Node {
         self.with_process(at, |process| process.node.clone())
     }
 
-    /// The seed of this run: see [Repeating a run](crate::testing#repeating-a-run).
+    /// Returns the seed of this run. See [Repeating a run](crate::testing#repeating-a-run).
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// Runs a part of the application in the process of that node, so to speak: [`kill`](Self::kill) ends it.
+    /// Spawns an application task in the simulated process of a node, so that [`kill`](Self::kill) aborts the task
+    /// together with the node.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -119,8 +123,10 @@ impl Cluster {
         self.with_process(at, |process| process.spawn(task))
     }
 
-    /// Partitions two nodes: what one sends to the other vanishes, and neither is told. The rest of the cluster reaches
-    /// both. [`heal`](Self::heal) ends it.
+    /// Creates a network partition between two nodes, until [`heal`](Self::heal) is called.
+    ///
+    /// Traffic between the two nodes is silently lost, and neither gets an error. The rest of the cluster can still
+    /// reach both.
     #[track_caller]
     pub fn partition(&self, a: usize, b: usize) {
         let [from, to] = self.addrs(a, b);
@@ -128,7 +134,8 @@ impl Cluster {
         self.network.partition(&from, &to);
     }
 
-    /// Ends a [`partition`](Self::partition). A connection that has lost something breaks, and the nodes connect again.
+    /// Ends a [`partition`](Self::partition). If a connection lost data during the partition, it breaks and the nodes
+    /// reconnect.
     #[track_caller]
     pub fn heal(&self, a: usize, b: usize) {
         let [from, to] = self.addrs(a, b);
@@ -136,16 +143,18 @@ impl Cluster {
         self.network.heal(&from, &to);
     }
 
-    /// Partitions a node from all others and from the membership, as if its cable were pulled. Opening a receiver there
-    /// waits, and after 10 s the others take the node off their view. [`reconnect`](Self::reconnect) ends it.
+    /// Cuts a node off from all other nodes and from the membership, as if its network cable were unplugged.
+    ///
+    /// Opening a receiver on the isolated node waits, and after 10 s the other nodes remove it from their membership
+    /// view. Call [`reconnect`](Self::reconnect) to end the isolation.
     #[track_caller]
     pub fn isolate(&self, at: usize) {
         self.with_process(at, Process::isolate);
         self.others(at).for_each(|other| self.partition(at, other));
     }
 
-    /// Ends [`isolate`](Self::isolate), and any [`partition`](Self::partition) of that node. Other nodes that are
-    /// isolated stay so.
+    /// Ends the [isolation](Self::isolate) of a node and every [`partition`](Self::partition) that involves it. Other
+    /// isolated nodes remain isolated.
     #[track_caller]
     pub fn reconnect(&self, at: usize) {
         self.with_process(at, Process::reconnect);
@@ -153,27 +162,28 @@ impl Cluster {
         self.others(at).filter(reachable).for_each(|other| self.heal(at, other));
     }
 
-    /// Ends every [`partition`](Self::partition) and [`isolate`](Self::isolate).
+    /// Ends every [`partition`](Self::partition) and every [isolation](Self::isolate).
     pub fn heal_all(&self) {
         let count = self.state.lock().processes.len();
         (0..count).for_each(|at| self.reconnect(at));
     }
 
-    /// Breaks the connection between two nodes, once. What is on its way is lost, both nodes are told, and they connect
-    /// again: their channels lose nothing.
+    /// Breaks the connection between two nodes once.
+    ///
+    /// Frames in flight are lost, and both nodes see a connection error and reconnect. Their channels lose no messages.
     #[track_caller]
     pub fn cut(&self, a: usize, b: usize) {
         let [from, to] = self.addrs(a, b);
         self.network.cut(&from, &to);
     }
 
-    /// From now on breaks a connection once in so many frames, on average. 0, which is the default: never.
+    /// Breaks connections at random, on average once per `frames` frames. The default is 0, which disables this fault.
     pub fn cut_every(&self, frames: u64) {
         self.change_faults(|faults| faults.cut_every = frames);
     }
 
-    /// How long each frame, and each new connection, takes from one node to another: drawn anew each time. Default: no
-    /// time.
+    /// Sets the network latency. Each frame and each new connection is delayed by a random time in this range. By
+    /// default there is no delay.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -187,18 +197,21 @@ impl Cluster {
         self.change_faults(|faults| faults.delay = time);
     }
 
-    /// Kills the process of a node, like `kill -9`: the node says nothing more to anybody, and what was
-    /// [spawned](Self::spawn) there ends. Its connections break, and its port is closed. After 10 s the others take it
-    /// off their view. Its senders and receivers that the test still has fail.
+    /// Kills the simulated process of a node, like `kill -9`.
     ///
-    /// If the machine is to fail with it, so that the others hear nothing at all, [`isolate`](Self::isolate) it first.
+    /// The node sends nothing more, and the tasks that were [spawned](Self::spawn) on it are aborted. Its connections
+    /// break and its port closes. After 10 s, the other nodes remove it from their membership view. Any of its senders
+    /// and receivers that the test still holds return errors.
+    ///
+    /// To simulate the failure of the whole machine, where the other nodes get no connection errors,
+    /// [`isolate`](Self::isolate) the node first.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future may leave the others without any sign of the node. Call it again.
+    /// If the future is dropped, the other nodes may get no sign that the process has ended. Call the method again.
     pub async fn kill(&self, at: usize) {
         let others: Vec<usize> = self.others(at).collect();
-        // Nothing that its parts say while they end gets out.
+        // Discard anything that the node's tasks send while they are being stopped.
         for other in &others {
             let [from, to] = self.addrs(at, *other);
             self.network.partition(&from, &to);
@@ -213,8 +226,10 @@ impl Cluster {
         }
     }
 
-    /// Starts a node again: in a new process, and with the id and the address that it had, as with a data directory. If
-    /// it runs, it is [killed](Self::kill) first; if it is [isolated](Self::isolate), it is reconnected.
+    /// Restarts a node in a new simulated process, and returns the new node.
+    ///
+    /// The node keeps its id and address, as a node with a data directory does. A running node is [killed](Self::kill)
+    /// first, and an [isolated](Self::isolate) node is reconnected.
     pub async fn restart(&self, at: usize) -> Node {
         self.kill(at).await;
         if self.with_process(at, |process| process.is_isolated()) {
@@ -256,7 +271,7 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Prints the seed if the test fails, so that the run can be repeated.
+    /// Prints the seed if the test is failing, so that the run can be reproduced.
     #[expect(clippy::print_stderr, reason = "it belongs to the message of a test that fails")]
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -274,7 +289,7 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// Two nodes, the lower number first.
+/// Returns the two node numbers in ascending order.
 fn pair(a: usize, b: usize) -> (usize, usize) {
     (a.min(b), a.max(b))
 }

@@ -1,4 +1,5 @@
-//! The membership of a test cluster: one view of nodes and receivers, which each node follows unless it is isolated.
+//! The membership of a test cluster: a single shared view of nodes and receivers, which every node follows unless it is
+//! isolated.
 
 use std::{
     sync::{Arc, Weak},
@@ -13,7 +14,7 @@ use dchan_core::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// How long a node may be silent before it is taken off the view: the default of the membership by Raft.
+/// How long a node can be silent before it is removed from the view. Equal to the default of the Raft membership.
 pub(super) const REMOVAL_AFTER: Duration = Duration::from_secs(10);
 
 /// The view that all nodes of a test cluster share.
@@ -26,7 +27,7 @@ pub(super) struct SharedView {
 struct State {
     view: View,
     members: Vec<Weak<Member>>,
-    /// The last one that was given to any node.
+    /// The most recent incarnation that was assigned to any node.
     incarnation: Incarnation,
 }
 
@@ -35,7 +36,7 @@ struct State {
 enum Reach {
     Connected,
     Isolated,
-    /// Its process was killed: nothing that it still wants counts.
+    /// The process was killed, so its pending changes are rejected.
     Killed,
 }
 
@@ -46,7 +47,7 @@ pub(super) struct Member {
     reach: watch::Sender<Reach>,
     /// The view as this node knows it.
     known: watch::Sender<Arc<View>>,
-    /// What the view says of this node, from `start` until `leave`.
+    /// This node's entry in the view, from `start` until `leave`.
     listed: Mutex<Option<(NodeId, NodeEntry)>>,
 }
 
@@ -57,7 +58,7 @@ impl SharedView {
         Arc::new(Self { state: Mutex::new(state) })
     }
 
-    /// A membership for a new process, and the incarnation of its node.
+    /// Returns the membership for a new process, and the incarnation of its node.
     pub(super) fn member(self: &Arc<Self>) -> (Arc<Member>, Incarnation) {
         let mut state = self.state.lock();
         let member = Arc::new(Member {
@@ -78,14 +79,14 @@ impl State {
         self.incarnation
     }
 
-    /// Makes changes, and shows them to all nodes that are connected.
+    /// Applies changes, and publishes the new view to all connected nodes.
     fn change(&mut self, changes: &[Change]) -> Version {
         self.view.apply(changes);
         self.show();
         self.view.version
     }
 
-    /// Gives the current view to all nodes that are connected.
+    /// Publishes the current view to all connected nodes.
     fn show(&self) {
         let view = Arc::new(self.view.clone());
         for member in self.members.iter().filter_map(Weak::upgrade) {
@@ -97,7 +98,7 @@ impl State {
 }
 
 impl Member {
-    /// Cuts the node off from the shared view. Changes that it makes wait.
+    /// Cuts the node off from the shared view. Its changes wait until it is reconnected.
     pub(super) fn isolate(&self) {
         let _state = self.shared.state.lock();
         self.reach.send_if_modified(|reach| {
@@ -109,8 +110,8 @@ impl Member {
         });
     }
 
-    /// Ends [`isolate`](Self::isolate), and returns whether it did: not if the process was killed since. A node that
-    /// was removed comes back with a new incarnation, as with Raft.
+    /// Ends the [isolation](Self::isolate). Returns `false` if the node was not isolated or has been killed since. As
+    /// with Raft, a node that was removed rejoins with a new incarnation.
     pub(super) fn reconnect(&self) -> bool {
         let mut state = self.shared.state.lock();
         if self.reach() != Reach::Isolated {
@@ -133,7 +134,7 @@ impl Member {
         self.reach.send_replace(Reach::Killed);
     }
 
-    /// Takes the node off the view, if it is isolated or killed.
+    /// Removes the node from the view if it is isolated or killed.
     pub(super) fn remove(&self) {
         let mut state = self.shared.state.lock();
         if let (true, Some((id, entry))) = (self.reach() != Reach::Connected, &*self.listed.lock())
@@ -146,7 +147,7 @@ impl Member {
         *self.reach.borrow()
     }
 
-    /// Waits until the node reaches the shared view, and makes changes to it. Fails if its process is killed.
+    /// Waits until the node can reach the shared view, then applies the changes. Fails if the process is killed.
     async fn change(&self, changes: &[Change]) -> Result<Version, MembershipError> {
         let mut reach = self.reach.subscribe();
         loop {
@@ -197,7 +198,7 @@ impl Membership for Member {
                 *self.listed.lock() = None;
                 Ok(())
             }
-            // The process was killed: nobody would read an error.
+            // The process was killed, so no caller would see an error.
             Ok(Err(_)) => Ok(()),
             Err(_) => {
                 self.kill();

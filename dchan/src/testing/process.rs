@@ -17,30 +17,32 @@ use crate::Node;
 #[cfg(feature = "queue")]
 use crate::queue::{FOR_ALL, QUEUES_TAG};
 
-/// If this variable is set, as in the tests of dchan itself, a test fails when one of its nodes has violated the protocol.
+/// If this environment variable is set, as it is in dchan's own tests, any protocol violation by a node fails the test.
 const STRICT: &str = "DCHAN_TEST_STRICT";
 
-/// The process of a node, or its last one if that was killed.
+/// The simulated process of a node. A killed process stays here until the node is restarted.
 pub(super) struct Process {
     pub(super) node: Node,
     member: Arc<Member>,
     /// Tasks of the application.
     tasks: Vec<AbortHandle>,
-    /// Takes the node off the view, if nobody has heard of it until then.
+    /// The timer task that removes the node from the view unless it reconnects first.
     removal: Option<AbortHandle>,
     is_isolated: bool,
 }
 
-/// What is left of a process that was killed.
+/// A killed process whose tasks may not have ended yet.
 pub(super) struct Killed {
     node: Node,
     tasks: Vec<AbortHandle>,
 }
 
 impl Process {
+    /// Starts a node in a new simulated process.
+    ///
     /// # Panics
     ///
-    /// If the node cannot start: a setting is out of its range, or the tokio runtime has no timer.
+    /// Panics if the node cannot start, because a setting is out of range or the tokio runtime has no timer.
     pub(super) async fn start(
         #[cfg_attr(not(feature = "queue"), expect(unused_mut, reason = "no tag is added"))]
         mut options: NodeOptions,
@@ -105,7 +107,7 @@ impl Process {
         Killed { node: self.node.clone(), tasks: std::mem::take(&mut self.tasks) }
     }
 
-    /// Takes the node off the view after [`REMOVAL_AFTER`], unless it is reconnected before.
+    /// Removes the node from the view after [`REMOVAL_AFTER`], unless it reconnects first.
     fn remove_later(&mut self) {
         let member = self.member.clone();
         let removal = async move {
@@ -130,18 +132,18 @@ impl Drop for Process {
 }
 
 impl Killed {
-    /// Returns when the killed process has no task left, neither of its node nor of the application.
+    /// Waits until all tasks of the killed process have ended, both the node's and the application's.
     pub(super) async fn ended(self) {
         while !self.tasks.iter().all(AbortHandle::is_finished) {
             yield_now().await;
         }
-        // Messages that nobody has taken are no error of a process that was killed.
+        // A killed process is expected to lose messages, so the error is ignored.
         let _lost = self.node.shutdown_within(Duration::ZERO).await;
     }
 }
 
-/// Runs a future whose random numbers follow from a seed, and leaves those of the application on this thread alone. A
-/// node draws the id of its process from them, and receivers are in the order of these ids.
+/// Runs a future with its own seeded random number generator, without disturbing the application's generator on this
+/// thread. A node draws its boot id from this generator, and receivers are ordered by boot id.
 async fn with_seed<T>(seed: u64, future: impl Future<Output = T>) -> T {
     let (mut future, mut own) = (pin!(future), seed);
     poll_fn(|cx| {

@@ -9,10 +9,10 @@ use dchan_core::Config;
 
 use super::Cluster;
 
-/// The variable that holds the seed of a run that is to be repeated.
+/// The environment variable that holds the seed of a run to reproduce.
 pub(super) const SEED: &str = "DCHAN_SEED";
 
-/// A cluster to be started: set it up, then `await` it.
+/// Configures a test [`Cluster`]. Await it to start the cluster.
 #[derive(Debug)]
 #[must_use = "a cluster starts when this is awaited"]
 pub struct StartCluster {
@@ -27,21 +27,24 @@ impl StartCluster {
         Self { nodes, seed: None, config: Config::default(), data_dir: None }
     }
 
-    /// Sets the seed of the run: see [Repeating a run](crate::testing#repeating-a-run). Default: the one in the
-    /// variable `DCHAN_SEED`, or else a new one for each run.
+    /// Sets the seed of the run. See [Repeating a run](crate::testing#repeating-a-run).
+    ///
+    /// The default is the value of the environment variable `DCHAN_SEED`, or a random seed if that is not set.
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
     }
 
-    /// Changes limits and times of all nodes, as [`Builder::config`](crate::Builder::config) does.
+    /// Modifies the limits and timeouts of all nodes, like [`Builder::config`](crate::Builder::config).
     pub fn config(mut self, change: impl FnOnce(&mut Config)) -> Self {
         change(&mut self.config);
         self
     }
 
-    /// Gives each node a directory in this one, where it keeps its [queues](crate::Node::queue) and copies of others. A node
-    /// that is restarted has the same.
+    /// Gives each node a data directory under `path`.
+    ///
+    /// The node stores its [queues](crate::Node::queue) there, as well as copies of other nodes' jobs. A restarted node
+    /// uses the same directory again.
     #[cfg(feature = "queue")]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
@@ -57,9 +60,9 @@ impl IntoFuture for StartCluster {
     ///
     /// # Panics
     ///
-    /// If a setting is out of its range, the variable `DCHAN_SEED` is not a number, or the tokio runtime has no timer.
+    /// Panics if a setting is out of range, if `DCHAN_SEED` is not a number, or if the tokio runtime has no timer.
     fn into_future(self) -> Self::IntoFuture {
-        // The default configuration has a random one.
+        // The default configuration has a random seed.
         let seed = self.seed.or_else(seed_of_environment).unwrap_or(self.config.seed);
         Box::pin(Cluster::start_nodes(self.nodes, seed, self.config, self.data_dir))
     }

@@ -1,4 +1,4 @@
-//! Options of receivers, and opening one.
+//! Configuring and opening receivers.
 
 use std::{
     fmt,
@@ -19,11 +19,11 @@ use crate::{
     node::{Inner, guard::NodeGuard, tap::TapHost},
 };
 
-/// The default capacity of a receiver. The limit in bytes bounds its memory. The limit in messages is high enough that
-/// small messages need not wait for tasks to be scheduled.
+/// The default buffer capacity of a receiver. The byte limit bounds memory use. The message limit is high enough that
+/// task scheduling does not limit the throughput of small messages.
 pub(in crate::node) const CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 4 << 20 };
 
-/// Options of a new receiver. Await it to open the receiver.
+/// Configures a [`Receiver`]. Created by [`Node::receiver`]; await it to open the receiver.
 #[must_use = "a receiver is opened when this is awaited"]
 pub struct OpenReceiver<T> {
     guard: Arc<NodeGuard>,
@@ -44,20 +44,21 @@ impl<T> fmt::Debug for OpenReceiver<T> {
 }
 
 impl Node {
-    /// Opens a receiver when the result is awaited. That completes once the receiver is in the membership view, where
-    /// senders find it.
+    /// Opens a receiver on the channel `name`. Configure the returned [`OpenReceiver`], then await it.
     ///
-    /// `T` need not be the type that senders of this channel use, but it must fit that, as with JSON: fields may be added,
-    /// removed and reordered. So that messages which do not fit do not end a loop of `recv`, use
-    /// [`skip_unreadable`](OpenReceiver::skip_unreadable).
+    /// The future completes once the receiver is registered in the membership view, where senders discover it.
+    ///
+    /// `T` can differ from the senders' type as long as the two are compatible: as with JSON, fields can be added,
+    /// removed and reordered (schema evolution). By default, `recv` returns an error for an incompatible message. Use
+    /// [`skip_unreadable`](OpenReceiver::skip_unreadable) if such a message should not end your receive loop.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`].
+    /// Returns an [`OpenError`] if the receiver cannot be opened.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future opens nothing. If the receiver is in the membership view already, it is removed.
+    /// If the future is dropped, no receiver is opened. A receiver that was already registered is removed again.
     pub fn receiver<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> OpenReceiver<T> {
         OpenReceiver {
             guard: self.guard.clone(),
@@ -74,27 +75,33 @@ impl Node {
 }
 
 impl<T> OpenReceiver<T> {
-    /// Sets how many messages may wait here or be in flight, from all senders together: 1 to 100,000. Other numbers are
-    /// set to the nearest of these. Default 65,536. Each sending node may have one message here in any case.
+    /// Sets the buffer capacity in messages: how many can be buffered here or in flight, from all senders combined.
+    ///
+    /// The value is clamped to the range 1 to 100,000. The default is 65,536. Regardless of this limit, each sending
+    /// node can always have one message here.
     pub fn capacity(mut self, messages: usize) -> Self {
         self.capacity.messages = messages.max(1) as u64;
         self
     }
 
-    /// Sets how many encoded bytes may wait here or be in flight: at least 1. Default 4 MiB. With less, messages of 64
-    /// KiB and more are slower, as sender and receiver wait for each other.
+    /// Sets the buffer capacity in bytes: how many encoded bytes can be buffered here or in flight.
     ///
-    /// Worst case memory: this limit, 64 KiB for each sending node, one larger message, and 2 MiB to reassemble such
-    /// messages.
+    /// The minimum is 1, and the default is 4 MiB. A smaller capacity reduces the throughput of messages of 64 KiB and
+    /// more, because the sender and the receiver have to wait for each other.
+    ///
+    /// In the worst case, memory use is the sum of this limit, 64 KiB for each sending node, one larger message, and 2
+    /// MiB for reassembling such messages.
     pub fn capacity_bytes(mut self, bytes: usize) -> Self {
         self.capacity.bytes = bytes.max(1) as u64;
         self
     }
 
-    /// Treats a message as taken when the application calls `recv` again, not when it is returned. If the process dies
-    /// in between, the fate of the message is unknown, and a sender that is
-    /// [`at_least_once`](crate::OpenSender::at_least_once) sends it to another receiver. Dropping the receiver in
-    /// between takes the message: use [`hand_back_with`](Receiver::hand_back_with) to return it.
+    /// Acknowledges each message on the next call to `recv`, instead of when `recv` returns the message.
+    ///
+    /// If the process dies between the two calls, the outcome of the message is unknown, and an
+    /// [`at_least_once`](crate::OpenSender::at_least_once) sender redelivers it to another receiver. Dropping the
+    /// receiver between the two calls acknowledges the message. Use [`hand_back_with`](Receiver::hand_back_with) to
+    /// return it to the sender instead.
     #[doc(alias = "ack")]
     #[doc(alias = "manual_ack")]
     pub fn settle_on_next(mut self) -> Self {
@@ -102,8 +109,9 @@ impl<T> OpenReceiver<T> {
         self
     }
 
-    /// Leaves out messages that cannot be decoded as `T`, for example because their sender uses another type, and goes
-    /// on with the next one. See [`Receiver::skip_unreadable`]. Without this, `recv` returns an error for each.
+    /// Skips messages that cannot be decoded as `T`, for example because the sender uses an incompatible type.
+    ///
+    /// By default, `recv` returns an error for each such message. See [`Receiver::skip_unreadable`].
     pub fn skip_unreadable(mut self) -> Self {
         self.skip_unreadable = true;
         self
@@ -116,16 +124,20 @@ impl<T> OpenReceiver<T> {
         self.may_miss()
     }
 
-    /// Lets [broadcasts](crate::Sender::broadcast) leave this receiver out while it has no [room](Self::capacity),
-    /// instead of waiting for it. For a display or a log that must never hold up the others.
-    /// [`Delivery::missed`](crate::Delivery::missed) says how many it has missed.
+    /// Lets [broadcasts](crate::Sender::broadcast) skip this receiver while its [buffer](Self::capacity) is full,
+    /// instead of waiting for it.
+    ///
+    /// Use this for a consumer that must never slow down the others, such as a display or a log.
+    /// [`Delivery::missed`](crate::Delivery::missed) returns the number of skipped messages.
     pub fn may_miss(mut self) -> Self {
         self.may_miss = true;
         self
     }
 
-    /// Makes `recv` return an error when a node is lost before it has closed its senders: it was disconnected for
-    /// `times.lane`, and may still run, or a new process has taken its place.
+    /// Makes `recv` return an error when a sending node is lost before it has closed its senders.
+    ///
+    /// A node is considered lost when a new process has replaced it, or when it has been disconnected for `times.lane`.
+    /// In the second case, it may still be running.
     pub fn report_lost_senders(mut self) -> Self {
         self.report_lost = true;
         self
@@ -159,8 +171,8 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenReceiver<T> {
 }
 
 impl Inner {
-    /// Creates the inbox of a receiver. Call it before the receiver is registered, as senders may connect as soon as it
-    /// is. `report_lost`: the receiver is told of sending nodes that were lost.
+    /// Creates the inbox of a receiver. Call this before registering the receiver, because senders can connect as soon
+    /// as it is registered. With `report_lost`, the receiver is notified of lost sending nodes.
     pub(in crate::node) fn add_inbox(
         &self,
         namespace: Namespace,

@@ -1,4 +1,4 @@
-//! Options of senders, and opening one.
+//! Configuring and opening senders.
 
 use std::{
     fmt, future::IntoFuture, marker::PhantomData, ops::RangeInclusive, sync::Arc, time::Duration,
@@ -17,10 +17,10 @@ use crate::{
     wire::Flags,
 };
 
-/// How long opening a sender waits for receivers to answer. A node that must be dialled takes a few round trips.
+/// How long opening a sender waits for the receivers to respond. Connecting to a node takes a few round trips.
 const ANSWERS: Duration = Duration::from_millis(250);
 
-/// Options of a new sender. Await it to open the sender.
+/// Configures a [`Sender`]. Created by [`Node::sender`]; await it to open the sender.
 #[must_use = "a sender is opened when this is awaited"]
 pub struct OpenSender<T> {
     guard: Arc<NodeGuard>,
@@ -41,17 +41,19 @@ impl<T> fmt::Debug for OpenSender<T> {
 }
 
 impl Node {
-    /// Opens a sender when the result is awaited. That waits up to 250 ms until all receivers in the membership view
-    /// have answered, so that the first messages are spread over all of them. Without receivers, the sender is opened
-    /// at once, and sending waits.
+    /// Opens a sender on the channel `name`. Configure the returned [`OpenSender`], then await it.
+    ///
+    /// The future waits up to 250 ms for all receivers in the membership view to respond, so that even the first
+    /// messages are balanced across all of them. If the channel has no receivers, the sender opens immediately, and
+    /// sends wait until there is one.
     ///
     /// # Errors
     ///
-    /// See [`OpenError`].
+    /// Returns an [`OpenError`] if the sender cannot be opened.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future opens nothing.
+    /// If the future is dropped, no sender is opened.
     pub fn sender<T: Serialize + Send + 'static>(&self, name: &str) -> OpenSender<T> {
         OpenSender {
             guard: self.guard.clone(),
@@ -68,8 +70,9 @@ impl Node {
 }
 
 impl<T> OpenSender<T> {
-    /// Sends only to receivers and workers on nodes with this [tag](Node::set_tags). Call it again for nodes that have
-    /// all of several tags.
+    /// Restricts the sender to receivers and workers on nodes with the given [tag](Node::set_tags).
+    ///
+    /// Call this method repeatedly to require several tags.
     ///
     /// ```
     /// # use dchan_core::{Node, OpenError};
@@ -78,97 +81,113 @@ impl<T> OpenSender<T> {
     /// # Ok(()) }
     /// ```
     ///
-    /// This is so for messages that are returned or tried again, too, and follows the tags. What a receiver has got when
-    /// its node loses the tag stays there. While no node has the tag, sending waits.
+    /// The restriction also applies to returned and retried messages, and it follows changes of the tags. If a node
+    /// loses the tag, its receivers keep the messages that they already have. While no node has the tag, sends wait.
     ///
-    /// Senders of a channel that choose in another way, by this or by [`pick`](Self::pick), are separate:
+    /// On each node, the senders of a channel are grouped by their `only` and [`pick`](Self::pick) settings.
     /// [`flush`](Sender::flush), [`Sender::ledger`], [`attempts`](Self::attempts) and
-    /// [`dead_letters`](Self::dead_letters) are those of senders that choose alike. A sender that is passed on in a
-    /// message chooses from all receivers there. One node can choose in 64 ways for each channel.
+    /// [`dead_letters`](Self::dead_letters) apply to each group separately. A node can have up to 64 such groups per
+    /// channel. A sender that is passed to another process in a message loses the restriction and chooses among all
+    /// receivers.
     pub fn only(mut self, key: &str, value: &str) -> Self {
         self.choice.only(key, value);
         self
     }
 
-    /// Sets which receiver or worker gets the next message, among those that have room. By default, they take turns.
+    /// Sets the load-balancing strategy, which chooses among the receivers and workers that have free capacity.
+    ///
+    /// The default is round-robin.
     pub fn pick(mut self, pick: Pick) -> Self {
         self.choice.pick = Some(pick).filter(|pick| *pick != Pick::RoundRobin);
         self
     }
 
-    /// Sets how many times a [worker](Node::worker) may start to process a message: 1 to 15. Other numbers are set to
-    /// the nearest of these. After that, the message is given up: it becomes a [dead letter](Self::dead_letters), and
-    /// its receipt and [`flush`](Sender::flush) report the failure. Default 15. More than one attempt requires
-    /// [`at_least_once`](Self::at_least_once).
+    /// Sets the maximum number of attempts: how many times [workers](Node::worker) can start processing one message.
     ///
-    /// A message counts as started if its worker's process is lost. With this option, the same is true for plain
-    /// receivers, which otherwise allow any number of attempts.
+    /// The value is clamped to the range 1 to 15. The default is 15. More than one attempt requires
+    /// [`at_least_once`](Self::at_least_once). When the last attempt fails, the message becomes a [dead
+    /// letter](Self::dead_letters), and its receipt and [`flush`](Sender::flush) report the failure.
     ///
-    /// All senders of a channel on one node must have the same value.
+    /// Losing a worker's process counts as an attempt for each message that the worker held. If you set this option,
+    /// the same applies to plain receivers, for which the number of attempts is otherwise unlimited.
+    ///
+    /// All senders of a channel on one node must use the same value.
     pub fn attempts(mut self, attempts: u8) -> Self {
         self.rules.attempts = Some(attempts.clamp(1, Flags::MOST_ATTEMPTS));
         self
     }
 
-    /// Sets how long a failed message waits for its next [attempt](Self::attempts): `first` after the first failure, and
-    /// twice as long after each further one, up to `longest`. Up to a quarter of the time is added at random. The default
-    /// is 1 to 30 s, with which 15 attempts take at least five minutes. A worker can choose another time with
-    /// [`Job::retry_in`](crate::Job::retry_in). Messages whose worker has stopped or was lost do not wait.
+    /// Sets the delay before a failed message is [retried](Self::attempts), as exponential backoff with jitter.
     ///
-    /// Until then the message is in the memory of this node and counts towards `limits.retained`: if that is used up,
-    /// [`send`](Sender::send) waits. It takes no place of a worker. At a shutdown of this node, its last attempt begins
-    /// at once.
+    /// With `first..=longest`, the delay is `first` after the first failure and doubles after each further failure, up
+    /// to `longest`. A random jitter of up to 25% is added. The default is 1 to 30 s, so 15 attempts take at least five
+    /// minutes. A worker can override the delay with [`Job::retry_in`](crate::Job::retry_in). If the worker has stopped
+    /// or was lost, the message is redelivered without delay.
     ///
-    /// All senders of a channel on one node must have the same value.
+    /// During the delay, the message does not occupy a worker's slot. It stays in this node's memory and counts towards
+    /// `limits.retained`; when that limit is reached, [`send`](Sender::send) waits. If this node shuts down, the
+    /// message's last attempt starts immediately.
+    ///
+    /// All senders of a channel on one node must use the same value.
     pub fn retry_after(mut self, pauses: RangeInclusive<Duration>) -> Self {
         let (first, longest) = pauses.into_inner();
         self.rules.pauses = Some(Pauses { first, longest: longest.max(first) });
         self
     }
 
-    /// Sets the channel that gets failed messages, as [`DeadLetter`](crate::DeadLetter)s: those that a worker has
-    /// refused, or whose last [attempt](Self::attempts) has failed. Without a receiver they wait in this node: at most
-    /// 1,000 and 16 MiB, then the oldest are dropped. They are delivered at least once. One that fails in turn is
-    /// dropped, unless a sender of `channel` on this node has this option, too.
+    /// Sets the channel that serves as the dead-letter queue.
     ///
-    /// All senders of a channel on one node must have the same value.
+    /// A message is sent there as a [`DeadLetter`](crate::DeadLetter) if a worker refuses it or its last
+    /// [attempt](Self::attempts) fails. Dead letters are delivered at least once. While that channel has no receiver,
+    /// this node buffers up to 1,000 dead letters and 16 MiB in memory, and drops the oldest beyond that. A dead letter
+    /// whose own processing fails is dropped, unless a sender of `channel` on this node also has this option.
+    ///
+    /// All senders of a channel on one node must use the same value.
     pub fn dead_letters(mut self, channel: &str) -> Self {
         self.dead_letters = Some(Namespace::new(channel));
         self
     }
 
-    /// Sends a message to another receiver if the first one's process is lost, or seems to be, before it is known
-    /// whether it has taken the message. The second delivery is marked as
-    /// [`redelivered`](crate::Delivery::redelivered). Without this, the fate of such messages is unknown. A message is
-    /// taken once `recv` has returned it, unless the receiver
-    /// [settles on the next call](crate::OpenReceiver::settle_on_next).
+    /// Enables at-least-once delivery.
+    ///
+    /// If a receiver's process is lost, or appears to be, before it has acknowledged a message, the sender sends the
+    /// message to another receiver. That delivery is marked as [`redelivered`](crate::Delivery::redelivered). Without
+    /// this option, delivery is at-most-once, and the outcome of such a message is unknown.
+    ///
+    /// A receiver acknowledges (takes) a message when `recv` returns it, unless the receiver uses
+    /// [`settle_on_next`](crate::OpenReceiver::settle_on_next).
     pub fn at_least_once(mut self) -> Self {
         self.at_least_once = true;
         self
     }
 
-    /// Keeps the last [broadcast](Sender::broadcast) of this sender for receivers that are opened later: each begins with
-    /// it. For settings and other state that every process needs, as a `tokio::sync::watch` for the cluster.
+    /// Retains this sender's last [broadcast](Sender::broadcast), and delivers it first to every receiver that opens
+    /// later.
     ///
-    /// The value is in this process, until the last sender of the channel here is dropped. If several nodes publish, a new
-    /// receiver ends up with the newest of their values, by the clocks of these nodes.
+    /// Use a retained message for settings and other state that every process needs, like a cluster-wide
+    /// `tokio::sync::watch`.
+    ///
+    /// The message is kept in this process until the channel's last sender on this node is dropped. If several nodes
+    /// publish, a new receiver ends up with the newest of their values, according to the wall clocks of those nodes.
     pub fn keep_last(mut self) -> Self {
         self.keeps_last = true;
         self
     }
 
-    /// Sends all messages with equal keys to one receiver, in order, for as long as it is there. `key` returns the key of
-    /// a message: an id of a customer, for example.
+    /// Routes all messages with the same key to the same receiver, in order, for as long as that receiver exists.
     ///
-    /// Of jobs with equal keys, [workers](Node::worker) get one at a time. One that fails holds up the others with its
-    /// key until it is done or given up, and no other jobs. [`send`](Sender::send) returns once a job is in line in this
-    /// process, so a job may send others with its own key. They count towards `limits.retained`; only if that is used up,
-    /// `send` waits.
+    /// `key` extracts the key from a message, for example a customer id. Keys are compared by their encoded form, so
+    /// `7u32` equals `7u64`. When a receiver opens or closes, only the keys that it gains or loses are reassigned.
+    /// [Broadcasts](Sender::broadcast) ignore keys.
     ///
-    /// When a receiver is opened or closed, only the keys move that it gets or had. The order holds among the senders of
-    /// one node that choose their receivers alike. Jobs with the same key may run at the same time if they come from two
-    /// nodes, or from senders that differ in [`only`](Self::only) or [`pick`](Self::pick). Keys are compared by their
-    /// encoding, so `7u32` equals `7u64`. [Broadcasts](Sender::broadcast) ignore them.
+    /// [Workers](Node::worker) process jobs with the same key one at a time. A failed job blocks later jobs with its
+    /// key until it succeeds or is given up, but does not block other keys. [`send`](Sender::send) returns as soon as
+    /// the job is queued in this process, so a job can send further jobs with its own key. Queued jobs count towards
+    /// `limits.retained`, and `send` only waits when that limit is reached.
+    ///
+    /// The order is only guaranteed among senders on one node that have the same [`only`](Self::only) and
+    /// [`pick`](Self::pick) settings. Jobs with the same key can run concurrently if they come from different nodes or
+    /// from senders with different settings.
     ///
     /// ```
     /// # use dchan_core::Node;
@@ -187,8 +206,8 @@ impl<T: Serialize + Send + 'static> IntoFuture for OpenSender<T> {
     type Output = Result<Sender<T>, OpenError>;
     type IntoFuture = Opening<Sender<T>>;
 
-    /// Opens the sender. Waits briefly for lanes to the receivers that the membership view has already, so that the
-    /// first message finds them.
+    /// Opens the sender. Briefly waits for the lanes to the receivers that are already in the membership view, so that
+    /// the first message can go to any of them.
     fn into_future(self) -> Self::IntoFuture {
         self.guard.inner().clone().opening(async move {
             let inner = self.guard.inner().clone();
