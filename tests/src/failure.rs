@@ -2,10 +2,10 @@ use std::fmt;
 
 use dchan_core::{MembershipError, TransportError};
 
-/// What a rule's check comes back with.
+/// The result of checking a rule.
 pub type Outcome<T = ()> = Result<T, Failure>;
 
-/// What was done against a rule.
+/// A description of how a rule was violated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure(pub String);
 

@@ -4,9 +4,10 @@ use futures::future::BoxFuture;
 use hyper::{body::Incoming, client::conn::http2::SendRequest};
 use tonic::body::Body;
 
-/// A client connection of hyper that tonic can send calls on.
+/// A hyper client connection on which tonic can send calls.
 ///
-/// tonic's own `Channel` connects by itself. This one is for connections with other settings, or over other sockets.
+/// tonic's own `Channel` establishes its connection itself. Use this type for a connection that needs other settings or
+/// another kind of socket.
 #[derive(Clone, Debug)]
 pub struct HyperChannel(pub SendRequest<Body>);
 

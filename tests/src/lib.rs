@@ -1,11 +1,12 @@
-//! What a third party needs to write a [`Transport`](dchan_core::Transport) or a
-//! [`Membership`](dchan_core::Membership) and to prove it: suites that check every rule of
-//! `docs/contract.md` ([`transport_suite!`], [`membership_suite!`]), and two worked examples of transports,
-//! over plain TCP ([`tcp`]) and out of single calls of gRPC (`unary`). Besides, a peer that breaks every
-//! rule ([`adversary`]).
+//! Conformance suites and examples for implementers of [`Transport`](dchan_core::Transport) and
+//! [`Membership`](dchan_core::Membership).
 //!
-//! The feature `unary`, which is on by default, is the second example with its dependencies, tonic and hyper
-//! among them. Who only wants the suites switches it off.
+//! - [`transport_suite!`] and [`membership_suite!`] test every rule of `docs/contract.md`.
+//! - [`tcp`] is an example transport over plain TCP, and `unary` is one built from unary gRPC calls.
+//! - [`adversary`] is a peer that deliberately violates the protocol.
+//!
+//! The default feature `unary` enables the second example and its dependencies, including tonic and hyper. Disable it
+//! if you need only the suites.
 
 pub mod adversary;
 pub mod alone;

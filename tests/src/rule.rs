@@ -1,4 +1,4 @@
-//! The rules of `docs/contract.md`, and how one is checked.
+//! The rules of `docs/contract.md`, and the code that runs their checks.
 
 use std::{any::Any, fmt, panic::AssertUnwindSafe, time::Duration};
 
@@ -10,16 +10,16 @@ use crate::seed;
 /// How long a rule may take. What the rules call bounded time is less.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// A rule of the contract, and its check, which gets a fixture of the type `F`.
+/// A rule of the contract and its check, which takes a fixture of type `F`.
 pub struct Rule<F: ?Sized + 'static> {
-    /// The name of the check: `t_ord_1`.
+    /// The name of the check, such as `t_ord_1`.
     pub name: &'static str,
     /// The check.
     pub check: for<'a> fn(&'a F) -> BoxFuture<'a, Outcome>,
 }
 
 impl<F: ?Sized> Rule<F> {
-    /// The rule's id in the contract: `T-ORD-1`.
+    /// Returns the rule's id in the contract, such as `T-ORD-1`.
     pub fn id(&self) -> String {
         id_of(self.name)
     }
@@ -40,16 +40,17 @@ fn id_of(name: &str) -> String {
     name.to_uppercase().replace('_', "-")
 }
 
-/// Draws a seed, or takes the one in the variable `DCHAN_SEED`, for all chance on this thread: that of
-/// the checks, and of a fixture that is made after this and draws from `fastrand`.
+/// Seeds this thread's random number generator, and returns the seed.
+///
+/// The seed comes from the environment variable `DCHAN_SEED`, or is random if that is not set. It determines the random
+/// choices of the checks, and of any fixture that is created afterwards and uses `fastrand`.
 pub fn seed() -> u64 {
     let seed = seed::draw();
     fastrand::seed(seed);
     seed
 }
 
-/// Runs a check with a deadline. A failure says which rule it was, what was seen, and how it can be had
-/// again.
+/// Runs a check with a timeout. A failure names the rule, the observed behaviour, and the seed that reproduces it.
 pub async fn check(name: &str, seed: u64, check: impl Future<Output = Outcome>) -> Outcome {
     let check = tokio::time::timeout(DEADLINE, AssertUnwindSafe(check).catch_unwind());
     let seen = match check.await {
@@ -70,8 +71,7 @@ fn words_of(panic: &(dyn Any + Send)) -> &str {
     owned.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without words")
 }
 
-/// The rules as `docs/contract.md` has them, id and text: those of the transport (`T-…`) and those of
-/// the membership (`M-…`).
+/// Returns the id and text of each rule in `docs/contract.md`, for transports (`T-…`) and memberships (`M-…`).
 pub fn contract_rules() -> Vec<(String, String)> {
     // A copy, as a package has nothing from outside of it. A test compares the two.
     let contract = include_str!("../contract.md");
@@ -97,7 +97,7 @@ macro_rules! table {
 }
 pub(crate) use table;
 
-/// Makes a test of each check of a suite.
+/// Generates a test for each check of a suite.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __rule_tests {

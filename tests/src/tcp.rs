@@ -1,8 +1,8 @@
-//! Plain TCP as a transport: an example to copy from.
+//! An example transport over plain TCP, to use as a template.
 //!
-//! A frame on the wire is its payload's length (4 bytes, big-endian), its lane (8 bytes), a byte that
-//! is 1 for a lane's last frame, and the payload. There is no encryption: see the gRPC transport for
-//! one that real clusters can use.
+//! On the wire, a frame consists of its payload length (4 bytes, big-endian), its lane (8 bytes), a byte that is 1 for
+//! the last frame of a lane, and the payload. There is no encryption, so use the gRPC transport for production
+//! clusters.
 
 use std::{collections::VecDeque, io, io::IoSlice};
 

@@ -1,4 +1,4 @@
-//! A peer that says whatever it likes, over any transport.
+//! A test peer that can send arbitrary frames over any transport.
 
 pub mod wire;
 
@@ -14,14 +14,14 @@ use tokio::{task::JoinHandle, time::Instant};
 use crate::cluster::{PATIENCE, until};
 use wire::{Attach, Control, Credit, Hello, Refusal};
 
-/// A peer that has a connection and no manners. It listens all the while.
+/// A connected peer that is not bound by the protocol. It records incoming frames in the background.
 #[derive(Debug)]
 pub struct Adversary {
     sink: Sink,
     heard: Arc<Mutex<Heard>>,
     /// Listening, and saying that it is there.
     tasks: [JoinHandle<()>; 2],
-    /// Whom it talks to.
+    /// The `Hello` of the node under test.
     pub theirs: Hello,
 }
 
@@ -37,7 +37,7 @@ struct Heard {
 }
 
 impl Hello {
-    /// The hello of a decent node.
+    /// Returns a valid `Hello`.
     pub fn decent(transport: &dyn Transport, node: u64) -> Self {
         Self {
             version: 1,
@@ -54,11 +54,11 @@ impl Hello {
     }
 }
 
-/// Dials until there is a connection: on a busy machine it may not be made in time.
+/// Dials until a connection is established. A single attempt may time out on a busy machine.
 ///
 /// # Panics
 ///
-/// If there is none after a long time.
+/// If no attempt succeeds for a long time.
 pub async fn reach(transport: &dyn Transport, to: &Addr) -> Connection {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -71,11 +71,12 @@ pub async fn reach(transport: &dyn Transport, to: &Addr) -> Connection {
 }
 
 impl Adversary {
-    /// Dials, and introduces itself. `Err` is how it was refused; `None` if the connection just ended.
+    /// Dials a node and performs the handshake. `Err` holds the node's refusal, or `None` if the connection ended
+    /// without one.
     ///
     /// # Panics
     ///
-    /// If there is no connection at all, or no answer in time.
+    /// If no connection can be established, or the answer times out.
     pub async fn meet(
         transport: &dyn Transport,
         to: &Addr,
@@ -84,11 +85,11 @@ impl Adversary {
         Self::meet_in(reach(transport, to).await, hello).await
     }
 
-    /// The same in a connection that it has.
+    /// Performs the handshake on an existing connection.
     ///
     /// # Panics
     ///
-    /// If there is no answer in time.
+    /// If the answer times out.
     pub async fn meet_in(
         connection: Connection,
         hello: Hello,
@@ -123,16 +124,16 @@ impl Adversary {
         }
     }
 
-    /// Sends a frame, if the other side still listens. Whether it does.
+    /// Sends a frame. Returns `false` if the connection has ended.
     pub async fn frame(&mut self, lane: u64, payload: Vec<u8>) -> bool {
         self.frames([(lane, payload)]).await
     }
 
-    /// Sends frames. Whether the other side took them.
+    /// Sends frames. Returns `false` if the connection has ended.
     ///
     /// # Panics
     ///
-    /// If the other side neither reads nor ends the connection.
+    /// If the other side neither reads nor closes the connection.
     pub async fn frames(&mut self, frames: impl IntoIterator<Item = (u64, Vec<u8>)>) -> bool {
         let mut batch = FrameBatch::new();
         for (lane, payload) in frames {
@@ -142,7 +143,7 @@ impl Adversary {
         tokio::time::timeout(PATIENCE, sending).await.expect("they read, or hang up")
     }
 
-    /// Says something of the link or its lanes.
+    /// Sends control messages.
     pub async fn say(&mut self, controls: &[Control]) -> bool {
         self.frame(wire::CONTROL, wire::controls(controls)).await
     }
@@ -157,11 +158,11 @@ impl Adversary {
         .await
     }
 
-    /// Waits until the other side has said something of that sort.
+    /// Waits for a control message for which `is` returns a value.
     ///
     /// # Panics
     ///
-    /// If it does not in time.
+    /// If none arrives in time.
     pub async fn hear<R>(&mut self, what: &str, is: impl Fn(&Control) -> Option<R>) -> R {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -174,12 +175,12 @@ impl Adversary {
         }
     }
 
-    /// How many control messages of that sort were heard.
+    /// Returns the number of received control messages that match `is`.
     pub fn count(&self, is: impl Fn(&Control) -> bool) -> usize {
         self.heard.lock().controls.iter().filter(|control| is(control)).count()
     }
 
-    /// How many messages may be sent on a lane, as was last said.
+    /// Returns the most recent credit for a lane, in messages.
     pub fn granted(&self, lane: u64) -> u64 {
         let granted = |control: &Control| match control {
             Control::Credit(credit) | Control::Resumed { credit, .. } if credit.lane == lane => {
@@ -190,13 +191,13 @@ impl Adversary {
         self.heard.lock().controls.iter().rev().find_map(granted).unwrap_or(0)
     }
 
-    /// The frames of a lane that were heard.
+    /// Returns the frames received on a lane.
     pub fn frames_of(&self, lane: u64) -> Vec<Vec<u8>> {
         let heard = self.heard.lock();
         heard.frames.iter().filter(|(of, _)| *of == lane).map(|(_, bytes)| bytes.clone()).collect()
     }
 
-    /// The lanes that the other side has introduced, with how.
+    /// Returns the lanes that the other side has opened, each with its `Attach`.
     pub fn attached(&self) -> Vec<(u64, Attach)> {
         let heard = self.heard.lock();
         let attach = |(lane, bytes): &(u64, Vec<u8>)| match bytes.split_first() {
@@ -208,7 +209,7 @@ impl Adversary {
         heard.frames.iter().filter_map(attach).collect()
     }
 
-    /// Whether the other side has ended the connection.
+    /// Returns whether the other side has ended the connection.
     pub fn has_ended(&self) -> bool {
         self.heard.lock().ended
     }
@@ -225,7 +226,7 @@ impl Drop for Adversary {
     }
 }
 
-/// A decent introduction of a lane to that receiver.
+/// Returns a valid `Attach` for a lane to `receiver`.
 pub fn attach_to<T: Send + 'static>(receiver: &Receiver<T>) -> Attach {
     let id = receiver.id();
     Attach {

@@ -1,66 +1,66 @@
-//! The wire format of `docs/wire.md`, written down once more: so an adversary can say what no node
-//! would, and the document is held to be true.
+//! An independent implementation of `docs/wire.md`. It lets tests send frames that a real node never would, and
+//! verifies that the document is correct.
 
 use serde::{Deserialize, Serialize};
 
 /// The lane of control messages.
 pub const CONTROL: u64 = 0;
-/// The lane of questions and answers.
+/// The lane of requests and responses.
 pub const REQUESTS: u64 = 1;
-/// The first lane of messages.
+/// The first data lane.
 pub const FIRST: u64 = 16;
 
 /// A control message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Control {
-    /// Who dials.
+    /// The handshake of the dialling node.
     Hello(Hello),
-    /// Who listens.
+    /// The handshake of the listening node.
     Welcome(Hello),
-    /// No.
+    /// Refuses the connection.
     Refuse(Refusal, Hello),
-    /// A sign of life.
+    /// A heartbeat.
     Beat {
-        /// µs of the sender's clock.
+        /// The sender's clock, in microseconds.
         sent: u64,
-        /// The other's last `sent`, and how long ago it came.
+        /// The peer's most recent `sent`, and the time since it arrived.
         echo: Option<(u64, u64)>,
-        /// Of the view.
+        /// The version of the sender's view.
         version: u64,
     },
-    /// Bytes of data lanes that have come in.
+    /// The number of bytes received on data lanes.
     Received(u64),
-    /// What was taken and may come.
+    /// An acknowledgement and new credit.
     Credit(Credit),
     /// The answer to an [`Attach`].
     Resumed {
-        /// The first frame that has not come.
+        /// The first frame that has not arrived.
         next_frame: u64,
-        /// The largest message that may come.
+        /// The size of the largest message that the receiver accepts.
         largest: u64,
-        /// From there on.
+        /// The credit from that frame on.
         credit: Credit,
     },
-    /// Give credit back.
+    /// Asks the sender to return credit.
     Reclaim(u64),
-    /// Hand nothing more.
+    /// Asks the sender to stop sending on the lane.
     Stop(u64),
-    /// The lane is over.
+    /// The lane is closed.
     Closed {
-        /// Which one.
+        /// The lane.
         lane: u64,
         /// Messages below this number are settled.
         taken: u64,
-        /// Of those, the ones that could not be decoded: gaps, and how many follow.
+        /// The settled messages that could not be decoded, as pairs of a gap and a run length.
         skipped: Vec<(u64, u64)>,
     },
-    /// Not known.
+    /// The lane is unknown.
     NotFound(u64),
-    /// Nothing more comes.
+    /// Announces the end of the connection.
     Bye,
 }
 
-/// Who is there.
+/// A node's identity in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "dchan-core/src/wire has them")]
 pub struct Hello {
@@ -76,7 +76,7 @@ pub struct Hello {
     pub wanted: Option<u64>,
 }
 
-/// Why not.
+/// The reason for refusing a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "dchan-core/src/wire has them")]
 pub enum Refusal {
@@ -93,7 +93,7 @@ pub enum Refusal {
     Duplicate { ours: u64, theirs: u64 },
 }
 
-/// What was taken from a lane and may come.
+/// The acknowledgement and the credit of a lane.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "dchan-core/src/wire has them")]
 pub struct Credit {
@@ -104,7 +104,7 @@ pub struct Credit {
     pub skipped: Vec<(u64, u64)>,
 }
 
-/// How a lane introduces itself.
+/// The frame that opens a lane.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "dchan-core/src/wire has them")]
 pub struct Attach {
@@ -115,7 +115,7 @@ pub struct Attach {
     pub wanting: bool,
 }
 
-/// What the sender of a lane needs and gives back.
+/// The credit that the sender of a lane requests and returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "dchan-core/src/wire has them")]
 pub struct Want {
@@ -126,7 +126,7 @@ pub struct Want {
     pub hurry: u64,
 }
 
-/// The stamp of data and chunks.
+/// The header of data frames and chunks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "dchan-core/src/wire has them")]
 pub struct Stamp {
@@ -136,27 +136,27 @@ pub struct Stamp {
     pub settled: u64,
 }
 
-/// Control messages, one behind the other.
+/// Encodes a sequence of control messages.
 pub fn controls(controls: &[Control]) -> Vec<u8> {
     controls.iter().flat_map(encode).collect()
 }
 
-/// The frame that introduces a lane.
+/// Encodes the frame that opens a lane.
 pub fn attach(attach: &Attach) -> Vec<u8> {
     [vec![1], encode(attach)].concat()
 }
 
-/// The frame that asks for credit.
+/// Encodes the frame that requests credit.
 pub fn want(want: &Want) -> Vec<u8> {
     [vec![4], encode(want)].concat()
 }
 
-/// The frame that ends a lane.
+/// Encodes the frame that ends a lane.
 pub fn fin() -> Vec<u8> {
     vec![5]
 }
 
-/// A frame of messages, each as it was encoded.
+/// Builds a data frame from encoded messages.
 pub fn data(stamp: Stamp, messages: &[Vec<u8>]) -> Vec<u8> {
     let mut frame = stamped(2, stamp);
     for message in messages {
@@ -167,7 +167,7 @@ pub fn data(stamp: Stamp, messages: &[Vec<u8>]) -> Vec<u8> {
     frame
 }
 
-/// A part of a large message.
+/// Builds a frame with one part of a large message.
 pub fn chunk(stamp: Stamp, first: bool, last: bool, total: u64, body: &[u8]) -> Vec<u8> {
     let mut frame = stamped(3, stamp);
     frame.extend_from_slice(&[u8::from(first) | (u8::from(last) << 1), 0]);
@@ -176,12 +176,12 @@ pub fn chunk(stamp: Stamp, first: bool, last: bool, total: u64, body: &[u8]) -> 
     frame
 }
 
-/// A part of a question or an answer.
+/// Builds a frame with one part of a request or response.
 pub fn request(number: u64, kind: u8, part: &[u8]) -> Vec<u8> {
     [&number.to_le_bytes()[..], &[kind], part].concat()
 }
 
-/// Any value in postcard.
+/// Encodes a value with postcard.
 ///
 /// # Panics
 ///
@@ -190,7 +190,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).expect("a value that can be encoded")
 }
 
-/// The control messages of a frame; those before the first that makes no sense.
+/// Decodes the control messages of a frame, up to the first malformed one.
 pub fn decode(mut payload: &[u8]) -> Vec<Control> {
     let mut controls = Vec::new();
     while !payload.is_empty() {

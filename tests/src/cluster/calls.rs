@@ -32,12 +32,12 @@ const SOON: Duration = Duration::from_secs(30);
 /// The client, and the number of the call.
 type Asked = (usize, u64);
 
-/// Has clients call servers while connections break and calls are dropped.
+/// Checks the order of calls while connections break and calls are cancelled.
 ///
 /// # Errors
 ///
-/// A server has begun with calls of one client in another order than that in which they were made, a call was run
-/// twice, or it got the answer of another one, or none.
+/// Fails if a server starts one client's calls out of order, or if a call runs twice, gets another call's answer, or
+/// gets no answer.
 pub async fn calls_keep_their_order(cluster: &Cluster) -> Outcome {
     let nodes = join_all((0..CLIENTS + SERVERS).map(|_| cluster.node())).await;
     let (clients, servers) = nodes.split_at(CLIENTS);

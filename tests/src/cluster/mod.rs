@@ -1,4 +1,4 @@
-//! Clusters in one process, over any network, with an oracle that knows what each receiver really got.
+//! In-process clusters over any transport, with an oracle that records what each receiver actually got.
 
 mod calls;
 mod net;
@@ -27,89 +27,89 @@ pub use slow::SlowMembership;
 pub use steps::{Impatience, Steps, after_polls, just_polls};
 pub use usage::Usage;
 
-/// How long a test waits for something that must happen: far longer than it takes on a busy machine.
+/// The timeout for events that must happen. It is far longer than they take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The nodes of one test, and the network between them.
 #[derive(Debug)]
 pub struct Cluster {
-    /// What it runs over.
+    /// The kind of transport.
     pub kind: Kind,
-    /// Where all chance comes from. It is printed if the test fails.
+    /// The seed for all random choices. It is printed if the test fails.
     pub seed: u64,
-    /// The list, unless nodes have a membership of their own.
+    /// The shared membership, for nodes that do not have their own.
     pub list: Arc<StaticMembership>,
     net: Net,
     violations: Arc<Violations>,
 }
 
-/// A place that a node can be started at.
+/// A position in the network at which a node can be started.
 #[derive(Clone, Debug)]
 pub struct Spot {
-    /// Its number: for the faults of a [`Cluster`].
+    /// The index that identifies this position in the fault injection methods of [`Cluster`].
     pub index: usize,
     place: Arc<Place>,
 }
 
 impl Spot {
-    /// Where others reach the node.
+    /// Returns the address at which other nodes reach this node.
     pub fn addr(&self) -> &dchan_core::Addr {
         &self.place.addr
     }
 
-    /// The transport of the node there: for a peer that is no node.
+    /// Returns the transport at this position, for a test peer that is not a node.
     pub fn transport(&self) -> Arc<dyn Transport> {
         self.place.transport.clone()
     }
 }
 
 impl Cluster {
-    /// A cluster without nodes. `real`: the transport, unless it is the network in memory.
+    /// Creates a cluster without nodes. `real` is the transport to use, unless `kind` is the in-memory network.
     pub fn new(kind: Kind, real: Arc<dyn Transport>) -> Self {
         Self::with_seed(kind, real, seed::draw())
     }
 
-    /// The same, with a seed that comes from elsewhere.
+    /// Creates a cluster without nodes, with the given seed.
     pub fn with_seed(kind: Kind, real: Arc<dyn Transport>, seed: u64) -> Self {
         let net = Net::new(kind, real, seed);
         Self { kind, seed, list: StaticMembership::new(), net, violations: Arc::default() }
     }
 
-    /// Another one of the same kind.
+    /// Creates another cluster of the same kind.
     pub fn again(other: &Self) -> Arc<Self> {
         let seed = other.seed.wrapping_add(1 << 32);
         let violations = other.violations.clone();
         Arc::new(Self { violations, ..Self::with_seed(other.kind, other.net.real(), seed) })
     }
 
-    /// Lets the test provoke violations of the protocol. Otherwise [`run`] fails if any node has seen one.
+    /// Allows the test to provoke protocol violations. Otherwise [`run`] fails if any node has seen one.
     pub fn expect_violations(&self) {
         self.violations.expect();
     }
 
-    /// A place for a node.
+    /// Adds a position for a node.
     pub fn spot(&self) -> Spot {
         let (index, place) = self.net.add();
         Spot { index, place }
     }
 
-    /// Starts a node with the list that all share.
+    /// Starts a node with the shared membership.
     pub async fn node(&self) -> Node {
         self.node_with(|_| {}).await
     }
 
-    /// Starts a node with other settings.
+    /// Starts a node with modified settings.
     pub async fn node_with(&self, set: impl FnOnce(&mut Config)) -> Node {
         let spot = self.spot();
         let id = (NodeId(spot.index as u64 + 1), Incarnation(1));
         self.start(&spot, id, self.list.member(), set).await.expect("the node starts")
     }
 
-    /// Starts a node at a place, with any membership.
+    /// Starts a node at the given position, with any membership.
     ///
     /// # Errors
     ///
-    /// As those of [`Node::start`].
+    /// See [`Node::start`].
     pub async fn start(
         &self,
         spot: &Spot,
@@ -131,44 +131,43 @@ impl Cluster {
         self.net.cut(a, b);
     }
 
-    /// Breaks the connections between two nodes so that only one is told.
+    /// Breaks the connections between two nodes so that only the node `told` notices (half-open connections).
     pub fn half_open(&self, told: usize, other: usize) {
         self.net.half_open(told, other);
     }
 
-    /// What one node sends to another vanishes.
+    /// Silently discards everything that one node sends to another.
     pub fn black_hole(&self, from: usize, to: usize) {
         self.net.black_hole(from, to);
     }
 
-    /// Ends what was broken between two nodes.
+    /// Removes the faults between two nodes.
     pub fn heal(&self, a: usize, b: usize) {
         self.net.heal(a, b);
     }
 
-    /// Where the node of that number really listens, past all that can be broken. Over some transports
-    /// what is no frame reaches it only there.
+    /// Returns the address on which a node actually listens, bypassing fault injection. With some transports, malformed
+    /// bytes reach the node only through this address.
     ///
     /// # Panics
     ///
-    /// If it does not listen.
+    /// If the node is not listening.
     pub fn door(&self, index: usize) -> dchan_core::Addr {
         self.net.door(index)
     }
 
-    /// How many connections there are between two nodes, if there are no others.
+    /// Returns the number of connections between two nodes, provided that the cluster has no other nodes.
     pub fn connections(&self, a: usize, b: usize) -> usize {
         self.net.connections(a, b)
     }
 
-    /// Lets the network in memory have delays and cuts by chance. Other networks have enough of their
-    /// own.
+    /// Enables random delays and disconnections in the in-memory network. Has no effect on other networks.
     pub fn set_faults(&self, faults: Faults) {
         self.net.memory().set_faults(faults);
     }
 }
 
-/// Runs a test, and says which seed it had if it fails or hangs. It also fails if a node has violated the protocol.
+/// Runs a test, and prints its seed if it fails or hangs. The test also fails if a node has violated the protocol.
 pub async fn run<F: Future<Output = ()>>(cluster: Cluster, test: impl FnOnce(Arc<Cluster>) -> F) {
     struct Blame(u64);
     impl Drop for Blame {
@@ -191,7 +190,7 @@ pub async fn run<F: Future<Output = ()>>(cluster: Cluster, test: impl FnOnce(Arc
     violations.check();
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 pub async fn until(what: &str, is: impl Fn() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !is() {
@@ -200,14 +199,14 @@ pub async fn until(what: &str, is: impl Fn() -> bool) {
     }
 }
 
-/// Stops a node in good order: nothing goes astray, and no task is left.
+/// Shuts a node down gracefully, and checks that no message is lost and no task is left.
 pub async fn stop(node: Node) {
     let (id, last) = (node.id(), node.clone());
     node.shutdown().await.unwrap_or_else(|error| panic!("node {id} stops: {error}"));
     assert_eq!(last.tasks(), 0, "tasks of node {id} are left");
 }
 
-/// Makes each of the functions a test over each transport.
+/// Generates a test for each function and each transport.
 #[macro_export]
 macro_rules! cluster_tests {
     ($($name:ident),* $(,)?) => {
@@ -227,7 +226,7 @@ macro_rules! cluster_tests {
     };
 }
 
-/// The same over each transport whose port takes datagrams, from anybody.
+/// Generates a test for each function and each transport that listens for datagrams.
 #[macro_export]
 macro_rules! datagram_tests {
     ($($name:ident),* $(,)?) => {
@@ -245,7 +244,7 @@ macro_rules! datagram_tests {
     };
 }
 
-/// The same over each transport whose port takes streams of bytes, from anybody.
+/// Generates a test for each function and each transport that listens for byte streams.
 #[macro_export]
 macro_rules! stream_tests {
     ($($name:ident),* $(,)?) => {

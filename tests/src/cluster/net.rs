@@ -1,4 +1,4 @@
-//! What nodes of a test are connected by, and what can go wrong there.
+//! The network between the nodes of a test, with fault injection.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -12,7 +12,7 @@ use super::proxy::{Carrier, End, Proxy};
 /// Which transport a test runs over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The network in memory, in paused time.
+    /// The in-memory network, with a paused clock.
     Memory,
     /// The example over plain TCP.
     Tcp,
@@ -23,7 +23,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// How many messages a test should move: large numbers take long where bytes go through sockets.
+    /// Chooses the number of messages for a test: `memory` in memory, and `sockets` on the slower real transports.
     pub fn scale(self, memory: u64, sockets: u64) -> u64 {
         if self == Self::Memory { memory } else { sockets }
     }

@@ -1,4 +1,4 @@
-//! Two-sided accounts: what receivers really returned, against what senders say became of it.
+//! Compares the messages that receivers actually returned with the outcomes that senders report.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -13,10 +13,10 @@ use tokio::task::JoinHandle;
 
 use super::until;
 
-/// A message of a test: which sender handle it is of, its number there, and padding.
+/// A test message: the id of its sender handle, its sequence number for that handle, and padding.
 pub type Message = (u32, u64, Bytes);
 
-/// A message with so many bytes of padding.
+/// Creates a message with `len` bytes of padding.
 pub fn message(handle: u32, number: u64, len: usize) -> Message {
     (handle, number, Bytes::from(vec![number as u8; len]))
 }
@@ -26,16 +26,16 @@ pub fn message(handle: u32, number: u64, len: usize) -> Message {
 pub struct Entry {
     /// The sender handle.
     pub handle: u32,
-    /// Its number there.
+    /// The sequence number for that handle.
     pub number: u64,
-    /// The flags of its delivery.
+    /// Whether the delivery was marked as rerouted.
     pub rerouted: bool,
-    /// The flags of its delivery.
+    /// Whether the delivery was marked as redelivered.
     pub redelivered: bool,
 }
 
 impl Entry {
-    /// What is to be noted of a delivery.
+    /// Creates the entry for a delivery.
     pub fn of(delivery: &Delivery<Message>) -> Self {
         let Delivery { value: (handle, number, padding), rerouted, redelivered, .. } = delivery;
         let mut ends = padding.first().into_iter().chain(padding.last());
@@ -45,10 +45,10 @@ impl Entry {
     }
 }
 
-/// What one receiver returned, in order.
+/// The messages that one receiver returned, in order.
 pub type Log = Arc<Mutex<Vec<Entry>>>;
 
-/// Knows what was accepted and what was received.
+/// Records which messages were accepted and which were received.
 #[derive(Debug, Default)]
 pub struct Oracle {
     logs: Mutex<Vec<Log>>,
@@ -57,20 +57,20 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// One that knows nothing.
+    /// Creates an empty oracle.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A log for one more receiver.
+    /// Adds a log for another receiver.
     pub fn log(&self) -> Log {
         let log = Log::default();
         self.logs.lock().push(log.clone());
         log
     }
 
-    /// Receives in the background until the receiver is closed, or its node has stopped. Aborted, it
-    /// drops the receiver.
+    /// Receives in a background task until the receiver is closed or its node has stopped. Aborting the task drops the
+    /// receiver.
     pub fn receive(&self, mut receiver: Receiver<Message>) -> JoinHandle<Receiver<Message>> {
         let log = self.log();
         tokio::spawn(async move {
@@ -84,7 +84,7 @@ impl Oracle {
         })
     }
 
-    /// Receives just so many messages.
+    /// Receives exactly `count` messages.
     pub async fn take(&self, receiver: &mut Receiver<Message>, count: u64) -> Log {
         let log = self.log();
         for _ in 0..count {
@@ -106,7 +106,7 @@ impl Oracle {
         tokio::spawn(async { sending.await.expect("each is accepted") })
     }
 
-    /// Sends the messages with these numbers, or up to the first that is not accepted.
+    /// Sends the messages with these numbers, and stops at the first one that is not accepted.
     pub fn send_until_refused(
         &self,
         sender: &Sender<Message>,
@@ -124,33 +124,33 @@ impl Oracle {
         }
     }
 
-    /// A message was accepted by other means.
+    /// Records a message that was sent without the oracle.
     pub fn note_accepted(&self, handle: u32, number: u64) {
         self.accepted.lock().insert(handle, number + 1);
     }
 
-    /// How many messages were accepted.
+    /// Returns the number of accepted messages.
     pub fn accepted(&self) -> u64 {
         self.accepted.lock().values().sum()
     }
 
-    /// How many messages were received.
+    /// Returns the number of received messages.
     pub fn received(&self) -> u64 {
         self.logs.lock().iter().map(|log| log.lock().len() as u64).sum()
     }
 
-    /// Everything that was received, receiver by receiver.
+    /// Returns the received messages, grouped by receiver.
     pub fn logs(&self) -> Vec<Vec<Entry>> {
         self.logs.lock().iter().map(|log| log.lock().clone()).collect()
     }
 
-    /// Waits until every message is received, taken, and accounted for: nothing is lost, repeated, out
-    /// of order, unknown or dropped.
+    /// Waits until every message is received and counted as taken. Checks that none is lost, duplicated, reordered,
+    /// unknown or dropped.
     pub async fn settle(&self, node: &Node, namespace: &str) {
         self.settle_all(&[node], namespace).await;
     }
 
-    /// The same, where several nodes have sent.
+    /// Like `settle`, for messages from several nodes.
     pub async fn settle_all(&self, nodes: &[&Node], namespace: &str) {
         let ledgers = || nodes.iter().map(|node| node.ledger(namespace)).collect::<Vec<_>>();
         // What has gone astray is never received: the ledgers below tell of it.
@@ -167,14 +167,15 @@ impl Oracle {
         self.check(&ledgers).await;
     }
 
-    /// A message of that handle was accepted by a process that is gone, and its account with it: only
-    /// repeats and the order can be checked.
+    /// Records that the process of this handle is gone, along with its ledger. Its messages are then checked only for
+    /// duplicates and order.
     pub fn note_orphan(&self, handle: u32) {
         self.orphans.lock().insert(handle);
     }
 
-    /// Checks what must hold at any time when nobody sends: the two sides agree, nothing is repeated,
-    /// and what one handle sent to one receiver is in order. `ledgers`: of all nodes that sent.
+    /// Checks the invariants that hold whenever no sender is active: senders and receivers agree, no message is
+    /// duplicated, and messages from one handle to one receiver are in order. `ledgers` must include every node that
+    /// has sent.
     pub async fn check(&self, ledgers: &[Ledger]) {
         for ledger in ledgers {
             assert!(ledger.balances(), "{ledger}");
@@ -185,8 +186,8 @@ impl Oracle {
         self.judge(ledgers).check();
     }
 
-    /// Holds what receivers returned against what senders say, when nobody sends. `ledgers`: of all
-    /// nodes that sent and are there still.
+    /// Compares the received messages with the senders' ledgers. No sender may be active. `ledgers` must include every
+    /// node that has sent and is still running.
     pub fn judge(&self, ledgers: &[Ledger]) -> Verdict {
         let mut verdict = Verdict::default();
         for ledger in ledgers {
@@ -220,23 +221,23 @@ impl Oracle {
     }
 }
 
-/// What comes of holding the two sides against each other.
+/// The result of comparing the received messages with the senders' ledgers.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
-    /// What the senders say.
+    /// The sum of the senders' ledgers.
     pub sent: Ledger,
-    /// How many messages of those senders were received, each counted once.
+    /// The number of distinct messages received from those senders.
     pub received: u64,
-    /// Messages that were never accepted.
+    /// Messages that were received but never accepted.
     pub strangers: Vec<Entry>,
-    /// Messages that came once more, and not for a reason that they name.
+    /// Duplicates that no delivery flag explains.
     pub repeated: Vec<Entry>,
-    /// Messages that came after later ones, and not for a reason that they name.
+    /// Out-of-order messages that no delivery flag explains.
     pub reordered: Vec<Entry>,
 }
 
 impl Verdict {
-    /// Messages that count as taken and were not received.
+    /// Returns the number of messages that count as taken but were not received.
     pub fn lost(&self) -> u64 {
         self.sent.taken.saturating_sub(self.received)
     }

@@ -1,4 +1,4 @@
-//! A membership that takes its time, as one does that has to ask others.
+//! A membership with delays, which simulates one that must consult other nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,9 +11,8 @@ use tokio::{
     time::sleep,
 };
 
-/// One node's membership on a shared list. What it does follows from a seed: changes are made after a
-/// while, whether anybody still waits for them or not; each new view is seen after a while; and some
-/// changes fail.
+/// One node's membership on a shared list, with seeded faults. Changes are applied after a delay, even if their caller
+/// has stopped waiting. Each new view also becomes visible after a delay, and some changes fail.
 #[derive(Debug)]
 pub struct SlowMembership {
     list: Arc<StaticMembership>,
@@ -40,7 +39,7 @@ enum Fate {
 }
 
 impl SlowMembership {
-    /// A member of that list. `failures`: how many of 100 changes fail.
+    /// Creates a member of `list`. `failures` is the percentage of changes that fail.
     pub fn new(list: &Arc<StaticMembership>, seed: u64, failures: u8) -> Arc<Self> {
         let member = list.member();
         let first = member.view().borrow().clone();
@@ -55,7 +54,7 @@ impl SlowMembership {
         })
     }
 
-    /// Whether nothing is under way and this node sees the list as it is.
+    /// Returns whether no change is pending and this node's view is up to date.
     pub fn is_settled(&self) -> bool {
         let listed = self.list.member().view().borrow().version;
         Arc::strong_count(&self.under_way) == 1 && self.shown.borrow().version == listed

@@ -1,4 +1,4 @@
-//! Dropping a future at any await point.
+//! Tests cancel safety by dropping a future at any await point.
 
 use std::{
     future::{Future, poll_fn},
@@ -9,17 +9,17 @@ use std::{
 
 use tokio::time::timeout;
 
-/// What became of a future that was polled so many times and then dropped.
+/// The result of polling a future a limited number of times.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Steps<T> {
-    /// It was ready before that.
+    /// The future completed.
     Ready(T),
-    /// It was dropped while it waited.
+    /// The future was dropped while it was pending.
     Dropped,
 }
 
 impl<T> Steps<T> {
-    /// What it came to, unless it was dropped.
+    /// Returns the future's output, or `None` if it was dropped.
     pub fn ready(self) -> Option<T> {
         match self {
             Self::Ready(value) => Some(value),
@@ -28,16 +28,15 @@ impl<T> Steps<T> {
     }
 }
 
-/// Polls a future `polls` times, whenever it is woken, and then drops it. Everything else goes on
-/// meanwhile. A future that is woken no more is dropped as well, once it has been quiet for a while.
+/// Polls a future up to `polls` times, each time it is woken, and then drops it. Other tasks keep running. The future
+/// is also dropped if it is not woken for a while.
 pub async fn after_polls<F: Future>(polls: usize, future: F) -> Steps<F::Output> {
     let quiet = Duration::from_millis(20);
     timeout(quiet, just_polls(polls, future)).await.unwrap_or(Steps::Dropped)
 }
 
-/// Polls a future `polls` times, whenever it is woken, and then drops it, however long that takes: for
-/// those that come to an end. With `polls` from 0 upwards until one is ready, a future is dropped at
-/// each of its await points.
+/// Polls a future up to `polls` times, each time it is woken, and then drops it. There is no timeout, so use this only
+/// for futures that complete. To drop a future at each of its await points, increase `polls` from 0 until it completes.
 pub async fn just_polls<F: Future>(polls: usize, future: F) -> Steps<F::Output> {
     stop_after(polls, false, future).await
 }
@@ -60,8 +59,7 @@ async fn stop_after<F: Future>(polls: usize, woken: bool, future: F) -> Steps<F:
     .await
 }
 
-/// Drops futures by chance: after some polls, once woken after some polls, or when some time is over. All follows from
-/// the seed.
+/// Drops futures at seeded random points: after some polls, on the wake-up after some polls, or after a timeout.
 #[derive(Clone, Debug)]
 pub struct Impatience {
     chance: fastrand::Rng,
@@ -70,18 +68,17 @@ pub struct Impatience {
 }
 
 impl Impatience {
-    /// What is dropped when follows from `seed`. Nothing is waited for longer than `longest`.
+    /// Creates the value from a seed. It never waits longer than `longest` for a future.
     pub fn new(seed: u64, longest: Duration) -> Self {
         Self { chance: fastrand::Rng::with_seed(seed), longest, dropped: 0 }
     }
 
-    /// How many futures it has dropped while they waited, since this was asked last. One that was never
-    /// polled is no more than a value, and does not count.
+    /// Returns the number of pending futures dropped since the last call. Futures that were never polled do not count.
     pub fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)
     }
 
-    /// Where other chance comes from.
+    /// Returns the random number generator, for other random choices.
     pub fn chance(&mut self) -> &mut fastrand::Rng {
         &mut self.chance
     }

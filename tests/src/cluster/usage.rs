@@ -1,11 +1,11 @@
-//! What this process uses of what can leak.
+//! Measures this process's use of resources that can leak.
 
 use std::fmt;
 
-/// How much this process uses, as far as the system tells.
+/// The resource use of this process, as far as the operating system reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Tasks of the runtime that this is asked in.
+    /// The number of tasks in the current runtime.
     pub tasks: usize,
     /// Open file descriptors, on Linux.
     pub files: Option<usize>,
@@ -14,7 +14,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// What is used now. To be asked within a runtime.
+    /// Returns the current usage. Must be called within a runtime.
     pub fn now() -> Self {
         let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
         Self { tasks, files: files(), resident: resident() }

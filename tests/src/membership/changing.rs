@@ -1,4 +1,4 @@
-//! Changing the list.
+//! Rules for changing the view.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
     failure::{Failure, Outcome, ensure},
 };
 
-/// M-APPLY-1: `apply` makes all of its changes or none.
+/// M-APPLY-1: `apply` is atomic: it makes all of its changes or none of them.
 pub async fn m_apply_1(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let members = world.founders().await?;
@@ -67,8 +67,8 @@ async fn many_at_once(members: &[Member]) -> Outcome {
     Ok(())
 }
 
-/// M-APPLY-2: When `apply` returns `Ok`, the changes are committed, `view` on this node shows them, and its version is
-/// at least the one returned.
+/// M-APPLY-2: When `apply` returns `Ok`, the changes are committed and visible in this node's `view`, whose version is
+/// at least the returned version.
 pub async fn m_apply_2(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let members = world.founders().await?;
@@ -101,7 +101,7 @@ async fn shown_at_once(member: &Member, counter: u64) -> Outcome<Receiver> {
     Ok(receiver)
 }
 
-/// M-APPLY-3: Repeating a change that was made already is no error and changes nothing else.
+/// M-APPLY-3: Changes are idempotent: repeating a change succeeds and has no effect.
 pub async fn m_apply_3(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let members = world.founders().await?;
@@ -127,8 +127,8 @@ pub async fn m_apply_3(fixture: &dyn MembershipFixture) -> Outcome {
     world.end(members).await
 }
 
-/// M-APPLY-4: `apply` waits as long as there is no leader or no quorum. If it cannot tell whether the changes were
-/// made, it returns `Unknown`. Dropping it leaves that open too, and does not disturb later calls.
+/// M-APPLY-4: `apply` waits while there is no leader or no quorum. It returns `Unknown` if it cannot tell whether the
+/// changes were made. Dropping its future also leaves the outcome unknown, and does not affect later calls.
 pub async fn m_apply_4(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let members = world.founders().await?;

@@ -5,29 +5,28 @@ use dchan_core::{Addr, Incarnation, Membership, NodeId};
 
 use crate::cluster::Cluster;
 
-/// What the suite needs to know about a membership.
+/// Tells the suite how to create and run a membership.
 ///
-/// A fresh fixture is made for each test. Nodes are known by their places: 0, 1, 2…
+/// The suite creates a new fixture for each test. It identifies nodes by an index called `place`: 0, 1, 2 and so on.
 #[async_trait]
 pub trait MembershipFixture: Sync {
-    /// The network that the nodes meet on. One is asked for per test.
+    /// Returns the network that connects the nodes. The suite calls this once per test.
     fn cluster(&self) -> Cluster;
 
-    /// The next life of the node at a place: first that of a new node, then that of one which comes
-    /// back with whatever it kept. The process of the life before is dead by then, or about to be.
+    /// Prepares the next start of the node at `place`. The first call creates a new node, and later calls restart it
+    /// with any state that it has persisted. By then, the previous process is dead or about to die.
     ///
-    /// `founders` are the addresses of the places 0 to 2: they are there from the beginning. Others come
-    /// later.
+    /// `founders` holds the addresses of the nodes 0 to 2, which form the cluster. Other nodes join later.
     async fn life(&self, place: usize, founders: &[Addr]) -> Life;
 
-    /// Whether changes need a majority. One that needs none is held to that: it makes changes and leaves
-    /// though it is cut off, and never says that there is no quorum.
+    /// Returns whether changes need a majority. If not, the suite requires that a partitioned node can still make
+    /// changes and leave, and never reports the loss of a quorum.
     fn needs_quorum(&self) -> bool {
         true
     }
 
-    /// Told when the network of a node is cut off from all others, and when it is back: for a membership
-    /// that has roads of its own to other nodes.
+    /// Called when a node is partitioned from all others, and when the partition heals. Implement this if the
+    /// membership reaches other nodes through connections of its own.
     fn cut_off(&self, place: usize, is_cut: bool) {
         let _ = (place, is_cut);
     }
@@ -36,10 +35,10 @@ pub trait MembershipFixture: Sync {
 /// A node that is about to start.
 #[derive(Debug)]
 pub struct Life {
-    /// The node: the same in each life at one place.
+    /// The node's id, which stays the same across restarts.
     pub id: NodeId,
-    /// Rises with each life.
+    /// The node's incarnation, which increases with each restart.
     pub incarnation: Incarnation,
-    /// Its membership, not started.
+    /// The node's membership, which has not been started.
     pub membership: Arc<dyn Membership>,
 }

@@ -1,4 +1,4 @@
-//! How it fares, and how it ends.
+//! Rules for the status and for leaving.
 
 use std::{sync::mpsc, thread, time::Duration};
 
@@ -15,8 +15,8 @@ use crate::{
     failure::{Failure, Outcome, ensure},
 };
 
-/// M-STATUS-1: `status` waits for nothing. It reports a quorum only if a leader with a majority has answered lately:
-/// within seconds of being cut off it reports none.
+/// M-STATUS-1: `status` never waits. It reports a quorum only if a leader with a majority has answered recently, and
+/// reports the loss of the quorum within seconds of a network partition.
 pub async fn m_status_1(fixture: &dyn MembershipFixture) -> Outcome {
     const SECONDS: Duration = Duration::from_secs(10);
     let world = World::new(fixture);
@@ -56,8 +56,8 @@ fn waits_for_nothing(member: &Member) -> Outcome {
     status.map(drop).map_err(|_| Failure("status waits for something".into()))
 }
 
-/// M-LEAVE-1: `leave` removes this node and its receivers from the view, ends all that `start` began, and leaves no
-/// task. If it is dropped, it may be called again, and does what is left to do.
+/// M-LEAVE-1: `leave` removes this node and its receivers from the view, stops everything that `start` began, and
+/// leaves no task running. If its future is dropped, another call completes the remaining work.
 pub async fn m_leave_1(fixture: &dyn MembershipFixture) -> Outcome {
     leaving_no_task(async {
         let world = World::new(fixture);
@@ -93,9 +93,9 @@ async fn leaves(others: &[Member], member: Member, dropped: bool) -> Outcome {
     member.stop().await
 }
 
-/// M-LEAVE-2: Without a quorum `leave` returns an error after `within`, and stops all the same: pending calls of
-/// `apply` fail. It may be called again. If the nodes that could change the list have stopped themselves, it may return
-/// `Ok` at once.
+/// M-LEAVE-2: Without a quorum, `leave` returns an error after `within`, and still stops the membership, so pending
+/// calls of `apply` fail. `leave` may be called again. It may return `Ok` immediately if the nodes that could change
+/// the view have themselves stopped.
 pub async fn m_leave_2(fixture: &dyn MembershipFixture) -> Outcome {
     leaving_no_task(async {
         let world = World::new(fixture);

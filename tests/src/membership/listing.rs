@@ -1,4 +1,4 @@
-//! What the list says.
+//! Rules for the content of the view.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::{
     failure::{Outcome, ensure},
 };
 
-/// M-NODE-1: A node that joins with a new boot or a higher incarnation removes the receivers of its older boots.
+/// M-NODE-1: When a node joins with a new boot id or a higher incarnation, the receivers of its earlier boots are
+/// removed.
 pub async fn m_node_1(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let mut members = world.founders().await?;
@@ -53,8 +54,8 @@ pub async fn m_node_1(fixture: &dyn MembershipFixture) -> Outcome {
     world.end(members).await
 }
 
-/// M-NODE-2: A node that joins with a lower incarnation than the view has changes nothing, and its `start` does not
-/// return `Ok`.
+/// M-NODE-2: A node that joins with a lower incarnation than the one in the view changes nothing, and its `start` does
+/// not return `Ok`.
 pub async fn m_node_2(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let members = world.founders().await?;
@@ -95,8 +96,8 @@ pub async fn m_node_2(fixture: &dyn MembershipFixture) -> Outcome {
     world.end(members).await
 }
 
-/// M-GONE-1: Removing a node removes its receivers; a `NodeGone` for an older incarnation than the view has changes
-/// nothing.
+/// M-GONE-1: Removing a node removes its receivers. A `NodeGone` for an older incarnation than the one in the view has
+/// no effect.
 pub async fn m_gone_1(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let members = world.founders().await?;
@@ -120,7 +121,7 @@ pub async fn m_gone_1(fixture: &dyn MembershipFixture) -> Outcome {
     world.end(members).await
 }
 
-/// M-RECEIVER-1: A receiver is added only if the view has its node with the receiver's boot.
+/// M-RECEIVER-1: A receiver is added only if its node is in the view with the same boot id.
 pub async fn m_receiver_1(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let members = world.founders().await?;
@@ -143,8 +144,8 @@ pub async fn m_receiver_1(fixture: &dyn MembershipFixture) -> Outcome {
     world.end(members).await
 }
 
-/// M-VIEW-1: All nodes see the same changes in the same order, and a view's version only rises: two views of one
-/// version have the same nodes and receivers.
+/// M-VIEW-1: All nodes see the same changes in the same order, and the version of a view never decreases. Two views
+/// with the same version have the same nodes and receivers.
 pub async fn m_view_1(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let members = world.founders().await?;

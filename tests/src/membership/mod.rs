@@ -1,8 +1,7 @@
-//! The rules for a [`Membership`], one async function each, named after the rule in `docs/contract.md`
-//! that it checks.
+//! The checks for a [`Membership`]: one async function for each rule in `docs/contract.md`, named after that rule.
 //!
-//! Each starts a few nodes over the fixture's network. They have links and nothing else: their
-//! memberships are the suite's to call, as a node would.
+//! Each check starts a few nodes on the fixture's network. These nodes only provide connections: the suite itself calls
+//! their memberships, as a node normally would.
 
 mod changing;
 mod fixture;

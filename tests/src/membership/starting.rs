@@ -1,4 +1,4 @@
-//! Starting.
+//! Rules for starting.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     failure::{Outcome, ensure},
 };
 
-/// M-START-1: `start` returns when this node is in `view`. Requests of other nodes may arrive before it is called.
+/// M-START-1: `start` returns once this node is in `view`. Requests from peers may arrive before `start` is called.
 pub async fn m_start_1(fixture: &dyn MembershipFixture) -> Outcome {
     let world = World::new(fixture);
     let mut members = world.arrivals().await?;
@@ -44,7 +44,8 @@ async fn start(member: &mut Member) -> Outcome {
     Ok(())
 }
 
-/// M-START-2: A `start` that is dropped gives up; `leave` after it leaves nothing behind, in the view or here.
+/// M-START-2: Dropping the future of `start` cancels the start. A later `leave` then leaves nothing behind, either in
+/// the view or on this node.
 pub async fn m_start_2(fixture: &dyn MembershipFixture) -> Outcome {
     leaving_no_task(alone(fixture)).await?;
     leaving_no_task(joining(fixture)).await

@@ -1,7 +1,7 @@
 use super::*;
 use crate::rule::table;
 
-/// Hands the names of all checks to a macro.
+/// Passes the names of all checks to a macro.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __membership_rules {
@@ -14,10 +14,10 @@ macro_rules! __membership_rules {
 }
 __membership_rules!(table, dyn MembershipFixture;);
 
-/// Runs the suite over a membership: expands to one `#[tokio::test]` for each rule.
+/// Generates one `#[tokio::test]` for each rule of the membership contract.
 ///
-/// Takes an expression that makes a [`MembershipFixture`](crate::membership::MembershipFixture), and what
-/// `#[tokio::test]` is to be told about its runtime. The crate that calls it needs tokio with its macros.
+/// Takes an expression that creates a [`MembershipFixture`](crate::membership::MembershipFixture), followed by any
+/// runtime arguments for `#[tokio::test]`. The calling crate needs tokio with the feature `macros`.
 #[macro_export]
 macro_rules! membership_suite {
     ($fixture:expr $(, $($runtime:tt)+)?) => {

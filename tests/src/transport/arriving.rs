@@ -1,4 +1,4 @@
-//! What arrives.
+//! Rules for the delivery of frames.
 
 use dchan_core::{ErrorKind, Frame, FrameBatch, LaneId, Received};
 
@@ -27,7 +27,8 @@ pub async fn t_ord_1(fixture: &dyn TransportFixture) -> Outcome {
     carries(fixture, Script { lanes: 8, per_lane: 2000, sizes: &[100, 16, 3000] }).await
 }
 
-/// T-WHOLE-1: A frame arrives as it was sent: lane, `last` flag and payload, from 0 bytes to `Frame::MAX`.
+/// T-WHOLE-1: A frame of any size from 0 bytes to `Frame::MAX` arrives with its lane, `last` flag and payload
+/// unchanged.
 pub async fn t_whole_1(fixture: &dyn TransportFixture) -> Outcome {
     let sizes = &[0, 1, 2, 127, 128, 16383, 16384, 65535, 65536, Frame::MAX - 1, Frame::MAX];
     carries(fixture, Script { lanes: 3, per_lane: 44, sizes }).await?;
@@ -53,8 +54,8 @@ pub async fn t_whole_1(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-WHOLE-2: `send` of a batch with a payload above `Frame::MAX` fails with `Protocol`; that frame stays in the batch,
-/// and nothing of it reaches the peer.
+/// T-WHOLE-2: `send` fails with `Protocol` if the batch has a payload larger than `Frame::MAX`. That frame stays in the
+/// batch, and no part of it reaches the peer.
 pub async fn t_whole_2(fixture: &dyn TransportFixture) -> Outcome {
     for role in Role::BOTH {
         let (mut from, mut to, _listener) = Pair::new(fixture).await?.by(role);
@@ -72,7 +73,7 @@ pub async fn t_whole_2(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-ONCE-1: No frame arrives twice, and on a connection that is not broken none is left out.
+/// T-ONCE-1: No frame arrives twice, and no frame is skipped unless the connection breaks.
 pub async fn t_once_1(fixture: &dyn TransportFixture) -> Outcome {
     let script = Script { lanes: 100, per_lane: 100, sizes: &[8, 200] };
     for role in Role::BOTH {
@@ -92,12 +93,12 @@ pub async fn t_once_1(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-LANES-1: A connection carries frames of 1,000 lanes at once.
+/// T-LANES-1: A connection can carry 1,000 lanes concurrently.
 pub async fn t_lanes_1(fixture: &dyn TransportFixture) -> Outcome {
     carries(fixture, Script { lanes: 1000, per_lane: 20, sizes: &[100, 10, 700] }).await
 }
 
-/// T-DUPLEX-1: The two directions are independent: while one is blocked by its reader, the other one is free.
+/// T-DUPLEX-1: The two directions are independent: a direction that is blocked by its reader does not block the other.
 pub async fn t_duplex_1(fixture: &dyn TransportFixture) -> Outcome {
     let script = Script { lanes: 4, per_lane: 500, sizes: &[5000, 10] };
     let Pair { mut dialled, mut accepted, .. } = Pair::new(fixture).await?;

@@ -1,4 +1,4 @@
-//! Endings.
+//! Rules for closing and for failures.
 
 use dchan_core::{FrameBatch, FrameSink, FrameStream, Received};
 
@@ -12,8 +12,8 @@ use crate::{
     failure::{Outcome, ensure},
 };
 
-/// T-CLOSE-1: Every frame taken before `close`, also by a `send` that was dropped, reaches the peer before its stream
-/// ends, as long as the closing side keeps its own stream until that has ended.
+/// T-CLOSE-1: Every frame taken before `close`, even by a cancelled `send`, reaches the peer before the peer's stream
+/// ends. This holds as long as the closing side keeps its own stream until that stream has ended.
 pub async fn t_close_1(fixture: &dyn TransportFixture) -> Outcome {
     let large = Script { lanes: 3, per_lane: 500, sizes: &[60_000, 0, 10] };
     let small = Script { lanes: 1, per_lane: 1, sizes: &[5] };
@@ -68,8 +68,7 @@ async fn receive_all(
     Ok(checker.seen)
 }
 
-/// T-CLOSE-2: After the last frame a stream that the peer has closed gives `End`, and `End` again each time it is
-/// asked.
+/// T-CLOSE-2: After its last frame, a stream that the peer has closed returns `End` on every call.
 pub async fn t_close_2(fixture: &dyn TransportFixture) -> Outcome {
     for role in Role::BOTH {
         let (mut from, mut to, _listener) = Pair::new(fixture).await?.by(role);
@@ -86,7 +85,7 @@ pub async fn t_close_2(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-CLOSE-3: `close` ends one direction only: the other one carries frames until it is closed as well.
+/// T-CLOSE-3: `close` ends only one direction. The other direction carries frames until it is closed too.
 pub async fn t_close_3(fixture: &dyn TransportFixture) -> Outcome {
     let script = Script { lanes: 2, per_lane: 200, sizes: &[1000, 10_000] };
     for role in Role::BOTH {
@@ -103,8 +102,8 @@ pub async fn t_close_3(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-ABORT-1: When one side drops both halves without `close`, `recv` of the other side fails or ends in bounded time,
-/// and `send` fails.
+/// T-ABORT-1: When one side drops both halves without `close`, the other side's `recv` fails or ends in bounded time,
+/// and its `send` fails.
 pub async fn t_abort_1(fixture: &dyn TransportFixture) -> Outcome {
     for role in Role::BOTH {
         let (mut from, mut to, _listener) = Pair::new(fixture).await?.by(role);
@@ -120,8 +119,8 @@ pub async fn t_abort_1(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-ABORT-2: Frames that wait in a half keep nothing alive: T-ABORT-1 holds, once the peer reads, even if the halves
-/// were dropped while the peer was not reading and all buffers were full.
+/// T-ABORT-2: Buffered frames do not keep a dropped connection alive. Once the peer reads, T-ABORT-1 holds even if the
+/// halves were dropped while the peer was not reading and all buffers were full.
 pub async fn t_abort_2(fixture: &dyn TransportFixture) -> Outcome {
     for role in Role::BOTH {
         let (mut from, mut to, _listener) = Pair::new(fixture).await?.by(role);
@@ -134,9 +133,9 @@ pub async fn t_abort_2(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-BREAK-1: Both sides report a connection that breaks underneath in bounded time: `recv` fails or ends after an
-/// unbroken beginning of each lane, and `send` fails. Bytes that end within a frame are such a break: nothing of that
-/// frame arrives.
+/// T-BREAK-1: When the underlying connection breaks, both sides report it in bounded time: `send` fails, and `recv`
+/// fails or ends after a gapless prefix of each lane. A byte stream that ends in the middle of a frame counts as a
+/// break, and no part of that frame is delivered.
 pub async fn t_break_1(fixture: &dyn TransportFixture) -> Outcome {
     // At the same time: over some transports it is noticed late.
     let [one, other] = Role::BOTH.map(|role| breaks_while_sending(fixture, role));

@@ -3,47 +3,49 @@ use std::{any::Any, fmt, sync::Arc};
 use async_trait::async_trait;
 use dchan_core::{Addr, Transport};
 
-/// What the suite needs to know about a transport.
+/// Tells the suite how to create a transport and how to inject faults.
 ///
-/// A fresh fixture is made for each test. [`ip`](super::ip) has what a transport over TCP needs for
-/// the methods about faults.
+/// The suite creates a new fixture for each test. [`ip`](super::ip) implements the fault methods for transports over
+/// TCP.
 #[async_trait]
 pub trait TransportFixture: Sync {
-    /// The transport. One is asked for per test, for both ends.
+    /// Returns the transport. The suite calls this once per test, and uses the result for both sides.
     fn transport(&self) -> Arc<dyn Transport>;
 
-    /// Where to listen: an address with port 0.
+    /// Returns the address to listen on, with port 0.
     fn listen_at(&self) -> Addr;
 
-    /// An address where nobody listens. Without IP: an unused name.
+    /// Returns an address on which nothing listens. For a transport without IP, use an unused name.
     async fn dead(&self) -> Held;
 
-    /// An address where a dial hangs. Without IP: a socket that listens and never accepts, with a full queue.
+    /// Returns an address at which a dial hangs. For a transport without IP, use a listening socket that never accepts
+    /// and whose backlog is full.
     async fn black_hole(&self) -> Held;
 
-    /// Another address for the listener at `to`, whose connections can be broken underneath. A test may
-    /// ask for several. Without IP: a task that copies bytes both ways until it is aborted.
+    /// Returns the address of a proxy to the listener at `to`, whose connections the suite can break. A test may
+    /// request several. For a transport without IP, use a task that copies bytes in both directions until it is
+    /// aborted.
     async fn breakable(&self, to: &Addr) -> Breakable;
 
-    /// Connects to the listener at `to`, sends the `nth` kind of bytes that are no frames, and ends
-    /// its direction. False if there is no `nth` kind. Have one for each thing that the format forbids.
+    /// Connects to the listener at `to`, sends the `nth` kind of malformed bytes, and closes the sending direction.
+    /// Returns `false` if there is no `nth` kind. Provide one kind for each thing that your format forbids.
     ///
-    /// The suite accepts the connection only after this has returned. So leave a task behind that keeps
-    /// the socket open, and reads until the other side has ended the connection: by that task the suite
-    /// sees that it has. [`ip::intrude`](super::ip::intrude) is all of this for TCP.
+    /// The suite accepts the connection only after this method has returned. Spawn a task that keeps the socket open
+    /// and reads until the other side closes the connection: the suite detects the close by the end of that task.
+    /// [`ip::intrude`](super::ip::intrude) does all of this for TCP.
     async fn garble(&self, to: &Addr, nth: usize) -> bool {
         let _ = (to, nth);
         false
     }
 
-    /// Whether a listener can be sent bytes that are no frames. A transport that hands frames over within
-    /// the process says no: then it needs no [`garble`](Self::garble).
+    /// Returns whether malformed bytes can be sent to a listener. An in-process transport that passes frames as values
+    /// returns `false`, and then does not need [`garble`](Self::garble).
     fn carries_bytes(&self) -> bool {
         true
     }
 }
 
-/// An address that stays as it is for as long as this is held.
+/// An address that keeps its behaviour until this value is dropped.
 pub struct Held {
     /// The address.
     pub addr: Addr,
@@ -51,7 +53,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// An address, and what holds it.
+    /// Creates the value from an address and a guard, such as a socket, that keeps the address reserved.
     pub fn new(addr: Addr, guard: impl Any + Send + Sync) -> Self {
         Self { addr, _guard: Box::new(guard) }
     }
@@ -67,7 +69,7 @@ impl fmt::Debug for Held {
 pub struct Breakable {
     /// The address.
     pub addr: Addr,
-    /// Breaks them.
+    /// Breaks all connections through this address.
     pub cut: Box<dyn FnOnce() + Send + Sync>,
 }
 

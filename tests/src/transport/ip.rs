@@ -1,4 +1,4 @@
-//! What a fixture for a transport over TCP needs.
+//! Building blocks for the fixture of a transport over TCP.
 
 use dchan_core::Addr;
 use tokio::{
@@ -10,12 +10,12 @@ use tokio::{
 
 use super::{Breakable, Held};
 
-/// The loopback address with port 0.
+/// Returns the loopback address with port 0.
 pub fn listen_at() -> Addr {
     std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()
 }
 
-/// An address that refuses connections: a port that is bound but does not listen.
+/// Returns an address that refuses connections, because its port is bound but not listening.
 pub fn dead() -> Held {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
@@ -23,7 +23,7 @@ pub fn dead() -> Held {
     Held::new(addr, socket)
 }
 
-/// An address where connecting hangs: its queue is full, and nobody accepts.
+/// Returns an address at which connecting hangs, because its backlog is full and nothing accepts.
 pub async fn black_hole() -> Held {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
@@ -37,7 +37,7 @@ pub async fn black_hole() -> Held {
     Held::new(at.into(), (listener, waiting))
 }
 
-/// An address that leads to `to` until it is cut.
+/// Returns the address of a proxy that forwards to `to` until it is cut.
 pub async fn breakable(to: &Addr) -> Breakable {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a free port");
     let addr = listener.local_addr().expect("a listener has an address").into();
@@ -55,8 +55,8 @@ pub async fn breakable(to: &Addr) -> Breakable {
     Breakable { addr, cut: Box::new(move || proxy.abort()) }
 }
 
-/// Connects to `to`, sends bytes, ends its direction, and reads whatever comes until the other side
-/// is through.
+/// Connects to `to`, sends `bytes`, and closes the sending direction. A background task keeps reading until the other
+/// side closes the connection.
 pub async fn intrude(to: &Addr, bytes: Vec<u8>) {
     let mut socket = TcpStream::connect(to.as_str()).await.expect("the listener is there");
     tokio::spawn(async move {

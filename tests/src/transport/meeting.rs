@@ -1,4 +1,4 @@
-//! Meeting: dialling, listening, accepting.
+//! Rules for dialling, listening and accepting.
 
 use dchan_core::{ErrorKind, FrameBatch, Received, TransportError};
 use tokio::task::yield_now;
@@ -16,7 +16,7 @@ fn kind_of<T>(result: Result<T, TransportError>) -> Option<ErrorKind> {
     result.err().map(|error| error.kind)
 }
 
-/// T-DIAL-1: A dial to an address where no process listens fails with `Unreachable` in bounded time.
+/// T-DIAL-1: Dialling an address where no process listens fails with `Unreachable` in bounded time.
 pub async fn t_dial_1(fixture: &dyn TransportFixture) -> Outcome {
     let dead = fixture.dead().await;
     let dialled = bounded("dial", fixture.transport().dial(&dead.addr)).await?;
@@ -25,7 +25,7 @@ pub async fn t_dial_1(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-DIAL-2: A dial that hangs delays no other dial and no connection.
+/// T-DIAL-2: A dial that hangs does not delay other dials or connections.
 pub async fn t_dial_2(fixture: &dyn TransportFixture) -> Outcome {
     let hole = fixture.black_hole().await;
     let mut pair = Pair::new(fixture).await?;
@@ -46,8 +46,8 @@ pub async fn t_dial_2(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-DIAL-3: A dial that is dropped leaves no connection: the listener sees none, or one that fails or ends in bounded
-/// time.
+/// T-DIAL-3: Dropping the future of a dial leaves no connection behind. The listener sees either no connection, or a
+/// connection that fails or ends in bounded time.
 pub async fn t_dial_3(fixture: &dyn TransportFixture) -> Outcome {
     let Pair { transport, mut listener, at, .. } = Pair::new(fixture).await?;
     for polls in 1..8 {
@@ -84,7 +84,7 @@ fn one() -> FrameBatch {
     batch
 }
 
-/// T-LISTEN-1: `local_addr` of a listener at port 0 has the port that was chosen, and can be dialled.
+/// T-LISTEN-1: For a listener bound to port 0, `local_addr` contains the assigned port and can be dialled.
 pub async fn t_listen_1(fixture: &dyn TransportFixture) -> Outcome {
     let first = Pair::new(fixture).await?;
     let at = fixture.listen_at();
@@ -97,7 +97,7 @@ pub async fn t_listen_1(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-LISTEN-2: Listening at an address that is in use fails with `InUse`.
+/// T-LISTEN-2: Listening on an address that is in use fails with `InUse`.
 pub async fn t_listen_2(fixture: &dyn TransportFixture) -> Outcome {
     let pair = Pair::new(fixture).await?;
     let kind = kind_of(pair.transport.listen(&pair.at).await);
@@ -105,8 +105,8 @@ pub async fn t_listen_2(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-LISTEN-3: Dropping a listener stops listening: dials fail in bounded time, accepted connections live on, and the
-/// address is free again.
+/// T-LISTEN-3: Dropping a listener frees its address. New dials fail in bounded time, and accepted connections stay
+/// open.
 pub async fn t_listen_3(fixture: &dyn TransportFixture) -> Outcome {
     let Pair { transport, listener, at, mut dialled, mut accepted } = Pair::new(fixture).await?;
     drop(listener);
@@ -118,7 +118,7 @@ pub async fn t_listen_3(fixture: &dyn TransportFixture) -> Outcome {
     is_alive(&mut dialled, &mut accepted).await
 }
 
-/// T-ACCEPT-1: A peer whose `ready` has not finished delays no other peer.
+/// T-ACCEPT-1: A peer whose `ready` future has not finished does not delay other peers.
 pub async fn t_accept_1(fixture: &dyn TransportFixture) -> Outcome {
     let mut pair = Pair::new(fixture).await?;
     let (transport, at) = (pair.transport.clone(), pair.at.clone());
@@ -135,7 +135,8 @@ pub async fn t_accept_1(fixture: &dyn TransportFixture) -> Outcome {
     is_alive(&mut dialled?, &mut accepted).await
 }
 
-/// T-ACCEPT-2: When `ready` is dropped, the peer's dial fails in bounded time, or its connection fails or ends.
+/// T-ACCEPT-2: When a `ready` future is dropped, the peer's dial fails, or its connection fails or ends, in bounded
+/// time.
 pub async fn t_accept_2(fixture: &dyn TransportFixture) -> Outcome {
     let mut pair = Pair::new(fixture).await?;
     let accepting = async {
@@ -151,7 +152,7 @@ pub async fn t_accept_2(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-CANCEL-3: An `accept` that is dropped before it returns loses no connection.
+/// T-CANCEL-3: `accept` is cancel-safe: dropping its future loses no connection.
 pub async fn t_cancel_3(fixture: &dyn TransportFixture) -> Outcome {
     let Pair { transport, mut listener, at, .. } = Pair::new(fixture).await?;
     for polls in 1..6 {
@@ -171,8 +172,8 @@ pub async fn t_cancel_3(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-PEER-1: `peer` of a connection is the address that was dialled, or the one that the dial came from: the same in
-/// `Incoming` and `Connection`.
+/// T-PEER-1: A connection's `peer` is the address that was dialled or, for an accepted connection, the address that it
+/// came from. `Incoming` and `Connection` report the same address.
 pub async fn t_peer_1(fixture: &dyn TransportFixture) -> Outcome {
     let mut pair = Pair::new(fixture).await?;
     let dialling = async { Outcome::Ok(pair.transport.dial(&pair.at).await?) };

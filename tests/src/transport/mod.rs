@@ -1,5 +1,4 @@
-//! The rules for a [`Transport`], one async function each, named after the rule in `docs/contract.md`
-//! that it checks.
+//! The checks for a [`Transport`]: one async function for each rule in `docs/contract.md`, named after that rule.
 
 mod arriving;
 mod ending;

@@ -1,4 +1,4 @@
-//! What comes to nothing: strangers who send no frames, and dials that fail.
+//! Rules for malformed input and for cleaning up after failed connections.
 
 use std::time::Duration;
 
@@ -20,9 +20,9 @@ const STRANGERS: usize = 16;
 /// How often each thing is done that could leave a task behind.
 const ROUNDS: usize = 3;
 
-/// T-MALFORMED-1: Bytes that are no frames end the connection that they came by, and nothing else: `ready` fails, or
-/// `recv` fails with `Protocol`, and the peer sees the end once the failed `ready` or the connection is dropped. A
-/// length that a peer announces reserves no memory beyond a fixed bound.
+/// T-MALFORMED-1: Malformed bytes end only the connection that they arrive on. Either `ready` fails, or `recv` fails
+/// with `Protocol`. The peer sees the connection close once the failed `ready` or the connection is dropped. A length
+/// that a peer announces does not cause memory to be allocated beyond a fixed limit.
 pub async fn t_malformed_1(fixture: &dyn TransportFixture) -> Outcome {
     if !fixture.carries_bytes() {
         return Ok(());
@@ -96,8 +96,8 @@ async fn refuse(listener: &mut Box<dyn Listener>, nth: usize) -> Outcome {
     Ok(())
 }
 
-/// T-TIDY-1: Once listeners are dropped and both halves of each connection are closed or dropped, no task is left:
-/// neither of connections, nor of dials that failed or were dropped, nor of peers that were refused.
+/// T-TIDY-1: No task keeps running after all listeners are dropped and both halves of each connection are closed or
+/// dropped. This includes tasks for failed or cancelled dials, and for refused peers.
 pub async fn t_tidy_1(fixture: &dyn TransportFixture) -> Outcome {
     // What tasks the fixture has for these are not the transport's.
     let (dead, hole) = (fixture.dead().await, fixture.black_hole().await);

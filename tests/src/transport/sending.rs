@@ -1,4 +1,4 @@
-//! Sending and receiving.
+//! Rules for sending and receiving.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -23,8 +23,8 @@ const SIZE: usize = 64 * 1024;
 /// are of up to 5 seconds.
 const REST: Duration = Duration::from_secs(6);
 
-/// T-BATCH-1: `send` of a batch that is not empty takes at least one frame or fails. It takes whole frames, the oldest
-/// of each lane first, and leaves the others in the batch in their order.
+/// T-BATCH-1: Given a non-empty batch, `send` takes at least one frame or fails. It takes whole frames, the oldest of
+/// each lane first, and leaves the remaining frames in the batch in their original order.
 pub async fn t_batch_1(fixture: &dyn TransportFixture) -> Outcome {
     // From 8 bytes on no two frames are equal: what was left can be told from what was taken.
     let script = Script { lanes: 5, per_lane: 2000, sizes: &[20, 2000, 8, 300] };
@@ -73,8 +73,8 @@ fn took_well(mut before: VecDeque<Frame>, after: &FrameBatch) -> Outcome {
     Ok(())
 }
 
-/// T-CANCEL-1: A `send` that is dropped before it returns loses and repeats nothing: a frame that has left the batch
-/// arrives without being sent again, and one that is still in the batch was not sent.
+/// T-CANCEL-1: `send` is cancel-safe: dropping its future neither loses nor duplicates a frame. A frame that was taken
+/// from the batch arrives without being sent again, and a frame that is still in the batch was not sent.
 pub async fn t_cancel_1(fixture: &dyn TransportFixture) -> Outcome {
     let script = Script { lanes: 4, per_lane: 600, sizes: &[30_000, 10, 60_000, 0, 16_000] };
     for role in Role::BOTH {
@@ -114,7 +114,7 @@ pub async fn t_cancel_1(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-CANCEL-2: A `recv` that is dropped before it returns loses no frame.
+/// T-CANCEL-2: `recv` is cancel-safe: dropping its future loses no frame.
 pub async fn t_cancel_2(fixture: &dyn TransportFixture) -> Outcome {
     let script = Script { lanes: 4, per_lane: 500, sizes: &[30_000, 10, 0, 700, 100_000] };
     for role in Role::BOTH {
@@ -137,8 +137,8 @@ pub async fn t_cancel_2(fixture: &dyn TransportFixture) -> Outcome {
     Ok(())
 }
 
-/// T-FLUSH-1: Once `send` of an empty batch has returned, or `is_flushed` is true, all frames taken before arrive
-/// without another call to the sink. `is_flushed` is false as long as a dropped `send` has left anything in the sink.
+/// T-FLUSH-1: After a `send` of an empty batch has returned, or whenever `is_flushed` is true, all frames taken so far
+/// arrive without a further call to the sink. `is_flushed` is false while a cancelled `send` has left data in the sink.
 pub async fn t_flush_1(fixture: &dyn TransportFixture) -> Outcome {
     for (role, believes) in Role::BOTH.into_iter().flat_map(|role| [(role, false), (role, true)]) {
         for (lanes, per_lane) in [(1, 1), (3, 1), (3, 300)] {
@@ -197,8 +197,8 @@ async fn flushes_after_a_dropped_send(
     Ok(())
 }
 
-/// T-BACK-1: A reader that does not read blocks its writer: `send` waits after at most 32 MiB, also of tens of
-/// thousands of small frames, and goes on once the reader reads. It never times out.
+/// T-BACK-1: A reader that stops reading blocks its writer (backpressure). `send` waits after at most 32 MiB, even if
+/// the data consists of tens of thousands of small frames, and continues when the reader resumes. It never times out.
 pub async fn t_back_1(fixture: &dyn TransportFixture) -> Outcome {
     let large = Script { lanes: 2, per_lane: BOUND / SIZE, sizes: &[SIZE] };
     // These take more memory than their bytes, which a library may count against the peer.
@@ -234,7 +234,7 @@ async fn waits_for_its_reader(
     Ok(())
 }
 
-/// T-BACK-2: A blocked connection blocks no other connection, nor dialling, nor accepting.
+/// T-BACK-2: A blocked connection does not block other connections, dialling or accepting.
 pub async fn t_back_2(fixture: &dyn TransportFixture) -> Outcome {
     let Pair { transport, mut listener, at, mut dialled, mut accepted } =
         Pair::new(fixture).await?;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::rule::table;
 
-/// Hands the names of all checks to a macro.
+/// Passes the names of all checks to a macro.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __transport_rules {
@@ -17,10 +17,10 @@ macro_rules! __transport_rules {
 }
 __transport_rules!(table, dyn TransportFixture;);
 
-/// Runs the suite over a transport: expands to one `#[tokio::test]` for each rule.
+/// Generates one `#[tokio::test]` for each rule of the transport contract.
 ///
-/// Takes an expression that makes a [`TransportFixture`](crate::transport::TransportFixture), and what
-/// `#[tokio::test]` is to be told about its runtime. The crate that calls it needs tokio with its macros.
+/// Takes an expression that creates a [`TransportFixture`](crate::transport::TransportFixture), followed by any runtime
+/// arguments for `#[tokio::test]`. The calling crate needs tokio with the feature `macros`.
 #[macro_export]
 macro_rules! transport_suite {
     ($fixture:expr $(, $($runtime:tt)+)?) => {

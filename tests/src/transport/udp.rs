@@ -1,4 +1,4 @@
-//! What a fixture for a transport over UDP needs.
+//! Building blocks for the fixture of a transport over UDP.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -18,36 +18,36 @@ use super::{Breakable, Held};
 const LOOPBACK: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-/// An address that refuses datagrams: its port is bound by a socket that takes them from one other only.
+/// Returns an address that refuses datagrams, because its socket is connected to a different peer.
 pub async fn dead() -> Held {
     let [socket, other] = [bind().await, bind().await];
     socket.connect(address(&other)).await.expect("connecting is a matter of this machine");
     Held::new(address(&socket).into(), (socket, other))
 }
 
-/// An address where datagrams vanish.
+/// Returns an address that silently discards datagrams.
 pub async fn black_hole() -> Held {
     let socket = bind().await;
     Held::new(address(&socket).into(), socket)
 }
 
-/// An address that leads to `to` until it is cut. Then everything vanishes, and nobody is told.
+/// Returns the address of a proxy that forwards to `to` until it is cut. It then silently discards all datagrams.
 pub async fn breakable(to: &Addr) -> Breakable {
     let proxy = UdpProxy::start(to).await;
     let addr = proxy.addr.clone();
     Breakable { addr, cut: Box::new(move || drop(proxy)) }
 }
 
-/// Leads datagrams to an address and back, until it is dropped.
+/// A proxy that forwards datagrams to an address and back, until it is dropped.
 #[derive(Debug)]
 pub struct UdpProxy {
-    /// Where it begins.
+    /// The address on which the proxy listens.
     pub addr: Addr,
     serving: JoinHandle<()>,
 }
 
 impl UdpProxy {
-    /// Starts it.
+    /// Starts a proxy that forwards to `to`.
     pub async fn start(to: &Addr) -> Self {
         let near = Arc::new(bind().await);
         let addr = address(&near).into();

@@ -1,23 +1,21 @@
-//! A transport out of unary calls of gRPC: an example for those whose network has nothing but question
-//! and answer.
+//! An example transport built from unary gRPC calls, for networks that offer only request/reply.
 //!
-//! Calls are not ordered among each other: HTTP/2 gives each a stream of its own, and a server works on
-//! them in any order. A transport that makes a call for each frame, each from a task of its own, mixes
-//! frames up as soon as there is load. Here each direction of a connection has one call under way, and
-//! the next begins when that one is answered:
+//! Calls have no order relative to each other: HTTP/2 gives each call its own stream, and a server handles them in any
+//! order. A transport that made one call per frame, each from its own task, would reorder frames under load. This
+//! transport therefore keeps only one call in flight in each direction of a connection:
 //!
-//! - `Push` brings frames of the side that dialled. It is answered once there is room for the next ones:
-//!   so a reader that does not read makes its writer wait.
-//! - `Pull` fetches frames of the other side, which has nobody to call. It is answered as soon as there
-//!   are some, and that may be long after.
-//! - `Open` comes first. Its answer says that somebody is there who took the connection in.
+//! - `Open` is the first call. Its response confirms that the listener has accepted the connection.
+//! - `Push` carries frames from the dialling side. The response is sent once there is buffer capacity for more frames,
+//!   which provides backpressure.
+//! - `Pull` fetches frames from the listening side, which cannot make calls itself. The response is sent as soon as
+//!   frames are available (long polling).
 //!
-//! Messages are numbered, so that whoever breaks this is found out instead of believed. A call that fails
-//! is not repeated: nobody could tell whether it was made already. It breaks the connection, and core,
-//! which counts what has arrived, goes on over another one.
+//! Messages have sequence numbers, so that a peer that violates this order is detected. A failed call is not retried,
+//! because it may already have taken effect. It breaks the connection instead, and core resumes on a new connection
+//! after the last frame that arrived.
 //!
-//! All calls of a connection share one connection of HTTP/2, which ends with it. The price of it all is
-//! a round trip for each message: see [`GrpcTransport`] for one stream in place of many calls.
+//! All calls of a connection share one HTTP/2 connection, which closes with it. This design costs a round trip for each
+//! gRPC message. [`GrpcTransport`] avoids that by using a single stream.
 //!
 //! [`GrpcTransport`]: https://docs.rs/dchan-transport-grpc
 
@@ -39,7 +37,7 @@ const OPEN: PathAndQuery = PathAndQuery::from_static("/dchan.unary.Link/Open");
 const PUSH: PathAndQuery = PathAndQuery::from_static("/dchan.unary.Link/Push");
 const PULL: PathAndQuery = PathAndQuery::from_static("/dchan.unary.Link/Pull");
 
-/// Carries frames in unary calls of gRPC. There is no encryption.
+/// Carries frames in unary gRPC calls, without encryption.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UnaryTransport;
 
