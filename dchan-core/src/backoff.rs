@@ -1,7 +1,10 @@
+//! Exponential backoff with jitter.
+
 use std::time::Duration;
 
-/// Pauses between attempts, which double up to a limit. Each pause is random in the upper half of its range, so that
-/// nodes that lost each other at the same time do not retry at the same time.
+/// Exponential backoff with jitter. The upper bound of the delay doubles with each attempt, up to a limit. Each delay
+/// is drawn at random from the upper half of its range, so that nodes that were disconnected at the same time do not
+/// retry at the same time.
 #[derive(Debug)]
 pub struct Backoff {
     next: Duration,
@@ -10,12 +13,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The first pause is at most `first`, which must not exceed `max`, the limit of all pauses.
+    /// Creates a backoff whose first delay is at most `first`. `max` limits all delays, and must be at least `first`.
     pub fn new(first: Duration, max: Duration, random: fastrand::Rng) -> Self {
         Self { next: first, max, random }
     }
 
-    /// Returns the pause before the next attempt: random, and about twice as long as the last one, up to the limit.
+    /// Returns the delay before the next attempt. On average it is twice the previous one, until the limit is reached.
     pub fn next_wait(&mut self) -> Duration {
         let wait = self.next;
         self.next = (wait * 2).min(self.max);

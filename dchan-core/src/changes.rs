@@ -1,10 +1,10 @@
-//! Waiting for a condition that changes often and is rarely waited for.
+//! An async condition variable for state that changes often and is rarely waited for.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
-/// Wakes tasks that wait for a condition. A change costs almost nothing while no task waits.
+/// Wakes tasks that wait for a condition. Signalling a change costs almost nothing while no task is waiting.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     watchers: AtomicUsize,
@@ -15,8 +15,8 @@ pub(crate) struct Changes {
 struct Watcher<'a>(&'a AtomicUsize);
 
 impl Changes {
-    /// Wakes the waiting tasks, which check their condition again. Call this after each change, when the lock that the
-    /// condition reads is released: a task has either seen the state before the change, and is woken, or sees the new
+    /// Wakes the waiting tasks, which check their condition again. Call this after each change, once the lock that the
+    /// condition reads is released. No wakeup is lost: a task either saw the old state and is woken, or sees the new
     /// state.
     #[inline]
     pub(crate) fn on_change(&self) {

@@ -1,8 +1,8 @@
-//! A future without a fixed task: the thread that gives it work polls it on the spot.
+//! Inline polling: a future that is polled directly by the thread that gives it work, instead of by a fixed task.
 //!
-//! Waking a task costs a hop through the scheduler, often to another core. A thread that polls the future itself saves
-//! that hop. One thread polls at a time. What happens to the future meanwhile is left to that thread, and what happens
-//! later to a task that a [`Schedule`] chooses.
+//! Waking a task costs a trip through the scheduler, often to another core. A thread that polls the future itself
+//! avoids that latency. Only one thread polls at a time. That thread is responsible for wakeups during its poll. Later
+//! wakeups go to a task that a [`Schedule`] chooses.
 
 use std::{
     pin::Pin,
@@ -19,12 +19,13 @@ use std::{
 use futures::task::{ArcWake, waker_ref};
 use parking_lot::{Mutex, MutexGuard};
 
-/// A future that several threads poll, one at a time. It is its own waker.
+/// A future that several threads can poll, one at a time. It acts as its own waker.
 ///
-/// A future that is pending holds its waker, and so itself, until it has ended or is [taken](Self::take).
+/// A pending future holds its waker, which forms a reference cycle until the future completes or is
+/// [taken](Self::take).
 pub struct InlinePolled<F: Future, S> {
     state: Mutex<State<F>>,
-    /// A thread polls the future, and looks for events afterwards: they need not schedule anything.
+    /// A thread is polling the future, and checks for wakeups afterwards, so wakers need not schedule a task.
     is_polled: AtomicBool,
     /// The future was woken after the last poll began.
     has_event: AtomicBool,
@@ -37,10 +38,10 @@ enum State<F: Future> {
     Taken,
 }
 
-/// Chooses the task that polls an [`InlinePolled`] future after an event.
+/// Chooses the task that polls an [`InlinePolled`] future after a wakeup.
 pub trait Schedule<F: Future>: Sized + Send + Sync + 'static {
-    /// Has a task poll the future soon. Called when the future has ended, and when it was woken, as soon as no thread
-    /// polls it.
+    /// Arranges for a task to poll the future soon. It is called after the future has completed or was woken, as soon
+    /// as no thread is polling it.
     fn schedule(future: &Arc<InlinePolled<F, Self>>);
 }
 
@@ -49,8 +50,7 @@ where
     F: Future<Output: Send> + Send + Unpin + 'static,
     S: Schedule<F>,
 {
-    /// The future is not polled before [`poll_after`](Self::poll_after) or [`poll_output`](Self::poll_output) is
-    /// called.
+    /// Wraps `future`. It is first polled by [`poll_after`](Self::poll_after) or [`poll_output`](Self::poll_output).
     pub fn new(future: F, scheduler: S) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State::Running(future)),
@@ -60,20 +60,20 @@ where
         })
     }
 
-    /// The scheduler that was given to [`new`](Self::new). [`Schedule::schedule`] finds its data there.
+    /// Returns the scheduler that was passed to [`new`](Self::new), so that [`Schedule::schedule`] can reach its state.
     pub fn scheduler(&self) -> &S {
         &self.scheduler
     }
 
-    /// Whether the future was woken after the last poll began, or was never polled.
+    /// Returns whether the future was woken since its last poll began, or has never been polled.
     pub fn has_event(&self) -> bool {
         self.has_event.load(SeqCst)
     }
 
     /// Runs `act`, which gives the future work and wakes it, and then polls the future.
     ///
-    /// If another thread polls the future, this only runs `act`: that thread has a [task](Schedule) poll the future
-    /// again when its own poll has returned.
+    /// If another thread is polling the future, this only runs `act`. When that thread's poll returns, it schedules a
+    /// [task](Schedule) to poll the future again.
     pub fn poll_after<T>(self: &Arc<Self>, act: impl FnOnce() -> T) -> T {
         let guard = PollGuard::begin(self);
         let result = act();
@@ -83,16 +83,16 @@ where
         result
     }
 
-    /// Polls the future, unless another thread does, and returns its output if it has ended: for the task that is
-    /// [scheduled](Schedule) and waits for the output, which is returned once.
+    /// Polls the future unless another thread is doing so, and returns its output if it has completed. This is meant
+    /// for the [scheduled](Schedule) task that awaits the output. The output is returned only once.
     pub fn poll_output(self: &Arc<Self>) -> Poll<F::Output> {
         let Some(mut guard) = PollGuard::begin(self) else { return Poll::Pending };
         guard.poll();
         guard.take_output().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Takes the future out. If it has ended, returns `None`, and drops the output if that was not returned yet. Waits
-    /// for a thread that polls the future. Nothing polls it any more.
+    /// Removes and returns the future, so that it is not polled again. Blocks while another thread is polling it. If
+    /// the future has completed, returns `None` and drops any output that was not collected.
     pub fn take(&self) -> Option<F> {
         let state = std::mem::replace(&mut *self.state.lock(), State::Taken);
         match state {
@@ -134,7 +134,7 @@ where
     /// Acquires the right to poll the future, without polling it. `None` if another thread has that right.
     fn begin(future: &'a Arc<InlinePolled<F, S>>) -> Option<Self> {
         let state = future.state.try_lock()?;
-        // A waker that reads the old value schedules a task for nothing.
+        // A waker that still reads the old value only schedules a task unnecessarily.
         future.is_polled.store(true, Relaxed);
         Some(Self { future, state: Some(state), has_ended: false })
     }
@@ -168,7 +168,7 @@ where
 impl<F: Future, S: Schedule<F>> Drop for PollGuard<'_, F, S> {
     fn drop(&mut self) {
         self.future.is_polled.store(false, SeqCst);
-        // First the lock: the task that is scheduled would find it taken, and leave the event to this thread.
+        // Release the lock first. Otherwise the scheduled task would find it held, and leave the wakeup to this thread.
         drop(self.state.take());
         // The task that waits for the output may be another one.
         if self.has_ended || self.future.has_event.load(SeqCst) {

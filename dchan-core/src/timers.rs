@@ -1,3 +1,5 @@
+//! Timers that share one `timerfd`, so that periodic work adds no latency to messages.
+
 #[cfg_attr(not(target_os = "linux"), path = "timers/no_driver.rs")]
 mod driver;
 mod stalls;
@@ -19,18 +21,18 @@ use tokio::{
 use self::driver::{SleepEntry, TimerDriver};
 pub(crate) use self::stalls::{RuntimeWatch, on_delivery};
 
-/// Timers for periodic work, which do not slow messages down.
+/// Timers for periodic work that do not add latency to messages.
 ///
-/// tokio passes the time until its next timer to each wait for the network. While there is one, each of those waits
-/// sets and clears a timer of the operating system: thousands of times a second, if messages go back and forth. That is
-/// slow on a virtual machine. These timers share one `timerfd` instead, which is set once and becomes readable when the
-/// first timer is due, like a socket.
+/// tokio passes the time until its next timer as a timeout to each wait for I/O. While any tokio timer is pending, each
+/// such wait therefore sets and clears an operating system timer. With request/reply traffic that happens thousands of
+/// times per second, which is slow on a virtual machine. These timers share one `timerfd` instead. It is set once, and
+/// becomes readable like a socket when the earliest timer is due.
 ///
-/// This works on Linux, in a runtime with several threads. Elsewhere they are tokio's timers, so that tests in a
-/// runtime with one thread can pause the time.
+/// The `timerfd` is used on Linux, in a multi-threaded runtime. Everywhere else these are ordinary tokio timers, so
+/// tests in a current-thread runtime can pause time.
 ///
-/// Like tokio's timers, they have a resolution of one millisecond and are never early. All clones of one `Timers` must
-/// be used in the same runtime. For timeouts that usually do not expire, tokio's timers are as good.
+/// Like tokio's timers, they have a resolution of one millisecond and never fire early. All clones of one `Timers` must
+/// be used in the same runtime. For timeouts that rarely expire, tokio's timers are just as good.
 ///
 /// ```
 /// # #[tokio::main]
@@ -47,11 +49,12 @@ pub struct Timers {
     driver: Arc<Mutex<Weak<TimerDriver>>>,
 }
 
-/// The future that [`Timers::sleep`] and [`Timers::sleep_until`] return.
+/// The future returned by [`Timers::sleep`] and [`Timers::sleep_until`].
 ///
 /// # Cancel safety
 ///
-/// Dropping it cancels the wait. It may be polled again after it has completed, and is ready then.
+/// Dropping the future cancels the timer. It may be polled again after it has completed, and then returns `Ready` at
+/// once.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Sleep(Kind);
@@ -64,22 +67,22 @@ enum Kind {
 }
 
 impl Timers {
-    /// Waits for `time`.
+    /// Returns a future that completes after `time` has elapsed.
     ///
     /// # Panics
     ///
-    /// Panics outside of a runtime, or in one without I/O and time enabled.
+    /// Panics if called outside a tokio runtime, or in a runtime without I/O and time enabled.
     pub fn sleep(&self, time: Duration) -> Sleep {
         let now = Instant::now();
         // About 34 years, which is as good as for ever.
         self.sleep_until(now.checked_add(time).unwrap_or(now + Duration::from_secs(1 << 30)))
     }
 
-    /// Waits until `deadline`.
+    /// Returns a future that completes at `deadline`.
     ///
     /// # Panics
     ///
-    /// Panics outside of a runtime, or in one without I/O and time enabled.
+    /// Panics if called outside a tokio runtime, or in a runtime without I/O and time enabled.
     pub fn sleep_until(&self, deadline: Instant) -> Sleep {
         if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread
             && let Some(driver) = self.driver()
@@ -104,7 +107,7 @@ impl Timers {
 }
 
 impl Sleep {
-    /// Uses a timer of tokio, where there is no [`TimerDriver`] or that has failed.
+    /// Falls back to a tokio timer, if there is no [`TimerDriver`] or it has failed.
     fn of_tokio(deadline: Instant) -> Self {
         Self(Kind::Tokio(Box::pin(tokio::time::sleep_until(deadline))))
     }

@@ -1,8 +1,10 @@
+//! One lane's share of the node's memory budget.
+
 use std::sync::{Arc, Weak};
 
 use super::{BLOCK, Budget, BudgetWaiter, MemoryReservation};
 
-/// The memory that one lane may use: a fixed minimum, and what it has reserved of the node's budget. The lane's lock
+/// The memory that one lane may use: a fixed minimum, plus its reservation from the node's budget. The lane's lock
 /// guards it.
 #[derive(Debug)]
 pub(crate) struct Allowance {
@@ -16,8 +18,8 @@ impl Allowance {
     /// The bytes that each lane may always use.
     pub(crate) const MINIMUM: u64 = 64 * 1024;
 
-    /// Creates an allowance of the [minimum](Self::MINIMUM), which uses nothing of `budget`. `waiter`: the lane, which
-    /// gets the memory that it [waits](Self::wait) for.
+    /// Creates an allowance of the [minimum](Self::MINIMUM), which reserves nothing from `budget`. `waiter` is the
+    /// lane, which receives the memory that it [waits](Self::wait) for.
     pub(crate) fn new(budget: Arc<Budget>, waiter: Weak<dyn BudgetWaiter>) -> Self {
         Self { reservation: MemoryReservation::new(budget), waiter, waiting: false }
     }

@@ -1,8 +1,9 @@
-//! Limits the memory that a node uses for messages that are accepted and not settled.
+//! The node-wide memory budget for accepted but unsettled messages. It applies backpressure to senders when it is
+//! exhausted.
 //!
-//! Such messages are in the memory of the sending process. Each lane may always use [`Allowance::MINIMUM`] bytes, and
-//! reserves more from the node's budget in blocks, so that most messages cost one comparison. When nothing is left,
-//! lanes queue, and each gets one block at a time: a lane that uses much does not keep others from getting any.
+//! These messages stay in the memory of the sending process. Each lane may always use [`Allowance::MINIMUM`] bytes, and
+//! reserves more from the budget in blocks, so that most messages cost a single comparison. When the budget is
+//! exhausted, lanes wait in a FIFO queue and get one block at a time, so a busy lane cannot starve the others.
 
 mod allowance;
 
@@ -23,14 +24,14 @@ pub(crate) use allowance::Allowance;
 
 /// The size of a block, in bytes.
 const BLOCK: u64 = 64 * 1024;
-/// A waiting lane may get less than a block, but at least so much.
+/// The smallest partial block that a waiting lane is granted.
 const WORTH: u64 = BLOCK / 4;
 
-/// The memory that the lanes of a node share, beyond each lane's minimum.
+/// The memory that the lanes of a node share, in addition to each lane's minimum.
 #[derive(Debug)]
 pub(crate) struct Budget {
     total: u64,
-    /// May exceed `total`: messages that were accepted are kept in any case.
+    /// May exceed `total`, because an accepted message is always kept.
     reserved: AtomicU64,
     /// The length of `queue`, to be read without its lock.
     waiting: AtomicUsize,

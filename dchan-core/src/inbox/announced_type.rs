@@ -1,5 +1,5 @@
-//! Reads messages of the types that sending nodes announce, or compares these with that of the receiver (protocol rule
-//! 10).
+//! The receiver's half of schema evolution: decodes messages using the types that sending nodes announce, or checks
+//! those types against the receiver's own (protocol rule 10).
 
 use std::{
     any::TypeId,
@@ -29,21 +29,22 @@ use crate::{
     wire::{MessageType, TypeSchema},
 };
 
-/// The most bytes of traces in this process that wait for their messages to be taken, as a peer can open many lanes.
-/// Messages of further types are refused.
+/// The maximum size, in bytes, of all traces in this process that wait for their messages to be taken. A peer can open
+/// many lanes, so a limit is needed. Beyond it, messages of further types are refused.
 const MOST_WAITING: usize = 4 << 20;
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
-/// The most bytes of texts in this process that say how types differ: there may be many lanes, and a peer may have
-/// chosen the names. Others are dropped once the types are compared.
+/// The maximum size, in bytes, of all descriptions of type differences in this process. There may be many lanes, and a
+/// peer may have chosen the names. Beyond it, a description is dropped once the types are compared.
 const MOST_DIFFERENCES: usize = 1 << 20;
 static DIFFERENCES: AtomicUsize = AtomicUsize::new(0);
 
-/// The most bytes of schemas in this process. Messages of a type that is announced beyond that are refused.
+/// The maximum size, in bytes, of all schemas in this process. Beyond it, messages of newly announced types are
+/// refused.
 const MOST_SCHEMAS: usize = 64 << 20;
 static SCHEMAS: AtomicUsize = AtomicUsize::new(0);
 
-/// The longest text that says why a message cannot be read, in characters.
+/// The maximum length, in characters, of the explanation of why a message cannot be read.
 const LONGEST_WHY: usize = 400;
 
 /// Why a message is read without its schema, or refused.
@@ -60,7 +61,7 @@ pub(super) struct AnnouncedTypes {
     now: Option<Arc<AnnouncedType>>,
 }
 
-/// A type that a sending node has announced.
+/// A message type that a sending node has announced, by a schema or by a trace.
 pub(crate) struct AnnouncedType {
     namespace: Namespace,
     from: NodeId,
@@ -112,7 +113,7 @@ enum Compared {
     Differs(Option<Counted>),
 }
 
-/// Bytes that are part of a total until they are dropped.
+/// Bytes that count towards a process-wide total until they are dropped.
 struct Counted {
     bytes: Box<[u8]>,
     total: &'static AtomicUsize,

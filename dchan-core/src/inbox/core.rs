@@ -1,4 +1,4 @@
-//! The state of an inbox, behind its lock.
+//! The mutable state of an inbox, which its lock guards.
 
 mod activity;
 mod arrive;
@@ -29,7 +29,8 @@ use crate::{
     wire::{Closed, Credit, NackReason, ReceiverKind, Report, Resumed},
 };
 
-/// The state of an inbox, behind its lock.
+/// The state of an inbox: its lanes, flow control window and buffered batches. Methods queue their notifications as
+/// [`Effect`]s, which run after the lock is released.
 pub(crate) struct Core {
     /// The inbox that this is the state of.
     inbox: Weak<Inbox>,
@@ -65,7 +66,7 @@ pub(crate) struct Core {
     woken: Option<Waker>,
     /// The receiver is a worker: see [`work`].
     is_worker: bool,
-    /// How many jobs beyond its places the worker had at the last distribution of these.
+    /// The number of jobs that the worker held in excess of its slots when they were last distributed.
     excess: u64,
     /// Broadcasts do not wait for this receiver.
     may_miss: bool,
@@ -93,7 +94,7 @@ struct InLane {
     types: AnnouncedTypes,
 }
 
-/// The batch that the receiver works through.
+/// The batch that the receiver is currently consuming.
 struct CurrentBatch {
     slot: SlotId,
     /// The messages of the batch that are settled.
@@ -114,7 +115,7 @@ pub(crate) enum State {
     Stopped,
 }
 
-/// What the receiver gets next.
+/// The next item for the receiver.
 pub(crate) enum Next {
     Batch(Batch),
     Lost(NodeId),
@@ -225,12 +226,12 @@ impl Core {
         self.is_worker
     }
 
-    /// Lets broadcasts leave this receiver out while it has no room. No lane may be open yet.
+    /// Lets broadcasts skip this receiver while its buffer is full. Call this before any lane is opened.
     pub(crate) fn may_miss(&mut self) {
         self.may_miss = true;
     }
 
-    /// What the receiver is.
+    /// Returns the kind of receiver.
     pub(crate) fn kind(&self) -> ReceiverKind {
         match (self.is_worker, self.may_miss) {
             (true, _) => ReceiverKind::Worker,
@@ -239,8 +240,8 @@ impl Core {
         }
     }
 
-    /// Tells the sending node of a lane what the receiver is, if that node wants to know. The lane must be in the
-    /// connection `epoch`.
+    /// Announces the kind of receiver to the sending node of a lane, if that node supports it. The lane must be
+    /// attached to connection `epoch`.
     pub(crate) fn tell_kind(&mut self, slot: SlotId, epoch: Epoch) {
         if let Some(InLane { source: Source::Remote { lane, upstream, .. }, inbound, .. }) =
             self.lanes.get(&slot)

@@ -1,7 +1,7 @@
-//! The outcomes of jobs that a queue keeps until they are done.
+//! A bounded history of the outcomes of jobs from durable queues.
 //!
-//! If the process of the queue ends, its next one asks what has become of the jobs that workers had. An id alone does not
-//! name a job: each queue has its own ids, and an id is free again when its job is over.
+//! When the process of a queue restarts, it asks the workers for the outcomes of the jobs that they held. An id alone
+//! does not identify a job: each queue has its own ids, and an id can be reused once its job is over.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,12 +13,13 @@ use parking_lot::Mutex;
 
 use crate::{JobId, Namespace, wire::NackReason};
 
-/// How many finished jobs are remembered. A queue that works has written their outcomes down long before.
+/// The number of completed jobs that are remembered. A healthy queue has stored their outcomes long before they are
+/// evicted.
 const DONE: usize = 64 * 1024;
-/// How many failed ones.
+/// The number of failed jobs that are remembered.
 const FAILED: usize = 1024;
 
-/// The jobs of queues that workers of this process have finished last.
+/// The queued jobs that workers in this process have finished most recently.
 #[derive(Debug, Default)]
 pub(crate) struct FinishedJobs(Mutex<Finished>);
 
@@ -36,7 +37,7 @@ struct QueueKey(u64);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StampedJob {
     pub(crate) id: JobId,
-    /// Tells the job from earlier and later ones with its id. `None` from nodes of release 0.3.
+    /// Distinguishes the job from earlier and later jobs with the same id. It is `None` from nodes of release 0.3.
     pub(crate) stamp: Option<u64>,
 }
 

@@ -1,8 +1,8 @@
-//! Decides whether messages stay in the buffer that the transport read them into, or are copied.
+//! Zero-copy receiving: decides whether messages stay in the transport's read buffer or are copied out of it.
 //!
-//! A small frame may be a small part of a large buffer, and would keep all of that in memory, though the inbox counts
-//! the frame only. So small frames are copied. They stay in place if the receiver has caught up, as it takes them at
-//! once in general. Some receivers are slow nevertheless, so the number of such frames is limited for each node.
+//! A small frame may be a small part of a large buffer. It would keep the whole buffer alive, although the inbox
+//! accounts only for the frame, so small frames are copied. They stay in place if the receiver has caught up, because
+//! it will usually take them at once. Some receivers are slow anyway, so the number of such frames is limited per node.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use bytes::Bytes;
 
 use crate::wire::Records;
 
-/// Frames of at least so many bytes stay in place. Bulk data comes in frames of 64 KiB, and a transport reads up to six
-/// times as much at a time.
+/// Frames of at least this many bytes stay in place. Bulk data arrives in frames of 64 KiB, and a transport reads up to
+/// six times as much at a time.
 const LARGE: usize = 48 * 1024;
 /// Smaller frames are always copied, which takes next to no time.
 const TINY: usize = 1024;
-/// The most frames between these sizes that stay in place. Each may keep a buffer of a few hundred KiB in memory,
-/// though frames that were read together share one.
+/// The maximum number of medium-sized frames that stay in place. Each may keep a buffer of a few hundred KiB alive,
+/// although frames that were read together share one.
 const MOST: usize = 128;
 
-/// Counts the frames of a node that stay in place though they are not large.
+/// Counts the medium-sized frames of a node that stay in their read buffers.
 #[derive(Debug, Default)]
 pub(crate) struct InPlace(Arc<()>);
 

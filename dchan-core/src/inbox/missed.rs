@@ -1,4 +1,4 @@
-//! Broadcasts that a receiver has missed after its last message (protocol rule 40).
+//! Gap notices for broadcasts that a receiver has missed since its last message (protocol rule 40).
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use parking_lot::Mutex;
 
 use crate::NodeId;
 
-/// From how many routers a receiver counts broadcasts.
+/// The maximum number of broadcast streams for which a receiver keeps a notice.
 pub(crate) const MOST_STREAMS: usize = 4096;
 
 /// The broadcasts of one router, which are numbered together: its node, and the [stream](crate::lane::CopyMark::stream).
 pub(crate) type Stream = (NodeId, u64);
 
-/// The number of the next broadcast in each stream whose last ones the receiver has missed.
+/// The number of the next broadcast in each stream whose most recent broadcasts the receiver has missed.
 #[derive(Debug, Default)]
 pub(crate) struct MissedNotices(Mutex<BTreeMap<Stream, u64>>);
 

@@ -1,7 +1,7 @@
-//! What has arrived for one receiver and is not taken.
+//! The receive buffer of one receiver: the messages that have arrived but have not been taken yet.
 //!
-//! One lock holds the receiver's credit, the lanes that lead to it, and the messages. The receiver takes whole batches
-//! out and works through them without the lock.
+//! One lock guards the receiver's credit, its lanes and its messages. The receiver removes whole batches, and consumes
+//! them without the lock.
 
 mod announced_type;
 mod core;
@@ -44,7 +44,7 @@ pub(crate) use self::{
     undecodable_index::UndecodableIndex,
 };
 
-/// The messages that have arrived for one receiver, and the lanes that they come through.
+/// The buffered messages of one receiver, and the lanes that they arrive on.
 pub(crate) struct Inbox {
     pub(crate) id: ReceiverId,
     pub(crate) namespace: Namespace,
@@ -62,7 +62,7 @@ pub(crate) struct Inbox {
     changed: Changes,
 }
 
-/// How far a receiver is in its current batch. All numbers count from the beginning of the batch.
+/// The receiver's position in its current batch. All numbers count from the start of the batch.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// Messages that were taken.

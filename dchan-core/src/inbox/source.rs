@@ -1,4 +1,4 @@
-//! The sending sides of lanes, as an inbox sees them.
+//! The interfaces through which an inbox notifies the sending sides of its lanes, remote or local.
 
 use std::sync::{Arc, Weak};
 
@@ -12,12 +12,12 @@ use crate::{
     wire::{Closed, Credit, Flags, NackReason, ReceiverKind, Report, Resumed},
 };
 
-/// Sends frames about a lane to the node that it comes from. `epoch` is the connection that the lane is in. Where it is
-/// the last connection that the lane was in, the frame may go through a newer one, but not to another process of that
-/// node.
+/// Sends control messages about a lane to its sending node. `epoch` is the connection that the lane is attached to.
+/// Where a method takes the lane's last connection instead, the message may be sent on a newer connection, but never to
+/// another process of that node.
 pub(crate) trait Upstream: Send + Sync {
-    /// Says what the receiver of a lane is. Does nothing if the peer is of an earlier version, or before its first
-    /// heartbeat in the connection.
+    /// Announces the kind of a lane's receiver. Does nothing if the peer runs an earlier version, or before its first
+    /// heartbeat on the connection.
     fn kind(&self, epoch: Epoch, lane: LaneId, kind: ReceiverKind);
     /// Answers `Attach`.
     fn resumed(&self, epoch: Epoch, resumed: Resumed);
@@ -57,7 +57,7 @@ pub(crate) trait Upstream: Send + Sync {
     fn flush_at_heartbeat(&self, inbox: &Weak<Inbox>) -> bool;
 }
 
-/// How soon a sending node must learn that its message was taken (protocol rule 17).
+/// How soon a taken message must be acknowledged to its sending node (protocol rule 17).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AckUrgency {
     /// Together with many others, or with the next heartbeat.
@@ -74,7 +74,7 @@ impl From<Flags> for AckUrgency {
         if flags.has(Flags::TRACKED) {
             Self::Now
         } else if flags.has(Flags::AT_LEAST_ONCE) {
-            // If this process died, the sending node would repeat each message whose report it has not got.
+            // If this process died, the sending node would redeliver every message that is still unacknowledged.
             Self::Soon
         } else {
             Self::None

@@ -1,4 +1,4 @@
-//! Counts and logs messages that do not fit the type of their receiver.
+//! Counts and logs messages that cannot be decoded as their receiver's type.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,8 +21,8 @@ pub(crate) enum DecodeError {
     Panicked,
 }
 
-/// What the receivers of a channel in this process could not decode. All private channels of a node have one together,
-/// as a peer may cause many of them.
+/// Counts the messages that the receivers of a channel in this process could not decode. All private channels of a node
+/// share one counter, because a peer can cause many such channels to exist.
 #[derive(Debug, Default)]
 pub(crate) struct UndecodableMessages {
     count: AtomicU64,

@@ -1,3 +1,5 @@
+//! An index of the per-channel counters of undecodable messages.
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},

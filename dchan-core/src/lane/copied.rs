@@ -1,27 +1,29 @@
+//! Tracks where the broadcast copies are among the messages of a lane.
+
 use super::Volume;
 
-/// Where the last copies of broadcasts are among the messages of a lane.
+/// The position of the most recent run of broadcast copies in a lane.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Copied {
-    /// The number of the first copy after the last other message.
+    /// The number of the first copy in that run.
     start: u64,
-    /// How much the lane had accepted with the last copy.
+    /// The total that the lane had accepted, up to and including the last copy.
     end: Volume,
 }
 
 impl Copied {
-    /// Records that the last message is a copy. `accepted`: how much the lane has accepted with it.
+    /// Records that the last accepted message is a copy. `accepted` is the lane's total including that message.
     pub(crate) fn on_copy(&mut self, accepted: Volume) {
         self.start = self.end_of_others(accepted.messages.saturating_sub(1));
         self.end = accepted;
     }
 
-    /// How much the lane had accepted with the last copy.
+    /// Returns the total that the lane had accepted, up to and including the last copy.
     pub(crate) fn end(&self) -> Volume {
         self.end
     }
 
-    /// The number of the message after the last one that is no copy, in a lane with so many messages.
+    /// Returns the number that follows the last message other than a copy, in a lane that has `accepted` messages.
     pub(crate) fn end_of_others(&self, accepted: u64) -> u64 {
         if accepted > self.end.messages { accepted } else { self.start.min(accepted) }
     }

@@ -1,17 +1,19 @@
+//! The metadata that identifies a copy of a broadcast.
+
 use super::ReceiptCell;
 
-/// The key of the mark among the sending node's entries.
+/// The key of the mark among the sending node's header entries.
 const COPY: &str = "dchan.copy";
 
-/// Which broadcast a copy belongs to (protocol rules 40 and 42).
+/// Identifies the broadcast that a copy belongs to (protocol rules 40 and 42).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CopyMark {
-    /// The broadcasts of one node for one channel, which are numbered together.
+    /// Identifies the sequence of broadcasts from one node on one channel.
     pub(crate) stream: u64,
     pub(crate) number: u64,
-    /// When the message was broadcast, in microseconds since 1970, if new receivers get it as well.
+    /// The time of the broadcast in microseconds since the Unix epoch, if it is a retained message.
     pub(crate) time: Option<u64>,
-    /// The receiver has come after the broadcast.
+    /// The receiver was opened after the broadcast.
     pub(crate) is_late: bool,
 }
 
@@ -29,7 +31,7 @@ impl CopyMark {
         receipt.add_node_entry(COPY, &mark);
     }
 
-    /// The mark of a copy. `None` if it has none: it follows the last one of its lane.
+    /// Returns the mark of a copy, or `None` if it has none. An unmarked copy follows the previous copy in its lane.
     pub(crate) fn of(receipt: &ReceiptCell) -> Option<Self> {
         let mark = receipt.node_entry(COPY)?;
         let mut parts = mark.split(' ');

@@ -1,15 +1,17 @@
+//! Restrictions on the receivers that a message may be routed to.
+
 use crate::ReceiverId;
 
-/// Which receivers may get a message. It stays with the message when that leaves a lane.
+/// The set of receivers that a message may be routed to. It stays with the message when the message is rerouted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Destination {
     #[default]
     Any,
     /// Any receiver but these.
     Except(Vec<ReceiverId>),
-    /// Any receiver that can decode the message: these could not. The others must compare its type with theirs.
+    /// Any receiver except these, which failed to decode the message. The others must check its type against their own.
     Unreadable(Vec<ReceiverId>),
-    /// This receiver, and no other one if it returns the message.
+    /// Only this receiver. The message is not rerouted if the receiver returns it.
     Only(ReceiverId),
 }
 
@@ -22,8 +24,7 @@ impl Destination {
         }
     }
 
-    /// The receivers that are named as those that must not get the message. Empty for [`Only`](Self::Only), which excludes
-    /// all others.
+    /// Returns the explicitly excluded receivers. The list is empty for [`Only`](Self::Only).
     pub(crate) fn excluded(&self) -> &[ReceiverId] {
         match self {
             Self::Any | Self::Only(_) => &[],
@@ -31,7 +32,7 @@ impl Destination {
         }
     }
 
-    /// The receivers that may get the message, without this one. `None` if no other one may.
+    /// Returns this destination without `receiver`, or `None` if no other receiver is allowed.
     pub(crate) fn without(&self, receiver: ReceiverId) -> Option<Self> {
         let mut others = self.excluded().to_vec();
         if !others.contains(&receiver) {
@@ -44,7 +45,7 @@ impl Destination {
         }
     }
 
-    /// The receivers that may get the message after this one has failed to decode it. `None` if no other one may.
+    /// Returns the destination after `receiver` has failed to decode the message, or `None` if no other one is allowed.
     pub(crate) fn unreadable_by(&self, receiver: ReceiverId) -> Option<Self> {
         self.without(receiver).map(|others| Self::Unreadable(others.excluded().to_vec()))
     }

@@ -1,6 +1,8 @@
+//! Protocol violations within a lane.
+
 use crate::{Breach, wire::WireError};
 
-/// A violation of the protocol by the other side of a lane. It ends the lane (protocol rule 25).
+/// A protocol violation by the other side of a lane. It ends the lane (protocol rule 25).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LaneFault {
     #[error("frame {found} of the lane where {expected} was due")]

@@ -1,23 +1,24 @@
-//! The receiving side of a lane.
+//! The receiving side of a lane: sequence checks and reassembly.
 
 use bytes::Bytes;
 
 use super::{Epoch, LaneFault, Volume};
 use crate::wire::{CHUNK, Chunk, DataHeader, Flags, Records, Skipped, WireError, check_headers};
 
-/// The receiving side of a lane. It checks that messages arrive once and in order, and joins the parts of large ones.
+/// The receiving side of a lane. It checks that each message arrives exactly once and in order, and reassembles large
+/// messages from their chunks.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(crate) struct Inbound {
-    /// The connection that the lane is in, or 0.
+    /// The connection that the lane is attached to, or 0.
     epoch: Epoch,
-    /// The newest connection that the lane was in.
+    /// The newest connection that the lane was ever attached to.
     newest: Epoch,
     next_frame: u64,
     next_seq: u64,
     /// Messages below this number are settled.
     settled: u64,
-    /// Messages that could not be decoded, until the sending node has confirmed that it knows.
+    /// The undecodable messages, kept until the sending node acknowledges them.
     skipped: Skipped,
     partial: Option<PartialMessage>,
     /// Nothing more will arrive.
@@ -50,9 +51,9 @@ pub(crate) enum ArrivalBody {
 }
 
 impl Inbound {
-    /// Begins or resumes the lane in connection `epoch`. `settled`: the sending node knows that all messages below this
-    /// number are settled. Returns `false`, and changes nothing, if the connection is not newer than the last one: its
-    /// `Attach` needs no answer.
+    /// Starts or resumes the lane on connection `epoch`. The sending node knows that all messages below `settled` are
+    /// settled. Returns `false` and changes nothing if the connection is not newer than the last one; its `Attach` then
+    /// needs no response.
     pub(crate) fn attach(&mut self, epoch: Epoch, settled: u64) -> bool {
         if epoch <= self.newest {
             return false;
@@ -64,11 +65,10 @@ impl Inbound {
         true
     }
 
-    /// Takes the lane out of its connection, which is gone: frames that still arrive from there are dropped.
+    /// Detaches the lane from its lost connection. Frames that still arrive from that connection are dropped.
     ///
-    /// Parts of an incomplete large message are discarded, and the sending node repeats them. If they were kept, lanes
-    /// without a connection would hold room that no other lane could get, and two of them could wait for each other
-    /// forever.
+    /// The chunks of an incomplete large message are discarded, and the sending node retransmits them. Keeping them
+    /// would let disconnected lanes hold buffer capacity that no other lane can use, and two such lanes could deadlock.
     pub(crate) fn detach(&mut self) {
         self.epoch = 0;
         if let Some(partial) = self.partial.take() {
@@ -76,17 +76,17 @@ impl Inbound {
         }
     }
 
-    /// The connection that the lane is in, or 0.
+    /// Returns the connection that the lane is attached to, or 0.
     pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The newest connection that the lane was in, or 0.
+    /// Returns the newest connection that the lane was ever attached to, or 0.
     pub(crate) fn newest(&self) -> Epoch {
         self.newest
     }
 
-    /// Whether the lane is in connection `epoch`. If not, its frames from there are ignored.
+    /// Whether the lane is attached to connection `epoch`. If not, its frames from that connection are ignored.
     pub(crate) fn is_attached(&self, epoch: Epoch) -> bool {
         epoch != 0 && epoch == self.epoch
     }
@@ -106,13 +106,14 @@ impl Inbound {
         self.next_seq
     }
 
-    /// The messages that could not be decoded, as far as the sending node may not know of them.
+    /// Returns the undecodable messages that the sending node has not acknowledged yet.
     pub(crate) fn skipped(&self) -> Skipped {
         self.skipped.clone()
     }
 
     /// Returns an error if more than `expected` messages have arrived since the oldest one in
-    /// [`skipped`](Self::skipped): a correct sending node confirms that list before. This limits its size.
+    /// [`skipped`](Self::skipped). A correct sending node acknowledges that list earlier, so this check bounds its
+    /// size.
     pub(crate) fn check_unconfirmed(&self, expected: u64) -> Result<(), LaneFault> {
         let found = self.skipped.first().map_or(0, |first| self.next_seq - first);
         if found > expected {
@@ -152,7 +153,7 @@ impl Inbound {
     /// connection.
     ///
     /// `admit` checks that there is credit for the messages. It is called last, and the lane changes only if it
-    /// succeeds: so whatever the lane has counted is delivered, and the lane can end.
+    /// succeeds. Every message that the lane counts is therefore delivered, so the lane can always end.
     pub(crate) fn on_data(
         &mut self,
         epoch: Epoch,
@@ -233,7 +234,8 @@ impl Inbound {
         if header.count != u32::from(chunk.last) {
             return Err(LaneFault::Part("the count of messages"));
         }
-        // All parts but the last one are full. Otherwise a message could arrive in endlessly many tiny ones.
+        // Every chunk but the last must be full. Otherwise a message could arrive in an unbounded number of tiny
+        // chunks.
         let expected = (total - before).min(CHUNK as u64);
         if len != expected || chunk.last != (before + len == total) {
             return Err(LaneFault::Part("its length"));
@@ -255,15 +257,14 @@ impl Inbound {
         Ok(())
     }
 
-    /// Counts an accepted frame and its messages. Forgets the undecodable messages that the sending node knows of,
-    /// according to the header.
+    /// Counts an accepted frame and its messages, and forgets the undecodable messages that the header acknowledges.
     fn advance(&mut self, header: &DataHeader) {
         self.confirm(header.settled);
         self.next_frame += 1;
         self.next_seq += u64::from(header.count);
     }
 
-    /// Forgets the skipped messages below the number `settled`, as the sending node knows of them.
+    /// Forgets the skipped messages below `settled`, which the sending node has acknowledged.
     fn confirm(&mut self, settled: u64) {
         self.skipped.forget_below(settled);
     }

@@ -1,4 +1,5 @@
-//! Keys of messages. Equal keys go to one receiver, in order (protocol rule 43).
+//! Message keys, hashed with SipHash-2-4 into a fixed number of hash slots. Messages with equal keys go to the same
+//! receiver, in order (protocol rule 43).
 
 use std::{
     collections::VecDeque,
@@ -20,7 +21,7 @@ use crate::codec::{self, EncodeError};
 pub(crate) struct Key(NonZeroU64);
 
 impl Key {
-    /// How many slots there are. Keys of one slot go to one receiver.
+    /// The number of hash slots. All keys of a slot go to the same receiver.
     pub(crate) const SLOTS: usize = 4096;
 
     /// Hashes the encoding of a key.
@@ -35,9 +36,9 @@ impl Key {
     }
 }
 
-/// Hashes what is encoded. Most keys are short, and hashed in one step.
+/// Hashes the encoder's output. It buffers the input, so that a short key is hashed in one step.
 struct Hashing {
-    /// What did not fit into the buffer.
+    /// The hash state of the input that overflowed the buffer.
     hashed: Option<SipHasher24>,
     buffer: [u8; 32],
     len: usize,
@@ -114,7 +115,7 @@ impl MessageKeys {
     }
 }
 
-/// The keys whose job is settled, so that the next one may begin.
+/// The keys whose running job has been settled, so that the next job with the same key may start.
 #[derive(Debug, Default)]
 pub(crate) struct SettledKeys {
     any: AtomicBool,

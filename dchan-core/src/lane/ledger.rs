@@ -1,8 +1,10 @@
+//! Accounting of message outcomes on the sending node.
+
 use std::{fmt, ops::AddAssign};
 
-/// What has become of the messages that a node accepted for a namespace.
+/// Counts the outcomes of the messages that a node has accepted for a namespace.
 ///
-/// At any time `accepted = taken + unknown + dropped + in_flight`; see [`Ledger::balances`].
+/// The equation `accepted = taken + unknown + dropped + in_flight` holds at all times; see [`Ledger::balances`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize)]
 #[non_exhaustive]
 #[doc(alias = "statistics")]
@@ -10,47 +12,49 @@ use std::{fmt, ops::AddAssign};
 pub struct Ledger {
     /// Messages for which a send returned `Ok`.
     pub accepted: u64,
-    /// Messages that the application of a receiver took.
+    /// Messages that a receiver has handed to its application. A job counts once a worker has finished it.
     pub taken: u64,
-    /// Messages whose receiver was lost after they had been sent to it: it may have taken them or not. See
-    /// [`ReceiptError::Unknown`](crate::ReceiptError::Unknown).
+    /// Messages with an unknown outcome: their receiver was lost after they were sent, and may or may not have taken
+    /// them. See [`ReceiptError::Unknown`](crate::ReceiptError::Unknown).
     pub unknown: u64,
-    /// Messages that no receiver took, and that no receiver will get.
+    /// Messages that were discarded without being taken.
     pub dropped: Dropped,
-    /// Messages without an outcome yet: they wait here, are on their way, or wait at their receiver.
+    /// Messages without an outcome yet. They are buffered on this node, in transit, or buffered at their receiver.
     pub in_flight: u64,
-    /// How many messages left one receiver for another one. Not part of the balance.
+    /// The number of times that a message was moved from one receiver to another. This is not part of the equation.
     pub rerouted: u64,
 }
 
-/// Messages that no receiver took, by reason.
+/// Counts of discarded messages, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize)]
 #[non_exhaustive]
 pub struct Dropped {
-    /// The receiver could not decode them.
+    /// Messages that the receiver could not decode.
     pub decode: u64,
-    /// The node shut down while there was no receiver for them, or too many dead letters waited for one.
+    /// Messages that still had no receiver when the node shut down, and dead letters that were discarded because too
+    /// many were waiting for a receiver.
     pub no_receiver: u64,
-    /// A worker refused them, or they had used up their attempts.
+    /// Jobs that a worker refused, or that exhausted their attempts.
     pub failed: u64,
-    /// Copies of [broadcasts](crate::Sender::broadcast) whose receiver has left before it took them.
+    /// Copies of [broadcasts](crate::Sender::broadcast) whose receiver left before taking them.
     pub left: u64,
 }
 
 impl Dropped {
-    /// The sum over all reasons.
+    /// Returns the sum over all reasons.
     pub fn total(&self) -> u64 {
         self.for_senders() + self.left
     }
 
-    /// The messages whose loss a sender is told of. A copy that was for a receiver which has left is no loss.
+    /// Returns the number of messages that are reported to senders as lost. Broadcast copies for receivers that have
+    /// left are not included.
     pub(crate) fn for_senders(&self) -> u64 {
         self.decode + self.no_receiver + self.failed
     }
 }
 
 impl Ledger {
-    /// Whether every accepted message is accounted for.
+    /// Returns whether every accepted message is accounted for: `accepted = taken + unknown + dropped + in_flight`.
     pub fn balances(&self) -> bool {
         self.accepted == self.taken + self.unknown + self.dropped.total() + self.in_flight
     }

@@ -1,4 +1,5 @@
-//! One ordered flow of messages from a node to a receiver, as pure state: no task, no clock, no I/O.
+//! A lane is the ordered stream of messages from one sending node to one receiver, with credit-based flow control. This
+//! module implements it as a pure state machine, without tasks, clocks or I/O.
 //!
 //! [`Outbound`] is the sending side and [`Inbound`] the receiving side. [`Window`] divides the credit of a receiver
 //! among the lanes that lead to it. Comments cite the rules of `docs/protocol.md` as "protocol rule 1".
@@ -42,10 +43,10 @@ pub(crate) use window::{SlotId, Window};
 
 use crate::wire::CHUNK;
 
-/// How many taken messages a receiver reports with the next frame to their sending node. Fewer wait for the next
-/// heartbeat, unless the sending node waits for the report (protocol rule 17): otherwise each message of a quiet lane
-/// would cost a frame in return. Until then the sending node keeps the messages, which are fewer than each lane may
-/// hold in any case.
+/// The threshold for delayed acknowledgements. Once a receiver has taken this much, it acknowledges with the next frame
+/// to the sending node. Smaller amounts wait for the next heartbeat, unless the sending node is waiting for the
+/// acknowledgement (protocol rule 17); otherwise each message on a quiet lane would cost a frame in return. Meanwhile
+/// the sending node keeps the messages, which fit into the memory that every lane may always use.
 pub(crate) const ACK_BATCH: Volume = Volume { messages: 64, bytes: 16 * 1024 };
 
 /// A number of messages and of bytes.
@@ -60,7 +61,7 @@ impl Volume {
         Self { messages, bytes }
     }
 
-    /// The credit that so many permits keep: one message and the bytes of a chunk for each.
+    /// Returns the credit that `permits` permits reserve: one message and one chunk of bytes each.
     pub(crate) fn for_permits(permits: u64) -> Self {
         Self::new(permits, permits.saturating_mul(CHUNK as u64))
     }
@@ -108,6 +109,6 @@ impl std::ops::AddAssign for Volume {
     }
 }
 
-/// The number of one connection of a link. It grows for as long as any lane knows of an older connection, as a lane
-/// never goes back to one. 0: before the first.
+/// Numbers the successive connections to a peer; 0 means that there has been none. A lane never returns to an older
+/// connection, so the number keeps increasing for as long as any lane remembers one.
 pub(crate) type Epoch = u64;

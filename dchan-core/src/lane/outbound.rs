@@ -1,4 +1,4 @@
-//! The sending side of a lane.
+//! The sending side of a lane: sequencing, retransmission after a reconnect, and credit-based flow control.
 
 mod close;
 mod credit;
@@ -29,7 +29,7 @@ use crate::{
     wire::{Flags, RECORD_HEADER, ReceiverKind},
 };
 
-/// How far the lane is in the current connection.
+/// The state of the lane on the current connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(test, derive(Hash))]
 enum Phase {
@@ -38,19 +38,20 @@ enum Phase {
     /// `Attach` was sent and is not answered: the lane has no credit.
     Attaching,
     Attached,
-    /// The lane is over: its receiver or the receiver's process is gone. It holds no message.
+    /// The lane has ended, because its receiver or the receiver's process is gone. It holds no messages.
     Ended,
 }
 
 /// The sending side of a lane.
 ///
-/// A message is *accepted* (`send` returned `Ok`), then *sent* (numbered and given to a connection), then *settled*. A
-/// message that is not sent can still go to another receiver, and leaves no gap (protocol rule 8).
+/// A message is first *accepted* (`send` returned `Ok`), then *sent* (numbered and handed to a connection), and finally
+/// *settled* (its outcome is known). An unsent message can still be rerouted to another receiver without leaving a gap
+/// in the sequence numbers (protocol rule 8).
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone, Hash))]
 #[repr(C)]
 pub(crate) struct Outbound {
-    // The fields that each message uses come first, side by side: see `OutLane`.
+    // The fields used for every message come first, so that they share cache lines: see `OutLane`.
     /// The messages and bytes in `unsent`, `retained` and `jobs`.
     held: Volume,
     accepted: Volume,
@@ -83,12 +84,13 @@ pub(crate) struct Outbound {
     types: SentTypes,
     /// The keys of unsettled messages, if the receiver is a plain one.
     keys: MessageKeys,
-    /// What the receiver is, as far as its node has said so. Workers of earlier versions only show it by their reports.
+    /// The kind of receiver, once its node has reported it. A worker of an earlier version is recognized only by its
+    /// reports.
     kind: Option<ReceiverKind>,
     headers: SentHeaders,
 }
 
-/// What the lane has told its receiver in the current connection, and what it still has to tell.
+/// The signals that the lane has sent to its receiver on the current connection, and those that are still due.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 struct PendingSignals {
@@ -96,16 +98,16 @@ struct PendingSignals {
     wanting: bool,
     /// A `Want` must be sent.
     want_due: bool,
-    /// The receiver has granted room for the whole large message at the front.
+    /// The receiver has granted credit for the whole large message at the front.
     large_granted: bool,
-    /// The lane has requested that room.
+    /// The lane has requested that credit.
     large_requested: bool,
     /// The lane accepts no more messages. `Fin` follows once it has nothing left to send.
     stopping: bool,
     fin_sent: bool,
-    /// Messages were accepted, or waited for credit, since the receiver last asked for credit back.
+    /// Messages were accepted, or waited for credit, since the receiver last reclaimed credit.
     active: bool,
-    /// The receiver has asked for credit that permits held: it is returned when the last of them is gone.
+    /// The receiver has reclaimed credit that permits held. It is returned when the last permit is gone.
     credit_return_due: bool,
     /// There is no credit for the message at the front.
     blocked: bool,
@@ -147,12 +149,12 @@ impl Outbound {
 
     // ---- sending ----
 
-    /// Records what the receiver is.
+    /// Records the kind of receiver.
     pub(crate) fn set_kind(&mut self, kind: ReceiverKind) {
         self.kind = Some(kind);
     }
 
-    /// What the receiver is. `None` until it has answered.
+    /// Returns the kind of receiver, or `None` until it has responded.
     pub(crate) fn kind(&self) -> Option<ReceiverKind> {
         let kind = if self.leads_to_worker() { Some(ReceiverKind::Worker) } else { self.kind };
         kind.filter(|_| self.largest().is_some())
@@ -183,11 +185,11 @@ impl Outbound {
         self.phase != Phase::Ended && !self.signals.stopping
     }
 
-    /// Whether the receiver may still exist after the peer has said in connection `epoch` that the lane is over. Call
-    /// this before [`on_closed`](Self::on_closed).
+    /// Whether the receiver may still exist, after the peer has reported on connection `epoch` that the lane is closed.
+    /// Call this before [`on_closed`](Self::on_closed).
     ///
-    /// The peer may have given the lane up while the link was down, which says nothing of the receiver. If the lane
-    /// began in this connection, or was resumed in it, then the receiver itself has ended it.
+    /// The peer may have abandoned the lane while the link was down, which implies nothing about the receiver. If the
+    /// lane was started or resumed on this connection, the receiver itself has closed it.
     pub(crate) fn may_have_live_receiver(&self, epoch: Epoch) -> bool {
         if self.newest != epoch {
             self.newest != 0
@@ -231,8 +233,8 @@ impl Outbound {
         Ok(())
     }
 
-    /// Adds objects that learn the outcome of the message that was accepted last. They also learn that another receiver
-    /// may get the message, unless it is a request: a caller that repeats one encodes it again.
+    /// Registers objects to be notified of the outcome of the last accepted message. They are also notified that the
+    /// message may be redelivered, unless it is a request: a caller encodes a request again for each retry.
     #[cold]
     pub(crate) fn hold_passed(&mut self, PassedObjects(passed): PassedObjects) {
         if !self.namespace.is_service() {
@@ -292,8 +294,8 @@ impl Outbound {
         Ok(())
     }
 
-    /// Has the next `Want` ask the receiver to report at once when all messages that were accepted so far are taken.
-    /// Does nothing if all are settled, or after `Fin`.
+    /// Makes the next `Want` request an immediate acknowledgement once all messages accepted so far are taken. Does
+    /// nothing if all are settled, or after `Fin`.
     pub(crate) fn request_flush(&mut self) {
         let flush_below = self.accepted.messages;
         // After `Fin` the lane sends no `Want`. Its receiver reports the end as soon as all messages are taken.
@@ -351,8 +353,8 @@ impl Outbound {
         self.jobs.as_ref().map_or(0, |jobs| jobs.open())
     }
 
-    /// Whether the message that was accepted last may be the only one on its way: no more are unsettled than the
-    /// receiver may leave unreported.
+    /// Whether the last accepted message may be the only one in flight: the number of unsettled messages is within what
+    /// the receiver may leave unacknowledged.
     pub(crate) fn has_few_unsettled(&self) -> bool {
         let few = self.unsettled() <= ACK_BATCH.messages && self.held.bytes <= 2 * ACK_BATCH.bytes;
         few || self.unsettled() <= 1
@@ -373,7 +375,7 @@ impl Outbound {
         self.jobs.as_ref().map_or(self.settled, |jobs| jobs.settled_below())
     }
 
-    /// What has become of the messages of this lane. Those that left it for another lane are in flight there.
+    /// Returns the outcomes of this lane's messages. A rerouted message counts as in flight in its new lane.
     pub(crate) fn ledger(&self) -> Ledger {
         Ledger { in_flight: self.unsettled(), ..self.ledger }
     }

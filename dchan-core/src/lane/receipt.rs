@@ -1,3 +1,5 @@
+//! The shared state behind a receipt: the outcome of one message, and the metadata that travels with it.
+
 mod attached;
 
 use std::{
@@ -16,7 +18,7 @@ pub(crate) use self::attached::{detach_headers, take_headers};
 use super::{Destination, Failure, Key, SettledKeys};
 use crate::{Headers, NodeId, ReceiverId, wire::Flags};
 
-/// What became of one message.
+/// The final outcome of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Taken,
@@ -26,14 +28,14 @@ pub(crate) enum Outcome {
     Failed,
 }
 
-/// The receiver that has a message.
+/// The receiver that a message was routed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) node: NodeId,
     pub(crate) receiver: ReceiverId,
 }
 
-/// What goes with a message from lane to lane.
+/// The routing state that stays with a message when it moves to another lane.
 #[derive(Debug, Default)]
 struct Journey {
     /// The receiver that has the message, if it is a request.
@@ -41,31 +43,31 @@ struct Journey {
     destination: Destination,
 }
 
-/// Holds the outcome of one tracked message, which is set once and can be awaited.
+/// A write-once cell for the outcome of one tracked message. One task can await it.
 #[derive(Debug, Default)]
 pub(crate) struct ReceiptCell {
     outcome: OnceLock<Outcome>,
     waker: AtomicWaker,
-    /// The receiver need not report at once that the message was taken.
+    /// The receiver may delay its acknowledgement of the message.
     is_patient: bool,
-    /// The node stops: if this attempt fails, there is no other.
+    /// The node is shutting down, so the current attempt is the last.
     is_last_attempt: AtomicBool,
     journey: Mutex<Journey>,
     /// Objects in the message that must learn its outcome.
     passed: OnceLock<Vec<Arc<dyn Passed>>>,
-    /// The key of a job, for which others wait.
+    /// The key of a job that blocks later jobs with the same key.
     key: OnceLock<(Key, Arc<SettledKeys>)>,
     /// The headers of the message, if the receipt was created with them. Otherwise `more_headers` has them: most messages
     /// with headers need nothing else of a receipt, and setting them later takes longer.
     headers: Headers,
     more_headers: OnceLock<Headers>,
-    /// What the sending node tells the receiving one about the message.
+    /// The internal header entries that the sending node attaches for the receiving node.
     node_entries: OnceLock<Mutex<Headers>>,
-    /// The receipt only brings the headers to a lane: nothing else needs it.
+    /// The receipt exists only to carry the headers to a lane.
     is_for_headers: bool,
 }
 
-/// An object that is sent in a message and must learn its outcome, such as a [`Sender`](crate::Sender).
+/// An object inside a message that must be notified of the message's outcome, such as a [`Sender`](crate::Sender).
 pub(crate) trait Passed: fmt::Debug + Send + Sync {
     /// Called when a lane accepts the message, if other receivers may still get it after the first one. The object is
     /// then needed until the outcome. The caller may hold locks.
@@ -82,7 +84,7 @@ pub(crate) trait Passed: fmt::Debug + Send + Sync {
 pub(crate) struct PassedObjects(pub(crate) Vec<Arc<dyn Passed>>);
 
 impl ReceiptCell {
-    /// Creates a receipt for which the receiver does not report at once: the outcome comes with its next regular
+    /// Creates a receipt that allows a delayed acknowledgement: the outcome arrives with the receiver's next regular
     /// report.
     pub(crate) fn patient() -> Self {
         Self { is_patient: true, ..Self::default() }
@@ -161,12 +163,12 @@ impl ReceiptCell {
         let _once = self.passed.set(passed);
     }
 
-    /// Has the outcome reported to `settled`, as other jobs with the same key wait for it.
+    /// Arranges for `settled` to be notified of the outcome, because other jobs with the same key are waiting for it.
     pub(crate) fn hold_key(&self, key: Key, settled: &Arc<SettledKeys>) {
         let _once = self.key.set((key, settled.clone()));
     }
 
-    /// The key of a job for which others wait.
+    /// Returns the key, if this job blocks later jobs with the same key.
     pub(crate) fn key(&self) -> Option<Key> {
         self.key.get().map(|(key, _)| *key)
     }

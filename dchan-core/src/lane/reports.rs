@@ -1,4 +1,4 @@
-//! The outcomes of jobs that a worker reports to the sending node of a lane.
+//! Batches the job outcomes that a worker reports to the sending node of a lane.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -12,12 +12,14 @@ use crate::{
 
 /// The size at which a report is full. A control frame has room for several.
 const MAX_REPORT_BYTES: usize = 16 * 1024;
-/// The most runs of finished jobs in one report: about as many bytes.
+/// The maximum number of runs of finished jobs in one report. They take about [`MAX_REPORT_BYTES`].
 const MAX_RUNS: usize = 2048;
-/// The most reports that a sending node may leave unconfirmed. A correct one confirms each at once.
+/// The maximum number of reports that a sending node may leave unacknowledged. A correct node acknowledges each at
+/// once.
 const MAX_UNACKED: u64 = 16 * 1024;
 
-/// The outcomes of the jobs of one lane, until the sending node has confirmed them (protocol rule 26).
+/// The job outcomes of one lane. They are kept for retransmission until the sending node acknowledges them (protocol
+/// rule 26).
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(crate) struct Reports {
@@ -93,8 +95,8 @@ impl Reports {
         !self.has_unsent() && self.sent.is_empty()
     }
 
-    /// Whether the outcomes in the report of that number count for the sending node. They do not if it had given the
-    /// lane up before. `None` if it has not confirmed the report yet.
+    /// Whether the sending node counted the outcomes in this report. It does not if it had already abandoned the lane.
+    /// Returns `None` if the report is not acknowledged yet.
     pub(crate) fn has_counted(&self, number: u64) -> Option<bool> {
         (number <= self.acked).then_some(number <= self.counted)
     }
@@ -131,8 +133,9 @@ impl Reports {
         self.sent.iter()
     }
 
-    /// Ends all unconfirmed reports, as the lane was given up: what they say does not [count](Self::has_counted). Removes
-    /// the finished jobs in them, and returns these. Unfinished ones are reported again if the lane resumes.
+    /// Ends all unacknowledged reports, because the lane was abandoned and their outcomes are not
+    /// [counted](Self::has_counted). Removes and returns the finished jobs in them. Unfinished jobs are reported again
+    /// if the lane resumes.
     pub(crate) fn give_up(&mut self) -> RangeSet<u64> {
         self.end_run();
         let mut done = std::mem::take(&mut self.done);

@@ -1,4 +1,4 @@
-//! Messages that have left a lane and need another one.
+//! Messages that are being rerouted from one lane to another.
 
 use std::{
     any::{Any, TypeId},
@@ -19,17 +19,17 @@ use crate::{
     wire::{Flags, NackReason, RECORD_HEADER},
 };
 
-/// A message that has left a lane and needs another one.
+/// A message that has left a lane and is waiting to be routed to another one.
 pub(crate) struct Requeued {
     pub(crate) flags: Flags,
     pub(crate) body: RequeuedBody,
     pub(crate) receipt: Option<Arc<ReceiptCell>>,
     /// `None` if it is not known.
     pub(crate) sent_type: Option<SentType>,
-    /// Why its last receiver began to process the message and did not finish. `None`: the receiver had not begun.
+    /// The reason why the last receiver failed to finish the message. `None` if it had not started.
     pub(crate) failure: Option<Failure>,
     pub(crate) destination: Destination,
-    /// Until then, the message does not return to the receiver where it has failed, unless there is no other.
+    /// Until this time, the message does not return to the receiver where it failed, unless there is no other receiver.
     pub(crate) free_at: Option<Instant>,
     /// Its number in the lane that it has left, if that led to a worker which may still finish the message.
     pub(crate) number_at_worker: Option<u64>,
@@ -49,9 +49,9 @@ pub(crate) struct SentType {
 /// Why a receiver did not process a message, or did not finish that.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Failure {
-    /// Another attempt may succeed. It begins after the given time or, without one, when the sender has chosen.
+    /// A retry may succeed. It starts after the given delay or, without one, after a delay that the sender chooses.
     Failed(String, Option<Duration>),
-    /// No attempt will succeed.
+    /// The failure is permanent, so the message is not retried.
     Refused(String),
     /// The receiver's process is gone, or was unreachable for too long. `at_worker`: the receiver settled messages by
     /// number.
@@ -300,8 +300,9 @@ impl Requeued {
         self
     }
 
-    /// The size at which the message counts towards limits of memory, in bytes: that of its encoding and a header, even
-    /// if it is not encoded. A message with a key counts with this struct, as millions of small ones may wait for one job.
+    /// Returns the bytes that the message counts towards memory limits: its encoded size plus a header, even if it is
+    /// not encoded. For a keyed message the size of this struct counts too, because millions of small messages may
+    /// queue behind one job.
     pub(crate) fn held(&self) -> u64 {
         let overhead = if self.key.is_some() { size_of::<Self>() as u64 } else { 0 };
         overhead

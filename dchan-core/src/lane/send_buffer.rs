@@ -1,4 +1,4 @@
-//! Messages that are accepted and not sent, encoded in place into what will be frames.
+//! The send buffer of a lane. Messages are encoded directly into the frames that will carry them.
 
 mod arena;
 mod record_writer;
@@ -146,13 +146,13 @@ impl SentFrame {
     }
 }
 
-/// Accepted messages that are not sent, in frames, oldest first. New messages are encoded into the last frame, which is
-/// open.
+/// Holds the accepted but unsent messages of a lane in frames, oldest first. New messages are encoded into the last
+/// frame, called the open frame.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
 #[repr(C)]
 pub(super) struct SendBuffer {
-    // The fields that each message uses come first, side by side: see `OutLane`.
+    // The fields used for every message come first, so that they share cache lines: see `OutLane`.
     /// Where the open frame ends in the arena. 0 if it has no message.
     filled: usize,
     /// The messages in the open frame.

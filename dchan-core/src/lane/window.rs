@@ -1,9 +1,10 @@
-//! The credit of one receiver, divided among the lanes that lead to it (protocol rules 13 to 16).
+//! The receiver's half of credit-based flow control: divides the buffer capacity of one receiver among the lanes that
+//! lead to it (protocol rules 13 to 16).
 //!
-//! Each lane that wants credit has a share of `capacity / lanes that want credit`, but at least one message. A lane
-//! gets the rest of its share when it has used half of it, or with the next heartbeat. If there is not enough credit
-//! for that, lanes above their share are asked to return what they do not need, and so are lanes that are idle while
-//! others are busy. Lanes that wait are served in order, so none starves.
+//! Each lane that wants credit has a fair share of `capacity / lanes that want credit`, and at least one message. A
+//! lane is topped up to its share when it has used half of it, or at the next heartbeat. If there is not enough free
+//! credit, the window reclaims unused credit from lanes above their share, and from lanes that are idle while others
+//! are busy. Waiting lanes are served in FIFO order, so none starves.
 
 mod acks;
 mod places;
@@ -24,11 +25,11 @@ use crate::{
 /// Identifies a lane in a [`Window`].
 pub(crate) type SlotId = u64;
 
-/// The credit of one receiver.
+/// The flow control window of one receiver.
 ///
-/// A lane *uses* credit that it was granted until the message sent with it is taken, or the credit is returned. All
-/// lanes together never use more than `max(capacity, lanes)` messages. In bytes they may exceed the capacity by a chunk
-/// for each lane, and by one message that is larger than the free room.
+/// A lane *uses* granted credit until the message sent with it is taken, or until it returns the credit. All lanes
+/// together never use more than `max(capacity, lanes)` messages. In bytes, they may exceed the capacity by one chunk
+/// per lane, and by one message that is larger than the free capacity.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Window {
@@ -37,27 +38,27 @@ pub(crate) struct Window {
     used: Volume,
     /// The bytes that have arrived and are not taken.
     stored: u64,
-    /// A sorted vector, as there are few lanes in general: a B-tree would have room for eleven in each of ten thousand
-    /// receivers.
+    /// A sorted vector, because there are usually few lanes. A B-tree would allocate eleven entries in each of ten
+    /// thousand receivers.
     slots: LiteMap<SlotId, Slot>,
     /// How many lanes want credit.
     wanting: u64,
     /// Lanes that wait for credit, in the order in which they are served.
     credit_waiters: VecDeque<SlotId>,
-    /// The lane that was granted room for a message larger than the free room, until that message has arrived.
+    /// The lane that was granted credit for a message larger than the free capacity, until that message has arrived.
     oversize: Option<SlotId>,
     /// Counts how many waiting lanes were served. Used as a clock to find idle lanes.
     tick: u64,
     /// All lanes above their share were asked for credit. They are not asked again before something has changed.
     asked_all: bool,
     next_slot: SlotId,
-    /// The size of the largest message that a sending node may request room for.
+    /// The size of the largest message that a sending node may request credit for.
     largest: u64,
-    /// The receiver is a worker: it grants credit for messages only to lanes in which one waits, see [`places`].
+    /// The receiver is a worker. It grants message credit only to lanes in which a message is waiting: see [`places`].
     lends_places: bool,
 }
 
-/// The largest capacity, and the largest request, in bytes. It keeps sums far from an overflow.
+/// The upper bound on capacities and requests, in bytes. It prevents sums from overflowing.
 const LARGEST: u64 = 1 << 40;
 /// The largest capacity in messages. With more, the list of undecodable messages might not fit into a frame.
 const MOST_MESSAGES: u64 = 100_000;
@@ -76,7 +77,7 @@ pub(crate) struct Grants {
 }
 
 impl Window {
-    /// Creates a window without lanes. The capacity is raised or lowered to what is possible.
+    /// Creates a window without lanes. The capacity is clamped to the supported range.
     pub(crate) fn new(capacity: Volume) -> Self {
         Self {
             capacity: Volume::new(
@@ -97,13 +98,13 @@ impl Window {
         }
     }
 
-    /// Sets the size of the largest message that a sending node may request room for, in bytes.
+    /// Sets the size of the largest message that a sending node may request credit for, in bytes.
     #[must_use]
     pub(crate) fn largest(self, largest: u64) -> Self {
         Self { largest: largest.min(LARGEST), ..self }
     }
 
-    /// How much the receiver may have.
+    /// Returns the receiver's buffer capacity.
     pub(crate) fn capacity(&self) -> Volume {
         self.capacity
     }
@@ -145,7 +146,7 @@ impl Window {
         self.enqueue_all_short();
     }
 
-    /// Removes a lane, and frees all room that it uses.
+    /// Removes a lane, and frees all capacity that it uses.
     pub(crate) fn remove(&mut self, id: SlotId) {
         self.detach(id);
         let mut rest = 0;
@@ -204,14 +205,14 @@ impl Window {
         self.on_places_changed(id);
     }
 
-    /// Frees the room of messages that were taken, and queues lanes for it that are short of credit.
+    /// Frees the capacity of taken messages, and queues the lanes that are short of credit.
     pub(crate) fn on_taken(&mut self, id: SlotId, volume: Volume) {
         self.change(id, |slot| slot.taken += volume);
         self.stored = self.stored.saturating_sub(volume.bytes);
         if self.slots.get(&id).is_some_and(|slot| slot.wanting) {
             self.enqueue_if_short(id);
         } else {
-            // The lane does not want this room again: others may get it.
+            // The lane does not want this credit again, so other lanes may get it.
             self.enqueue_for_returned(volume);
         }
     }
@@ -255,7 +256,7 @@ impl Window {
         if let Some(fault) = fault {
             return Err(fault);
         }
-        // A lane that keeps the places that it was asked for is about to use them, and must not be asked again at once.
+        // A lane that keeps the slots it was asked to return is about to use them, and must not be asked again at once.
         let keeps = self.lends_places && was_asked && given.messages == 0;
         self.change(id, |slot| slot.keeps = keeps && slot.unused().messages > 0);
         self.set_wanting(id, want.wanting);
@@ -304,9 +305,9 @@ impl Window {
         self.slots.get(&id).is_some_and(|slot| !slot.wanting)
     }
 
-    /// Queues all lanes that want credit and are short of it. At a plain receiver, one message less than the share is
-    /// enough, as a sender may hold all its credit in permits and wait for more. At a worker, only lanes with few
-    /// unused places or too few bytes are queued.
+    /// Queues all lanes that want credit and are short of it. At a plain receiver, a lane is short if it is even one
+    /// message below its share, because a sender may hold all its credit in permits and wait for more. At a worker,
+    /// only lanes with few unused slots or too few bytes are queued.
     pub(crate) fn enqueue_all_short(&mut self) {
         self.enqueue_for_returned(self.capacity);
     }
@@ -318,8 +319,8 @@ impl Window {
         unused.filter(|unused| unused.bytes > 0).map_or(0, |unused| unused.messages)
     }
 
-    /// Whether a message of a sender in this process has gone ahead of the credit of its lane, and none has covered it
-    /// yet. A worker has one such lane at most.
+    /// Whether a local sender has sent a message ahead of its lane's credit, and no grant has covered it yet. A worker
+    /// has at most one such lane.
     pub(crate) fn is_overdrawn(&self, id: SlotId) -> bool {
         let is_beyond = |slot: &Slot| slot.received.messages > slot.limit().messages;
         if self.lends_places {
@@ -329,7 +330,7 @@ impl Window {
         }
     }
 
-    /// Whether the lane of a sender in this process has credit for all that it had sent when `received` was the sum.
+    /// Whether the lane of a local sender has credit for everything that it sent up to the total `received`.
     pub(crate) fn covers(&self, id: SlotId, received: Volume) -> bool {
         self.slots.get(&id).is_some_and(|slot| {
             let limit = slot.limit();
@@ -342,7 +343,7 @@ impl Window {
         self.slots.get(&id).map_or_else(Volume::default, |slot| slot.received)
     }
 
-    /// How many messages a worker has beyond its places. These must wait.
+    /// Returns the number of jobs that a worker holds in excess of its slots. These jobs must wait.
     pub(crate) fn excess(&self) -> u64 {
         self.used.messages.saturating_sub(self.capacity.messages)
     }
@@ -363,7 +364,7 @@ impl Window {
         }
     }
 
-    /// If the lane was granted room for a message larger than the free room, records that this message has arrived, or
+    /// Ends the lane's grant for a message larger than the free capacity, if it has one: the message has arrived, or
     /// never will.
     fn forget_oversize(&mut self, id: SlotId) {
         if self.oversize == Some(id) {

@@ -1,6 +1,8 @@
+//! Protocol violations on a connection.
+
 use crate::{Breach, LaneId, lane::LaneFault, wire::WireError};
 
-/// A violation of the protocol by a peer: its kind for metrics, and a description.
+/// A protocol violation by a peer, with its kind (for metrics) and a description.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer violated the protocol: {what}")]
 pub(crate) struct ProtocolError {
@@ -9,7 +11,7 @@ pub(crate) struct ProtocolError {
 }
 
 impl ProtocolError {
-    /// `what`: what the peer did and what was expected, for the log.
+    /// Creates the error. `what` describes, for the log, what the peer did and what was expected.
     pub(crate) fn new(kind: Breach, what: impl Into<String>) -> Self {
         Self { kind, what: what.into() }
     }

@@ -1,9 +1,9 @@
-//! Decides which lane sends next.
+//! Fair queuing of the lanes that share a connection: round robin, with priority for newly active lanes.
 //!
-//! Lanes take turns. A lane that has just become ready goes before lanes that have had a turn and have more to send, as
-//! new flows do in FQ-CoDel (RFC 8290, section 4.2), and needs no room for a whole frame: so a single message overtakes
-//! bulk data. For each turn of the other lanes, new lanes may send [`AHEAD`] bytes first; beyond that they queue behind
-//! the others.
+//! A lane that has just become ready goes before lanes that have had a turn and have more to send, like a new flow in
+//! FQ-CoDel (RFC 8290, section 4.2). It also does not need window space for a whole frame. A single message therefore
+//! overtakes bulk data. For each turn of the other lanes, new lanes may send [`AHEAD`] bytes first; beyond that they
+//! queue behind the others.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ const QUANTUM: u64 = 64 * 1024;
 /// How many bytes new lanes may send first, for each turn of the other lanes.
 const AHEAD: i64 = 16 * 1024;
 
-/// Lanes that have something to send.
+/// The round-robin queue of the lanes that have frames to send.
 #[derive(Debug)]
 pub(super) struct FairQueue<L> {
     fresh: VecDeque<L>,

@@ -1,4 +1,4 @@
-//! The first frames of a connection: each side says which node it is, and accepts or refuses the other.
+//! The connection handshake: each node identifies itself, and accepts or refuses the other.
 
 use bytes::Bytes;
 

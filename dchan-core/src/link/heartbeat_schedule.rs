@@ -1,3 +1,5 @@
+//! The timing of heartbeats on one connection.
+
 use std::time::Duration;
 
 use tokio::{sync::Notify, time::Instant};
@@ -7,9 +9,9 @@ use crate::Timers;
 
 /// Decides when to send heartbeats to a peer.
 ///
-/// On an idle connection, a node wakes up to send a heartbeat and to receive the peer's. To need one wakeup for both,
-/// the node that was dialled sends its heartbeat as an answer: when it receives the peer's in the second half of its
-/// own period. Then it waits a little longer than a period, so that the peer is first the next time, too.
+/// On an idle connection, a node wakes up once to send a heartbeat and once to receive the peer's. To coalesce the two
+/// wakeups, the listening node sends its heartbeat as a reply whenever the peer's arrives in the second half of its own
+/// period. It then waits slightly longer than one period, so that the peer is first the next time too.
 pub(super) struct HeartbeatSchedule {
     period: Duration,
     side: Side,
@@ -35,11 +37,12 @@ impl HeartbeatSchedule {
         (self.last, self.answered) = (Instant::now(), false);
     }
 
-    /// Waits until the next heartbeat is due. The node that was dialled can send it earlier, as an answer to the
-    /// peer's. `heard` must be notified of the first frame from the peer after each heartbeat.
+    /// Waits until the next heartbeat is due. The listening node can send it earlier, as a reply to the peer's. `heard`
+    /// must be notified of the first frame from the peer after each heartbeat.
     ///
-    /// With `is_silent`, the period is a sixteenth longer. A system reports a closed UDP port once a second, in answer to
-    /// the first datagram after that: it would always be a heartbeat, and never the dial that waits for the report.
+    /// With `is_silent`, the period is one sixteenth longer. An operating system reports a closed UDP port only once
+    /// per second, in response to the first datagram of that second. With a fixed period that datagram would always be
+    /// a heartbeat, and never the dial that needs the report.
     pub(super) async fn next(&mut self, heard: &Notify, is_silent: bool) {
         if is_silent {
             self.last += self.period / 16;

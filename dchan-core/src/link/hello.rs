@@ -1,4 +1,4 @@
-//! Whether two nodes may be connected.
+//! Validates a peer's hello: decides whether two nodes may connect.
 
 use crate::{
     Addr, Identity,

@@ -1,3 +1,5 @@
+//! A task whose future can also be polled inline by other threads.
+
 use std::{
     pin::Pin,
     sync::{Arc, Weak},
@@ -12,7 +14,8 @@ use tokio::runtime::Handle;
 
 use crate::inline_polled::{InlinePolled, Schedule};
 
-/// Runs a future to its end, as a task, while other threads may [drive](Drive) it. Dropped, it drops the future.
+/// A task that runs a future to completion, while other threads may also [drive](Drive) it. Dropping the task drops the
+/// future.
 pub(crate) struct InlineTask<T: Send + 'static>(Arc<Inline<T>>);
 
 type Inline<T> = InlinePolled<BoxFuture<'static, T>, TaskWaker>;
@@ -27,7 +30,8 @@ pub(crate) trait Drive: Send + Sync {
 /// Wakes the [`InlineTask`].
 pub(crate) struct TaskWaker {
     task: AtomicWaker,
-    /// Where the future's timers and sockets are: a thread that drives it may be in another runtime, or in none.
+    /// The runtime that owns the future's timers and sockets. A thread that drives the future may be in another
+    /// runtime, or in none.
     runtime: Handle,
 }
 

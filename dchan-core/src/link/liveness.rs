@@ -1,7 +1,9 @@
+//! A heartbeat-based failure detector with fixed timeouts.
+
 use std::time::Duration;
 
-/// Tracks whether a peer is alive. It counts this node's own heartbeats instead of time, so that a process that was
-/// suspended or whose clock was changed does not consider its peers dead.
+/// Tracks whether a peer is alive. It counts this node's own heartbeat periods instead of elapsed time, so that a
+/// process that was suspended, or whose clock was changed, does not declare its peers dead.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     quiet: u32,
@@ -9,10 +11,10 @@ pub(crate) struct Liveness {
     dead_after: u32,
 }
 
-/// What missing heartbeats mean.
+/// The failure detector's verdict on a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerHealth {
-    /// The peer was heard from lately.
+    /// A frame from the peer has arrived recently.
     Alive,
     /// No new messages are sent to this peer.
     Suspect,

@@ -1,4 +1,5 @@
-//! One connection to one peer: its rules, and the tasks that serve it.
+//! One connection to one peer: the handshake, failure detection, flow control and fair queuing, and the tasks that read
+//! and write it.
 
 mod error;
 mod fair_queue;

@@ -1,5 +1,5 @@
-//! What is to be sent through one connection, behind its lock: control messages, credit, requests, and lanes that have
-//! frames. The writer takes batches out of it.
+//! The send queue of one connection. It holds control messages, credit, requests, and the lanes that have frames to
+//! send, behind one lock. The writer task takes batches from it.
 
 mod backlog;
 mod control_queue;
@@ -29,22 +29,23 @@ use crate::{
     wire::{Control, Features},
 };
 
-/// The most control messages and frames that may wait. Most of them answer the peer, so a peer that sends requests and
-/// does not read the answers is disconnected.
+/// The maximum number of queued control messages and frames. Most of them are responses to the peer, so a peer that
+/// sends requests without reading the responses is disconnected.
 const WAITING: usize = 64 * 1024;
-/// The most bytes of them that may wait: enough for a dozen of the largest answers.
+/// The maximum size of the queued control messages and frames: enough for a dozen of the largest responses.
 const WAITING_BYTES: usize = 64 << 20;
-/// How many bytes of messages may wait, as a multiple of the flow control ceiling: the least and the most. In between
-/// it is what the connection sends in [`WAITING_TIME`]. With less, ten thousand lanes would have one message each at a
-/// time, which costs both nodes as much as several; with more, a slow connection would only get a longer queue.
+/// The lower and upper bounds of the message backlog, as multiples of the flow control ceiling. Between them, the limit
+/// is the amount that the connection sends in [`WAITING_TIME`]. With less, ten thousand lanes would each send one
+/// message at a time, which costs both nodes as much as sending several. With more, a slow connection would only get a
+/// longer queue.
 const WAITING_DATA: (u64, u64) = (4, 16);
 const WAITING_TIME: Duration = Duration::from_millis(100);
 
-/// When so many lanes wait for their senders to yield, they are sent from at once. The senders may have thousands more,
-/// and each would fill a buffer of its own.
+/// Once this many lanes are waiting for their senders to yield, they are flushed at once. The senders may have
+/// thousands more lanes, and each would fill a buffer of its own.
 const LANES: usize = 128;
 
-/// With so many bytes waiting, the sender is assumed to go on: they fill a frame.
+/// With this many bytes waiting, which fill a frame, the sender is assumed to be sending in bulk.
 const FLOOD: u64 = 64 * 1024;
 
 /// A lane that has something to send.
@@ -70,7 +71,7 @@ pub(crate) struct Polled {
     pub(crate) waits: u64,
 }
 
-/// Everything that waits to be sent through one connection. Any task adds to it; the writer task takes from it.
+/// The send queue of one connection. Any task can add to it, and the writer task drains it.
 pub(crate) struct Outbox {
     pub(crate) epoch: Epoch,
     began: Instant,
@@ -82,8 +83,8 @@ pub(crate) struct Outbox {
     heard: AtomicBool,
     /// The last batch from the peer had several frames.
     heard_several: AtomicBool,
-    /// The last messages from the peer came together: so should the answers. With 64 calls at a time, nearly half of
-    /// the processor time is the kernel's, for writes, wake-ups and switches between threads.
+    /// The last messages from the peer arrived in a batch, so the replies should be batched too. With 64 concurrent
+    /// calls, the kernel uses nearly half of the CPU time, for writes, wakeups and context switches.
     answers_several: AtomicBool,
     /// Shared with the lanes, which read it without locking the queues.
     backlog: Arc<Backlog>,
@@ -200,10 +201,10 @@ impl Outbox {
         });
     }
 
-    /// As [`ready`](Self::ready), for the task of a sender. `lone`: the lane has little else in flight. If this returns
-    /// true, the caller must [drive](Self::drive) the writer after it has released its locks, so that a single message
-    /// is sent at once. Otherwise the lane is sent from soon: by the writer if that is running already, or when the
-    /// calling task yields, together with what that task still adds.
+    /// Like [`ready`](Self::ready), but called from a sender's task. `lone` means that the lane has little else in
+    /// flight. If this returns `true`, the caller must [drive](Self::drive) the writer after releasing its locks, so
+    /// that a single message is sent at once. Otherwise the lane is flushed soon: by the writer if it is already
+    /// running, or else when the calling task yields, together with any further messages from that task.
     #[must_use]
     pub(crate) fn ready_from_sender(&self, lane: Arc<dyn ReadyLane>, lone: bool) -> bool {
         let mut queues = self.queues.lock();
@@ -256,11 +257,11 @@ impl Outbox {
         }
     }
 
-    /// Sends what waits for tasks that were woken on a blocked thread: the writer, and the one that
-    /// [flushes senders](Self::flush_senders). For a thread that is not blocked.
+    /// Does the work of the writer and of the task that [flushes senders](Self::flush_senders), in case they are stuck
+    /// on a blocked thread. Call it from a thread that is not blocked.
     pub(crate) fn send_waiting(&self) {
         self.queues.lock().open();
-        // The writer yields some times, to send more together.
+        // The writer yields several times, to collect a larger batch.
         (0..=writer::GATHERS).for_each(|_| self.drive());
     }
 
@@ -269,9 +270,8 @@ impl Outbox {
         let _once = self.writer.set(writer);
     }
 
-    /// Each time that senders have yielded, makes their lanes ready and sends from them. Never returns. Runs as a task
-    /// of its own: the runtime schedules it on the thread of the sender that woke it, where the messages are still in
-    /// the cache.
+    /// Flushes the lanes of senders each time that they have yielded. Never returns. It runs as a separate task, which
+    /// the runtime schedules on the thread of the sender that woke it, where the messages are still in the CPU cache.
     pub(crate) async fn flush_senders(&self) {
         loop {
             self.opened.notified().await;

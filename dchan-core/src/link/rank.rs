@@ -1,6 +1,8 @@
+//! Tie-breaking between simultaneous connections of the same two processes.
+
 use crate::NodeId;
 
-/// Decides which of two connections between the same two processes is kept: the one with the higher rank.
+/// The rank of a connection. Of two connections between the same processes, the one with the higher rank is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rank {
     pub(crate) attempt: u64,

@@ -1,4 +1,4 @@
-//! The tasks of a connection: one reads, one writes, and one sends heartbeats and checks that the peer is alive.
+//! The tasks of a connection: a reader, a writer, and a monitor that sends heartbeats and detects a failed peer.
 
 use std::{
     collections::VecDeque,
@@ -26,11 +26,11 @@ use crate::{
     wire::{Control, Heartbeat},
 };
 
-/// After so many batches the writer yields: it may run on the task of a sender that has only one message, while others
-/// send all the time.
+/// The writer yields after this many batches. It may be running on the task of a sender that has only one message,
+/// while other senders keep it busy.
 const TURNS: usize = 2;
 
-/// How many frames, and bytes, of control messages and credit may be added before a batch that is waiting to be sent.
+/// The maximum number of frames, and of bytes, of control messages and credit that may overtake a pending batch.
 const IN_FRONT: (usize, usize) = (1024, 1 << 20);
 
 /// Why a connection ended.
@@ -77,7 +77,7 @@ impl DisconnectReason {
     }
 }
 
-/// What a session calls for incoming frames and for what it sends periodically.
+/// The callbacks through which a session delivers incoming frames and gets its periodic messages.
 pub(crate) trait Endpoint: Send + Sync + 'static {
     /// Handles a frame from the peer. Returns the number of messages that end in it.
     fn on_frame(&self, epoch: Epoch, frame: Frame) -> Result<u64, ProtocolError>;
@@ -91,9 +91,9 @@ pub(crate) trait Endpoint: Send + Sync + 'static {
     fn on_peer_health(&self, epoch: Epoch, health: PeerHealth) -> Result<(), ProtocolError>;
     /// Creates the next heartbeat.
     fn heartbeat(&self) -> Heartbeat;
-    /// Whether neither end uses the connection for a channel, so that heartbeats may come seldom.
+    /// Whether no channel uses the connection in either direction, so that heartbeats may be less frequent.
     fn is_idle(&self) -> bool;
-    /// Notified when one of them begins to.
+    /// Notified when a channel starts to use the connection.
     fn used(&self) -> &Notify;
     /// Adds to `told` what the peer must learn of these incoming lanes: their credit, and the outcomes of their jobs.
     /// The caller must send it, as it counts as reported from now on. Lanes that are not in this connection are left
@@ -101,10 +101,11 @@ pub(crate) trait Endpoint: Send + Sync + 'static {
     fn credit(&self, epoch: Epoch, lanes: &[LaneId], told: &mut VecDeque<Control>);
 }
 
-/// How much rarer the heartbeats of an idle connection are. A cluster may have hundreds of nodes that only listen.
+/// The factor by which the heartbeat period of an idle connection is longer. A cluster may have hundreds of nodes that
+/// only listen.
 const IDLE: u32 = 8;
 
-/// An established connection, as each of its tasks has it.
+/// The state of an established connection that its tasks share.
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) epoch: Epoch,
@@ -175,8 +176,9 @@ impl Session {
         }
     }
 
-    /// Sends heartbeats and checks the peer, until it is silent for too long, does not read, or does not do in time
-    /// what it was asked to. A task of its own, so that reader and writer need not check the time with each message.
+    /// Sends heartbeats and monitors the peer. Returns when the peer has been silent for too long, does not read, or
+    /// misses the deadline of a request. This is a separate task, so that the reader and the writer need not check the
+    /// clock for each message.
     pub(crate) async fn monitor(self, side: Side) -> DisconnectReason {
         let Times { heartbeat: period, suspect, silence, .. } = self.times;
         let mut schedule = HeartbeatSchedule::new(period, side, self.timers);

@@ -1,4 +1,6 @@
-/// Which end of a connection this node is.
+//! The two roles in a connection.
+
+/// The role of this node in a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     /// The dialling node may send at once: it knows that the peer has read its hello.

@@ -1,4 +1,4 @@
-//! Accepting connections from other nodes.
+//! The accept loop, and the listening node's side of the handshake.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -73,7 +73,7 @@ impl Peers {
         }
         if let Some(held) = self.shared.log.pass(kind.unwrap_or("handshake")) {
             let (suppressed, chain) = (held.lines(), ErrorChain(error));
-            // As by a node that has found another founder first, or a program that looks whether the port is open.
+            // This is normal for a node that has found another founder first, and for a TCP health check.
             if reason == ErrorKind::Broken.word() {
                 info!(%from, reason, kind, error = %chain, suppressed, "connection closed: its handshake failed");
             } else {
@@ -107,7 +107,7 @@ impl Peers {
         self.answer(connection, theirs).await
     }
 
-    /// Accepts a connection of the node `from` that another one passes on. That node has checked who it is.
+    /// Accepts a relayed connection from the node `from`. The relay has already verified that node's identity.
     pub(super) async fn handshake_relayed(
         self: &Arc<Self>,
         mut connection: Connection,
@@ -159,7 +159,7 @@ impl Peers {
         if refusal.breach().is_some() {
             return Err(HandshakeError::Refused(refusal, Some(Box::new(theirs))));
         }
-        // A peer that only tries whether this node can be dialled has got its answer.
+        // A peer that only probes whether this node can be dialled needs nothing more.
         if theirs.attempt > 0 {
             self.shared.counters.handshakes_failed.count(refusal.word());
         }

@@ -1,6 +1,7 @@
-//! Connections to peers that this node cannot dial because they are behind a firewall or NAT. Such a peer may be able
-//! to dial this node. A third node, which is connected to both, forwards the request to do so, and otherwise
-//! [relays](super::relay).
+//! Connection reversal, for peers that this node cannot dial because they are behind a firewall or NAT.
+//!
+//! Such a peer may still be able to dial this node. A third node that is connected to both forwards a request to do so.
+//! If that fails too, the third node [relays](super::relay) the connection.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -17,16 +18,16 @@ use tracing::warn;
 use super::{Peer, peer::Port, relay::Circuits};
 use crate::{Addr, Ask, Backoff, Connection, NodeId, link::Outbox, wire::Features};
 
-/// Distinguishes these requests from those of the membership.
+/// The prefix that distinguishes these requests from those of the membership.
 const MARK: &[u8] = b"\xff\xffdchan call back";
-/// How many nodes are asked to forward a request.
+/// The maximum number of nodes that are asked to forward a request.
 const MOST: usize = 3;
-/// How long the peer has to dial this node before both are connected through the node that has passed the request on.
+/// How long the peer has to dial this node, before the connection is relayed by the node that forwarded the request.
 const DIRECT: Duration = Duration::from_millis(500);
-/// How long an answer may take.
+/// The timeout for the answer to a request.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A request to establish a connection from the other end.
+/// A request to establish a connection in the reverse direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallBackRequest {
     /// Asks the receiving node to forward a `Dial` for the requesting node to this one.
@@ -62,7 +63,7 @@ fn answer(done: bool) -> Bytes {
     Bytes::copy_from_slice(&[u8::from(done)])
 }
 
-/// The other peers of this node: one of them may pass on a request to call back.
+/// Gives a peer access to the node's other peers, which may forward a call-back request or relay a connection.
 pub(super) trait OtherPeers: Send + Sync {
     /// The peer with that id, if this node knows it.
     fn get(&self, id: NodeId) -> Option<Arc<Peer>>;
@@ -110,9 +111,9 @@ impl Peer {
         }
     }
 
-    /// Waits for the connection for a limited time after `through` has asked the peer to dial, and logs if there is
-    /// none. If there is one, this node may have dialled in vain because the network was down: whether it can dial the
-    /// peer is tried again, and [logged](Self::warn_undialable) if it cannot.
+    /// Waits a limited time for the connection after `through` has asked the peer to dial, and logs if none arrives. If
+    /// one does, this node's own dials may have failed only because the network was down. It therefore tries to dial
+    /// the peer again, and [logs](Self::warn_undialable) if that still fails.
     async fn log_call_back_result(&self, through: &Peer) {
         let mut up = self.watch_up();
         let up = timeout(self.shared.config.times.handshake, up.wait_for(|up| *up != 0)).await;

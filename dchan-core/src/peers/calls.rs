@@ -1,4 +1,4 @@
-//! Requests of the membership to other nodes.
+//! Serves the membership's outgoing requests to other nodes.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{Addr, Call, ErrorKind, Identify, PeerInfo, RequestError, link::Rank};
 
-/// Sends the requests of this node's membership to other nodes, and finds out for it which node is at an address, until
-/// the node stops.
+/// Sends the membership's requests to other nodes, and identifies the nodes at given addresses for it, until the node
+/// stops.
 pub(crate) async fn serve_calls(peers: Arc<Peers>, mut calls: mpsc::Receiver<Call>) {
     let stopping = peers.shared.stopping.clone();
     while let Some(Some(call)) = stopping.run_until_cancelled(calls.recv()).await {
@@ -33,7 +33,7 @@ pub(crate) async fn serve_calls(peers: Arc<Peers>, mut calls: mpsc::Receiver<Cal
 }
 
 impl Peers {
-    /// Finds out which node is at an address, and tells this node's membership, which has asked for that.
+    /// Identifies the node at an address, and replies to the membership.
     async fn identify(self: Arc<Self>, identify: Identify) {
         let Identify { at, deadline, mut reply } = identify;
         let stopping = self.shared.stopping.clone();

@@ -1,4 +1,4 @@
-//! Dialling a peer, until there is a connection or no need for one.
+//! Dials a peer with exponential backoff and jitter, until it is connected or no connection is needed any more.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     wire::{Hello, Refusal},
 };
 
-/// Why a dial did not lead to a connection.
+/// The reason why a dial failed.
 pub(super) struct DialError {
     pub(super) kind: ErrorKind,
     /// The label for metrics.
@@ -24,7 +24,7 @@ pub(super) struct DialError {
     pub(super) found: Found,
 }
 
-/// What a dial without success has found at the peer's address.
+/// What a failed dial found at the peer's address.
 pub(super) enum Found {
     /// No answer, from the host or in place of it.
     Nothing,
@@ -75,8 +75,8 @@ impl Peer {
         let (first, most) = self.shared.config.times.redial;
         let mut backoff = Backoff::new(first, most, self.shared.random());
         let mut up = self.watch_up();
-        // A connection that breaks is made anew at once. If the next ones break, too, the pauses grow as for dials that
-        // fail.
+        // A broken connection is re-established at once. If the next ones break too, the backoff applies as for failed
+        // dials.
         let brief = self.state.lock().brief_connections;
         if let Some(pause) = (1..brief).map(|_| backoff.next_wait()).last() {
             let _up = timeout(pause, up.wait_for(|up| *up != 0)).await;
@@ -179,8 +179,8 @@ impl Peer {
 }
 
 impl DialError {
-    /// An error after which dialling again may help, although something has answered. [`dial_error`] sets the other
-    /// fields for errors that tell more.
+    /// Creates a transient error for a dial that did get some response. [`dial_error`] sets the other fields for more
+    /// specific errors.
     fn new(kind: ErrorKind, reason: String) -> Self {
         Self { kind, word: kind.word(), reason, transient: true, found: Found::Other }
     }

@@ -1,3 +1,5 @@
+//! Limits concurrent handshakes, and evicts slow ones.
+
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -6,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Limits the number of connections that are in their handshake.
 ///
-/// When all slots are taken, a new connection is rejected, unless the oldest handshake has taken longer than
-/// `evict_after`: then that one is cancelled. So connections that never send anything cannot block others, and many
-/// regular ones are served in turn.
+/// When all slots are taken, a new connection is rejected, unless the oldest handshake has lasted longer than
+/// `evict_after`; that handshake is then cancelled instead. Connections that never send anything therefore cannot block
+/// others, while a burst of normal connections is served in turn.
 #[derive(Debug)]
 pub(super) struct HandshakeLimiter {
     most: usize,

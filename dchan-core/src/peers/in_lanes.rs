@@ -1,3 +1,5 @@
+//! The table of a peer's incoming lanes.
+
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     sync::Arc,
@@ -15,20 +17,19 @@ use crate::{
     wire::{Closed, LaneFrame},
 };
 
-/// The most lanes that one peer may have to one receiver. A correct peer has one, and a few that are ending.
+/// The maximum number of lanes from one peer to one receiver. A correct peer has one, plus a few that are closing.
 const TO_ONE: usize = 256;
-/// The most bytes of skipped-message lists that are kept for closed lanes of one peer. They are short and confirmed
-/// soon, unless a peer misbehaves.
+/// The maximum size, in bytes, of the skipped-message lists kept for the closed lanes of one peer. The lists are short
+/// and are acknowledged quickly, unless the peer misbehaves.
 const LISTED: usize = 64 << 20;
 
 /// The most lanes that are remembered after they were removed.
 const MOST_REMOVED: usize = 256;
 
-/// The lanes that a peer sends on, and closed ones whose end it has not confirmed.
+/// The lanes on which a peer sends to this node, and tombstones of closed lanes until the peer acknowledges them.
 ///
-/// Each process numbers its lanes from the same start. A late frame or control message for a lane of an earlier process
-/// must not affect the lane with the same number of the current one, so all of them carry the epoch of their
-/// connection.
+/// Every process numbers its lanes from the same start. A late frame or control message from an earlier process must
+/// not affect the current process's lane with the same number, so each one is fenced by the epoch of its connection.
 #[derive(Default)]
 pub(super) struct InLanes {
     /// The last connection to an earlier process of the peer. What belongs to it or to older ones is ignored.
@@ -42,8 +43,8 @@ pub(super) struct InLanes {
     listed: usize,
     /// Lanes whose sending node has not answered a request.
     asked: BTreeMap<LaneId, Asked>,
-    /// Lanes that were removed in this connection without a word of the sending node: frames of them may be on their
-    /// way. Newest first.
+    /// Lanes that this node removed on its own during this connection, newest first. Their frames may still be in
+    /// flight.
     removed: VecDeque<LaneId>,
     pub(super) late: LateOutcomes,
     /// Workers have jobs in lanes that the peer must resume in this connection.
@@ -132,9 +133,9 @@ impl InLanes {
         self.is_current(epoch)
     }
 
-    /// Marks a lane as closed. Returns false if the process that opened it is gone and need not be told. Without room
-    /// for the list of skipped messages, the lane is removed instead: if the message that tells of its end is lost, the
-    /// peer finds the lane unknown.
+    /// Marks a lane as closed. Returns `false` if the process that opened it is gone and need not be notified. If the
+    /// list of skipped messages would exceed the memory limit, the lane is removed instead; if the `Closed` message is
+    /// then lost, the peer finds the lane unknown.
     #[must_use]
     pub(super) fn end(&mut self, epoch: Epoch, closed: Closed) -> bool {
         if self.is_current(epoch) {

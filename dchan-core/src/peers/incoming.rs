@@ -1,4 +1,4 @@
-//! The lanes that a peer sends on.
+//! Handles the frames of a peer's incoming lanes.
 
 use std::sync::{Arc, Weak};
 
@@ -30,8 +30,8 @@ impl Peer {
         self.incoming.lock().check_answers(epoch, self.shared.config.times.lane)
     }
 
-    /// Ends all lanes from the peer's last process, which has left, or is forgotten to make room for other peers. How
-    /// they ended is not kept.
+    /// Ends all lanes from the peer's last process, which has left or is being evicted to make space for other peers.
+    /// No tombstones are kept.
     pub(super) fn retire_incoming(&self) {
         let last = self.epoch();
         let live = self.incoming.lock().retire_epoch(last);
@@ -45,8 +45,8 @@ impl Peer {
         live.into_iter().for_each(|(inbox, slot)| inbox.with(|core| core.sender_lost(slot, false)));
     }
 
-    /// Ends all lanes from the peer: it was unreachable for too long, or this node stops. How they ended is kept, as
-    /// the peer may reconnect and ask.
+    /// Ends all lanes from the peer, because it was unreachable for too long or this node is stopping. Tombstones are
+    /// kept, because the peer may reconnect and ask for them.
     pub(super) fn abandon_incoming(&self) {
         let live = self.incoming.lock().live();
         live.into_iter().for_each(|(inbox, slot)| inbox.with(|core| core.sender_lost(slot, true)));
@@ -280,8 +280,8 @@ impl Peer {
         }
     }
 
-    /// What the peer must hear of those of `lanes` that are in this connection: which messages were taken, how many
-    /// more it may send, and the outcomes of jobs. All that counts as reported from now on.
+    /// Collects the updates for those `lanes` that are attached to this connection: acknowledgements, credit and job
+    /// outcomes. All of them count as reported from now on.
     pub(super) fn credit_of(
         &self,
         epoch: Epoch,
@@ -345,7 +345,7 @@ impl Upstream for Peer {
     /// the process that opened the lane is gone.
     fn stop(&self, epoch: Epoch, lane: LaneId) {
         let mut incoming = self.incoming.lock();
-        // Under the lock, so that the next process of the peer hears nothing of these lanes.
+        // Sent under the lock, so that the peer's next process gets no message about these lanes.
         if incoming.is_current(epoch) {
             incoming.add_request(epoch, lane, PendingRequest::End);
             self.control(Control::Stop(lane));
@@ -360,7 +360,8 @@ impl Upstream for Peer {
         self.control_in(epoch, Control::Report(report.for_peer(self.features_in(epoch))));
     }
 
-    /// Tells the sending node that the lane is unknown here, and removes it, which makes room for another one.
+    /// Tells the sending node that the lane is unknown here, and removes it, so that it no longer counts towards the
+    /// limit.
     fn not_found(&self, epoch: Epoch, lane: LaneId) {
         self.incoming.lock().remove(epoch, lane);
         self.fewer_lanes.notify_waiters();

@@ -1,4 +1,4 @@
-//! The peers of a node: one connection to each, and the lanes that go through it.
+//! Connection management: a node has one connection to each peer, which multiplexes all lanes between the two.
 
 mod accept;
 mod call_back;

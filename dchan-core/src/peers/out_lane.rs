@@ -1,7 +1,8 @@
-//! The sending end of a lane to another process, behind its lock.
+//! The sending side of a lane to another process, with its lock and its ties to the router, the memory budget and the
+//! connection.
 //!
-//! Messages are encoded under this lock, and so under it runs the `Serialize` of users. If that sends another message,
-//! the sender gets an error: it might need the same lock.
+//! Messages are encoded under the lane's lock, so the user's `Serialize` implementation runs under it too. If that
+//! implementation sends another message, the send fails instead of risking a deadlock on the same lock.
 
 mod admission;
 mod ahead;
@@ -28,9 +29,9 @@ use crate::{
     wire::ReceiverKind,
 };
 
-/// Assigns messages to lanes: the router of their channel.
+/// The callbacks from a lane to the router of its channel, which assigns messages to it.
 pub(crate) trait LaneOwner: Send + Sync {
-    /// Called when the lane may have got or lost credit, memory or room in its connection.
+    /// Called when the lane may have gained or lost credit, memory, or space in its connection's backlog.
     fn credit_changed(&self, lane: &Arc<OutLane>);
     /// Removes messages from the lane by calling `take`, and sends them through other lanes. `ended`: the lane has
     /// ended, and is removed. The messages are accounted for at any time.
@@ -44,11 +45,10 @@ pub(crate) trait LaneOwner: Send + Sync {
     fn done_late(&self, receipts: &[Arc<ReceiptCell>]) -> Vec<bool>;
     /// Called when the lane has ended although its receiver may still be there: the owner may open another one.
     fn lost(&self, lane: &OutLane);
-    /// Called when a dial of the receiver's node has failed, and none had since the last connection.
+    /// Called on the first failed dial of the receiver's node since the last connection.
     fn unreachable(&self, lane: &OutLane);
-    /// Called when the receiver's process is presumed gone (protocol rule 3). As that may be wrong, the owner gives up
-    /// the lane only if all unsettled messages sent on it may be sent twice or are requests (rule 30). Otherwise the
-    /// lane stays.
+    /// Called when the receiver's process is presumed gone (protocol rule 3). The presumption may be wrong, so the
+    /// owner abandons the lane only if all its sent, unsettled messages are at-least-once or are requests (rule 30).
     fn presumed_gone(&self, lane: &Arc<OutLane>);
 }
 
@@ -57,8 +57,8 @@ pub(crate) type TakeBack<'a> = &'a mut dyn FnMut(&mut Outbound) -> Vec<Requeued>
 
 /// The sending side of a lane to a receiver in another process.
 ///
-/// The fields that each message uses come first, here and in the types below, so that they share cache lines: a task
-/// that sends over ten thousand lanes finds none of them in the cache.
+/// The fields used for every message come first, here and in the types below, so that they share cache lines. A task
+/// that sends on ten thousand lanes finds none of them in the CPU cache.
 #[repr(C)]
 pub(crate) struct OutLane {
     state: Mutex<OutLaneState>,
@@ -69,7 +69,7 @@ pub(crate) struct OutLane {
     /// Weak, as the peer holds its lanes.
     peer: Weak<Peer>,
     owner: Weak<dyn LaneOwner>,
-    /// How many calls in it are not answered.
+    /// The number of unanswered calls in the lane.
     pub(crate) open_calls: AtomicUsize,
     pub(crate) ahead: Ahead,
     known_load: KnownLoad,
@@ -180,7 +180,7 @@ impl OutLane {
         self.peer().is_some_and(|peer| peer.is_lost())
     }
 
-    /// What the receiver is. `None` if it has not answered yet.
+    /// Returns the kind of receiver, or `None` if it has not responded yet.
     pub(crate) fn kind(&self) -> Option<ReceiverKind> {
         self.read(|out| out.lane.kind())
     }

@@ -1,4 +1,4 @@
-//! One peer: its connection, if there is one, and the lanes from and to it.
+//! The state of one peer: its connection, if any, and its incoming and outgoing lanes.
 
 mod connection;
 mod control;
@@ -45,10 +45,10 @@ use lost_jobs::LostJobs;
 pub(super) use presumption::Port;
 use presumption::Presumption;
 
-/// Another node that this one is connected to, was connected to, or wants to be connected to.
+/// Another node that this node is, was, or wants to be connected to.
 ///
-/// A connection begins and ends in `state`, under `transition_lock`. `outbox` and `up` follow it there, for those who must
-/// not wait for these locks: a sender finds the outbox, and a task waits for the next connection.
+/// A connection begins and ends in `state`, under `transition_lock`. `outbox` and `up` are updated in the same step,
+/// for code that must not wait for these locks: senders read the outbox, and tasks await the next connection.
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     /// When this node first heard of the peer.
@@ -69,7 +69,7 @@ pub(crate) struct Peer {
     /// Notified when a lane is removed.
     pub(super) fewer_lanes: Notify,
     pub(super) requests: Mutex<RequestTable>,
-    /// Places for parcels of the peer that this node passes on to others.
+    /// Limits the number of the peer's parcels that this node relays at a time.
     pub(super) relaying: Arc<Semaphore>,
     inboxes_to_flush: Mutex<Vec<Weak<Inbox>>>,
     /// Lanes that were idle and may be able to release memory.
@@ -90,7 +90,7 @@ pub(super) struct PeerState {
     /// Where the peer can be dialled, if this node knows that.
     addr: Option<Addr>,
     pub(super) ranks: Ranks,
-    /// What the peer has said in its last handshake.
+    /// The peer's hello from its last handshake.
     hello: Option<Hello>,
     /// The number of the last connection.
     epoch: Epoch,
@@ -100,7 +100,7 @@ pub(super) struct PeerState {
     connected_at: Option<Instant>,
     /// When the last connection ended.
     disconnected_at: Option<Instant>,
-    /// How many connections in a row have ended at once. The next one waits as after dials that fail.
+    /// The number of consecutive connections that ended immediately. They cause backoff, like failed dials.
     pub(super) brief_connections: u32,
     /// The lanes to receivers of the peer.
     pub(super) outs: BTreeMap<LaneId, Arc<OutLane>>,
@@ -122,8 +122,8 @@ pub(super) struct PeerState {
     goodbye: Epoch,
     presumption: Presumption,
     pub(super) port: Port,
-    /// This node must know when the peer's process has ended: a receiver here that must know this has got a lane from
-    /// it, or broadcasts wait for one of its receivers.
+    /// This node must detect the end of the peer's process. Either a local receiver that tracks its senders has had a
+    /// lane from it, or broadcasts are waiting for one of its receivers.
     pub(super) has_watched_lanes: bool,
     /// A shutdown waits until all lanes have ended.
     is_ending: bool,
@@ -137,7 +137,7 @@ pub(super) struct PeerState {
     probing: bool,
 }
 
-/// What the last heartbeat has shown.
+/// The information from the last heartbeat.
 #[derive(Debug, Default)]
 struct LastHeartbeat {
     version: Version,
@@ -237,10 +237,10 @@ impl Peer {
         }
     }
 
-    /// Handles a new entry in the membership view: wakes the dialling task, as the address may have changed, and closes
-    /// a connection to an earlier process. That process may be gone without having closed it, and the connection would
-    /// keep this node from dialling the new one. A process that was removed from the view and returns with a higher
-    /// incarnation keeps its connection, and lanes that have not ended go on.
+    /// Handles a new entry in the membership view. Wakes the dialling task, because the address may have changed, and
+    /// closes any connection to an earlier process: that process may have died without closing it, and the connection
+    /// would prevent dialling the new one. A process that was removed from the view and returns with a higher
+    /// incarnation keeps its connection and its remaining lanes.
     pub(crate) fn on_listed(&self, listed: &NodeEntry) {
         self.listed.notify_one();
         let state = self.state.lock();
@@ -368,8 +368,8 @@ impl Peer {
         disconnected_at.filter(|_| !self.requests.lock().has_waiting())
     }
 
-    /// Whether this peer must be kept: it has a connection, lanes, requests, or ends of lanes that a process may still
-    /// ask for, or it may be back to learn or to say which jobs count.
+    /// Whether this peer must be kept. That is the case while it has a connection, lanes, requests or tombstones that a
+    /// process may still ask for, and while it may return to settle late jobs.
     pub(super) fn is_in_use(&self) -> bool {
         let state = self.state.lock();
         let used = state.connection.is_some()
@@ -400,7 +400,7 @@ impl Peer {
         has_outgoing || self.incoming.lock().count().0 > 0
     }
 
-    /// Called when a lane was opened: the peer must know soon if this node is silent, and the other way round.
+    /// Called when a lane was opened. From now on, both nodes must detect each other's silence quickly.
     pub(super) fn on_used(&self) {
         if self.state.lock().last_heartbeat.is_idle.1 {
             self.used.notify_one();

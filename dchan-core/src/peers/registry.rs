@@ -1,3 +1,5 @@
+//! The registry of a node's peers.
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
@@ -9,7 +11,7 @@ use tokio::time::timeout;
 use super::{Peer, Shared, call_back::OtherPeers, relay::Circuits};
 use crate::{Addr, Boot, Connection, NodeId};
 
-/// All peers that this node knows.
+/// All peers that this node knows, by node id.
 #[derive(Debug)]
 pub(crate) struct Peers {
     pub(crate) shared: Arc<Shared>,
@@ -44,9 +46,9 @@ impl Peers {
         peer
     }
 
-    /// Returns the peer with this id for a connection that it has established. `None` if it is new and not in the
-    /// membership view, and too many such peers are connected. A disconnected one is removed to make room, which only
-    /// loses how its lanes have ended.
+    /// Returns the peer with this id, for a connection that it has established. Returns `None` if the peer is new and
+    /// not in the membership view, and too many such peers are connected. A disconnected peer is evicted if necessary,
+    /// which loses only the tombstones of its lanes.
     pub(crate) fn admit(&self, id: NodeId) -> Option<Arc<Peer>> {
         let view = self.shared.view.borrow().clone();
         let mut map = self.map.lock();
@@ -90,7 +92,7 @@ impl Peers {
         self.until(|| process != self.shared.me.boot && peer().is_some_and(is_gone)).await;
     }
 
-    /// Waits until this very process is presumed gone. Unlike [`replaced_or_gone`](Self::replaced_or_gone), it goes on
+    /// Waits until this exact process is presumed gone. Unlike [`replaced_or_gone`](Self::replaced_or_gone), it keeps
     /// waiting if this node knows only an earlier process of the node.
     pub(crate) async fn found_gone(&self, node: NodeId, process: Boot) {
         let is_gone = |peer: Arc<Peer>| {

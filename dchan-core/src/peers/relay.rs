@@ -1,5 +1,5 @@
-//! Connections between two nodes of which neither can dial the other. A third node, which is connected to both, passes their
-//! frames on.
+//! Relayed connections, for two nodes that cannot dial each other. A third node that is connected to both forwards
+//! their frames.
 
 mod circuit;
 mod parcel;
@@ -32,14 +32,15 @@ use crate::{
     wire::{Features, Hello},
 };
 
-/// Distinguishes these requests from those of the membership.
+/// The prefix that distinguishes these requests from those of the membership.
 const MARK: &[u8] = b"\xff\xffdchan relay";
-/// How many parcels of one peer this node passes on at a time. Requests of the membership must not wait for them.
+/// The maximum number of one peer's parcels that this node forwards at a time, so that they do not delay the
+/// membership's requests.
 const MOST: usize = 64;
 /// The first and the longest pause between attempts to replace a relayed connection by a direct one.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
-/// A request to pass frames on.
+/// A request to relay frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RelayRequest {
     /// Asks the receiving node to deliver a parcel to this one.
@@ -118,8 +119,8 @@ impl Peer {
         matches!(answered, Ok(Ok(Ok(done))) if done == answer(true))
     }
 
-    /// Whether this peer may pass on frames of other nodes. It can read them, and names their sender: with certificates that
-    /// is left to the leader, which can change the membership view, too.
+    /// Whether this peer may relay frames of other nodes. A relay can read the frames and asserts who sent them. With
+    /// certificates, only the leader is trusted with that, since it can change the membership view anyway.
     fn may_relay(&self) -> bool {
         let leads = self.shared.view.borrow().leader == Some(self.id);
         leads || !self.state.lock().is_verified

@@ -1,4 +1,4 @@
-//! Requests and answers between two nodes, in frames of the request lane.
+//! Request/reply between two nodes, over the request lane. It carries the membership's traffic, call-backs and relays.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -21,7 +21,7 @@ const RESPONSE: u8 = 2;
 const BUSY: u8 = 3;
 /// There will be no answer.
 const NONE: u8 = 4;
-/// So many frames between two heartbeats keep a connection idle.
+/// The maximum number of request frames between two heartbeats on a connection that still counts as idle.
 const CALM: u32 = 8;
 /// Set in the kind if more parts follow.
 const MORE: u8 = 0x80;
@@ -48,8 +48,8 @@ impl RequestTable {
         self.waiting.iter().any(|ask| !ask.reply.is_closed())
     }
 
-    /// Whether few requests were made since the last call, as by a node that only renews its lease. Those of Raft are ten a
-    /// second.
+    /// Whether there were few requests since the last call, as from a node that only renews its lease. Raft sends ten
+    /// per second.
     pub(super) fn is_calm(&mut self) -> bool {
         std::mem::take(&mut self.recent) <= CALM
     }

@@ -1,3 +1,5 @@
+//! The node-wide state that connections and lanes need.
+
 mod view_sync;
 
 use std::{
@@ -29,7 +31,7 @@ use crate::{
     wire::{Features, Hello, VERSION},
 };
 
-/// What all peers of a node share.
+/// The state that all peers of a node share: its identity, settings, membership view, inboxes, budgets and tasks.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) me: Me,
@@ -70,7 +72,7 @@ pub(crate) struct Shared {
     pub(crate) inboxes: Mutex<BTreeMap<ReceiverId, Arc<Inbox>>>,
     /// Locked after `inboxes`.
     pub(crate) undecodable: Mutex<UndecodableIndex>,
-    /// What has become of the jobs of other processes' queues.
+    /// The outcomes of jobs from queues in other processes.
     pub(crate) finished_jobs: Arc<FinishedJobs>,
     /// The features that this node announces. Tests set those of older nodes.
     pub(crate) features: OnceLock<Features>,
@@ -128,7 +130,7 @@ impl Shared {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        // In a box, all tasks are of one type: what tokio does for a task is not compiled for each.
+        // Boxing gives all tasks one type, so that tokio's task code is compiled only once.
         let task: BoxFuture<'static, T> = Box::pin(task);
         self.spawn_in(&self.span, task)
     }

@@ -1,11 +1,13 @@
-//! Decides whether a lane may accept one more message, and holds the line of senders that wait for one that may.
+//! Admission control and backpressure: decides whether a lane may accept another message, and keeps blocked senders in
+//! a FIFO queue, called the line.
 //!
-//! While no sender waits, a sender takes only the lock of the lane whose credit it uses. A sender that finds no lane
-//! with credit joins the line. The first in line checks all lanes, requests from each what it lacks, and sleeps until
-//! one of them has it. A sender outside the line uses credit only if enough is left for all waiting messages. So the
-//! line moves on, and tasks that share a sender need not queue while there is credit for all of them.
+//! While no sender is waiting, a sender takes only the lock of the lane whose credit it uses. A sender that finds no
+//! lane with credit joins the line. The first in line checks all lanes, requests the missing resource for each, and
+//! sleeps until one of them has it. A sender outside the line uses credit only if enough remains for all waiting
+//! messages. The line therefore always makes progress, and tasks that share a sender need not queue while there is
+//! credit for all of them.
 //!
-//! A sender can stop waiting at any time, as the next in line checks all lanes itself.
+//! A sender can stop waiting at any time, because the next in line checks all lanes itself.
 
 mod ahead;
 mod restricted;
@@ -25,7 +27,7 @@ use crate::{
     peers::{Missing, OutLaneState},
 };
 
-/// Senders that wait for credit, in the order in which they came.
+/// The FIFO queue of senders that are waiting for credit.
 pub(super) struct Line {
     /// Its one permit belongs to the first in line.
     first: Semaphore,
@@ -171,8 +173,8 @@ impl Router {
         }
     }
 
-    /// Gives workers back the unused places that they have asked for, and cancels requests for more, in each lane for
-    /// which no message needs credit.
+    /// Returns the unused slots that workers have reclaimed, and cancels requests for more, in each lane for which no
+    /// message needs credit.
     #[cold]
     pub(super) fn release_places(&self) {
         let routes = self.routes.load();

@@ -1,8 +1,9 @@
-//! Leaves a worker or server alone for a while if jobs or calls keep failing there.
+//! A circuit breaker for each worker or server at which jobs or calls keep failing.
 //!
-//! After five failures in a row it gets no new ones during a pause, and then one as a trial. If that fails, the next
-//! pause is twice as long. All this only matters while another receiver has answered that does not fail: without one,
-//! the least bad gets the messages, and none waits because of a pause.
+//! After five consecutive failures, the breaker opens: the receiver gets no new messages during a pause. It then gets
+//! one message as a trial (half-open). If the trial fails, the next pause is twice as long, up to a limit. The breaker
+//! has an effect only while a healthy receiver is connected. Without one, the least bad receiver gets the messages, so
+//! a pause never delays a message.
 
 use std::{
     borrow::Cow,
@@ -21,15 +22,15 @@ use crate::{
     lane::{Failure, ReceiptCell, Requeued, Target},
 };
 
-/// How many failures in a row begin the first pause.
+/// The number of consecutive failures that opens the breaker.
 const MOST_FAILURES: u32 = 5;
 
 const PAUSES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
-/// The receivers where jobs or calls have failed since the last one that succeeded.
+/// The circuit breaker state of all receivers at which jobs or calls have failed since their last success.
 #[derive(Default)]
 pub(super) struct Breaker {
-    /// There are some. Read for each call that is answered, without the lock.
+    /// Whether there are any such receivers. It is read without the lock, for each answered call.
     any: AtomicBool,
     /// No other lock is taken while this one is held.
     failing: Mutex<Failing>,
@@ -38,16 +39,16 @@ pub(super) struct Breaker {
 #[derive(Default)]
 struct Failing {
     receivers: BTreeMap<ReceiverId, Record>,
-    /// A receiver has answered that is neither paused nor on trial.
+    /// There is a healthy receiver: one that has responded and is neither paused nor on trial.
     has_others: bool,
 }
 
-/// What has happened at a receiver since the last success.
+/// The failures of a receiver since its last success.
 struct Record {
     failures: u32,
     /// How many pauses there were, the present one included.
     pauses: u8,
-    /// When the last pause ends. While a message is on trial, when another one may be.
+    /// The end of the last pause or, during a trial, the time at which another trial may start.
     until: Instant,
     is_on_trial: bool,
     /// How many jobs it had done before. If there are more, it has succeeded since.
@@ -61,7 +62,7 @@ impl Record {
 }
 
 impl Failing {
-    /// Whether a receiver gets no new messages now.
+    /// Whether the breaker keeps new messages from this receiver now.
     fn leaves_alone(&self, receiver: ReceiverId, now: Instant) -> bool {
         let is_paused =
             || self.receivers.get(&receiver).is_some_and(|record| record.is_paused(now));
@@ -88,7 +89,7 @@ impl Breaker {
         // Less than before if the lane is a new one.
         record.done = done;
         if record.is_paused(now) && !record.is_on_trial {
-            // It had begun before the pause.
+            // The failed message was started before the pause.
             return None;
         }
         record.failures = record.failures.saturating_add(count);
@@ -128,8 +129,8 @@ impl Breaker {
     }
 }
 
-/// How many of these messages are jobs that a worker has failed to finish. One that asks for a later attempt, or says
-/// that none can succeed, works as it should.
+/// Counts the jobs among these messages that a worker failed to finish. A worker that asks for a later retry, or
+/// refuses a job permanently, is working as intended, so those jobs are not counted.
 pub(super) fn count_failures(returned: &[Requeued]) -> u32 {
     let has_failed =
         |message: &&Requeued| matches!(message.failure, Some(Failure::Failed(_, None)));
@@ -189,7 +190,7 @@ impl Router {
         self.look_again_at(now);
     }
 
-    /// Looks at the pauses again, of which one may be over. Senders that wait may then go to other receivers.
+    /// Re-evaluates the pauses, because one may have ended. Waiting senders may then use other receivers.
     pub(super) fn end_pauses(&self) {
         let had_pauses = self.has_pauses.load(Relaxed);
         self.review_pauses();
@@ -224,7 +225,7 @@ impl Router {
         }
     }
 
-    /// Whether a receiver gets no new messages now, as others do not fail.
+    /// Whether the breaker keeps new messages from this receiver now, because healthy receivers exist.
     pub(super) fn leaves_alone(&self, receiver: ReceiverId) -> bool {
         self.has_pauses.load(Relaxed)
             && self.breaker.failing.lock().leaves_alone(receiver, Instant::now())

@@ -1,8 +1,8 @@
-//! Messages for all receivers of a channel (protocol rules 39 to 42).
+//! Fan-out of a message to all receivers of a channel (protocol rules 39 to 42).
 //!
-//! A copy goes into the lane to each receiver, all in one step under the lock of the router's state: a broadcast that is
-//! dropped while it waits has gone to no receiver. Copies go ahead of the credit of their lanes, one in each: if a
-//! broadcast waited until all lanes had credit, others would use that up in the meantime.
+//! A copy is put into the lane of each receiver in one atomic step, under the lock of the router's state. A broadcast
+//! that is cancelled while it waits has therefore reached no receiver. Each lane may overdraw its credit by one copy:
+//! if a broadcast waited until all lanes had credit at once, other senders would keep using it up.
 
 mod kept;
 mod missed;
@@ -36,8 +36,9 @@ enum Admission {
     Admitted,
     /// Its lane must first cover the last copy, or the receiver has not answered yet.
     Wait,
-    /// It is a worker or is closing. Or it has no room, and may miss copies or its process is lost. Or it has never
-    /// answered, and cannot be reached or has come after the broadcast began.
+    /// The receiver is skipped, in three cases. It is a worker or is closing. Its buffer is full, and it may miss
+    /// copies or its process is lost. Or it has never responded, and is unreachable or was opened after the broadcast
+    /// began.
     LeftOut,
 }
 
@@ -55,7 +56,7 @@ impl Router {
         let shared = &self.peers.shared;
         let current = shared.view.borrow().version;
         let awaited = shared.view_sync.awaited(current);
-        // Later lanes are not waited for: while receivers keep coming, there is always one that has not answered.
+        // Newer lanes are not awaited: while receivers keep arriving, there is always one that has not responded yet.
         let mut first_new = shared.peek_lane();
         let _next = self.broadcasts.next.acquire().await.map_err(|_| Unassigned::Closed)?;
         if let Some(awaited) = awaited {

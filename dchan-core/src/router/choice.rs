@@ -1,47 +1,49 @@
-//! Which receivers a sender chooses, and how.
+//! A sender's routing options: the load balancing strategy, and filters on receivers.
 
 use std::collections::BTreeSet;
 
 use crate::{NodeEntry, NodeId, View};
 
-/// Which receiver, worker or server gets the next message, among those that have room.
+/// The load balancing strategy, which chooses the receiver, worker or server for the next message among those with free
+/// capacity.
 ///
 /// See [`OpenSender::pick`](crate::OpenSender::pick) and [`OpenClient::pick`](crate::OpenClient::pick).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Pick {
-    /// Each in turn. Senders do so by default.
+    /// Chooses each receiver in turn. This is the default for senders.
     RoundRobin,
-    /// The one with the fewest messages from this node that are not taken, jobs that are not done, or calls that are not
-    /// answered. Clients compare only two by default, which costs less and spreads calls nearly as well.
+    /// Chooses the receiver with the fewest outstanding items from this node: messages that are not taken, jobs that
+    /// are not done, or calls that are not answered. By default, clients compare only two servers instead of all, which
+    /// is cheaper and balances calls nearly as well.
     LeastBusy,
-    /// Any, by chance.
+    /// Chooses a receiver at random.
     Random,
-    /// The one whose node has the shortest [round trip](crate::RoundTrips::smoothed): this process first. Others get
-    /// messages only while it has no room.
+    /// Chooses the receiver whose node has the lowest [round-trip time](crate::RoundTrips::smoothed), starting with
+    /// receivers in this process. Others get messages only while the nearer ones have no free capacity.
     Nearest,
 }
 
-/// Which receivers a sender chooses, and how. All senders of a channel on one node that choose alike share a router.
+/// The routing options of a sender. All senders of a channel on one node that have the same options share a router.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Choice {
     /// The tags that the node of a receiver must have.
     only: BTreeSet<(String, String)>,
-    /// `None`: as senders and clients do by default.
+    /// The strategy. `None` selects the default of senders or clients.
     pub(crate) pick: Option<Pick>,
-    /// For the jobs of a queue, which go to workers alone, and not to those of earlier releases.
+    /// The router carries the jobs of a queue. They go only to workers, and not to those of earlier releases.
     pub(crate) for_queue: bool,
-    /// The queue takes back each job that leaves a lane, and decides what becomes of it.
+    /// Each job that leaves a lane returns to the queue, which decides what happens to it.
     pub(crate) takes_back: bool,
 }
 
 impl Choice {
-    /// That of the jobs of a queue.
+    /// Returns the options for the jobs of a queue.
     pub(crate) fn for_queue() -> Self {
         Self { for_queue: true, ..Self::default() }
     }
 
-    /// That of a queue which [takes its jobs back](Self::takes_back).
+    /// Returns the options for a queue that [takes its jobs back](Self::takes_back).
     pub(crate) fn for_lender() -> Self {
         Self { takes_back: true, ..Self::for_queue() }
     }

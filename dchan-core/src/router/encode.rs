@@ -1,4 +1,4 @@
-//! Encodes users' values while their lane is locked.
+//! Encodes the user's values into a locked lane, and detects reentrant sends from `Serialize`.
 
 use std::{
     any::TypeId,

@@ -1,4 +1,4 @@
-//! Whether a router accepts new messages.
+//! The gate that stops a router from accepting new messages, when it is closed or its memory budget is exhausted.
 
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 
@@ -8,14 +8,14 @@ use super::{Router, State, selection::Unassigned};
 use crate::budget::Allowance;
 
 const OPEN: u8 = 0;
-/// Jobs that wait for their key, or for another attempt, take all memory.
+/// Jobs that are waiting for their key, or for a retry, have exhausted the memory budget.
 const FULL: u8 = 1;
 const CLOSED: u8 = 2;
 
-/// Other channels may release memory, which nobody reports here.
+/// How often a full gate checks the budget again. Other channels may release memory without notifying this router.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Whether a router accepts new messages. Read for each.
+/// Whether a router accepts new messages. It is read for every message.
 #[derive(Debug, Default)]
 pub(super) struct Gate(AtomicU8);
 
@@ -52,8 +52,8 @@ impl Gate {
 }
 
 impl Router {
-    /// Accepts no new messages while those without a lane take more memory than there is. Each channel may have as many
-    /// as one lane in any case.
+    /// Blocks new messages while the job budget is exhausted and this router holds messages without a lane. Each
+    /// channel may always hold as much as the minimum allowance of one lane.
     pub(super) fn update_gate(&self, state: &State) {
         let held = state.requeued.held() + state.delayed.held();
         let is_full = held > Allowance::MINIMUM && self.peers.shared.job_budget.is_used_up();

@@ -1,11 +1,12 @@
-//! Messages with keys: equal keys go to one receiver, in order (protocol rule 43).
+//! Routing by key with rendezvous hashing: messages with equal keys go to the same receiver, in order (protocol rule
+//! 43).
 //!
-//! A key has one of 4,096 slots, and each slot one receiver: the one with the highest hash of both. So a new receiver
-//! gets only the slots that become its own, and nodes need not agree on anything.
+//! Each key maps to one of 4,096 hash slots, and each slot belongs to the receiver with the highest hash of slot and
+//! receiver id. Adding a receiver therefore moves only the slots that it wins, and nodes need no coordination.
 //!
-//! To a plain receiver, a message goes straight into the lane if that has credit. Everything else waits in the
-//! [`waiting`] messages of the router: jobs, of which one a key is given to its worker at a time, the message for which
-//! a lane lacks credit, and what a receiver has returned.
+//! A message for a plain receiver goes straight into the lane if that has credit. All other messages are held in the
+//! router's [`waiting`] list: jobs, of which only one per key is at a worker at a time, the message whose lane lacks
+//! credit, and messages that a receiver has returned.
 
 mod assign;
 mod place;
@@ -35,7 +36,7 @@ use crate::{
     wire::ReceiverKind,
 };
 
-/// What senders know of the receivers of keys without the lock of the router's state.
+/// A cache of the lanes of the hash slots, which senders read without locking the router's state.
 pub(super) struct Keys {
     /// Counts the changes of the lanes, from 1 on.
     lanes_version: AtomicU64,
@@ -63,8 +64,8 @@ impl Keys {
         self.are_waiting.load(Ordering::Acquire) || self.settled.exist()
     }
 
-    /// Has all slots looked at again, as lanes were added, removed or put in another order. The caller holds the lock of
-    /// the router's state.
+    /// Invalidates all slots, because lanes were added, removed or reordered. The caller holds the lock of the router's
+    /// state.
     pub(super) fn on_lanes_changed(&self) {
         self.lanes_version.fetch_add(1, Ordering::Release);
     }
@@ -130,7 +131,7 @@ fn owner_of(slot: usize, lanes: &BTreeMap<ReceiverId, Route>) -> (Option<&Route>
     (owner, is_final)
 }
 
-/// How well a receiver suits a slot. The same in all processes.
+/// Returns the rendezvous hash of a slot and a receiver. It is the same in all processes.
 fn rank(slot: usize, receiver: ReceiverId) -> u64 {
     let mut hasher = SipHasher24::new();
     hasher.write(&(slot as u64).to_le_bytes());
@@ -140,7 +141,7 @@ fn rank(slot: usize, receiver: ReceiverId) -> u64 {
 }
 
 impl Route {
-    /// Whether the receiver has ever answered, so that it is known what it is.
+    /// Whether the receiver has ever responded, so that its kind is known.
     pub(super) fn has_answered(&self) -> bool {
         self.kind().is_some()
     }
@@ -149,7 +150,7 @@ impl Route {
         self.kind() == Some(ReceiverKind::Worker)
     }
 
-    /// What the receiver is. `None` until it has answered.
+    /// Returns the kind of receiver, or `None` until it has responded.
     pub(super) fn kind(&self) -> Option<ReceiverKind> {
         match self {
             Self::Remote(lane) => lane.kind(),

@@ -1,4 +1,4 @@
-//! Lanes within a process: no network and no encoding, but the same semantics.
+//! In-process lanes. They pass values without network or encoding, but have the same semantics as remote lanes.
 
 mod copies;
 mod handle;

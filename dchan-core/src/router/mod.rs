@@ -1,13 +1,14 @@
-//! Gives each message of a namespace to one of its receivers.
+//! Routing and load balancing: assigns each message of a namespace to one of its receivers.
 //!
-//! All senders of a namespace on a node that [choose](choice) alike share one router. It has four parts:
+//! All senders of a namespace on a node that have the same [routing options](choice) share one router. It has four
+//! parts:
 //!
-//! - [`receivers`]: a lane to each receiver in the membership view;
-//! - [`selection`]: which lane is next;
-//! - [`admission`]: whether a lane may accept one more message, and the line of senders that wait until one may;
-//! - [`outcome`]: what became of the messages, and those that need another receiver.
+//! - [`receivers`] maintains a lane to each receiver in the membership view.
+//! - [`selection`] chooses the lane for the next message.
+//! - [`admission`] decides whether a lane may accept another message, and queues the senders that must wait.
+//! - [`outcome`] tracks the outcomes of messages, and reroutes or retries them.
 //!
-//! The [`breaker`] leaves receivers alone for a while where jobs or calls keep failing.
+//! The circuit [`breaker`] temporarily excludes receivers at which jobs or calls keep failing.
 //!
 //! A lane leads to a receiver in another process ([`OutLane`]) or in this one ([`LocalLane`]).
 
@@ -67,10 +68,10 @@ pub(crate) use self::{
     values::{LocalItem, Values},
 };
 
-/// Gives each message of one namespace to one of its receivers.
+/// Assigns each message of one namespace to one of its receivers.
 ///
-/// The fields that are read for each message come first, next to each other: a task that sends over ten thousand
-/// channels finds none of them in the cache.
+/// The fields that are read for every message come first, so that they share cache lines. A task that sends on ten
+/// thousand channels finds none of them in the CPU cache.
 #[repr(C)]
 pub(crate) struct Router {
     /// How many senders wait for credit.
@@ -83,7 +84,7 @@ pub(crate) struct Router {
     pub(crate) max_message: u64,
     gate: Gate,
     taps: Taps,
-    /// That of `choice`.
+    /// A copy of the strategy in `choice`.
     pick: Option<Pick>,
     /// The `breaker` has paused some receivers, or has them on trial.
     has_pauses: AtomicBool,
@@ -112,7 +113,7 @@ pub(crate) struct Router {
     only_receiver: OnceLock<(ReceiverId, NodeId)>,
     /// Notified when a lane was added, removed or answered, and when the router is closed.
     readiness: Changes,
-    /// Some of its lanes lead to workers, which must get unneeded places back.
+    /// Some lanes lead to workers, to which unneeded slots must be returned.
     pub(crate) has_workers: AtomicBool,
     pub(crate) policy: OnceLock<Policy>,
     /// The router has logged that it drops dead letters.
@@ -354,7 +355,7 @@ impl LaneOwner for Router {
         self.credit_needed_at(receiver)
     }
 
-    /// Lets messages go on that waited for the receiver, if it has never answered.
+    /// Unblocks messages that were waiting for the receiver, if it has never responded.
     fn unreachable(&self, lane: &OutLane) {
         if lane.kind().is_none() {
             self.lock_requeued().requeued.on_lanes_changed();
@@ -363,9 +364,9 @@ impl LaneOwner for Router {
         }
     }
 
-    /// Gives the lane up if it has messages that can all go to another receiver, or if these are requests: their
-    /// callers hear that the server is lost. Otherwise waits for the peer, which may be alive. That holds for private
-    /// channels, too: their only receiver would take this for their end.
+    /// Abandons the lane if it has messages and all of them can be redelivered, or if they are requests, whose callers
+    /// then learn that the server is lost. Otherwise it waits for the peer, which may still be alive. It also waits for
+    /// a private channel, whose only receiver would mistake this for the end of the channel.
     fn presumed_gone(&self, lane: &Arc<OutLane>) {
         let can_move = |out: &OutLaneState| out.lane.unsettled() > 0 && out.lane.may_redeliver();
         let may_give_up = self.only_receiver().is_none() && lane.read(can_move);

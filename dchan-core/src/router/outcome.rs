@@ -1,4 +1,4 @@
-//! What became of the messages of a namespace, and waiting until all are settled.
+//! Tracks the outcomes of a namespace's messages, and drains the router until all are settled.
 
 mod account;
 mod attempts;

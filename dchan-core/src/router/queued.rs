@@ -1,8 +1,8 @@
-//! The jobs of queues, which keep them until they are done.
+//! Routes the jobs of durable queues, which store each job until it is done.
 //!
-//! The router of a queue differs from others in this: it leads only to workers, and a job that has failed goes back to its
-//! queue, which knows when the next attempt begins. So does a job that a worker has returned or lost if the queue
-//! [takes its jobs back](super::Choice::takes_back); otherwise another worker gets it at once.
+//! The router of a queue differs from other routers in two ways. It sends only to workers, and a failed job returns to
+//! its queue, which schedules the next attempt. A job that a worker has returned or lost also returns to the queue if
+//! the queue [takes its jobs back](super::Choice::takes_back); otherwise another worker gets it at once.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl Router {
-    /// Accepts a job of a queue, which waits here if no worker has room. `message`: begins with its schema. `earlier`: how
-    /// many attempts there were.
+    /// Accepts a job from a queue. It waits here if no worker has a free slot. `message` begins with its schema, and
+    /// `earlier` is the number of previous attempts.
     pub(crate) fn send_queued(&self, message: Vec<u8>, earlier: u8, receipt: Arc<ReceiptCell>) {
         let mut flags = Flags::AT_LEAST_ONCE;
         if earlier > 0 {

@@ -1,4 +1,4 @@
-//! Which receivers there are: a lane to each receiver of the membership view.
+//! Follows the membership view, and maintains a lane to each of the namespace's receivers.
 
 mod order;
 mod readiness;

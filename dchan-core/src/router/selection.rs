@@ -1,4 +1,4 @@
-//! Chooses the lane for each message: the next one in turn that [admits](super::admission) it.
+//! Chooses the lane for each message. The default is round robin over the lanes that [admit](super::admission) it.
 
 mod open_call;
 mod outgoing;
@@ -92,8 +92,9 @@ impl Router {
         message.result(found)
     }
 
-    /// Of the next lane in turn and another one, the one with fewer unanswered calls. `None` if there are fewer than
-    /// two lanes. This spreads calls that take long nearly as evenly as a comparison of all lanes, and others in turn.
+    /// Compares the next lane in turn with one other, and returns the one with fewer unanswered calls (a deterministic
+    /// variant of the power of two choices). Returns `None` if there are fewer than two lanes. Slow calls are spread
+    /// nearly as evenly as by comparing all lanes, and fast calls go round robin.
     fn less_busy<'a>(&self, routes: &'a [Route]) -> Option<&'a Route> {
         let (first, others) = routes
             .len()

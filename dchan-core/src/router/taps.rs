@@ -1,7 +1,7 @@
-//! Copies of all messages of a channel, for those who [tap](crate::Node::tap) it.
+//! Mirrors all messages of a channel to the observers that [tap](crate::Node::tap) it.
 //!
-//! Taps are receivers of a channel of their own, so that nodes of earlier versions never send them messages. Its router
-//! gets an encoded copy of each message that the tapped router has accepted.
+//! Taps are receivers on a separate channel, so that nodes of earlier versions never send them messages. The router of
+//! that channel gets an encoded copy of each message that the tapped router accepts.
 
 use std::sync::{
     Arc,
@@ -75,13 +75,13 @@ impl Router {
         Some(Box::new(Requeued { sent_type: Some(sent_type), ..copy }))
     }
 
-    /// Gives all taps a copy of a message that was accepted. Those without room miss it.
+    /// Sends a copy of an accepted message to all taps. A tap with a full buffer misses it.
     #[cold]
     pub(crate) fn send_to_taps(&self, copy: &Requeued) {
         self.tap().inspect(|router| router.copy_to_all(copy));
     }
 
-    /// Puts a copy into the lane to each receiver that has room.
+    /// Puts a copy into the lane of each receiver that has buffer capacity.
     fn copy_to_all(&self, copy: &Requeued) {
         let RequeuedBody::Encoded(pieces) = &copy.body else { return };
         let mut state = self.state.lock();

@@ -1,4 +1,4 @@
-//! Values that stay in their process, as they are stored in an inbox.
+//! Stores unencoded values in an inbox, for delivery within one process.
 
 use std::{
     any::{Any, TypeId},

@@ -1,4 +1,4 @@
-//! One timer of the operating system for all waits.
+//! The timer driver for Linux: multiplexes all sleeps onto one `timerfd`.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-/// The task that wakes sleepers. It ends when the last wait is over.
+/// A handle to the task that wakes sleepers. The task ends when the last sleep is over.
 #[derive(Debug)]
 pub(super) struct TimerDriver {
     state: Arc<DriverState>,
@@ -45,7 +45,7 @@ struct Sleepers {
 
 type Key = (Instant, u64);
 
-/// One wait.
+/// One pending sleep.
 #[derive(Debug)]
 pub(super) struct SleepEntry {
     driver: Arc<TimerDriver>,

@@ -1,4 +1,4 @@
-//! Replaces the driver where the system has no `timerfd`: all waits use tokio's timers.
+//! A stub driver for systems without `timerfd`. All sleeps fall back to tokio's timers.
 
 use std::{
     io,

@@ -1,12 +1,12 @@
-//! Keeps the sockets and timers of a tokio runtime going while tasks block its threads.
+//! A watchdog that keeps the I/O and timers of a tokio runtime running while tasks block its worker threads.
 //!
-//! One idle thread of a runtime waits for sockets and timers. An event wakes it, and it runs the tasks that waited for
-//! the event. tokio does not have another thread wait instead. So if one of those tasks computes for a minute, no other
-//! task hears of its sockets and timers for a minute, even if all other threads are idle. A new task makes tokio wake
-//! one of them, which waits for sockets and timers once it has run that task.
+//! One idle worker thread of a runtime polls for I/O and timer events. When an event arrives, that thread runs the
+//! woken tasks, and tokio does not hand the polling to another thread. If one of those tasks computes for a minute, no
+//! other task receives its I/O or timer events for a minute, even if all other threads are idle. Spawning a task makes
+//! tokio wake an idle thread, which takes over the polling after it has run that task.
 //!
-//! One thread of the process, which no task can block, looks after all runtimes that have a node. It spawns an empty
-//! task if it finds a thread blocked, and logs if none is left.
+//! One dedicated thread per process, which no task can block, monitors every runtime that has a node. It spawns an
+//! empty task when it finds a blocked worker thread, and logs when all of them are blocked.
 
 use std::{
     sync::{
@@ -23,13 +23,13 @@ use tracing::{Span, info, warn};
 
 use crate::LogLimit;
 
-/// How often the thread looks. Sockets and timers wait no longer than this.
+/// The interval between two checks. It bounds how long I/O and timers can be stalled.
 const LOOK: Duration = Duration::from_millis(25);
-/// How often it looks if all runtimes have been idle for a while, and no message arrives.
+/// The interval between two checks while all runtimes have been idle for a while and no message arrives.
 const REST: Duration = Duration::from_millis(500);
-/// After so many looks in a row at idle runtimes, the thread rests.
+/// The watchdog switches to the idle interval after this many consecutive checks have found all runtimes idle.
 const IDLE: u32 = 40;
-/// Shorter blockages are not logged.
+/// Shorter stalls are not logged.
 const LONG: Duration = Duration::from_secs(1);
 
 static WATCH: Watch = Watch {
@@ -38,17 +38,17 @@ static WATCH: Watch = Watch {
     rests: AtomicBool::new(false),
 };
 
-/// What the thread shares with the nodes.
+/// The state that the watchdog thread shares with the nodes.
 struct Watch {
     nodes: Mutex<Nodes>,
-    /// The thread need not rest any longer.
+    /// Wakes the watchdog from the idle interval.
     changed: Condvar,
-    /// The thread looks less often.
+    /// The watchdog is using the idle interval.
     rests: AtomicBool,
 }
 
 struct Nodes {
-    /// One for each node, also if they have the same.
+    /// One entry per node, even if several nodes share a runtime.
     runtimes: Vec<Arc<Watched>>,
     /// The thread runs. It ends when no node is left.
     are_watched: bool,
@@ -70,10 +70,10 @@ struct Threads {
     blocked_since: Option<Instant>,
 }
 
-/// What is known of one thread of a runtime.
+/// The last observed state of one worker thread of a runtime.
 #[derive(Clone, Copy)]
 struct Worker {
-    /// How often it has begun or ended to wait for work: an odd number while it waits.
+    /// How often the thread has parked or unparked. The number is odd while it is parked.
     waits: u64,
     /// How long it has worked. tokio updates this between tasks.
     worked: Duration,
@@ -81,13 +81,13 @@ struct Worker {
     since: Instant,
 }
 
-/// A runtime is looked after until this is dropped.
+/// A guard that keeps a runtime monitored until it is dropped.
 pub(crate) struct RuntimeWatch(Arc<Watched>);
 
 impl RuntimeWatch {
-    /// Looks after the current runtime. Lines about it are logged in `span`. Does not keep the runtime running. While a
-    /// task blocks one of its threads, another one calls `unstick` again and again: the task that was woken last on the
-    /// blocked thread waits there, and no other thread takes it.
+    /// Starts to monitor the current runtime, without keeping it alive. Log lines about it use `span`. While a task
+    /// blocks one of the runtime's threads, another thread calls `unstick` repeatedly. This is needed because the task
+    /// that was woken last on the blocked thread stays in that thread's LIFO slot, where no other thread can steal it.
     pub(crate) fn start(span: Span, unstick: impl Fn() + Send + Sync + 'static) -> Self {
         let runtime = Handle::current();
         let worker = Worker { waits: 0, worked: Duration::ZERO, since: Instant::now() };
@@ -123,8 +123,8 @@ impl Drop for RuntimeWatch {
     }
 }
 
-/// Called when the program gets messages, after which it may compute: ends the rest of the thread that looks after
-/// runtimes.
+/// Switches the watchdog back to the short interval. Called when the application receives messages, because it may then
+/// start to compute.
 #[inline]
 pub(crate) fn on_delivery() {
     if WATCH.rests.load(Relaxed) {
@@ -157,8 +157,8 @@ impl Watched {
         let is_blocked = |worker: &Worker| {
             worker.waits.is_multiple_of(2) && now.duration_since(worker.since) >= LOOK
         };
-        // One that is busy with many short tasks looks after sockets and timers between them. If another one was woken
-        // then, the tasks of a connection would spread over several threads.
+        // A thread that runs many short tasks polls I/O and timers between them. Waking another thread in that case
+        // would spread the tasks of a connection over several threads.
         if !are_all_busy && threads.all.iter().any(is_blocked) {
             let watched = self.clone();
             self.runtime.spawn(async move { (watched.unstick)() });
@@ -194,7 +194,7 @@ impl Watched {
     }
 }
 
-/// Looks after all runtimes until no node is left.
+/// Monitors all runtimes until no node is left.
 fn watch() {
     let mut idle = 0;
     let mut nodes = WATCH.nodes.lock();

@@ -1,10 +1,12 @@
+//! The messages of the control lane, and their encoding.
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Counted, Heartbeat, LateDone, Report, ReportAck, Skipped, WireError, encode};
 use crate::{Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId};
 
-/// A message about a connection or about the lanes that arrive through it. A frame of the control lane holds one or
+/// A control message, about a connection or about the lanes that arrive on it. A frame of the control lane holds one or
 /// more.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Control {
@@ -28,8 +30,8 @@ pub(crate) enum Control {
     /// Tells the sending node to send no more messages on this lane: its receiver is closing.
     Stop(LaneId),
     Closed(Closed),
-    /// The receiving node does not know the lane of an `Attach`, or has no room for a new one. Whether messages that
-    /// were sent on it were taken is unknown.
+    /// The receiving node does not know the lane of an `Attach`, or has reached its limit of lanes. The outcome of
+    /// messages that were sent on the lane is unknown.
     NotFound(LaneId),
     /// The last control message of a node: nothing follows, and no answer is due.
     Bye,
@@ -37,22 +39,22 @@ pub(crate) enum Control {
     Report(Report),
     /// Answers a `Report` that has outcomes.
     ReportAck(ReportAck),
-    /// What the receiver of a lane is. Once in each connection, near `Resumed`.
+    /// The kind of a lane's receiver. It is sent once per connection, close to `Resumed`.
     Kind(LaneId, ReceiverKind),
     /// Jobs that a worker has finished after their lane was given up.
     LateDone(LateDone),
-    /// Whether it counts that a worker has finished jobs.
+    /// Tells a worker whether its completion of certain jobs was counted.
     Counted(Counted),
 }
 
-/// What a receiver is, which decides what it gets of broadcasts.
+/// The kind of a receiver, which decides which broadcasts it gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum ReceiverKind {
-    /// Gets all.
+    /// Receives all broadcasts.
     Plain,
-    /// Gets none.
+    /// Receives no broadcasts.
     Worker,
-    /// Gets those for which it has room.
+    /// Receives the broadcasts that fit into its buffer.
     MayMiss,
 }
 
@@ -190,7 +192,7 @@ impl Hello {
     }
 }
 
-/// What a receiver has settled of a lane, and how much it allows. All numbers count from the lane's first message.
+/// A cumulative acknowledgement and the credit limits of a lane. All numbers count from the lane's first message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Credit {
     pub(crate) lane: LaneId,
@@ -215,7 +217,7 @@ pub(crate) struct Resumed {
     pub(crate) credit: Credit,
 }
 
-/// How a lane ended. Messages that are not settled go back to the sending node.
+/// The final state of a closed lane. Unsettled messages return to the sending node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Closed {
     pub(crate) lane: LaneId,
@@ -224,8 +226,8 @@ pub(crate) struct Closed {
 }
 
 impl Control {
-    /// The lane that the receiver of this message sends through, if the message is about one. Lanes are numbered by their
-    /// sending nodes, so the message of a sending node is about another lane, and gives `None`.
+    /// Returns the lane that this message refers to, if the node that receives the message is that lane's sender. Lane
+    /// ids are assigned by sending nodes, so a message from a lane's sender uses another id space and gives `None`.
     pub(crate) fn outgoing_lane(&self) -> Option<LaneId> {
         match self {
             Self::Credit(credit) => Some(credit.lane),

@@ -1,10 +1,12 @@
+//! Feature negotiation, which lets nodes of different releases share a cluster during a rolling upgrade.
+
 use std::{fmt, ops::BitOr};
 
 /// A set of optional protocol features, one bit each.
 ///
-/// Nodes announce their features in each heartbeat; those in the first one count for the whole connection. A message
-/// that belongs to a feature is sent only after the peer has announced that feature in the same connection: an older
-/// node would treat it as a violation. Unknown bits come from newer nodes.
+/// Nodes announce their features in each heartbeat, and those in the first heartbeat apply to the whole connection. A
+/// node uses a feature only after the peer has announced it on the same connection, because an older node would treat
+/// its messages as a protocol violation. Unknown bits come from newer nodes.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Features(u16);
 
@@ -26,21 +28,21 @@ impl Features {
 
     /// Understands [`Flags::HEADERS`](super::Flags::HEADERS).
     pub(crate) const HEADERS: Self = Self(32);
-    /// Is told what a receiver [is](super::ReceiverKind).
+    /// Understands announcements of a receiver's [kind](super::ReceiverKind).
     pub(crate) const KINDS: Self = Self(64);
 
     /// Accepts [`TypeSchema`](super::TypeSchema) frames, and reads messages whose type differs from its own. Has
     /// [`TYPES`](Self::TYPES), too.
     pub(crate) const SCHEMAS: Self = Self(128);
 
-    /// Passes on frames between two nodes that cannot dial each other, and gets such frames.
+    /// Relays frames between two nodes that cannot dial each other, and accepts relayed frames.
     pub(crate) const RELAY: Self = Self(256);
 
     /// Accepts [`Notice`](super::Notice) frames.
     pub(crate) const NOTICES: Self = Self(512);
 
-    /// No channel uses this connection. Unlike the others, each heartbeat says this anew. If the last ones of both ends do,
-    /// heartbeats come seldom.
+    /// No channel uses this connection. Unlike the other bits, this one can change with each heartbeat. While both
+    /// nodes set it, heartbeats are less frequent.
     pub(crate) const IDLE: Self = Self(1 << 14);
 
     /// The features that this node announces.

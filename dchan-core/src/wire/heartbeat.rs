@@ -1,3 +1,5 @@
+//! The heartbeat message, which also carries feature bits and measures the round-trip time.
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +12,8 @@ use crate::Version;
 const CLOCK: u32 = 48;
 const TIME: u64 = (1 << CLOCK) - 1;
 
-/// Shows that a node is alive. It is the first message in each direction of a connection, and repeats periodically.
+/// Signals that a node is alive. It is the first message in each direction of a connection, and is repeated
+/// periodically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Heartbeat {
     /// The sending node's clock in microseconds, with its features in the upper bits. The peer echoes this number

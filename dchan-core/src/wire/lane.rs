@@ -1,3 +1,5 @@
+//! The frames of data lanes, and their encoding.
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +25,7 @@ const MESSAGE_TYPE: u8 = 7;
 const TYPE_SCHEMA: u8 = 8;
 const NOTICE: u8 = 9;
 
-/// A frame of a data lane, from the sending node.
+/// A frame that the sending node writes to a data lane.
 #[derive(Clone, Debug)]
 pub(crate) enum LaneFrame {
     /// Starts the lane, or resumes it in a new connection.
@@ -40,13 +42,13 @@ pub(crate) enum LaneFrame {
     ClosedAck,
     /// The type of the messages that follow.
     MessageType(MessageType),
-    /// The same, for a receiver that reads other types than its own.
+    /// The type of the messages that follow, with its schema, for a receiver that supports schema evolution.
     TypeSchema(TypeSchema),
-    /// A fact that is in order with the messages of the lane.
+    /// A notification that is ordered with the messages of the lane.
     Notice(Notice),
 }
 
-/// A fact that is in order with the messages of a lane. It has no frame number, and uses no credit.
+/// A notification that is ordered with the messages of a lane. It has no frame number, and uses no credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Notice {
     /// The sending node had opened a receiver before it sent the messages that follow. The membership view has that
@@ -75,7 +77,7 @@ impl MessageType {
 pub(crate) struct TypeSchema {
     /// The number of the type in this lane, from 1 on. 0 means that each message begins with its schema.
     pub(crate) number: u8,
-    /// What was not announced of the type before: entries of its schema (see `codec::schema`), one after the other.
+    /// The schema entries of this type that were not announced before (see `codec::schema`), concatenated.
     pub(crate) news: Bytes,
 }
 
@@ -93,8 +95,8 @@ pub(crate) struct Attach {
 }
 
 impl Attach {
-    /// Stands in `settled` for: the sending node has given the lane up, and messages may be lost. Other nodes take it
-    /// for a number, and the `Fin` behind it ends the lane.
+    /// A sentinel for `settled`: the sending node has abandoned the lane, and messages may have been lost. Nodes that
+    /// do not know the sentinel read it as a number, and the `Fin` that follows ends the lane.
     pub(crate) const GIVEN_UP: u64 = u64::MAX;
 }
 

@@ -1,6 +1,6 @@
-//! The encoding of everything that is sent over a connection, as in `docs/wire.md`.
+//! The wire format: the encoding of everything that is sent over a connection, as specified in `docs/wire.md`.
 //!
-//! No length that a peer announces is trusted: only received bytes are decoded.
+//! Decoders never trust a length that a peer announces. They only decode bytes that have actually arrived.
 
 mod control;
 mod features;
@@ -29,8 +29,8 @@ pub(crate) use skipped::Skipped;
 /// The protocol version. Nodes with different versions refuse each other.
 pub(crate) const VERSION: u16 = 1;
 
-/// Messages above this size, in bytes, are sent in chunks of this size. It is slightly more than 64 KiB: message bodies
-/// often have a power of two, and one of 64 KiB plus its own header would cost half as much again in two frames.
+/// Messages above this size, in bytes, are split into chunks of this size. It is slightly more than 64 KiB, because
+/// payload sizes are often powers of two, and a 64 KiB payload plus its own header would cost 50% more in two frames.
 pub(crate) const CHUNK: usize = 65 * 1024;
 
 /// A violation of the wire format by a peer.

@@ -1,3 +1,5 @@
+//! Records: the length-prefixed messages inside a data frame.
+
 use bytes::{Buf, Bytes};
 
 use super::{CHUNK, WireError};
@@ -5,10 +7,10 @@ use crate::headers::HeaderBlock;
 
 /// The length of the header before each message in a data frame: 23 bits of length, 9 bits of flags.
 pub(crate) const RECORD_HEADER: usize = 4;
-/// How many bits of it are the length.
+/// The number of header bits that hold the length.
 const LENGTH: u32 = 23;
 
-/// Properties that are sent with a message: the 9 highest bits of the header of its record.
+/// The flags of a message, sent in the 9 highest bits of its record header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Flags(u16);
 
@@ -22,7 +24,7 @@ impl Flags {
     pub(crate) const REROUTED: Flags = Flags::of_byte(2);
     /// The message was sent to another receiver before, which may have taken it.
     pub(crate) const REDELIVERED: Flags = Flags::of_byte(4);
-    /// The message may be sent to another receiver although the first one may have taken it.
+    /// At-least-once delivery: the message may be redelivered even if its first receiver may have taken it.
     pub(crate) const AT_LEAST_ONCE: Flags = Flags::of_byte(8);
 
     /// The message begins with its schema: see `codec::schema`. Only within this process, as it is no part of the
@@ -125,7 +127,7 @@ fn record_header(records: &[u8]) -> Option<(Flags, usize)> {
     Some((Flags((word >> LENGTH) as u16), (word & ((1 << LENGTH) - 1)) as usize))
 }
 
-/// Checks the block of headers before a message. Nothing may be wrong with it later.
+/// Validates the header block in front of a message, so that decoding it later cannot fail.
 pub(crate) fn check_headers(message: &[u8]) -> Result<(), WireError> {
     let damaged = WireError::Undecodable { what: "message with headers", len: message.len() };
     HeaderBlock::split(message).map(|_| ()).ok_or(damaged)

@@ -1,10 +1,10 @@
-//! Outcomes of jobs, which a worker's node reports to the sending node.
+//! Job acknowledgements (ack and nack), which a worker's node sends to the sending node.
 
 use serde::{Deserialize, Serialize};
 
 use crate::LaneId;
 
-/// Outcomes of jobs of one lane, by message number. Sent only to peers that have announced
+/// The outcomes of jobs of one lane, by message number. It is sent only to peers that have announced
 /// [`Features::WORK`](super::Features::WORK).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Report {
@@ -25,7 +25,7 @@ pub(crate) enum NackReason {
     Returned,
     /// Processing failed. Another attempt may succeed.
     Failed(String),
-    /// Processing failed. The worker says that no attempt will succeed.
+    /// Processing failed permanently, so the job must not be retried.
     Refused(String),
     /// The message cannot be decoded.
     Undecodable,
@@ -54,9 +54,9 @@ pub(crate) struct LateDone {
     pub(crate) jobs: Vec<u64>,
 }
 
-/// Says of jobs whether it counts that this worker has finished them. Answers [`LateDone`], and precedes the answer to a
-/// [`Report`] with jobs that another worker had finished before. Sent only to peers that have announced
-/// [`Features::LATE_OUTCOMES`](super::Features::LATE_OUTCOMES).
+/// Tells a worker whether its completion of certain jobs was counted. It answers [`LateDone`], and precedes the
+/// acknowledgement of a [`Report`] with jobs that another worker had finished first. It is sent only to peers that have
+/// announced [`Features::LATE_OUTCOMES`](super::Features::LATE_OUTCOMES).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Counted {
     pub(crate) lane: LaneId,
@@ -68,7 +68,7 @@ impl Report {
     /// The longest reason that is sent, in bytes.
     pub(crate) const REASON: usize = 1000;
 
-    /// The same report for a peer that has announced `features`: an older one tries delayed jobs again at once.
+    /// Downgrades the report for a peer that has announced `features`. An older peer retries delayed jobs at once.
     pub(crate) fn for_peer(mut self, features: super::Features) -> Self {
         if !features.has(super::Features::DELAYS) {
             for (_, why) in &mut self.nacked {

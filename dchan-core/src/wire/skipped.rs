@@ -1,12 +1,14 @@
+//! A run-length encoded set of message numbers.
+
 use std::{collections::VecDeque, ops::Range};
 
 use serde::{Deserialize, Serialize};
 
-/// The numbers of messages in a lane that could not be decoded, as ascending runs.
+/// The numbers of a lane's undecodable messages, as ascending runs.
 ///
-/// A run is encoded as its distance from the end of the previous run, or from message 0, and its length. Neither takes
-/// more bytes than the number of messages it counts, so all runs together take at most one byte for each message from
-/// the first skipped one to the last, and ten more for the start.
+/// A run is encoded as its distance from the end of the previous run (or from message 0) and its length. Neither value
+/// takes more bytes than the number of messages that it counts. All runs together therefore take at most one byte per
+/// message from the first skipped message to the last, plus ten bytes for the start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Hash))]
 #[serde(into = "Vec<(u64, u64)>", try_from = "Vec<(u64, u64)>")]

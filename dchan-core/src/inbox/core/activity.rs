@@ -1,4 +1,4 @@
-//! What a worker does, for those who look at the cluster.
+//! Statistics about a worker's jobs, for the cluster overview (`dchan top`).
 
 use std::sync::Arc;
 
@@ -7,10 +7,11 @@ use tokio::time::Instant;
 use super::{Arrived, Core, JobId};
 use crate::wire::NackReason;
 
-/// Workers with more places are assumed to have short jobs: to note when each began would cost more than it tells.
+/// Start times are recorded only for workers with at most this many slots. Workers with more are assumed to run short
+/// jobs, for which the cost outweighs the benefit.
 const MOST_TIMED: u64 = 64;
 
-/// What has become of a worker's jobs, and which ones it has.
+/// The job outcomes of a worker, and the jobs that it is running.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     pub(crate) done: u64,
@@ -34,7 +35,7 @@ pub(crate) struct Begun {
 }
 
 impl Activity {
-    /// Notes from now on when jobs begin, unless the worker has many places.
+    /// Starts recording the start times of jobs, unless the worker has many slots.
     pub(super) fn note_times(&mut self, places: u64) {
         self.begun = (places <= MOST_TIMED).then(Vec::new);
     }
@@ -83,7 +84,7 @@ impl Activity {
 }
 
 impl Core {
-    /// What the worker does.
+    /// Returns the worker's statistics.
     pub(crate) fn activity(&self) -> &Activity {
         &self.activity
     }
@@ -104,7 +105,7 @@ impl Core {
         self.lanes.values().map(|lane| lane.inbound.settled()).sum()
     }
 
-    /// How many jobs the worker may have.
+    /// Returns the number of the worker's slots.
     pub(crate) fn places(&self) -> u64 {
         self.window.capacity().messages
     }

@@ -1,4 +1,4 @@
-//! Messages arrive.
+//! Stores arriving messages in the inbox, from other nodes and from local senders.
 
 use std::sync::Arc;
 
@@ -50,8 +50,8 @@ impl Core {
         }
     }
 
-    /// Queues messages for the receiver, or returns them if that is a worker which takes no new jobs. An error means
-    /// that no correct node would have sent them now, but does not prevent this.
+    /// Queues messages for the receiver, or returns them if it is a worker that takes no new jobs. An error means that
+    /// no correct node would have sent them now; the messages are handled regardless.
     fn deliver(&mut self, slot: SlotId, arrival: Arrival, bytes: u64) -> Result<(), LaneFault> {
         let Some(lane) = self.lanes.get(&slot) else { return Ok(()) };
         let unconfirmed = lane.inbound.check_unconfirmed(self.window.max_unconfirmed());
@@ -113,7 +113,7 @@ impl Core {
         }
         let _local = self.on_jobs(slot, 1);
         if self.window.excess() > 0 {
-            // Other lanes may have places that they do not use.
+            // Other lanes may have unused slots.
             self.balance(None);
         }
         self.wake();

@@ -1,4 +1,4 @@
-//! How a receiver closes.
+//! Closes a receiver, and returns the messages that it has not taken to their senders.
 
 use super::{Core, Effect, InLane, State};
 use crate::{

@@ -1,8 +1,8 @@
-//! Credit and reports for the senders.
+//! Sends credit, acknowledgements and job reports to the senders.
 //!
-//! The writer of a connection reads the credit and the reports of a lane when it creates the frame: see [`Core::due`].
-//! An [`Effect`] is queued later than it was created, so the writer may overtake it. Therefore an effect carries credit
-//! or a report only before the writer knows of the lane (`Resumed`), or when the lane is removed in the same step.
+//! The writer of a connection reads a lane's credit and reports when it builds the frame: see [`Core::due`]. An
+//! [`Effect`] is queued some time after it is created, so the writer could overtake it. An effect therefore carries
+//! credit or a report only before the writer knows the lane (`Resumed`), or when the lane is removed in the same step.
 
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ impl Core {
         while self.balance_once(answered) {}
         let excess = self.window.excess();
         if excess < std::mem::replace(&mut self.excess, excess) {
-            // A job that had no place has one now.
+            // A job that had no slot has one now.
             self.wake();
         }
         if self.window.waits_for_heartbeat() {
@@ -106,7 +106,7 @@ impl Core {
                     if let Some(InLane { work, .. }) =
                         self.lanes.get_mut(&slot).filter(|_| self.is_worker)
                     {
-                        // A place that was lent a moment ago must not arrive after the request to return it.
+                        // A slot that was just lent must not arrive after the request to return it.
                         work.reclaim_after_credit();
                         self.effects.push(Effect::SendCredit(upstream, epoch, lane));
                     } else {
@@ -138,8 +138,8 @@ impl Core {
         self.balance(None);
     }
 
-    /// Requests credit for a sender in this process that has found none and goes on to another receiver. Does nothing
-    /// if its lane wants credit already.
+    /// Requests credit for a local sender that found none and moved on to another receiver. Does nothing if its lane
+    /// already wants credit.
     pub(crate) fn request_local_credit_if_idle(&mut self, slot: SlotId) {
         if self.window.wants_no_credit(slot) {
             self.request_local_credit(slot);

@@ -1,9 +1,9 @@
-//! A receiver that closes when all of its senders have finished.
+//! End-of-stream detection: closes a receiver once all of its senders have finished.
 
 use super::{Core, State};
 use crate::NodeId;
 
-/// When the receiver closes because its senders have finished.
+/// The state that decides when a receiver closes because its senders have finished.
 #[derive(Debug, Default)]
 pub(super) struct Senders {
     /// At least one sender has attached since the receiver was opened.

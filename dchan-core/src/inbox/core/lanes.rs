@@ -1,4 +1,4 @@
-//! How lanes begin, move to new connections, and end.
+//! The lifecycle of incoming lanes: opening, resuming on a new connection, and ending.
 
 use std::sync::Arc;
 
@@ -54,8 +54,8 @@ impl Core {
         if let Some(lane) = self.lanes.get_mut(&slot)
             && (lane.work.must_report() || lane.must_settle())
         {
-            // The sending node repeats its `Fin`. Until then it must learn what is taken, and the outcomes of jobs. If
-            // this node had given up a lane with such jobs, the other one has not.
+            // The sending node will repeat its `Fin`. Until then it needs acknowledgements and job outcomes. Even if
+            // this node had abandoned a lane with such jobs, the sending node has not.
             lane.ended = false;
             lane.work.recover();
         }

@@ -1,4 +1,4 @@
-//! The receiver takes messages.
+//! Hands batches to the receiver, and acknowledges the messages that it has taken.
 
 use super::{Core, CurrentBatch, Effect, InLane, Next, State};
 use crate::{
@@ -88,7 +88,7 @@ impl Core {
         self.send_credit(slot);
     }
 
-    /// Settles messages of a lane and frees their room. `settled`: their outcome, for a sender in this process.
+    /// Settles messages of a lane and frees their buffer capacity. `settled` holds their outcomes, for a local sender.
     pub(super) fn take(&mut self, slot: SlotId, volume: Volume, settled: Ledger) {
         let Some(lane) = self.lanes.get_mut(&slot) else { return };
         lane.inbound.take(volume.messages);
@@ -138,7 +138,7 @@ impl Core {
         }
     }
 
-    /// Whether a worker has reports for the next heartbeat, or can ask for unused places back only after it.
+    /// Whether a worker has reports for the next heartbeat, or can reclaim unused slots only after it.
     fn waits_for_heartbeat(&self) -> bool {
         self.is_worker && (!self.pending_acks.is_empty() || self.window.waits_for_heartbeat())
     }

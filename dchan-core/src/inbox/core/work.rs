@@ -1,9 +1,9 @@
-//! The inbox of a worker: messages are jobs, which are taken one by one and settled in any order (protocol rules 26 to
-//! 32).
+//! The inbox of a worker. Its messages are jobs, which are taken one by one and acknowledged in any order (protocol
+//! rules 26 to 32).
 //!
 //! When a job arrives, its lane counts it as taken, and the sending node keeps it until the worker reports its outcome.
-//! A node of the first release does not know such reports. It has one job at a time here. That counts as taken when it
-//! begins or, if it may be delivered twice, when it is finished.
+//! A node of the first release does not support such reports, and has only one job here at a time. That job counts as
+//! taken when it starts or, if it is at-least-once, when it is finished.
 
 mod body;
 mod counted;
@@ -37,7 +37,7 @@ enum Settling {
     InOrder,
 }
 
-/// The jobs of one lane.
+/// The worker's state for the jobs of one lane.
 #[derive(Default)]
 pub(super) struct Work {
     settling: Settling,
@@ -46,7 +46,7 @@ pub(super) struct Work {
     /// Unconfirmed reports must be repeated in this connection. A later one must not overtake them: its confirmation
     /// covers all before it.
     must_repeat: bool,
-    /// The sending node must be asked for unused places, after its next credit.
+    /// Unused slots must be reclaimed from the sending node, after its next credit.
     must_reclaim: bool,
     /// The sending node wanted credit in its `Attach`.
     wants: bool,
@@ -63,7 +63,8 @@ pub(super) struct Work {
     queued: queued::QueuedJobs,
 }
 
-/// Identifies a job: its lane, and its number there.
+/// Identifies a job within an inbox, by its lane and its number in that lane. Applications see a
+/// [`JobId`](crate::JobId) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JobId {
     pub(crate) slot: SlotId,
@@ -86,7 +87,7 @@ pub(crate) struct Arrived {
     pub(crate) announced_type: Option<Arc<AnnouncedType>>,
 }
 
-/// What a worker gets next.
+/// The next item for a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextJob {
     /// At least one job.
@@ -122,12 +123,12 @@ impl Work {
         self.must_repeat || self.reports.has_unsent()
     }
 
-    /// Has the sending node asked for unused places, after its next credit.
+    /// Schedules a request for the sending node's unused slots, to follow its next credit.
     pub(super) fn reclaim_after_credit(&mut self) {
         self.must_reclaim = true;
     }
 
-    /// Whether the sending node must be asked for unused places now. The caller does that.
+    /// Whether unused slots must be reclaimed from the sending node now. The caller sends the request.
     pub(super) fn take_reclaim(&mut self) -> bool {
         std::mem::take(&mut self.must_reclaim)
     }
@@ -171,7 +172,7 @@ impl Core {
         }
     }
 
-    /// Whether the next job has a place. One of a sender in this process may be there without.
+    /// Whether the next job has a slot. A job from a local sender may have been admitted without one.
     fn may_begin(&self) -> bool {
         let excess = self.window.excess();
         excess == 0 || self.queue.iter().map(|batch| batch.count).sum::<u64>() > excess
@@ -207,7 +208,7 @@ impl Core {
         Some(job)
     }
 
-    /// Removes the next job, and frees its room in bytes.
+    /// Removes the next job, and frees its bytes of buffer capacity.
     fn take_out_job(&mut self) -> Option<Arrived> {
         let batch = self.queue.front_mut()?;
         let (id, from) = (JobId { slot: batch.slot, number: batch.first }, batch.from);
@@ -238,7 +239,7 @@ impl Core {
             lane.inbound.take(count);
         }
         let checked = lane.work.reports.check_unconfirmed();
-        // The jobs may have used places that other lanes wait for.
+        // The jobs may have used slots that other lanes are waiting for.
         self.balance(None);
         checked
     }
@@ -385,9 +386,9 @@ impl Core {
         }
     }
 
-    /// Records that a sender in this process needs no more places, and lends its unused ones to lanes that wait for
-    /// some. If none waits, a sender with unused places keeps them, and nothing is recorded. `reserved`: how many
-    /// places permits hold, which stay. Returns whether lanes waited.
+    /// Records that a local sender needs no more slots, and lends its unused ones to waiting lanes. If no lane is
+    /// waiting, a sender with unused slots keeps them, and nothing is recorded. The `reserved` slots that permits hold
+    /// stay in any case. Returns whether any lane was waiting.
     pub(crate) fn return_local_places(&mut self, slot: SlotId, reserved: u64) -> bool {
         let is_needed = self.window.has_credit_waiters();
         if is_needed || self.window.unused(slot) == 0 {

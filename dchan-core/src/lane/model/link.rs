@@ -1,4 +1,4 @@
-//! The connections between a sending and a receiving node, one after another.
+//! The successive connections between a sending node and a receiving node in the model.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Epoch, Step, World};
 use crate::wire::Control;
 
-/// All connections that there have been between a sending and a receiving node.
+/// All past and present connections between a sending node and a receiving node.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Link {
     /// The connection that each side is in. A side that is behind has not noticed that its connection is broken.

@@ -1,9 +1,10 @@
-//! A model of a cluster around the real lanes: sending nodes, receiving nodes, and connections that break.
+//! A model checker for the lane protocol. It runs the real lane state machines between simulated sending and receiving
+//! nodes, over connections that can break.
 //!
-//! The model does what the tasks around the lanes do, one step at a time, so that a search or a random walk decides the
-//! order of all events. A connection has one queue for each lane and one for control messages, and guarantees no order
-//! across them. When it breaks, one side may be in the old connection and the other in the new one, and frames in the
-//! old one still arrive, late.
+//! The model performs the work of the tasks around the lanes one step at a time, so that an exhaustive search or a
+//! random walk controls the order of all events. A connection has one queue per lane and one for control messages, with
+//! no ordering between queues. After it breaks, one side may still use the old connection while the other uses the new
+//! one, and frames of the old connection may arrive late.
 
 mod link;
 mod oracle;

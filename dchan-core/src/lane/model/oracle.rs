@@ -1,4 +1,4 @@
-//! The checks of the model: invariants after each step, and the state in which it must come to rest.
+//! The model's oracle: the invariants after each step, and the conditions on the final, quiescent state.
 
 use super::{Rules, World};
 use crate::wire::CHUNK;

@@ -1,4 +1,5 @@
-//! Long random walks through large models. Then all faults end, and the model must come to rest.
+//! Randomized testing of large models: a long random walk, after which all faults end and the model must become
+//! quiescent.
 
 use fastrand::Rng;
 use proptest::{
@@ -10,7 +11,7 @@ use proptest::{
 use super::{Faults, Kind, Mutation, Rules, Step, Volume, World};
 use crate::wire::CHUNK;
 
-/// The number of steps after which a model without faults must have come to rest.
+/// The number of steps within which a model without faults must become quiescent.
 const PATIENCE: usize = 40_000;
 
 fn rules(rng: &mut Rng, harm: bool) -> Rules {

@@ -1,4 +1,4 @@
-//! How a lane ends, and what becomes of its messages.
+//! Closing and aborting a lane, and the outcome of the messages left in it.
 
 use std::time::Duration;
 
@@ -14,19 +14,19 @@ use crate::{
 };
 
 impl Outbound {
-    /// Stops the lane: it accepts no more messages, only completes a large one that is partly sent, and ends when all
-    /// sent ones are settled.
+    /// Stops the lane. It accepts no more messages, completes a partly sent large message, and ends when all sent
+    /// messages are settled.
     ///
-    /// Returns the unsent messages for other receivers. Returns nothing while a large message is partly sent or, except
-    /// in a lane to a worker, while sent messages may come back, which must go first (protocol rule 21): then the end
-    /// of the lane returns all. The receiver repeats its `Stop` in each connection, so that messages which the last
-    /// connection lost are returned as well.
+    /// Returns the unsent messages for rerouting. It returns none while a large message is partly sent. Except in a
+    /// lane to a worker, it also returns none while sent messages may still come back, because those must be rerouted
+    /// first (protocol rule 21); all are then returned when the lane ends. The receiver repeats its `Stop` on each
+    /// connection, so messages that were lost with the last connection are returned as well.
     pub(crate) fn stop(&mut self) -> Vec<Requeued> {
         if self.phase == Phase::Ended {
             return Vec::new();
         }
         self.signals.stopping = true;
-        // Jobs are in no order, and one may take an hour: the others do not wait for it.
+        // Jobs are unordered, and one may take an hour, so the others do not wait for it.
         let comes_first = self.sent.messages > self.settled && !self.leads_to_worker();
         if comes_first || self.unsent.is_mid_large_message() {
             return Vec::new();
@@ -42,8 +42,8 @@ impl Outbound {
         self.requeue(requeued, |_| Flags::REROUTED)
     }
 
-    /// Whether unsent jobs are left in a lane that was stopped: a break of the connection or the end of a large message
-    /// has made them returnable since. [`stop`](Self::stop) returns them.
+    /// Whether a stopped lane has unsent jobs that have since become returnable, because the connection broke or a
+    /// large message was completed. [`stop`](Self::stop) returns them.
     pub(crate) fn has_stranded_jobs(&self) -> bool {
         self.signals.stopping
             && self.leads_to_worker()
@@ -92,8 +92,8 @@ impl Outbound {
         kept
     }
 
-    /// Returns the messages that may be delivered twice, marked as redelivered, and settles the others as unknown.
-    /// `why`: why their receiver did not finish them, which decides whether they get another attempt.
+    /// Returns the at-least-once messages, marked as redelivered, and settles the others as unknown. `why` is the
+    /// reason that their receiver did not finish them, and decides whether they get another attempt.
     fn requeue_begun(&mut self, messages: Vec<(u64, Requeued)>, why: &Failure) -> Vec<Requeued> {
         let mut kept = Vec::new();
         for (seq, message) in messages {
@@ -111,7 +111,7 @@ impl Outbound {
         self.requeue(kept, |_| Flags::REDELIVERED)
     }
 
-    /// Whether all messages that were sent and are not settled may be delivered twice.
+    /// Whether all sent but unsettled messages are at-least-once, and may therefore be redelivered.
     pub(crate) fn may_redeliver(&self) -> bool {
         let frames = self.frames_at_worker().chain(&self.retained);
         let mut flags = frames.flat_map(|frame| match frame.chunk {

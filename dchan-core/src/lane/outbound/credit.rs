@@ -1,4 +1,4 @@
-//! The credit of a lane: what it may accept, and what permits have reserved.
+//! The sender's half of credit-based flow control: how much a lane may accept, and how much its permits have reserved.
 
 use super::{Outbound, Phase};
 use crate::lane::{Epoch, Volume};
@@ -55,8 +55,8 @@ impl Outbound {
         if !self.is_open() {
             return false;
         }
-        // Set even if the lane wants credit already: credit that the receiver asks back before it is used is still
-        // wanted. Otherwise two lanes that ask at the same time would take it from each other forever.
+        // Set even if the lane already wants credit, so that credit which is reclaimed before use is still wanted.
+        // Otherwise two lanes that ask at the same time would take it from each other forever.
         self.signals.active = true;
         if self.signals.wanting {
             return false;

@@ -1,4 +1,4 @@
-//! What the receiver of a lane reports: frames that have arrived, settled messages, and credit.
+//! Handles the receiver's feedback on a lane: the resume position, acknowledgements and new credit.
 
 use super::{Limits, Outbound, Phase};
 use crate::{
@@ -6,8 +6,8 @@ use crate::{
     wire::{self, Skipped},
 };
 
-/// The most credit that a receiver may grant beyond what was sent, in messages and in bytes. It keeps sums of credit
-/// far from an overflow.
+/// The maximum credit that a receiver may grant beyond what was sent, both in messages and in bytes. It prevents sums
+/// of credit from overflowing.
 const MOST_CREDIT: u64 = 1 << 42;
 
 impl Outbound {

@@ -1,23 +1,23 @@
-//! Headers of messages, and ids of jobs.
+//! Sends message headers and job ids on a lane.
 
 use std::sync::Arc;
 
 use super::Outbound;
 use crate::{Boot, id::JobOrigin, lane::ReceiptCell, wire::Flags};
 
-/// What a lane must know to send headers and ids of jobs.
+/// The state that a lane needs to send headers and job ids.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct SentHeaders {
-    /// The receiver understands headers. Older ones would take them for a part of the message.
+    /// Whether the receiver supports headers. Older versions would read them as part of the message.
     are_sent: bool,
-    /// The worker calculates the ids of its jobs from the same.
+    /// The origin of job ids. The worker derives the same ids from it.
     jobs: Option<JobOrigin>,
 }
 
 impl Outbound {
-    /// Sets whether the receiver understands headers: messages for older ones go without. Known before the receiver
-    /// grants credit.
+    /// Sets whether the receiver supports headers; older versions get messages without them. This is known before the
+    /// receiver grants credit.
     pub(crate) fn send_headers(&mut self, are_sent: bool) {
         self.headers.are_sent = are_sent;
     }

@@ -1,7 +1,7 @@
-//! The sending side of a lane to a worker, which settles messages by number (protocol rule 26).
+//! The sending side of a lane to a worker, which acknowledges jobs individually and in any order (protocol rule 26).
 //!
-//! The worker first reports that messages have arrived, in order, like any receiver. The lane keeps them nevertheless,
-//! until the worker [reports](crate::wire::Report) the outcome of each.
+//! Like any receiver, the worker first acknowledges the arrival of messages, in order. The lane still keeps each
+//! message until the worker [reports](crate::wire::Report) its outcome.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,15 +17,15 @@ use crate::{
     wire::{NackReason, Report},
 };
 
-/// The most jobs in a lane that are remembered as finished by another worker before.
+/// The maximum number of jobs that a lane remembers as finished first by another worker.
 const MOST_ELSEWHERE: usize = 1000;
 
-/// Messages that have arrived at a worker and are not settled.
+/// The jobs that have arrived at a worker and are not settled yet.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct Jobs {
-    /// Frames with such messages, by the number of their first message and their own. The parts of a large message
-    /// share the former.
+    /// The frames that hold these jobs, keyed by first message number and frame number. The chunks of a large message
+    /// share the message number.
     frames: BTreeMap<(u64, u64), SentFrame>,
     /// The settled messages above `low`.
     settled: RangeSet<u64>,
@@ -33,10 +33,11 @@ pub(super) struct Jobs {
     low: u64,
     /// How many messages are not settled.
     open: u64,
-    /// The worker has asked for places that waiting messages of this node were about to use. They are returned when no
-    /// message waits.
+    /// The worker has reclaimed slots that waiting messages of this node were about to use. They are returned once no
+    /// message is waiting.
     place_return_due: bool,
-    /// The last jobs that this worker has finished after another one had done so: they do not count.
+    /// The most recent jobs that this worker finished after another worker already had. These duplicates are not
+    /// counted.
     done_elsewhere: BTreeSet<u64>,
 }
 
@@ -151,8 +152,8 @@ impl Outbound {
             self.jobs = Some(Box::default());
         }
         if report.number == 0 {
-            // Report 0 is the first in each connection. The worker has ignored the request for credit in `Attach`, so
-            // the lane requests a place if a message waits.
+            // Report 0 is the first on each connection. The worker has ignored the credit request in `Attach`, so the
+            // lane requests a slot if a message is waiting.
             (self.signals.wanting, self.signals.active) = (!self.unsent.is_empty(), false);
             self.signals.want_due |= self.signals.wanting;
         }
@@ -252,9 +253,10 @@ impl Outbound {
         Some(message.into_owned_bytes().after_nack(why.clone()))
     }
 
-    /// Returns unused places that the worker has asked for, but not those that permits hold or that messages are about
-    /// to use (protocol rule 27). `waiting`: how many messages of this node wait for a place; what is kept for them is
-    /// returned when [no message waits](Self::return_unneeded_places). Returns whether the lane has a `Want` to send.
+    /// Returns the unused slots that the worker has reclaimed, except those that permits hold or that messages are
+    /// about to use (protocol rule 27). `waiting` is the number of this node's messages that wait for a slot; the slots
+    /// kept for them are returned once [no message is waiting](Self::return_unneeded_places). The result is whether the
+    /// lane has a `Want` to send.
     pub(crate) fn on_reclaim_from_worker(&mut self, epoch: Epoch, waiting: u64) -> bool {
         let kept = self.credit().min(waiting);
         self.limits.reserved += kept;
@@ -270,8 +272,8 @@ impl Outbound {
         says
     }
 
-    /// Returns the places that the worker has asked for, and cancels the request for more. The caller has found no
-    /// waiting message that may go to this worker. Returns whether the lane has a `Want` to send.
+    /// Returns the slots that the worker has reclaimed, and cancels the request for more. The caller has checked that
+    /// no waiting message may go to this worker. The result is whether the lane has a `Want` to send.
     pub(crate) fn return_unneeded_places(&mut self) -> bool {
         let no_credit = self.credit() == 0;
         let Some(jobs) = &mut self.jobs else { return false };

@@ -1,4 +1,4 @@
-//! What a lane sends in a connection.
+//! Produces the frames that a lane sends on a connection.
 
 use super::{Limits, Outbound, PendingSignals, Phase};
 use crate::{
@@ -110,8 +110,8 @@ impl Outbound {
 
     /// The `Want` that tells the receiver what the lane needs and returns.
     fn want(&mut self) -> Want {
-        // Sent between the parts of a large message, too: the receiver has granted room beyond its capacity for that
-        // message, and must know where it ends.
+        // This is also sent between the chunks of a large message: the receiver has granted credit beyond its capacity
+        // for that message, and must know where it ends.
         let need_bytes = self.large_bytes_at_front().map_or(0, |left| self.sent.bytes + left);
         Want {
             returned_messages: self.limits.returned.messages,
@@ -162,11 +162,11 @@ impl Outbound {
         true
     }
 
-    /// Removes the frame at the front, or as many of its messages as fit into `room`, the credit that is left. If
-    /// nothing fits, returns `None` and requests credit.
+    /// Removes the frame at the front, or as many of its messages as fit into `room`, the remaining credit. If nothing
+    /// fits, returns `None` and requests credit.
     ///
-    /// A small message may exceed the byte limit by up to a chunk, as its size is not known when its lane is chosen.
-    /// The first part of a large one is sent only when there is room for all parts (protocol rule 16).
+    /// A small message may exceed the byte limit by up to a chunk, because its size is unknown when its lane is chosen.
+    /// The first chunk of a large message is sent only when there is credit for all its chunks (protocol rule 16).
     fn take_frame_within(&mut self, room: Volume) -> Option<UnsentFrame> {
         if let Some(left) = self.large_bytes_at_front() {
             if !self.signals.large_granted && left > room.bytes {

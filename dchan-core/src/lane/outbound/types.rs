@@ -1,13 +1,14 @@
-//! Tells the receiver the types of messages, so that it can read them as its own, or compare them with it (protocol rule
-//! 10).
+//! The sender's half of schema evolution: announces message types, so that the receiver can convert messages to its own
+//! type or check them against it (protocol rule 10).
 //!
-//! A receiver that reads other types gets a [schema](crate::codec::schema), and more of it whenever a message needs that.
-//! This is sent right before the frame of that message, and repeated with it. Messages whose type needs names bring their
-//! schema, and so do those of types beyond the [`MessageType::MOST`] that a lane has numbers for. Other receivers get traces:
+//! A receiver that supports schemas gets a [schema](crate::codec::schema), which is extended whenever a message needs
+//! more of it. The extension is sent immediately before the frame of that message, and retransmitted with it. A message
+//! carries its own schema if its type needs field names, or if the lane has used up its [`MessageType::MOST`] type
+//! numbers.
 //!
-//! The [trace](crate::codec::trace) of a type is sent before the first frame whose first message has that type, and
-//! again whenever that frame is repeated. The type holds for all messages from there on, until another one is
-//! announced. A message that had another lane before is announced in the same way, if its type is known.
+//! Other receivers get a [trace](crate::codec::trace) of the type. It is sent before the first frame that starts with a
+//! message of that type, and again whenever that frame is retransmitted. The type applies to all following messages
+//! until another one is announced. A rerouted message is announced in the same way, if its type is known.
 
 mod requeued;
 
@@ -25,7 +26,7 @@ use crate::{
     wire::{LaneFrame, MessageType, TypeSchema},
 };
 
-/// Stands for no type at all, so that any message has another one.
+/// A marker that differs from the type of every message.
 struct NoType;
 
 struct UnknownType;
@@ -34,17 +35,18 @@ struct DeadLetterType;
 
 struct DescribedType;
 
-/// The types that were announced to the receiver of a lane.
+/// The message types that have been announced to the receiver of a lane.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct SentTypes {
     /// The receiver compares types. Older ones do not.
     pub(super) are_announced: bool,
-    /// The receiver reads other types than its own, and gets schemas instead of traces.
+    /// The receiver supports schema evolution, and gets schemas instead of traces.
     pub(super) with_schemas: bool,
     /// Ordered by their numbers in the lane, which begin at 1.
     announced: Vec<AnnouncedType>,
-    /// The types of unsettled messages: the number of the first one of each type, and those that follow it.
+    /// The types of the unsettled messages, run-length encoded: the number of the first message of each run, and its
+    /// type.
     runs: VecDeque<(u64, TypeId)>,
     /// Shapes of values of the last type for which the receiver knows enough, by their upper bits.
     shapes: [u64; 8],
@@ -65,7 +67,7 @@ struct AnnouncedType {
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct LastShape {
     shape: u64,
-    /// The receiver may have to learn something before that message.
+    /// The schema may have to be extended before that message.
     has_news: bool,
 }
 
@@ -118,7 +120,7 @@ impl SentTypes {
         Ok(())
     }
 
-    /// The place of a type among those that were announced.
+    /// Returns the index of a type among the announced ones.
     fn position(&self, of: TypeId) -> Option<usize> {
         self.announced.iter().position(|announced| announced.of == of)
     }
@@ -204,7 +206,7 @@ impl Outbound {
         self.note_type(of);
     }
 
-    /// Whether the receiver may have to learn something before the message that was accepted last.
+    /// Whether the receiver may need a schema extension before the last accepted message.
     #[inline]
     pub(crate) fn has_news(&self) -> bool {
         self.last_shape.has_news

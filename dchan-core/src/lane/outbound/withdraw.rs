@@ -1,4 +1,4 @@
-//! Requests whose callers do not wait any more.
+//! Cancels unsent requests whose callers have stopped waiting.
 
 use std::sync::Arc;
 

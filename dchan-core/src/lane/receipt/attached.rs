@@ -1,5 +1,5 @@
-//! Headers, and entries of the sending node: what goes with a message besides its value. Within a process this is in the
-//! receipt, and between nodes in the [block](HeaderBlock) before the message.
+//! Message metadata: the user's headers and the sending node's internal entries. Within a process they are stored in
+//! the receipt. Between nodes they travel in a [block](HeaderBlock) in front of the message.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use crate::{
     wire::Flags,
 };
 
-/// The key of the id that the job has had since its first attempt.
+/// The key of the entry that holds the job's id, which stays the same across attempts.
 const JOB: &str = "dchan.job";
-/// The key of the mark of jobs that a queue keeps until they are done. Their workers remember the outcome. The value is
-/// the [stamp](ReceiptCell::stamp) in hexadecimal digits, or empty.
+/// The key of the entry that marks a job as stored in a queue until it is done. Workers remember the outcomes of such
+/// jobs. The value is the [stamp](ReceiptCell::stamp) in hexadecimal, or empty.
 const QUEUED: &str = "dchan.queued";
 
 impl ReceiptCell {
@@ -81,7 +81,7 @@ impl ReceiptCell {
         }
     }
 
-    /// The id that the job has had since its first attempt. `None` during that.
+    /// Returns the id that the job got in its first attempt, or `None` during that attempt.
     pub(crate) fn job(&self) -> Option<JobId> {
         self.read_node_entry(JOB, str::parse)?.ok()
     }
@@ -96,8 +96,8 @@ impl ReceiptCell {
         self.add_node_entry(QUEUED, &stamp.map_or_else(String::new, |stamp| format!("{stamp:x}")));
     }
 
-    /// The number that tells a job of a queue from earlier and later ones with its id. The outer `None`: no queue keeps
-    /// the job. The inner one: its queue has given it none.
+    /// Returns the number that distinguishes a queued job from earlier and later jobs with the same id. Returns `None`
+    /// if no queue stores the job, and `Some(None)` if its queue assigned no stamp.
     pub(crate) fn stamp(&self) -> Option<Option<u64>> {
         self.read_node_entry(QUEUED, |stamp| u64::from_str_radix(stamp, 16).ok())
     }

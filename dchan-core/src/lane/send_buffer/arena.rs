@@ -1,4 +1,4 @@
-//! The memory that frames are encoded into.
+//! An arena allocator with a buffer pool, for the frames of one lane.
 
 use std::collections::VecDeque;
 
@@ -8,24 +8,25 @@ use crate::Frame;
 
 /// The size of a lane's first buffer: small, so that ten thousand idle lanes cost little.
 const MIN: usize = 1024;
-/// The size of the next buffer, when frames no longer fit into the first. This step is large, as a lane has to copy
-/// what it has encoded and discards its smaller buffers each time.
+/// The size of the second buffer, used once frames no longer fit into the first. The step is large, because each growth
+/// copies the open frame and discards the smaller buffers.
 const GROWN: usize = 16 * 1024;
-/// From there on sizes double, up to that of the largest frame.
+/// The maximum size of a buffer, which is that of the largest frame. Sizes double until they reach it.
 pub(super) const MAX: usize = Frame::MAX;
-/// The most buffers that are kept for reuse: as many of the largest size as a receiver has room for by default. Memory
-/// that was returned to the system would have to be mapped again, page by page.
+/// The maximum number of pooled buffers: enough buffers of the largest size to fill a receiver's default capacity.
+/// Memory that is returned to the operating system would have to be mapped again, page by page.
 const KEPT: usize = 64;
-/// After small messages, as many bytes more are made writable as the frame has already, up to this number, so that not
-/// each message has to ask for more. It is small, as an idle lane must not touch memory that it does not use.
+/// After a small message, the writable area grows by the current size of the frame, up to this many bytes, so that it
+/// need not grow for every message. The limit is small, because an idle lane must not touch memory that it does not
+/// use.
 const STEP: usize = 256;
 
-/// A buffer that frames are cut off from, one after another, and earlier buffers to be reused.
+/// The current buffer, from which frames are split off in sequence, and a pool of earlier buffers for reuse.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
 #[repr(C)]
 pub(super) struct Arena {
-    // The fields that each message uses come first, side by side: see `OutLane`.
+    // The fields used for every message come first, so that they share cache lines: see `OutLane`.
     /// The open frame, and room behind it for more messages and for the next frames.
     buf: BytesMut,
     /// The capacity of `buf` before the first frame was cut off.
@@ -69,7 +70,8 @@ impl Arena {
             self.buf[keep..needed].copy_from_slice(bytes);
         } else {
             self.ensure_capacity(needed, keep);
-            // Bytes are zeroed to become writable. That is spared here, as these are overwritten at once.
+            // Extending the writable area normally zeroes it. That is skipped here, because the bytes are overwritten
+            // at once.
             self.buf.truncate(keep);
             self.buf.extend_from_slice(bytes);
             self.extend_writable_to(needed + next);

@@ -8,11 +8,11 @@ use crate::{
     wire::{CHUNK, Chunk, Flags, HEADER, RECORD_HEADER, put_record_header},
 };
 
-/// The least number of writable bytes that a message finds, so that a small one need not ask for more.
+/// The minimum number of writable bytes at the start of a message, so that a small message need not extend the buffer.
 const ROOM: usize = 64;
 
-/// Writes the encoding of one message. The message exists once it is [finished](Self::finish): a writer that is dropped
-/// before, after an error or a panic of the user's `Serialize`, leaves nothing behind.
+/// Writes the encoding of one message. The message is committed by [`finish`](Self::finish). A writer that is dropped
+/// earlier, after an error or a panic in the user's `Serialize`, leaves the buffer unchanged.
 #[derive(Debug)]
 pub(crate) struct RecordWriter<'a> {
     buffer: &'a mut SendBuffer,
@@ -153,9 +153,9 @@ impl<'a> RecordWriter<'a> {
     }
 }
 
-/// Copies `bytes` to `to`, which has the same length. A few bytes, such as those of a number, are copied one by one:
-/// the encoder has just written them one by one, and the processor would have to complete these writes before it could
-/// read them as a word.
+/// Copies `bytes` to `to`, which has the same length. Short slices, such as an encoded number, are copied byte by byte:
+/// the encoder has just written them that way, and reading them as one word would stall the CPU until those stores
+/// complete.
 #[inline]
 pub(in crate::lane) fn put(to: &mut [u8], bytes: &[u8]) {
     match (to, bytes) {

@@ -1,4 +1,4 @@
-//! Requests that are withdrawn before they are sent.
+//! Marks unsent requests in the send buffer as cancelled.
 
 use super::SendBuffer;
 use crate::wire::{Chunk, HEADER, withdraw_record};

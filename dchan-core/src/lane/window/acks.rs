@@ -1,4 +1,4 @@
-//! Which taken messages the sending nodes must be told of.
+//! Delayed acknowledgements: decides when taken messages must be reported to their sending nodes.
 
 use super::{MOST_IN_FRAME, SlotId, Window, slot::Slot};
 use crate::lane::Volume;
@@ -12,7 +12,7 @@ impl Window {
         slot.granted
     }
 
-    /// Whether the sending node has not been told of all messages that were taken.
+    /// Whether some taken messages have not been acknowledged to the sending node.
     pub(crate) fn has_unsent_ack(&self, id: SlotId) -> bool {
         self.slots.get(&id).is_some_and(Slot::has_unsent_ack)
     }

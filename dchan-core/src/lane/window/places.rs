@@ -1,67 +1,67 @@
-//! The places of a worker: it never has more jobs, stored or on their way, than places (protocol rule 27).
+//! The prefetch limit of a worker: it never has more jobs, buffered or in transit, than it has slots (protocol rule
+//! 27). The code calls these slots "places", because a `Slot` is a lane's entry in the window.
 //!
-//! A plain receiver grants credit in advance. A worker lends its places only to lanes in which a message waits, first
-//! come, first served. A lane keeps an unused place until another lane waits for one. Then the worker asks for it, and
-//! the lane returns it unless a message is about to use it.
+//! A plain receiver grants credit in advance. A worker lends its slots only to lanes in which a message is waiting, in
+//! FIFO order. A lane keeps an unused slot until another lane needs one. The worker then reclaims it, and the lane
+//! returns it unless a message is about to use it.
 
 use super::{Grants, SlotId, Window};
 use crate::{lane::Volume, wire::CHUNK};
 
-/// What came of lending places to a waiting lane.
+/// The result of lending a worker's slots to a waiting lane.
 enum Lent {
-    /// The lane can send, or wants no place any more. It leaves the queue.
+    /// The lane can send, or no longer wants a slot. It leaves the queue.
     Served,
-    /// The lane needs more room in bytes than is free. Others may be served before it.
+    /// The lane needs more bytes than are free. Other lanes may be served first.
     TooLarge,
-    /// No place is free.
+    /// No slot is free.
     NoPlace,
-    /// The lane has places, and gets more when several are free at once.
+    /// The lane has slots, and gets more when several are free at once.
     Later,
 }
 
 impl Window {
-    /// Makes this the window of a worker. Each place is for one message, until that is settled.
+    /// Makes this the window of a worker. Each job occupies one slot until it is settled.
     #[must_use]
     pub(crate) fn lends_places(self) -> Self {
         Self { lends_places: true, ..self }
     }
 
-    /// Limits a lane to one place, as its sending node does not settle by number (protocol rule 31). The lane keeps an
-    /// unused place for at least a heartbeat: such a node returns it at once when asked, even if a message is about to
-    /// use it.
+    /// Limits a lane to one slot, because its sending node does not settle jobs individually (protocol rule 31). The
+    /// lane keeps an unused slot for at least one heartbeat, because such a node returns it at once when asked, even if
+    /// a message is about to use it.
     pub(crate) fn limit_to_one_place(&mut self, id: SlotId) {
         if let Some(slot) = self.slots.get_mut(&id) {
             slot.has_one_place = true;
         }
     }
 
-    /// Records whether a message waits for a place in a lane. If one does and the lane is short of places, queues the
+    /// Records whether a message in the lane is waiting for a slot. If so, and the lane is short of slots, queues the
     /// lane.
     pub(crate) fn want_places(&mut self, id: SlotId, wanting: bool) {
         self.set_wanting(id, wanting);
         self.enqueue_if_short_of_places(id);
     }
 
-    /// Whether lanes wait for credit, which a worker grants as places.
+    /// Whether any lane is waiting for credit, which a worker grants as slots.
     pub(crate) fn has_credit_waiters(&self) -> bool {
         !self.credit_waiters.is_empty()
     }
 
-    /// Whether lanes wait for places of a worker while a lane that is [limited to one](Self::limit_to_one_place) has
-    /// not used its own, which can only be asked back after another heartbeat.
+    /// Whether lanes are waiting for a slot that is unused by a lane [limited to one](Self::limit_to_one_place). That
+    /// slot can be reclaimed only after another heartbeat.
     pub(crate) fn waits_for_heartbeat(&self) -> bool {
         let has_one =
             |(_, slot): (_, &super::Slot)| slot.has_one_place && slot.unused().messages > 0;
         self.lends_places && self.has_credit_waiters() && self.slots.iter().any(has_one)
     }
 
-    /// The number of places for each lane if all that want some get equally many.
+    /// Returns the fair share of slots for each lane that wants some.
     fn fair_places(&self) -> u64 {
         (self.capacity.messages / self.wanting.max(1)).max(1)
     }
 
-    /// Puts a lane into the queue for places if it wants some, and has few unused ones or too few bytes for its next
-    /// message.
+    /// Queues a lane that wants slots, if it has few unused ones or too few bytes for its next message.
     pub(super) fn enqueue_if_short_of_places(&mut self, id: SlotId) {
         let Some(slot) = self.slots.get(&id) else { return };
         let unused = slot.unused();
@@ -72,8 +72,8 @@ impl Window {
         }
     }
 
-    /// Lends free places of a worker, each for one job, to waiting lanes in order (protocol rule 27). If there are too
-    /// few, the result also names lanes to ask for unused ones.
+    /// Lends the worker's free slots to waiting lanes in order (protocol rule 27). If there are too few, the result
+    /// also lists the lanes to reclaim unused slots from.
     pub(super) fn lend_places(&mut self) -> Grants {
         let (mut grants, mut at, mut lacks_places) = (Grants::default(), 0, false);
         while let Some(id) = self.credit_waiters.get(at).copied() {
@@ -82,19 +82,19 @@ impl Window {
                     self.credit_waiters.remove(at);
                     self.change(id, |slot| slot.is_waiting = false);
                 }
-                // Lanes behind this one may have a place, and wait for bytes.
+                // Lanes behind this one may have a slot, and be waiting for bytes.
                 Lent::NoPlace => (at, lacks_places) = (at + 1, true),
                 Lent::TooLarge | Lent::Later => at += 1,
             }
         }
-        // A job of this process may be here without a place.
+        // A job from this process may have been admitted without a slot.
         if lacks_places || self.excess() > 0 {
             self.ask_places_back(&mut grants);
         }
         grants
     }
 
-    /// Lends places to one waiting lane, as far as there are some.
+    /// Lends free slots to one waiting lane.
     fn lend(&mut self, id: SlotId, grants: &mut Grants) -> Lent {
         let Some(slot) = self.slots.get(&id).filter(|slot| slot.live && slot.wanting) else {
             return Lent::Served;
@@ -135,8 +135,8 @@ impl Window {
         Lent::Served
     }
 
-    /// Adds lanes with unused places to those that the caller asks to return them, except lanes that were asked already
-    /// or may keep theirs for now.
+    /// Adds lanes with unused slots to the reclaim list, except lanes that were already asked or may keep theirs for
+    /// now.
     fn ask_places_back(&mut self, grants: &mut Grants) {
         for (&id, slot) in self.slots.iter_mut() {
             let may_give = slot.rested > 1 || !slot.has_one_place;
@@ -148,8 +148,8 @@ impl Window {
         }
     }
 
-    /// Records that messages have arrived in a lane to a worker, and so have used places. The lane is queued for more
-    /// if it is short of them. Once all are used, it can be asked for later ones again.
+    /// Records that arriving jobs have used slots of a lane, and queues the lane if it is now short. Once it has used
+    /// all its slots, later ones can be reclaimed again.
     pub(super) fn on_places_changed(&mut self, id: SlotId) {
         if !self.lends_places {
             return;
@@ -161,8 +161,7 @@ impl Window {
         self.enqueue_if_short_of_places(id);
     }
 
-    /// Counts the heartbeat in the time for which places have been unused, and puts lanes that lack credit into the
-    /// queue.
+    /// Ages the unused slots by one heartbeat, and queues the lanes that lack credit.
     pub(crate) fn on_heartbeat(&mut self) {
         if self.lends_places {
             self.slots.iter_mut().for_each(|(_, slot)| {

@@ -1,4 +1,4 @@
-//! Which lanes get credit, how much, and which are asked to return some.
+//! Fair sharing of a receiver's credit: granting it to waiting lanes, and reclaiming it from others.
 
 use super::{Grants, Slot, SlotId, Window};
 use crate::lane::Volume;
@@ -10,15 +10,15 @@ impl Window {
         used.messages * 2 <= share.messages || used.bytes * 2 <= share.bytes
     }
 
-    /// The credit of each lane if all that want some get equally much.
+    /// Returns the fair share of each lane that wants credit.
     pub(super) fn share(&self) -> Volume {
         let lanes = self.wanting.max(1);
         Volume::new(self.capacity.messages / lanes, self.capacity.bytes / lanes)
             .max(Volume::new(1, 1))
     }
 
-    /// The free credit. While a message arrives that needs more bytes than were free, its bytes do not count: that may
-    /// take long, and the other lanes go on.
+    /// Returns the free credit. The bytes of an oversized message that is still arriving are not counted, because it
+    /// may take long and must not block the other lanes.
     pub(super) fn room(&self) -> Volume {
         let lanes = self.slots.len() as u64;
         let mut used = self.used;
@@ -28,8 +28,8 @@ impl Window {
         self.capacity.max(Volume::new(lanes, lanes)).saturating_sub(used)
     }
 
-    /// Puts a lane into the queue for credit if it wants some, and uses at most half of its share or lacks room for a
-    /// large message. For a worker, few unused places count instead of the share.
+    /// Queues a lane that wants credit, if it uses at most half of its share or lacks credit for a large message. For a
+    /// worker, the test is whether the lane has few unused slots.
     pub(super) fn enqueue_if_short(&mut self, id: SlotId) {
         if self.lends_places {
             return self.enqueue_if_short_of_places(id);
@@ -40,8 +40,8 @@ impl Window {
         }
     }
 
-    /// Queues all lanes for credit that want some and use less than their share, in messages or in bytes, whichever was
-    /// `returned`. For a worker, few unused places count instead of the share.
+    /// Queues all lanes that want credit and use less than their share of the unit (messages or bytes) that was
+    /// `returned`. For a worker, the test is whether a lane has few unused slots.
     pub(super) fn enqueue_for_returned(&mut self, returned: Volume) {
         if returned == Volume::default() {
             return;
@@ -86,13 +86,13 @@ impl Window {
         grants
     }
 
-    /// Grants credit to the first waiting lane, and returns its position in the queue. `None` if there is too little
+    /// Grants credit to the first waiting lane, and returns its position in the queue, or `None` if there is too little
     /// credit.
     ///
-    /// Another lane goes first in two cases. While a message larger than the free room arrives, lanes that need no such
-    /// room are served. And while nothing is stored whose room could become free, a lane with a large message is
-    /// served: it holds credit that is too little for that message and cannot be returned, and the others may be
-    /// waiting for just this credit.
+    /// There are two exceptions to the FIFO order. While a message larger than the free capacity is arriving, lanes
+    /// that need no such grant are served. And while no buffered message could free capacity, a lane with a large
+    /// message is served: it holds credit that is insufficient for that message and cannot be returned, and the other
+    /// lanes may be waiting for exactly that credit.
     fn serve(&mut self, grants: &mut Grants) -> Option<usize> {
         let first = *self.credit_waiters.front()?;
         if self.top_up(first, grants) {
@@ -109,7 +109,7 @@ impl Window {
         self.credit_waiters.iter().position(|id| *id == served)
     }
 
-    /// Whether a lane waits for room for a large message.
+    /// Whether a lane is waiting for credit for a large message.
     fn is_short_of_bytes(&self, id: SlotId) -> bool {
         self.slots.get(&id).is_some_and(Slot::is_short_of_bytes)
     }
@@ -126,7 +126,7 @@ impl Window {
         let messages = lacking.messages.min(room.messages);
         let bytes = match lacking.bytes.max(needed) {
             _ if needed <= room.bytes => lacking.bytes.max(needed).min(room.bytes),
-            // A message larger than the free room is granted alone, when nothing is stored.
+            // A message larger than the free capacity is granted alone, when the buffer is empty.
             _ if self.stored == 0
                 && self.oversize.is_none()
                 && slot.unused().messages + messages > 0 =>
@@ -172,8 +172,8 @@ impl Window {
         }
     }
 
-    /// Adds the lane whose turn it is to those that the caller asks for credit, if it was idle while others were
-    /// served, so that these get more.
+    /// Checks one lane, in round-robin order, and adds it to the reclaim list if it was idle while other lanes were
+    /// served.
     fn reclaim_one_idle(&mut self, grants: &mut Grants) {
         if self.wanting < 2 {
             return;

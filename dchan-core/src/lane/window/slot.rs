@@ -1,12 +1,12 @@
-//! The credit of one lane in a window.
+//! The flow control state of one lane in a receiver's window.
 
 use crate::lane::{ACK_BATCH, Volume};
 
-/// The credit of one lane, counted from the lane's beginning.
+/// The credit counters of one lane. All are cumulative from the start of the lane.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
 pub(super) struct Slot {
-    /// The lane is in a connection, or of a sender in this process.
+    /// The lane is attached to a connection, or belongs to a sender in this process.
     pub(super) live: bool,
     /// How much the lane was granted, including what it has returned.
     pub(super) granted: Volume,
@@ -25,15 +25,15 @@ pub(super) struct Slot {
     pub(super) need_bytes: u64,
     /// The tick of the window at which the lane was last active.
     pub(super) active: u64,
-    /// The taken messages that the sending node was told of.
+    /// The taken messages that have been acknowledged to the sending node.
     pub(super) acked: Volume,
     /// The sending node waits for a report that all messages below this number are taken.
     pub(super) flush_below: u64,
-    /// The lane leads to a worker, and may have one place at a time.
+    /// The lane leads to a worker, and may have one job slot at a time.
     pub(super) has_one_place: bool,
-    /// The sending node was asked for unused places, and keeps them as messages wait for them.
+    /// The sending node was asked to return unused job slots, but keeps them for waiting messages.
     pub(super) keeps: bool,
-    /// For how many heartbeats the lane has had unused places.
+    /// The number of heartbeats for which the lane has had unused job slots.
     pub(super) rested: u8,
 }
 
@@ -69,7 +69,7 @@ impl Slot {
         self.received.bytes - self.partial
     }
 
-    /// The size of the large message for which the lane needs room.
+    /// Returns the size of the large message that the lane needs credit for.
     pub(super) fn large(&self) -> u64 {
         self.need_bytes.saturating_sub(self.whole())
     }
@@ -96,7 +96,7 @@ impl Slot {
         self.received.messages == self.taken.messages
     }
 
-    /// Whether the sending node has not been told of all messages that were taken.
+    /// Whether some taken messages have not been acknowledged to the sending node.
     pub(super) fn has_unsent_ack(&self) -> bool {
         self.acked.messages != self.taken.messages
     }

@@ -1,18 +1,18 @@
-//! Measures how much data the peer confirms at once.
+//! Measures acknowledgement aggregation: how much data the peer acknowledges at once.
 //!
-//! Where packets are lost, data that has arrived behind a gap counts as in flight until the gap is closed, which takes
-//! another round trip or more. By its round trips this looks like a queue. But data leaves a queue at an even rate, and data
-//! that has waited behind a gap is confirmed in a burst. BBR measures the same as `extra_acked`
-//! (draft-cardwell-iccrg-bbr-congestion-control).
+//! On a lossy path, data that has arrived behind a gap counts as in flight until the gap is filled, which takes at
+//! least another round trip (head-of-line blocking). In the round-trip times this looks like a queue. But data leaves a
+//! queue at a steady rate, whereas data that waited behind a gap is acknowledged in a burst. BBR measures the same
+//! quantity as `extra_acked` (draft-cardwell-iccrg-bbr-congestion-control).
 
 use std::time::Duration;
 
 use super::bytes_in;
 
-/// A burst is remembered for at least so many rounds, and for less than twice as many.
+/// A burst is remembered for at least this many rounds, and for fewer than twice as many.
 const ROUNDS: u32 = 5;
 
-/// The largest burst of the last rounds.
+/// A windowed maximum of the burst size over the last rounds.
 #[derive(Debug, Default)]
 pub(super) struct Bursts {
     /// By how many bytes the confirmations are ahead of the path's rate.

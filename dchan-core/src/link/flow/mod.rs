@@ -1,15 +1,16 @@
-//! Limits the bytes in flight to a peer.
+//! Connection-level flow control: a BBR-style window that limits the bytes in flight to a peer.
 //!
-//! A transport may buffer megabytes, and heartbeats and Raft messages would queue behind them. So this node never has
-//! more in flight than a window: about the capacity of the path, which is its rate times its shortest round trip, and
-//! one frame.
+//! A transport may buffer megabytes, and heartbeats and Raft messages would queue behind them (bufferbloat). The node
+//! therefore never has more than one window in flight. The window is about the path's bandwidth-delay product (its rate
+//! times its minimum round-trip time) plus one frame.
 //!
-//! Both are measured as in BBR (N. Cardwell and others, "BBR: Congestion-Based Congestion Control", ACM Queue 14(5),
-//! 2016): the rate is the highest of the last rounds, and the round trip is the shortest of the last seconds. Unlike
-//! BBR, nothing is paced, as the transport does that, and the window follows the round trips of each round: it doubles
-//! while they show no queue, and otherwise leaves a queue of a quarter of the path's capacity.
+//! Both factors are measured as in BBR (N. Cardwell and others, "BBR: Congestion-Based Congestion Control", ACM Queue
+//! 14(5), 2016): the rate is the maximum over the last rounds, and the round-trip time is the minimum over the last
+//! seconds. Unlike BBR, this does no pacing, which is left to the transport, and the window follows the round-trip
+//! times of each round. It doubles while they show no queue, and otherwise allows a queue of a quarter of the
+//! bandwidth-delay product.
 //!
-//! That is less than the path carries where packets are lost, so the window has room for [bursts], too.
+//! That would underuse a lossy path, so the window also allows for [bursts].
 
 mod bursts;
 mod rate;
@@ -23,24 +24,25 @@ use round_trip::RoundTrip;
 
 /// The typical size of a full data frame: 64 KiB and its headers.
 pub(super) const FRAME: u64 = 68 * 1024;
-/// The smallest window, which is also the first. With a single frame nothing would be in flight while the peer's
-/// confirmation is, and the measured rate would be too low.
+/// The minimum and initial window. With a single frame, nothing would be in flight while the peer's acknowledgement
+/// travels back, and the measured rate would be too low.
 const LEAST: u64 = 2 * FRAME;
-/// The peer is told of received data in steps of so many bytes. Larger steps do not make large messages faster.
+/// Received data is acknowledged in steps of this many bytes. Larger steps do not speed up large messages.
 pub(crate) const TELL_AFTER: u64 = 16 * 1024;
-/// The window while the queue is being drained. It has room for one frame beyond what the peer has not confirmed yet:
-/// otherwise the frame would wait for the confirmation, and the confirmation for more data.
+/// The window while the path's queue is being drained. It allows one frame beyond the data that the peer has not
+/// acknowledged yet. Otherwise the frame would wait for the acknowledgement, and the acknowledgement for more data.
 const DRY: u64 = FRAME + TELL_AFTER;
-/// A queue of this length is acceptable, as in CoDel (RFC 8289). On short paths it is more than their capacity, and
-/// covers the time until tasks are scheduled.
+/// The acceptable queuing delay, like the target in CoDel (RFC 8289). On short paths it exceeds the round-trip time,
+/// and covers the latency of task scheduling.
 const QUEUE: Duration = Duration::from_millis(5);
-/// For how many of the largest bursts the window has room: one is held up behind a gap, and one lets the rate grow.
+/// The number of maximum-size bursts that the window allows for: one is held up behind a gap, and one lets the rate
+/// grow.
 const BURSTS: u64 = 2;
-/// The longest time for which the window has data, in round trips of the path. With one packet of 20 lost in each
-/// direction, data takes up to five of them, and the rate can only grow if there is room for more.
+/// The allowance for bursts grows the window to at most this multiple of the bandwidth-delay product. With 5% packet
+/// loss in each direction, data takes up to five round trips, and the rate can grow only if the window allows more.
 const MOST_ROUND_TRIPS: u32 = 8;
 
-/// Flow control of one connection. All times count from its start.
+/// The flow control state of one connection. All times are relative to the start of the connection.
 #[derive(Debug)]
 pub(crate) struct Flow {
     sent: u64,
@@ -91,8 +93,8 @@ impl Flow {
         bytes_in(time, self.rate.highest().unwrap_or(0))
     }
 
-    /// After how many bytes a batch ends, with the frame that reaches them. A transport may deliver a batch as a whole,
-    /// which on a slow path would look like data that was [held up](bursts).
+    /// Returns the batch size in bytes; the frame that reaches it ends the batch. A transport may deliver a batch as a
+    /// whole, which on a slow path would look like data that was [held up](bursts).
     pub(crate) fn at_once(&self) -> usize {
         usize::try_from(self.leave_in(QUEUE).max(TELL_AFTER)).unwrap_or(usize::MAX)
     }
@@ -109,7 +111,7 @@ impl Flow {
         }
     }
 
-    /// Records that there is less to send than the window allows.
+    /// Records that the connection is application-limited: there is less to send than the window allows.
     pub(crate) fn on_idle(&mut self) {
         self.rate.on_idle(self.sent);
     }

@@ -1,15 +1,17 @@
-//! Measures the rate at which bytes arrive, as in draft-cheng-iccrg-delivery-rate-estimation: the bytes that arrived
-//! between sending a piece and its confirmation, divided by the longer of the times that it took to send them and to
-//! confirm them. So confirmations that arrive in bursts do not make a path look faster.
+//! Delivery rate estimation, as in draft-cheng-iccrg-delivery-rate-estimation.
+//!
+//! A sample is the number of bytes delivered between sending a piece of data and its acknowledgement, divided by the
+//! longer of the send interval and the acknowledgement interval. Acknowledgements that arrive in bursts therefore do
+//! not make a path look faster.
 
 use std::{collections::VecDeque, time::Duration};
 
 /// Frames that are closer than this, in bytes, count as one piece.
 const GRAIN: u64 = 16 * 1024;
-/// A rate is forgotten after so many rounds. One disturbed round does not change the result.
+/// The number of rounds for which a rate is remembered, so that one disturbed round does not change the estimate.
 const ROUNDS: usize = 3;
 
-/// The estimated rate of a path, in bytes per second.
+/// Estimates the delivery rate of a path, in bytes per second.
 #[derive(Debug, Default)]
 pub(super) struct Rate {
     /// Pieces in flight, oldest first.
@@ -40,7 +42,7 @@ struct Piece {
     idle: bool,
 }
 
-/// What the arrival of a piece shows.
+/// The measurements from the acknowledgement of a piece.
 #[derive(Debug)]
 pub(super) struct Arrived {
     pub(super) round_trip: Duration,
@@ -111,8 +113,8 @@ impl Rate {
         Some(Arrived { round_trip, new_round })
     }
 
-    /// Adds a sample. One that is limited by the sender only counts if it is the highest: it cannot show that the path
-    /// is slow.
+    /// Adds a sample. An application-limited sample counts only if it is the highest, because it cannot show that the
+    /// path is slow.
     fn add(&mut self, rate: u64, idle: bool) {
         if !idle || self.highest().is_none_or(|highest| rate > highest) {
             self.rounds[0] = self.rounds[0].max(rate);

@@ -1,22 +1,24 @@
-//! Measures the delay of the path itself, and whether data is queued on it.
+//! Estimates the minimum round-trip time of a path, and detects queuing on it. Like BBR's ProbeRTT phase, it drains the
+//! queue to refresh an outdated estimate.
 
 use std::time::Duration;
 
 use super::QUEUE;
 
-/// If no round trip was as short as the shortest one for so long, then either the path has changed or this node keeps a
-/// queue on it.
+/// The minimum round-trip time expires if no sample confirms it for this long. Either the path has changed, or this
+/// node keeps a standing queue on it.
 const FORGET: Duration = Duration::from_secs(10);
-/// As [`FORGET`], once the rate has halved: on a path that has become longer, the window holds too little, and following
-/// the rate would make it smaller still.
+/// Replaces [`FORGET`] once the rate has halved. On a path whose latency has grown, the window is too small, and
+/// following the rate would shrink it further.
 const FORGET_SLOWED: Duration = Duration::from_secs(1);
-/// To find out, the window is reduced until a round trip is short again. If none is, it stays reduced for twice the
-/// last one, and at least for so long: enough for several heartbeats, as one may wait behind a frame.
+/// After the minimum has expired, the window is reduced until a sample is short again. If none is, the window stays
+/// reduced for twice the last round-trip time, and at least for this long. That covers several heartbeats, as one may
+/// be queued behind a frame.
 const DRAIN: Duration = Duration::from_secs(1);
 /// The window is never reduced for longer, even if the clock jumped and a round trip seems to have taken an hour.
 const LONGEST_DRAIN: Duration = FORGET;
 
-/// The shortest round trip of the last seconds.
+/// The minimum round-trip time over the last seconds, and the state of draining.
 #[derive(Debug, Default)]
 pub(super) struct RoundTrip {
     least: Option<Duration>,
@@ -45,8 +47,8 @@ struct Recent {
 }
 
 impl RoundTrip {
-    /// The shortest recent round trip, which is taken for the delay of the path without a queue. `None` before the
-    /// first one.
+    /// Returns the minimum recent round-trip time, which estimates the delay of the path without a queue. Returns
+    /// `None` before the first sample.
     pub(super) fn least(&self) -> Option<Duration> {
         self.least
     }

@@ -1,4 +1,5 @@
-//! A simulated connection in virtual time: a queue, a rate, a delay, and a peer that confirms what has arrived.
+//! A simulated connection in virtual time, for tests of flow control. It has a queue, a bandwidth, a delay, and a peer
+//! that acknowledges data.
 
 use std::{collections::VecDeque, time::Duration};
 

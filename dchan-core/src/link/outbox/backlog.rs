@@ -1,23 +1,23 @@
-//! Limits how much waits for one connection.
+//! Backpressure across all lanes of one connection.
 //!
-//! What waits in one lane is limited by its receiver's credit. Thousands of lanes that share a connection have no such
-//! limit together: a task that sends through all of them in turn would fill a buffer for each, faster than the
-//! connection sends them. So when too much waits in all lanes together, they accept no messages, as if they had no
-//! credit. Blocked lanes are notified when half of it is sent.
+//! The receiver's credit limits the backlog of a single lane, but not the total of thousands of lanes that share a
+//! connection. A task that sends on each in turn would fill their buffers faster than the connection drains them. So
+//! when the total backlog exceeds a limit, the lanes stop accepting messages, as if they had no credit. Blocked lanes
+//! are notified when the backlog has dropped to half of the limit.
 //!
-//! Only bytes that could be sent count, so a receiver without credit blocks no other. A lane in which nothing waits
-//! accepts messages even then, unless there are very many lanes: it is sent from next, so a single message overtakes
-//! bulk data.
+//! Only bytes that have credit are counted, so a receiver without credit blocks no other. A lane with an empty send
+//! buffer accepts messages even above the limit, unless very many lanes are active. It is served next, so a single
+//! message overtakes bulk data.
 
 use std::sync::atomic::{
     AtomicU64, AtomicUsize,
     Ordering::{Relaxed, SeqCst},
 };
 
-/// With so many lanes that have something to send, lanes in which nothing waits are blocked, too.
+/// Once this many lanes have data to send, a full backlog also blocks lanes with an empty send buffer.
 const LANES: usize = 512;
 
-/// Counts the bytes that wait for one connection. Read and written without a lock.
+/// Lock-free counters of the unsent bytes and active lanes of one connection.
 #[derive(Debug)]
 pub(crate) struct Backlog {
     most: AtomicU64,
@@ -25,12 +25,13 @@ pub(crate) struct Backlog {
     bytes: AtomicU64,
     /// The number of lanes that have something to send.
     lanes: AtomicUsize,
-    /// The number of lanes to notify when there is room.
+    /// The number of lanes to notify when the backlog has shrunk.
     blocked_lanes: AtomicUsize,
 }
 
 impl Backlog {
-    /// No unsent bytes yet. Above `most` of them, lanes to this peer accept no new messages.
+    /// Creates an empty backlog with a limit of `most` bytes. Above the limit, lanes to this peer accept no new
+    /// messages.
     pub(super) fn new(most: u64) -> Self {
         Self {
             most: AtomicU64::new(most),
@@ -57,7 +58,8 @@ impl Backlog {
     #[inline]
     pub(crate) fn is_full_for(&self, waits: bool) -> bool {
         let (bytes, most) = (self.bytes.load(SeqCst), self.most.load(SeqCst));
-        // Above half the limit, blocked lanes come first: new messages would take the room that they wait for.
+        // Above half the limit, blocked lanes have priority: new messages would use the capacity that they are waiting
+        // for.
         let full = bytes > most || bytes > most / 2 && self.blocked_lanes.load(SeqCst) > 0;
         full && (waits || self.lanes.load(Relaxed) >= LANES)
     }
@@ -79,8 +81,7 @@ impl Backlog {
         self.lanes.store(lanes, Relaxed);
     }
 
-    /// Sets how many lanes wait to be notified of room. While there are any, new messages may fill only half of the
-    /// limit.
+    /// Sets the number of blocked lanes. While there are any, new messages may fill only half of the limit.
     pub(super) fn set_blocked_lanes(&self, lanes: usize) {
         self.blocked_lanes.store(lanes, SeqCst);
     }

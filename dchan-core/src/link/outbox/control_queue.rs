@@ -1,4 +1,4 @@
-//! Control messages and credit, which are sent before all data.
+//! Control messages and credit, which have priority over all data.
 
 use std::collections::VecDeque;
 

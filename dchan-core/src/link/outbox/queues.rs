@@ -1,4 +1,4 @@
-//! What waits to be sent through one connection.
+//! The queues behind the lock of an outbox.
 
 use std::{
     collections::VecDeque,
@@ -34,8 +34,8 @@ pub(super) struct Queues {
     /// Wakes the writer task while `asleep` is set.
     pub(super) waker: Option<Waker>,
     pub(super) finishing: bool,
-    /// How much may wait in addition, as a number of frames and control messages and in bytes: what this node queued
-    /// when the connection began.
+    /// An addition to the queue limits, as a count and in bytes. It covers the frames and control messages that this
+    /// node queued when the connection began.
     pub(super) unasked: (usize, usize),
     pub(super) overflow: bool,
 }
@@ -78,7 +78,8 @@ impl Queues {
         self.credit_due.push(lane);
     }
 
-    /// Tells flow control if there is room for more than there is to send. `more`: bytes that are about to be sent.
+    /// Reports to flow control if the connection is application-limited. `more` is the number of bytes about to be
+    /// sent.
     pub(super) fn note_idle(&mut self, more: u64) {
         if self.ready.is_empty() && self.flow.available(more) >= FRAME {
             self.flow.on_idle();

@@ -1,4 +1,4 @@
-//! What the writer task calls on the outbox.
+//! The writer task's side of the outbox: waiting for work, and filling batches.
 
 use std::{
     future::poll_fn,
@@ -11,7 +11,7 @@ use tokio::task::yield_now;
 use super::{ControlQueue, Outbox, Queues, ReadyLane};
 use crate::FrameBatch;
 
-/// A batch is filled up to so many bytes.
+/// The target size of a batch, in bytes.
 const BATCH: usize = 256 * 1024;
 /// How often the writer yields, at most, to collect more credit.
 pub(super) const GATHERS: usize = 8;

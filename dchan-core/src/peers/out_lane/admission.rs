@@ -1,13 +1,12 @@
-//! Whether a lane may accept one more message, and what it lacks if not.
+//! Admission control: decides whether a lane may accept another message, and which resource it lacks if not.
 
 use super::OutLaneState;
 use crate::{lane::Volume, wire::Notice};
 
-/// How many unsent bytes a lane may add before its connection must count them: at least this, or half of those that it
-/// has.
+/// A lane updates its connection's backlog once its unsent bytes have grown by this much, or by half if that is more.
 const NOTE: u64 = 4096;
 
-/// How many copies may wait for credit in a lane to a receiver that may miss some.
+/// How many broadcast copies may wait for credit in a lane to a receiver that is allowed to miss broadcasts.
 const MISSABLE: Volume = Volume { messages: 1000, bytes: 64 * 1024 };
 
 /// The result of [`OutLaneState::count_credit`]. Valid until the lane changes, except by messages that use this credit.
@@ -18,14 +17,14 @@ pub(super) struct CountedCredit {
     pub(super) below: u64,
 }
 
-/// What a lane lacks to accept a new message.
+/// The resource that a lane lacks to accept a new message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
     /// Credit of the receiver, or its node is silent.
     Credit,
     /// Memory of this node.
     Memory,
-    /// Room in the connection: too much waits for it.
+    /// Space in the connection's backlog.
     Connection,
 }
 
@@ -45,11 +44,11 @@ impl OutLaneState {
         }
     }
 
-    /// Returns whether the lane may accept a message now. If not, requests what it lacks, and
-    /// [`LaneOwner::credit_changed`](super::LaneOwner::credit_changed) is called when that arrives.
+    /// Returns whether the lane may accept a message now. If not, requests the missing resource;
+    /// [`LaneOwner::credit_changed`](super::LaneOwner::credit_changed) is called when it arrives.
     ///
-    /// Both are decided by one call of [`admission`](Self::admission), as the writer makes room at any time: a sender
-    /// that was refused, and then did not wait because there was room by now, would never be woken.
+    /// One call of [`admission`](Self::admission) decides both, because the writer can free space at any time. With two
+    /// calls, a sender could be refused, then skip the request because space had become free, and never be woken.
     pub(crate) fn admit_or_ask(&mut self) -> bool {
         match self.admission() {
             Ok(_) => return true,

@@ -1,11 +1,13 @@
+//! Lets messages that are bound to one receiver overdraw the credit of its lane.
+
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use tokio::sync::Semaphore;
 
-/// Messages that only one receiver may get, and that go ahead of the credit of its lane.
+/// The state for messages that only this lane's receiver may get, and that may be accepted ahead of the lane's credit.
 #[derive(Debug)]
 pub(crate) struct Ahead {
-    /// Its one permit belongs to the next of them. They go in the order in which they came.
+    /// Its single permit belongs to the next such message, so they are accepted in FIFO order.
     pub(crate) next: Semaphore,
     /// How many senders that wait for any receiver had been served when the last message went ahead. 0: none did.
     pub(crate) line_served: AtomicU64,

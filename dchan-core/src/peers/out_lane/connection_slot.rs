@@ -1,3 +1,5 @@
+//! The attachment of an outgoing lane to its current connection.
+
 use std::sync::{Arc, Weak};
 
 use crate::{
@@ -7,7 +9,7 @@ use crate::{
     wire::{Features, LaneFrame, Notice},
 };
 
-/// What a sending lane knows of the connection that it sends through. Guarded by the lock of the lane.
+/// An outgoing lane's state with respect to its current connection. The lane's lock guards it.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(super) struct ConnectionSlot {

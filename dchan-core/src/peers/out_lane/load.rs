@@ -1,11 +1,11 @@
-//! How busy a lane is, for senders that choose the least busy receiver.
+//! The load of a lane, for least-loaded load balancing.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::{Missing, OutLane};
 
-/// How many messages of a lane are not settled, as the last look at its state has found, and one more. 0: that must be
-/// looked at, as the lane has changed. So not each message needs the locks of all lanes.
+/// A cache of the lane's number of unsettled messages, plus one. 0 means that the lane has changed and must be read
+/// again. It saves each send from locking every lane.
 #[derive(Debug, Default)]
 pub(super) struct KnownLoad(AtomicU64);
 

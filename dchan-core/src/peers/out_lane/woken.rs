@@ -1,4 +1,5 @@
-//! What the budget and the connection of a lane call: memory is free, frames are wanted, there is room.
+//! The callbacks from the memory budget and the connection to a lane: memory was granted, frames are wanted, or the
+//! backlog has shrunk.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Establishing and ending connections.
+//! The connection lifecycle of a peer: establishing, serving and ending connections.
 
 use std::sync::{Arc, atomic::Ordering};
 

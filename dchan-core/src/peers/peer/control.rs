@@ -1,4 +1,4 @@
-//! Control messages from a peer.
+//! Handles control messages and heartbeats from a peer.
 
 use std::{collections::VecDeque, sync::Arc};
 

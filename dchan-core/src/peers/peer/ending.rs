@@ -1,4 +1,4 @@
-//! Waiting for the end of all lanes, as the node stops.
+//! Waits for all lanes of a peer to end during a graceful shutdown.
 
 use std::sync::Arc;
 

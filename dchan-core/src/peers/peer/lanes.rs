@@ -1,4 +1,4 @@
-//! The lanes that this node sends on.
+//! Manages the lanes on which this node sends to a peer.
 
 use std::sync::{Arc, Weak};
 

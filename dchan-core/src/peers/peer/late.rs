@@ -1,4 +1,5 @@
-//! Jobs that a worker of this node has finished after their lane from the peer was given up (protocol rule 26).
+//! The worker's side of late job completions: jobs that a local worker finished after their lane from the peer was
+//! abandoned (protocol rule 26).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,15 +17,15 @@ use crate::{
 /// How long a peer that is silent and not in the membership view is kept for late jobs.
 pub(crate) const LATE_JOBS_KEPT: Duration = Duration::from_secs(3600);
 
-/// The most jobs of which a node remembers, for each peer, that they were given up while a worker had them. Applies to
-/// the sending node and to that of the worker.
+/// The maximum number of jobs, per peer, that are remembered as abandoned while a worker had them. It applies both on
+/// the sending node and on the worker's node.
 pub(super) const MOST: usize = 10_000;
-/// The most jobs in one message.
+/// The maximum number of jobs in one message.
 pub(super) const IN_ONE: usize = 1000;
 
-/// Jobs that were finished here after their lane was given up, by lane and number, and what the sending node has said:
-/// whether they count (protocol rule 26). If there are too many, those of the oldest lanes are forgotten, and do not
-/// count.
+/// The jobs that were finished here after their lane was abandoned, by lane and number, each with the sending node's
+/// verdict on whether it counts (protocol rule 26). If there are too many, the jobs of the oldest lanes are forgotten
+/// and do not count.
 #[derive(Debug, Default)]
 pub(in crate::peers) struct LateOutcomes(BTreeMap<(LaneId, u64), Option<bool>>);
 
@@ -101,8 +102,8 @@ impl LateOutcomes {
 }
 
 impl Peer {
-    /// Whether the peer may be back to say that a worker of it has finished a job after their lane was given up, or to
-    /// hear that of a worker here.
+    /// Whether the peer may still return to report a late job of one of its workers, or to receive such a report from
+    /// this node.
     pub(super) fn awaits_late_jobs(&self, state: &PeerState) -> bool {
         let is_recent = state.disconnected_at.is_some_and(|at| at.elapsed() < LATE_JOBS_KEPT);
         let has_jobs = || !state.lost_jobs.is_empty() || !self.incoming.lock().late.is_empty();
@@ -130,8 +131,8 @@ impl Peer {
         }
     }
 
-    /// Gives up lanes with jobs that the peer has not resumed within `times.lane` after it was back, as it has forgotten
-    /// them. Workers that finish these jobs hear then that they do not count.
+    /// Abandons lanes with jobs that the peer has not resumed within `times.lane` of reconnecting, because it has
+    /// forgotten them. A worker that finishes such a job then learns that it does not count.
     pub(super) fn give_up_forgotten(&self, epoch: Epoch) {
         if !self.incoming.lock().has_detached_jobs {
             return;
@@ -163,7 +164,7 @@ impl Peer {
         let can_count = features.is_none_or(|features| features.has(Features::LATE_OUTCOMES));
         if can_count && incoming.is_current(epoch) {
             let reports = incoming.late.add(lane, jobs);
-            // Under the lock, so that the next process of the peer hears nothing of these lanes.
+            // Sent under the lock, so that the peer's next process gets no message about these lanes.
             self.report_late(reports);
         }
     }
@@ -203,8 +204,8 @@ impl Peer {
         }
     }
 
-    /// Handles the answer of the peer whether jobs count that workers here have finished. If the lane was not given up,
-    /// other workers had finished them before.
+    /// Handles the peer's verdict on whether jobs that local workers finished count. If the lane was not abandoned, the
+    /// message means that other workers finished them first.
     pub(super) fn on_counted(&self, epoch: Epoch, Counted { lane, jobs, counts }: &Counted) {
         let mut incoming = self.incoming.lock();
         if !incoming.is_current(epoch) {

@@ -1,5 +1,5 @@
-//! Jobs that a worker of the peer had when their lane ended. They go to other workers, and it may finish them all the
-//! same: then the first `done` counts (protocol rule 26).
+//! The sender's side of late job completions. Jobs that a worker of the peer held when their lane ended are redelivered
+//! to other workers, but the original worker may still finish them. The first `done` counts (protocol rule 26).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,8 +24,8 @@ use crate::{
 const MOST_LANES: usize = 100;
 const MOST_RUNS: usize = 1000;
 
-/// What became of the jobs in lanes to workers that have ended. If there are too many, those of the oldest lanes are
-/// forgotten, and do not count.
+/// The outcomes of the jobs in ended lanes to workers. If there are too many, the jobs of the oldest lanes are
+/// forgotten and do not count.
 #[derive(Default)]
 pub(super) struct LostJobs {
     /// Jobs that the worker had, by lane and number.
@@ -83,7 +83,7 @@ impl LostJobs {
         }
     }
 
-    /// Whether it counts that the worker has finished the job.
+    /// Whether the worker's completion of the job was counted.
     fn has_counted(&self, lane: LaneId, number: u64) -> bool {
         match self.jobs.get(&(lane, number)) {
             Some(LostJob::Done(counts)) => *counts,
@@ -150,8 +150,8 @@ impl Peer {
         Ok(())
     }
 
-    /// Settles those jobs of a lane that has ended which no other worker has finished. Returns those that count, now or
-    /// when the worker said so before.
+    /// Settles the jobs of an ended lane that no other worker has finished. Returns the jobs that count, including
+    /// those that counted when the worker reported them earlier.
     fn settle_lost(&self, lane: LaneId, jobs: &BTreeSet<u64>) -> BTreeSet<u64> {
         let state = self.state.lock();
         let open = |number: &u64| Some((*number, state.lost_jobs.open((lane, *number))?));

@@ -1,8 +1,9 @@
-//! Detects early that a peer's process is probably gone, long before its lanes are given up.
+//! Fast failure detection: presumes that a peer's process is gone when it is silent and its port refuses connections,
+//! long before its lanes time out.
 //!
-//! Only a new process of the same node would prove it: proxies, port forwarding and moved hosts refuse connections,
-//! too. So this is only a reason to send messages again that may be delivered twice. It is more if the port was
-//! [open](Port) to this node before: then the process counts as lost.
+//! Only a new process of the same node would prove it, because proxies, port forwarding and moved hosts also refuse
+//! connections. The presumption therefore only triggers the redelivery of at-least-once messages. If the port was
+//! [open](Port) to this node before, the evidence is stronger, and the process counts as lost.
 //!
 //! A new node that answers at the peer's address counts as a closed port, unless several processes share that address.
 
@@ -19,18 +20,18 @@ use crate::{
     wire::Hello,
 };
 
-/// The peer must be silent for so long, which is more than a quick restart.
+/// The minimum silence before a peer is presumed gone. It is longer than a quick restart.
 ///
-/// One refused connection is enough then. Systems limit how often they report a closed UDP port: Linux once a second for
-/// each host.
+/// After it, a single refused connection is enough, because operating systems rate-limit their reports of a closed UDP
+/// port (Linux to one per second and host).
 const SILENT: Duration = Duration::from_secs(1);
-/// How much longer to wait for an answer after a refusal in the first second. The host may be gone since then: that of a
-/// container ends with its process.
+/// The additional wait for a response after a refusal within the first second. The host itself may have disappeared
+/// since: a container ends with its process.
 const UNANSWERED: Duration = Duration::from_millis(500);
 /// The pause between two dials of a silent peer whose connection still exists.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
-/// What silence and refused connections tell of a peer.
+/// The evidence that a peer is gone: its silence and refused connections.
 #[derive(Debug, Default)]
 pub(in crate::peers) struct Presumption {
     /// Since when nothing has come from the peer, and nothing has answered in its place. `None` if the peer was heard
@@ -44,14 +45,14 @@ pub(in crate::peers) struct Presumption {
 /// Whether this node can connect to the port of the peer's current process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::peers) enum Port {
-    /// The process has established the connection, and this node has not dialled it, or in vain.
+    /// The peer established the connection, and this node has not dialled it successfully.
     #[default]
     Untried,
     /// The process has answered a dial of this node. If its port is closed later, the process has ended.
     Open,
-    /// The same, and this node had asked for it: a failure to dial the process now is worth a warning.
+    /// Like `Open`, after this node asked the peer to call back. A failure to dial the process now deserves a warning.
     Doubtful,
-    /// This node cannot dial the process, which lives: a closed port shows nothing.
+    /// The process is alive, but this node cannot dial it, so a closed port proves nothing.
     Unreachable,
 }
 
@@ -240,9 +241,10 @@ impl Peer {
         due.map_or(wait, |due| wait.min(due))
     }
 
-    /// Dials a peer whose connection `epoch` exists, if this node must know whether the process is alive. While the
-    /// peer is silent: over QUIC, nothing else shows that a process was killed. And once before, if the peer has
-    /// established the connection: a closed port shows nothing later if it was never open to this node.
+    /// Probes a peer whose connection `epoch` exists, if this node must know whether the process is alive. It dials
+    /// while the peer is silent, because over QUIC nothing else reveals a killed process. It also dials once beforehand
+    /// if the peer established the connection, because a closed port proves nothing unless it was open to this node
+    /// before.
     pub(super) fn probe_if_needed(self: &Arc<Self>, epoch: Epoch) {
         let mut state = self.state.lock();
         let is_needed = if state.suspect {
@@ -268,7 +270,7 @@ impl Peer {
         });
     }
 
-    /// Has this node find out soon whether the peer's port is open to it, so that it can tell later that the process is
+    /// Schedules a check of whether the peer's port is open to this node, so that the process can later be detected as
     /// [lost](Self::is_lost).
     pub(crate) fn watch_port(&self) {
         self.state.lock().has_watched_lanes = true;

@@ -1,3 +1,5 @@
+//! One end of a relayed connection, with sliding-window flow control.
+
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
@@ -15,11 +17,11 @@ use crate::{
     TransportError, peers::Peer,
 };
 
-/// How many parcels of a direction may be on their way. The other end answers each when it is read, so the relay holds no
-/// more than these.
+/// The maximum number of parcels in flight in one direction. The other end acknowledges each parcel when it is read, so
+/// the relay never holds more than this.
 const WINDOW: u64 = 8;
 
-/// What has arrived at one end of a relayed connection, and was not read yet.
+/// The receive buffer at one end of a relayed connection. It restores the order of the parcels.
 pub(crate) struct Circuit {
     /// The node at the other end.
     pub(super) far: NodeId,
@@ -93,7 +95,7 @@ struct RelayStream {
 }
 
 impl RelaySink {
-    /// Waits for room on the way, and sends what `content` returns then.
+    /// Waits for space in the window, and then sends what `content` returns.
     async fn post(&mut self, content: impl FnOnce() -> Bytes) -> Result<(), TransportError> {
         let error =
             || TransportError::new(ErrorKind::Broken, "send through a relay to", &self.addr);
@@ -128,7 +130,7 @@ impl FrameSink for RelaySink {
 
     async fn close(mut self: Box<Self>) -> Result<(), TransportError> {
         self.post(Bytes::new).await?;
-        // All of it is read when there is room for everything again.
+        // Everything has been read once the whole window is free again.
         let all = self.window.acquire_many(WINDOW as u32);
         match self.broken.run_until_cancelled(all).await {
             Some(Ok(_)) => Ok(()),

@@ -1,8 +1,10 @@
+//! Parcels: the batches of frames that a relay forwards, and their encoding.
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::{Frame, FrameBatch, LaneId, NodeId};
 
-/// A connection through a relay: who has dialled, and a random number.
+/// Identifies a relayed connection by its dialling node and a random number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CircuitId {
     pub(super) dialler: NodeId,
@@ -22,7 +24,7 @@ pub(in crate::peers) struct Parcel {
 const PARCEL_HEADER: usize = 24;
 const FRAME_HEADER: usize = 13;
 
-/// A parcel takes no further frame from this size on.
+/// A parcel of this size accepts no further frame.
 const FULL: usize = 128 * 1024;
 
 impl Parcel {

@@ -1,8 +1,8 @@
 //! Causal consistency between opening a receiver and broadcasts (protocol rule 39).
 //!
-//! The membership view reaches nodes at different times, so a message may arrive before the view has a receiver that
-//! its sending node had opened earlier. That node therefore names the version with its newest receiver, and broadcasts
-//! wait until the routers have lanes for this version.
+//! The membership view reaches nodes at different times, so a message can arrive before the local view contains a
+//! receiver that the message's sender had already opened. The sending node therefore announces the version that
+//! contains its newest receiver, and broadcasts wait until the routers have lanes for that version.
 
 use std::{
     collections::BTreeMap,
@@ -22,10 +22,10 @@ use crate::{NodeId, Version};
 /// that does not exist.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// With so many peers, those for which no broadcast waits are forgotten.
+/// At this number of peers, the entries that no broadcast waits for are purged.
 const PURGE_AT: usize = 1024;
 
-/// The versions of the membership view that this node needs, and the one that it has.
+/// Tracks the view versions that broadcasts must wait for, and the version that the routers have applied.
 #[derive(Debug, Default)]
 pub(crate) struct ViewSync {
     /// The version with the newest receiver of this node.

@@ -1,9 +1,9 @@
-//! Messages for one particular receiver, which go into its lane one message ahead of the lane's credit.
+//! Admission of messages that are bound to one receiver. They may overdraw the credit of its lane by one message.
 //!
-//! Such a message cannot wait in line for any credit, as others would wait behind it. If it waited beside the line for
-//! credit of its lane, the line would always be faster. So it goes into the lane without credit, and is sent with the
-//! next. Another one for the same receiver waits until that has happened and, if there is a line, until the first in
-//! line had a turn.
+//! Such a message cannot wait in the line, because it would block the messages behind it (head-of-line blocking). If it
+//! waited for its lane's credit outside the line, it would starve, because the line is always faster. So it enters the
+//! lane without credit, and is sent with the next grant. A second message for the same receiver waits until then and,
+//! if there is a line, until the first in line has had a turn.
 
 use std::sync::atomic::Ordering::SeqCst;
 

@@ -1,8 +1,9 @@
-//! Messages that wait for credit, and must not go to every receiver: requests to one server or to any but one, and jobs
-//! that avoid the worker where they have failed.
+//! Counts the waiting messages that may not go to every receiver: requests to one server or to all but one, and jobs
+//! that avoid the worker where they failed.
 //!
-//! A worker lends a place only to a lane in which a message waits (protocol rule 27). So a lane must not keep a place
-//! for a message that goes elsewhere: the worker would be idle while messages of other nodes wait.
+//! A worker lends a slot only to a lane in which a message is waiting (protocol rule 27). A lane must therefore not
+//! keep a slot for a message that will go elsewhere, or the worker would be idle while other nodes have messages for
+//! it.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +31,7 @@ struct Messages {
     keyed: BTreeMap<ReceiverId, u64>,
 }
 
-/// The waiting messages that are restricted, for one receiver.
+/// The counts of restricted waiting messages, with respect to one receiver.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RestrictedAt {
     /// How many must not go there.

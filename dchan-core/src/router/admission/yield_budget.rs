@@ -1,13 +1,14 @@
-//! Decides when a task that sends must yield.
+//! Cooperative scheduling: decides when a sending task must yield.
 //!
-//! The tasks that write its messages to connections may need the same thread, and the receiver needs these messages.
-//! The budget is counted for each thread, not for each sender: a task may have thousands of senders, and send little
-//! through each.
+//! The tasks that write its messages to connections may need the same thread, and the receiver is waiting for those
+//! messages. The budget is counted per thread rather than per sender, because a task may have thousands of senders and
+//! send little through each.
 
 use std::cell::Cell;
 
-/// The budget is two frames of at least 70 KiB, or two large messages. With one frame, yielding costs a fifth of the
-/// throughput at 1 KiB. With three, receivers have to wait at 16 bytes. Through many lanes it is one to three MiB.
+/// The budget amounts to two frames of at least 70 KiB, or two large messages. With one frame, yielding costs a fifth
+/// of the throughput for messages of 1 KiB. With three, receivers of 16-byte messages have to wait. Spread over many
+/// lanes, the budget is one to three MiB.
 const BUDGET: u32 = 256;
 const FILLED_FRAME: u32 = BUDGET / 2;
 /// The credit of a lane with unsent messages is counted again after about 4 KiB.

@@ -1,4 +1,4 @@
-//! The last broadcast, for receivers that come later (protocol rule 42).
+//! The retained message: the last broadcast, kept for receivers that are opened later (protocol rule 42).
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -11,7 +11,7 @@ use crate::{
     wire::Flags,
 };
 
-/// A broadcast that new receivers get as well.
+/// A retained broadcast, which new receivers also get.
 pub(in crate::router) trait Kept: Send + Sync {
     /// Clones the value, which runs code of the application: no lock may be held.
     fn copy(&self) -> Requeued;
@@ -68,8 +68,8 @@ impl Router {
         state.kept.replace(Arc::new(KeptValue { value, bytes, headers, mark }))
     }
 
-    /// Gives the last broadcast to receivers that have come since or have missed it, if they have room. Called without any
-    /// lock.
+    /// Delivers the retained broadcast to receivers that are new or have missed it, if they have buffer capacity.
+    /// Called without any lock.
     pub(in crate::router) fn give_kept(&self) {
         while self.has_kept.load(Ordering::Acquire) {
             let (kept, count) = {
@@ -115,7 +115,7 @@ impl Router {
 }
 
 impl State {
-    /// The lanes that lack the kept broadcast, and may accept it now. Those without room request credit.
+    /// Returns the lanes that lack the retained broadcast and can accept it now. Lanes without credit request some.
     fn ready_for_kept(&self) -> impl Iterator<Item = &Route> {
         self.lanes.values().filter(|route| self.lacks_kept(route) && route.admit_kept_or_ask())
     }

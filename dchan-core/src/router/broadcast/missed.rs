@@ -1,4 +1,4 @@
-//! Receivers that miss broadcasts: how they catch up, and that no sender waits for their copies.
+//! Slow receivers that may miss broadcasts: lets them catch up, and keeps senders from waiting for their copies.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -61,7 +61,7 @@ impl Router {
 }
 
 impl Route {
-    /// Whether broadcasts leave the receiver out while it has no room.
+    /// Whether broadcasts skip the receiver while its buffer is full.
     pub(super) fn may_miss(&self) -> bool {
         self.kind() == Some(ReceiverKind::MayMiss)
     }

@@ -1,4 +1,4 @@
-//! Receivers that hold up broadcasts, for those who look at the cluster.
+//! Tracks the slow receivers that block broadcasts, for the cluster overview (`dchan top`).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     router::{Route, Router},
 };
 
-/// The receivers for which the last broadcast had to wait, unless it has gone out since.
+/// The receivers that are blocking the current broadcast. It is empty once that broadcast has been sent.
 #[derive(Default)]
 pub(in crate::router) struct Stalls(BTreeMap<ReceiverId, Stall>);
 

@@ -1,4 +1,4 @@
-//! Accepts messages with keys.
+//! Accepts new keyed messages from senders.
 
 use serde::Serialize;
 

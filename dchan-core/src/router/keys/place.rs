@@ -1,4 +1,4 @@
-//! Puts waiting messages with keys into the lanes to their receivers.
+//! Moves waiting keyed messages into the lanes of their receivers.
 
 use std::{slice, sync::atomic::Ordering};
 

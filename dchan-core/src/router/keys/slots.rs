@@ -1,8 +1,8 @@
-//! Which lane each slot has, for senders and for the router.
+//! The mapping from hash slots to lanes, and the handover of a slot that preserves the order of its messages.
 //!
-//! A slot may leave a lane only when its messages there are settled. Senders put a message into a lane without the lock
-//! of the router's state, so the lane's own lock guards both: under it, a sender checks that the slot is still there, and
-//! the router lets the slot go.
+//! A slot may leave a lane only when its messages there are settled. Senders add messages without the lock of the
+//! router's state, so the lane's own lock guards both steps: a sender checks under it that the slot is still in the
+//! lane, and the router releases the slot under it.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -11,7 +11,7 @@ use crate::{lane::Key, router::Route};
 /// How many bits of [`Slot::known`] are the position of the lane.
 const POSITION: u32 = 16;
 
-/// What senders know of a slot.
+/// The state of a hash slot that senders read.
 #[derive(Default)]
 pub(super) struct Slot {
     /// The version of the lanes, and the position that the slot's lane has among them. 0: the router must be asked.

@@ -1,4 +1,4 @@
-//! Messages with keys that wait in this process.
+//! The backlog of keyed messages that cannot enter a lane yet.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -11,7 +11,7 @@ use crate::{
     router::Route,
 };
 
-/// Messages with keys that wait in this process: for credit, for a receiver, or for a job with the same key.
+/// The keyed messages that are waiting in this process: for credit, for a receiver, or behind a job with the same key.
 #[derive(Default)]
 pub(in crate::router) struct KeyedMessages {
     /// Messages whose receiver is not determined yet, oldest first.

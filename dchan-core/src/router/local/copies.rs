@@ -1,4 +1,4 @@
-//! Copies of broadcasts for a receiver in the same process.
+//! Delivers broadcast copies to a receiver in the same process.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl LocalLane {
-    /// What the receiver is.
+    /// Returns the kind of receiver.
     pub(in crate::router) fn kind(&self) -> ReceiverKind {
         self.kind
     }

@@ -1,4 +1,4 @@
-//! What an inbox tells the lanes to it within its process.
+//! The callbacks from an inbox to the in-process lanes that lead to it.
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 

@@ -1,4 +1,4 @@
-//! Lanes to workers in the same process, which settle by number.
+//! In-process lanes to workers, which settle jobs individually.
 
 use std::sync::atomic::Ordering;
 
@@ -15,9 +15,9 @@ impl LocalLane {
         self.kind == ReceiverKind::Worker
     }
 
-    /// Gives a worker its unused places back if other lanes wait for some, and cancels a request of this lane for more.
-    /// The caller has checked that no waiting message of this node may go to this worker. Returns whether other lanes
-    /// wait.
+    /// Returns unused slots to the worker if other lanes are waiting for some, and cancels this lane's request for
+    /// more. The caller has checked that no waiting message of this node may go to this worker. The result is whether
+    /// other lanes are waiting.
     pub(in crate::router) fn return_unneeded_places(&self) -> bool {
         let reserved = self.reserved.load(Ordering::Acquire);
         self.leads_to_worker()

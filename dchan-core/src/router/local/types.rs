@@ -1,5 +1,5 @@
-//! Messages that were encoded for another process, and then came to a receiver in this one: it compares their types with
-//! its own, as another process would.
+//! Type checks for messages that were encoded for another process and then rerouted to a local receiver. The receiver
+//! compares their types with its own, as a remote one would.
 
 use std::{any::TypeId, collections::VecDeque, sync::Arc};
 

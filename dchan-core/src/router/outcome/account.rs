@@ -1,4 +1,4 @@
-//! The ledger of a lane within a process, and the receipts of its messages.
+//! Outcome accounting for in-process lanes.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,4 +1,5 @@
-//! Messages that a receiver could not read or finish: they get another attempt, or are given up.
+//! The retry policy: a message that a receiver could not decode or finish is retried with exponential backoff, or given
+//! up and sent to the dead-letter channel, if there is one.
 
 use std::{
     any::TypeId,
@@ -22,7 +23,7 @@ use crate::{
     wire::Flags,
 };
 
-/// What becomes of messages that fail. It is the same for all senders of a channel on a node.
+/// The policy for failed messages. All senders of a channel on a node share it.
 #[derive(Default)]
 pub(crate) struct Policy {
     pub(crate) rules: AttemptRules,
@@ -30,7 +31,7 @@ pub(crate) struct Policy {
     pub(crate) dead_letters: Option<Arc<Router>>,
 }
 
-/// How often a message is tried, and when.
+/// The maximum number of attempts for a message, and the backoff between them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AttemptRules {
     /// How many times a receiver may begin to process a message. `None`: the default.
@@ -39,14 +40,14 @@ pub(crate) struct AttemptRules {
     pub(crate) pauses: Option<Pauses>,
 }
 
-/// The pauses between the attempts for a message. Each is twice as long as the one before, up to the longest.
+/// The exponential backoff between attempts. Each pause is twice as long as the previous one, up to the longest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pauses {
     pub(crate) first: Duration,
     pub(crate) longest: Duration,
 }
 
-/// With these, 15 attempts outlast an outage of five minutes.
+/// The default backoff. With it, 15 attempts outlast an outage of five minutes.
 const PAUSES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
 /// The longest pause that a worker can ask for.
@@ -76,7 +77,7 @@ pub(in crate::router) struct GivenUp {
     why: Hopeless,
 }
 
-/// Why a message gets no other attempt.
+/// The reason why a message is not retried.
 enum Hopeless {
     /// No receiver has begun with it, and no other one may have it.
     Returned,
@@ -96,7 +97,7 @@ enum Hopeless {
     LostByWorker,
 }
 
-/// What comes next for a message that has left its lane.
+/// The next step for a message that has left its lane.
 enum Next {
     /// It can go to another receiver at once.
     Now(Requeued),

@@ -1,5 +1,5 @@
-//! Messages that wait for a time before they get another receiver: failed ones for their next attempt, and unreadable
-//! ones for a new receiver.
+//! The delay queue. It holds failed messages until their next attempt, and undecodable messages until a new receiver
+//! appears.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,16 +19,16 @@ pub(super) struct Failed {
     /// The receiver where it has failed.
     pub(super) at: ReceiverId,
     pub(super) reason: String,
-    /// For how long the next attempt can only begin at other receivers, if there are any. Otherwise a worker on which
-    /// every job fails at once would be free all the time, and get all of them.
+    /// The time during which the retry may only go to other receivers, if there are any. Otherwise a worker that fails
+    /// every job at once would always be free, and would attract all of them.
     pub(super) others_first: Duration,
 }
 
 /// The time until the next attempt.
 pub(super) struct Pause {
     pub(super) time: Duration,
-    /// The worker has asked for this time. Otherwise it varies, so that messages which have failed together do not come
-    /// back together.
+    /// The worker asked for this exact delay. Otherwise up to 25% of jitter is added, so that messages that failed
+    /// together are not retried together.
     pub(super) is_exact: bool,
 }
 
@@ -39,7 +39,7 @@ enum Waiting {
     Unreadable(Requeued),
 }
 
-/// Messages that wait for a time. Their memory is reserved in the budget for jobs.
+/// The delayed messages, ordered by due time. Their memory is reserved in the budget for jobs.
 pub(in crate::router) struct DelayedMessages {
     /// By the end of the wait, and a number that distinguishes equal times.
     messages: BTreeMap<(Instant, u64), Waiting>,

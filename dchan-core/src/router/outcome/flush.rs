@@ -1,7 +1,7 @@
-//! Waits until all messages that were accepted before are settled.
+//! Implements `flush`, which waits until all messages accepted before the call are settled.
 //!
-//! Others may go on sending, and messages may leave their lane for another one meanwhile. So a flush has a number for
-//! each lane, below which all must be settled, and follows the messages that leave these lanes by their receipts.
+//! Meanwhile other senders may continue, and messages may be rerouted. A flush therefore records a watermark for each
+//! lane, below which all messages must be settled, and follows the messages that leave those lanes by their receipts.
 
 use std::sync::{Arc, Weak};
 
@@ -13,7 +13,7 @@ use crate::{
     router::{Route, Router, State},
 };
 
-/// The flushes that wait at one router.
+/// The flushes that are in progress at one router.
 #[derive(Default)]
 pub(in crate::router) struct Flushes(Vec<Arc<Mutex<Flush>>>);
 

@@ -1,4 +1,4 @@
-//! Jobs that were finished by a worker which had lost them (protocol rule 26).
+//! Settles jobs that a worker finished after its lane was lost (protocol rule 26).
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +29,7 @@ impl Router {
         // Not with the state locked: the `Drop` of a user's value may send others.
         drop(done);
         if self.has_workers.load(Ordering::Relaxed) {
-            // Places that were kept for these jobs.
+            // Slots may have been kept for these jobs.
             self.release_places();
         }
         self.on_settled();

@@ -1,4 +1,4 @@
-//! Messages that have left a lane and need another receiver.
+//! Rerouting and redelivery: assigns messages that have left a lane to other receivers.
 
 mod guard;
 mod messages;
@@ -53,7 +53,7 @@ impl Router {
             self.ask_for_credit();
         }
         if self.has_workers.load(Ordering::Relaxed) {
-            // Places that were kept for messages which have gone elsewhere.
+            // Slots may have been kept for messages that have gone elsewhere.
             self.release_places();
         }
         if let Some(free_at) = free_at {
@@ -245,7 +245,7 @@ impl Router {
     }
 }
 
-/// What came of a look at all requeued messages.
+/// The result of a pass over all requeued messages.
 #[derive(Default)]
 struct Looked {
     /// Messages that the router need not keep any more.
@@ -301,7 +301,7 @@ impl Offer {
     }
 }
 
-/// What came of assigning a requeued message.
+/// The result of an attempt to assign a requeued message.
 pub(in crate::router) enum Placed {
     /// The message is in a lane of this process.
     Moved,

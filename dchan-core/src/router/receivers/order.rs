@@ -1,4 +1,4 @@
-//! The order of the lanes, which matters if the nearest receiver is preferred.
+//! Sorts the lanes by round-trip time, for senders that prefer the nearest receiver.
 
 use std::{sync::Weak, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     router::{Route, Router, State},
 };
 
-/// The shortest time between two looks at the round trips. Heartbeats measure them about as often.
+/// The minimum interval between two checks of the round-trip times. Heartbeats measure them about as often.
 const PAUSE: Duration = Duration::from_millis(250);
 
 impl Router {

@@ -1,7 +1,7 @@
-//! Waiting until receivers can be sent to.
+//! Waits until receivers are ready for messages.
 //!
-//! The membership view names a receiver before a lane leads there: its node has to be dialled, and the receiver has to
-//! answer. A sender that began before that would give a whole burst to the first receiver that answered.
+//! The membership view lists a receiver before a lane to it is usable: its node must be dialled, and the receiver must
+//! respond. A sender that started earlier would send a whole burst to the first receiver that responded.
 
 use crate::router::{Route, Router};
 

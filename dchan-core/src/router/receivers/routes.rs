@@ -1,4 +1,4 @@
-//! The lanes of a namespace, as senders read them.
+//! The read-mostly list of a namespace's lanes, with a snapshot for each thread.
 
 use std::{
     cell::RefCell,

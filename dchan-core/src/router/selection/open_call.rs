@@ -1,4 +1,4 @@
-//! Calls that are not answered, by lane: the less busy server is asked.
+//! Counts the unanswered calls of each lane, so that clients can choose the less busy server.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,3 +1,5 @@
+//! A new message on its way from a sender into a lane.
+
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -13,7 +15,7 @@ use crate::{
     wire::Flags,
 };
 
-/// A message that is not in a lane yet.
+/// A message that has not been accepted by a lane yet.
 pub(crate) struct Outgoing<T> {
     /// `None` once it is in a lane of this process.
     pub(crate) value: Option<T>,

@@ -1,4 +1,4 @@
-//! Other ways to choose a lane than each in turn: see [`Pick`].
+//! The load balancing strategies other than round robin: see [`Pick`].
 
 use crate::{
     Pick,
@@ -51,9 +51,9 @@ impl Router {
 }
 
 impl Route {
-    /// How many unsettled messages or, if these are `calls`, unanswered ones the lane has. Without credit for another
-    /// one, returns `None` and requests some: a worker lends its places only to lanes that want them, so the least busy
-    /// one may have lent none.
+    /// Returns the lane's number of unsettled messages or, with `calls`, of unanswered calls. If the lane has no credit
+    /// for another, returns `None` and requests some: a worker lends slots only to lanes that want them, so the least
+    /// busy worker may have lent none.
     fn load(&self, calls: bool) -> Option<u64> {
         let open_calls = calls.then(|| self.open_calls() as u64);
         match self {
@@ -66,7 +66,7 @@ impl Route {
             }
             Self::Local(lane) => {
                 let load = || open_calls.unwrap_or_else(|| lane.settled_and_open().1);
-                // A worker of this process lends a place at once.
+                // A worker in this process lends a slot at once.
                 lane.may_claim_or_ask(Claim::FirstInLine).then(load)
             }
         }

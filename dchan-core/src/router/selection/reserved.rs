@@ -1,4 +1,4 @@
-//! Credit that a permit reserves for a later message.
+//! Permits: credit that is reserved for a later message.
 
 use std::sync::Arc;
 
@@ -17,19 +17,19 @@ use crate::{
     },
 };
 
-/// What a permit holds: the promise that one message will be accepted.
+/// The reservation behind a permit, which guarantees that one message will be accepted.
 #[derive(Clone)]
 pub(crate) enum Reserved {
     /// One message of credit of a lane, granted in connection `epoch`.
     Credit { route: Route, epoch: Epoch },
-    /// Nothing: a worker had a free place. Places are not reserved, as the message may never come. If the place is
-    /// taken by then, the message waits in the router.
+    /// No reservation: a worker had a free slot. Slots are not reserved, because the message may never come. If the
+    /// slot is taken by then, the message waits in the router.
     Nothing,
 }
 
 impl Router {
-    /// Reserves credit for one message, or only checks that there is a free place if the lane leads to a worker. Does
-    /// not wait. [`Unassigned::Faulty`] means that this thread is in a user's `Serialize`, which must not send.
+    /// Reserves credit for one message or, if the lane leads to a worker, only checks for a free slot. Does not wait.
+    /// [`Unassigned::Faulty`] means that this thread is inside a user's `Serialize`, which must not send.
     pub(crate) fn reserve(&self) -> Result<Reserved, Unassigned> {
         if is_encoding() {
             return Err(Unassigned::Faulty);
@@ -43,8 +43,8 @@ impl Router {
         self.first_lane_in_line(|route, claim| self.reserve_on(route, claim)).await
     }
 
-    /// Waits in line until a worker has a free place, which this node keeps until the result is dropped. `None` if the
-    /// router is closed.
+    /// Waits in line until a worker has a free slot, which this node keeps until the result is dropped. Returns `None`
+    /// if the router is closed.
     pub(crate) async fn keep_place(&self) -> Option<impl Send + '_> {
         let keep =
             |route: &Route, claim| self.reserve_on(route, claim).map(|_| Waiting::begin(self));

@@ -1,4 +1,4 @@
-//! The content of a job, as it is taken out of a batch.
+//! Extracts the payload of a single job from a batch.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{
     wire::{Flags, Record},
 };
 
-/// The content of a job.
+/// The payload of a job.
 pub(crate) enum JobBody {
     Record(Bytes),
     /// A message in pieces: see [`Body::Single`].

@@ -1,4 +1,5 @@
-//! Whether it counts for the sending node of a job that a worker here has finished it.
+//! Tracks whether the sending node has counted a local worker's completion of a job. After a redelivery, only the first
+//! completion counts.
 
 use std::{
     collections::VecDeque,
@@ -18,10 +19,10 @@ use crate::{
     wire::NackReason,
 };
 
-/// The most lanes, and the most jobs, of which is remembered that outcomes do not count.
+/// The maximum number of lanes, and of jobs, whose outcomes are remembered as not counted.
 const MOST: usize = 1024;
 
-/// Outcomes that do not count for their sending nodes.
+/// The job outcomes that their sending nodes have not counted.
 #[derive(Default)]
 pub(in crate::inbox::core) struct Uncounted {
     /// Removed lanes with such outcomes. Newest first.
@@ -70,8 +71,8 @@ impl Work {
         self.lost = false;
     }
 
-    /// Returns those late jobs to the sending node for which `is_late` returns `false`: this node does not report any
-    /// more that they are done, and that node would wait for them for ever. It ignores those that it has settled.
+    /// Returns to the sending node the late jobs for which `is_late` returns `false`. This node no longer reports them
+    /// as done, so the sending node would wait for them forever. It ignores any that it has already settled.
     pub(in crate::inbox::core) fn return_forgotten(&mut self, is_late: impl Fn(u64) -> bool) {
         let late = std::mem::take(&mut self.late);
         for number in late.into_iter().flatten() {

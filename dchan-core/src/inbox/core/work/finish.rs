@@ -1,9 +1,10 @@
-//! Whether a worker has finished its jobs, so that its node may stop.
+//! Tracks whether a worker has finished its jobs, which a graceful shutdown waits for.
 
 use crate::inbox::core::Core;
 
 impl Core {
-    /// Records that one more job shuts the node down, and waits for that: the node must not wait for this job in turn.
+    /// Records that another job is shutting the node down and waiting for that. The node must not wait for this job in
+    /// turn, or both would deadlock.
     pub(crate) fn stop_within_job(&mut self) {
         self.stopping_jobs += 1;
     }

@@ -1,4 +1,4 @@
-//! Jobs that a queue of another process keeps until they are done.
+//! Tracks a worker's jobs that are stored in a durable queue of another process.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
 pub(super) type QueuedJobs = BTreeMap<u64, StampedJob>;
 
 impl Core {
-    /// Has the outcomes of such jobs remembered there. No lane may be open yet.
+    /// Sets where the outcomes of these jobs are recorded. Call this before any lane is opened.
     pub(crate) fn remember_in(&mut self, finished: QueueOutcomes) {
         self.finished = Some(finished);
     }

@@ -1,4 +1,4 @@
-//! Reports of a worker to the sending nodes of its jobs.
+//! Sends a worker's job reports to the sending nodes, and retransmits them on a new connection.
 
 use super::Settling;
 use crate::{
@@ -30,16 +30,16 @@ impl Core {
         }
     }
 
-    /// Prepares a worker's lane for jobs, once its sending node has announced its features in connection `epoch`. A
-    /// node that settles `by_number` gets an empty report, which shows that this is a worker, and all unconfirmed ones.
-    /// Any other node has one place at a time (protocol rule 31).
+    /// Prepares a worker's lane for jobs, once its sending node has announced its features on connection `epoch`. A
+    /// node that settles `by_number` gets an empty report, which identifies the receiver as a worker, and all
+    /// unacknowledged reports. Any other node gets one slot at a time (protocol rule 31).
     pub(crate) fn on_features(&mut self, slot: SlotId, epoch: Epoch, by_number: bool) {
         let Some(lane) = self.lanes.get_mut(&slot) else { return };
         if !self.is_worker || !lane.inbound.is_attached(epoch) {
             return;
         }
-        // A node that settles by number learns from the first report that this is a worker, and requests a place if a
-        // message waits.
+        // A node that settles by number learns from the first report that this is a worker, and requests a slot if a
+        // message is waiting.
         let (wants, is_open) = (lane.work.wants && !by_number, !lane.ended);
         lane.work.settling = if by_number { Settling::ByNumber } else { Settling::InOrder };
         (lane.work.may_report, lane.work.must_repeat) = (by_number, by_number);

@@ -1,4 +1,4 @@
-//! How lanes end, and what becomes of their messages.
+//! How the model's lanes end, and the outcomes of their messages.
 
 use super::{
     super::{

@@ -1,4 +1,4 @@
-//! The types of messages that had another lane before.
+//! Announces the types of rerouted messages.
 
 use std::any::TypeId;
 

@@ -1,4 +1,4 @@
-//! Tells senders and lanes which messages need another receiver, after each change of these.
+//! A lock guard that publishes each change of the requeued messages to senders and lanes.
 
 use std::{
     ops::{Deref, DerefMut},

@@ -1,4 +1,4 @@
-//! The messages that need another receiver, and the memory that they take.
+//! The queue of messages that are waiting to be rerouted, with their memory reservation.
 
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},
