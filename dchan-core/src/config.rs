@@ -160,7 +160,7 @@ impl Default for Limits {
 }
 
 /// The upper bound for every interval and timeout: one year. Much longer durations would overflow an `Instant`.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The error returned for an invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -234,8 +234,8 @@ impl Times {
                 let expected = format!("at least {above:?}");
                 return Err(ConfigError::new(field, format!("{found:?}"), expected));
             }
-            if found > LONGEST {
-                let expected = format!("at most {LONGEST:?}");
+            if found > MAX_DURATION {
+                let expected = format!("at most {MAX_DURATION:?}");
                 return Err(ConfigError::new(field, format!("{found:?}"), expected));
             }
         }

@@ -103,9 +103,9 @@ impl JobOrigin {
 /// A bijective mixing function that spreads each input bit over all 128 output bits. It must never change, because the
 /// sending node and the processing node both compute the id of a job.
 fn mix(number: u128) -> u128 {
-    const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
-    let half = |number: u128| (number ^ (number >> 64)).wrapping_mul(ODD);
-    let mixed = half(half(number ^ ODD));
+    const MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+    let half = |number: u128| (number ^ (number >> 64)).wrapping_mul(MULTIPLIER);
+    let mixed = half(half(number ^ MULTIPLIER));
     mixed ^ (mixed >> 64)
 }
 

@@ -11,10 +11,10 @@ use futures::future::Either;
 use crate::Headers;
 
 /// The key of the header that carries the trace context.
-const KEY: &str = "traceparent";
+const TRACEPARENT_KEY: &str = "traceparent";
 /// The maximum length of a `traceparent` header, several times what W3C defines today. Calls from peers may carry
 /// longer values.
-const MAX: usize = 256;
+const MAX_TRACEPARENT_BYTES: usize = 256;
 
 tokio::task_local! {
     /// `None` if an inner scope has cleared the trace context of an outer scope.
@@ -90,17 +90,17 @@ pub(crate) fn add_to(headers: &mut Headers) -> bool {
 
 /// Returns the trace context in `headers`.
 pub(crate) fn of(headers: &Headers) -> Option<&str> {
-    headers.get(KEY)
+    headers.get(TRACEPARENT_KEY)
 }
 
 /// Sets the trace context in `headers`. The value must be [short enough](is_short).
 pub(crate) fn set(headers: &mut Headers, traceparent: &str) {
-    headers.set(KEY, traceparent);
+    headers.set(TRACEPARENT_KEY, traceparent);
 }
 
 /// Returns whether a trace context is short enough for a header.
 pub(crate) fn is_short(traceparent: &str) -> bool {
-    traceparent.len() <= MAX
+    traceparent.len() <= MAX_TRACEPARENT_BYTES
 }
 
 /// Returns the trace context of the current task.

@@ -24,13 +24,13 @@ use crate::{
 };
 
 /// The default timeout of a call.
-const WITHIN: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Represents the absence of a timeout: longer than any call, but short enough to be added to the current time.
-const FOREVER: Duration = Duration::from_secs(1 << 30);
+const NO_TIMEOUT: Duration = Duration::from_secs(1 << 30);
 
 /// The settings of a call, which all of its requests share.
 #[derive(Clone)]
-pub(super) struct Attempt {
+pub(super) struct CallSettings {
     pub(super) deadline: Instant,
     pub(super) within: Duration,
     /// Whether the handler has no timeout and keeps running when the call is dropped.
@@ -40,7 +40,7 @@ pub(super) struct Attempt {
     pub(super) is_enough: Option<Arc<AtomicBool>>,
 }
 
-impl Attempt {
+impl CallSettings {
     /// Creates the settings of a call that starts now. `within` is its timeout, by default 10 s. Inside a handler, the
     /// remaining time of the call being answered is both the default and the maximum.
     pub(super) fn new(
@@ -49,8 +49,9 @@ impl Attempt {
         trace: Option<String>,
     ) -> Self {
         let context = CallContext::current();
-        let left = context.as_ref().and_then(CallContext::remaining).unwrap_or(FOREVER);
-        let within = within.unwrap_or(if left < FOREVER { left } else { WITHIN }).min(left);
+        let left = context.as_ref().and_then(CallContext::remaining).unwrap_or(NO_TIMEOUT);
+        let within =
+            within.unwrap_or(if left < NO_TIMEOUT { left } else { DEFAULT_TIMEOUT }).min(left);
         let trace = trace.or_else(trace_context::current);
         let deadline = Instant::now() + within;
         Self { deadline, within, to_completion, trace, is_enough: None }
@@ -75,7 +76,7 @@ impl Attempt {
 
     /// Creates the request to send. It carries the remaining time, unless the call runs to completion, in which case
     /// the handler has no timeout.
-    pub(super) fn request<Req>(&self, call: &Asked<'_>, body: Req) -> Request<Req> {
+    pub(super) fn request<Req>(&self, call: &OpenRequest<'_>, body: Req) -> Request<Req> {
         Request {
             caller: call.calls.peers.shared.me.boot,
             id: call.waiting.id,
@@ -87,10 +88,10 @@ impl Attempt {
 }
 
 /// One request to one server. Dropping it before it is answered cancels the request.
-pub(super) struct Asked<'a> {
+pub(super) struct OpenRequest<'a> {
     calls: &'a Arc<Calls>,
     router: &'a Router,
-    pub(super) attempt: &'a Attempt,
+    pub(super) attempt: &'a CallSettings,
     pub(super) waiting: Waiting,
     pub(super) receipt: Arc<ReceiptCell>,
     /// The request in the lane of the first server that got it. Cleared when the call is answered or that server is
@@ -98,14 +99,14 @@ pub(super) struct Asked<'a> {
     pub(super) open: Option<OpenCall>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> OpenRequest<'a> {
     /// Registers for the answer to a request that the caller sends next. `destination` holds the servers that may get
     /// the request if the first server hands it back. `rejects` checks whether the type of an answer is incompatible
     /// with the client's.
     pub(super) fn new(
         calls: &'a Arc<Calls>,
         router: &'a Router,
-        attempt: &'a Attempt,
+        attempt: &'a CallSettings,
         destination: Destination,
         rejects: RejectsType,
     ) -> Self {
@@ -130,7 +131,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         self.cancel();
     }

@@ -32,7 +32,7 @@ use crate::{
 
 /// The capacity of the receiver for answers. Answers are taken as soon as they arrive, so this limits the answers in
 /// flight.
-const ANSWERS: Volume = Volume { messages: 64 * 1024, bytes: 4 << 20 };
+const ANSWER_CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 4 << 20 };
 
 /// The calls of a node.
 pub(crate) struct Calls {
@@ -104,8 +104,14 @@ impl Calls {
         let Some((name, id)) = answers_of(shared.me.boot) else { return };
         // Other threads must wait here, because an answer can arrive as soon as they have sent a request.
         self.listening.call_once(|| {
-            let inbox =
-                Inbox::new(id, name, ANSWERS, shared.config.limits.message, false, Arc::default());
+            let inbox = Inbox::new(
+                id,
+                name,
+                ANSWER_CAPACITY,
+                shared.config.limits.message,
+                false,
+                Arc::default(),
+            );
             shared.inboxes.lock().insert(id, inbox.clone());
             AnswerReceiver::start(&inbox, self);
             let (waiting, timers) = (self.waiting.clone(), shared.timers.clone());

@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{
     Answers, CallError, Calls, PendingCall, Request,
-    attempt::{Asked, Attempt},
+    attempt::{CallSettings, OpenRequest},
     pending::Options,
     retries::RetryBudget,
     waiting::rejects,
@@ -143,7 +143,7 @@ where
     ) -> Result<Resp, CallError> {
         let retries = options.retries();
         let Options { within, to_completion, trace, copy, hedge_after, .. } = options;
-        let mut attempt = Attempt::new(within, to_completion, trace);
+        let mut attempt = CallSettings::new(within, to_completion, trace);
         let span = attempt.begin_span(self.sender.name());
         let answer = match copy {
             None => self.ask(request, &attempt, Destination::Any, &Mutex::default()).await,
@@ -164,7 +164,7 @@ where
         &self,
         mut request: Req,
         copy: fn(&Req) -> Req,
-        attempt: Attempt,
+        attempt: CallSettings,
         retries: u32,
         hedge_after: Option<Duration>,
     ) -> Result<Resp, CallError> {
@@ -193,7 +193,7 @@ where
     async fn ask_hedged(
         &self,
         [first, second]: [Req; 2],
-        attempt: &Attempt,
+        attempt: &CallSettings,
         after: Duration,
     ) -> Result<Resp, CallError> {
         let (asked, asked_second) = (Mutex::default(), Mutex::default());
@@ -229,7 +229,7 @@ where
     async fn ask_only(
         &self,
         request: Req,
-        mut attempt: Attempt,
+        mut attempt: CallSettings,
         server: Target,
     ) -> Result<Resp, CallError> {
         let (destination, asked) = (Destination::Only(server.receiver), Mutex::default());
@@ -251,13 +251,13 @@ where
     async fn ask(
         &self,
         request: Req,
-        attempt: &Attempt,
+        attempt: &CallSettings,
         destination: Destination,
         asked: &Mutex<Option<Target>>,
     ) -> Result<Resp, CallError> {
         let router = self.sender.router();
         let mut call =
-            Asked::new(&self.calls, router, attempt, destination.clone(), rejects::<Resp>);
+            OpenRequest::new(&self.calls, router, attempt, destination.clone(), rejects::<Resp>);
         let open = self.send(request, &call, destination).await?;
         *asked.lock() = Some(open.target);
         call.receipt.on_sent(open.target);
@@ -284,7 +284,7 @@ where
     fn send(
         &self,
         request: Req,
-        call: &Asked<'_>,
+        call: &OpenRequest<'_>,
         destination: Destination,
     ) -> impl Future<Output = Result<OpenCall, CallError>> {
         let request = call.attempt.request(call, request);
@@ -325,7 +325,7 @@ where
     async fn wait_for_room(
         &self,
         message: &mut Outgoing<Request<Req>>,
-        attempt: &Attempt,
+        attempt: &CallSettings,
         destination: &Destination,
     ) -> Result<Result<OpenCall, Unassigned>, CallError> {
         let router = self.sender.router();

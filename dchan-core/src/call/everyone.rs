@@ -11,10 +11,11 @@ use std::{
 
 use futures::{Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 
-use super::{CallError, QuorumError, attempt::Attempt};
+use super::{CallError, QuorumError, attempt::CallSettings};
 use crate::{NodeId, lane::Target};
 
-type Ask<Resp> = dyn Fn(Target, Attempt) -> BoxFuture<'static, Result<Resp, CallError>> + Send;
+type CallServer<Resp> =
+    dyn Fn(Target, CallSettings) -> BoxFuture<'static, Result<Resp, CallError>> + Send;
 
 /// The answers of all servers to one request, returned by [`Client::call_all`](crate::Client::call_all).
 ///
@@ -26,7 +27,7 @@ type Ask<Resp> = dyn Fn(Target, Attempt) -> BoxFuture<'static, Result<Resp, Call
 #[must_use = "servers are asked when this is awaited"]
 pub struct Answers<Resp> {
     /// `None` once the calls have been created.
-    ask: Option<Box<Ask<Resp>>>,
+    ask: Option<Box<CallServer<Resp>>>,
     targets: Vec<Target>,
     asked: FuturesUnordered<BoxFuture<'static, (NodeId, Result<Resp, CallError>)>>,
     within: Option<Duration>,
@@ -44,7 +45,9 @@ impl<Resp> fmt::Debug for Answers<Resp> {
 impl<Resp: Send + 'static> Answers<Resp> {
     pub(super) fn new(
         targets: Vec<Target>,
-        ask: impl Fn(Target, Attempt) -> BoxFuture<'static, Result<Resp, CallError>> + Send + 'static,
+        ask: impl Fn(Target, CallSettings) -> BoxFuture<'static, Result<Resp, CallError>>
+        + Send
+        + 'static,
     ) -> Self {
         Self {
             ask: Some(Box::new(ask)),
@@ -153,7 +156,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
     /// Creates the calls to all servers, unless they already exist. They are sent when `asked` is polled.
     fn start(&mut self) {
         let Some(ask) = self.ask.take() else { return };
-        let mut attempt = Attempt::new(self.within, false, None);
+        let mut attempt = CallSettings::new(self.within, false, None);
         attempt.is_enough = Some(self.is_enough.clone());
         for target in &self.targets {
             let (node, answer) = (target.node, ask(*target, attempt.clone()));

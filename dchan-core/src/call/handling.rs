@@ -17,28 +17,28 @@ use super::{Calls, envelope::Status, running::CallKey};
 use crate::{Boot, metrics::CallTimes};
 
 /// A handler that runs for longer than this before its first await is CPU-bound, and should not delay other calls.
-const SHORT: Duration = Duration::from_micros(20);
+const MAX_INLINE_TIME: Duration = Duration::from_micros(20);
 /// The number of consecutive slow handlers after which handlers are spawned. One is not enough, because the operating
 /// system may have preempted it.
-const IN_A_ROW: u32 = 2;
+const SLOW_HANDLERS_BEFORE_SPAWN: u32 = 2;
 /// Handlers are spawned for this multiple of the last slow handler's duration, so that slow handlers delay other calls
 /// for only a hundredth of the time.
-const APART: u32 = 100;
+const SPAWN_PERIOD_FACTOR: u32 = 100;
 
 /// Decides whether a server polls its handlers inline, in the task that receives requests, or spawns a task for each.
 ///
 /// Most handlers complete immediately or wait for something, and spawning a task would cost more than they do.
 /// CPU-bound handlers need their own tasks to run in parallel.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct SpawnPolicy {
     began: Instant,
-    /// The number of consecutive handlers that took longer than [`SHORT`].
+    /// The number of consecutive handlers that took longer than [`MAX_INLINE_TIME`].
     long: AtomicU32,
     /// The time until which handlers are spawned, in microseconds since `began`.
     apart_until: AtomicU64,
 }
 
-impl Pace {
+impl SpawnPolicy {
     pub(super) fn new() -> Self {
         Self { began: Instant::now(), long: AtomicU32::new(0), apart_until: AtomicU64::new(0) }
     }
@@ -52,13 +52,13 @@ impl Pace {
     /// Records how long a handler ran before its first await. After several consecutive slow handlers, handlers are
     /// spawned for a while.
     fn record(&self, took: Duration) {
-        if took <= SHORT {
+        if took <= MAX_INLINE_TIME {
             // Read first: a store would take the cache line from the other threads.
             if self.long.load(Ordering::Relaxed) > 0 {
                 self.long.store(0, Ordering::Relaxed);
             }
-        } else if self.long.fetch_add(1, Ordering::Relaxed) + 1 >= IN_A_ROW {
-            let until = (self.began.elapsed() + took * APART).as_micros();
+        } else if self.long.fetch_add(1, Ordering::Relaxed) + 1 >= SLOW_HANDLERS_BEFORE_SPAWN {
+            let until = (self.began.elapsed() + took * SPAWN_PERIOD_FACTOR).as_micros();
             self.apart_until.store(until.try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
         }
     }
@@ -73,7 +73,7 @@ pub(super) struct Handling {
     pub(super) began: Instant,
     pub(super) deadline: Option<Instant>,
     /// `None` if the handler was spawned from the start.
-    pub(super) pace: Option<Arc<Pace>>,
+    pub(super) pace: Option<Arc<SpawnPolicy>>,
     pub(super) times: Arc<CallTimes>,
 }
 
@@ -141,18 +141,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn handlers_that_compute_run_apart_for_a_while() {
-        let pace = Pace::new();
+        let pace = SpawnPolicy::new();
         let runs_apart = || pace.runs_apart(Instant::now());
         let long = Duration::from_millis(1);
         for _ in 0..5 {
             pace.record(long);
             assert!(!runs_apart(), "it may have been interrupted");
-            pace.record(SHORT);
+            pace.record(MAX_INLINE_TIME);
         }
         pace.record(long);
         pace.record(long);
         assert!(runs_apart());
-        tokio::time::advance(long * (APART - 1)).await;
+        tokio::time::advance(long * (SPAWN_PERIOD_FACTOR - 1)).await;
         assert!(runs_apart());
         tokio::time::advance(long * 2).await;
         assert!(!runs_apart());

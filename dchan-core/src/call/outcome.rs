@@ -4,7 +4,7 @@ use std::future::poll_fn;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{CallError, attempt::Asked, client::Service, envelope::Status, waiting::End};
+use super::{CallError, attempt::OpenRequest, client::Service, envelope::Status, waiting::End};
 use crate::{
     lane::{Outcome, ReceiptCell, Target},
     timers::in_runtime,
@@ -16,7 +16,7 @@ where
     Resp: DeserializeOwned + Send + 'static,
 {
     /// Waits for the answer to a request that a server has accepted.
-    pub(super) async fn answer_to(&self, call: &mut Asked<'_>) -> Result<Resp, CallError> {
+    pub(super) async fn answer_to(&self, call: &mut OpenRequest<'_>) -> Result<Resp, CallError> {
         let end = tokio::select! {
             biased;
             end = &mut call.waiting.end => end,

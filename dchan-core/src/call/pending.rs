@@ -39,7 +39,7 @@ struct NewCall<Req, Resp> {
 }
 
 /// The default maximum number of retries of an idempotent call.
-const RETRIES: u32 = 2;
+const DEFAULT_RETRIES: u32 = 2;
 
 /// The options that the caller has set for a call.
 #[derive(Clone)]
@@ -50,7 +50,7 @@ pub(super) struct Options<Req> {
     pub(super) trace: Option<String>,
     /// Copies the request. `None` if the handler must not run more than once.
     pub(super) copy: Option<fn(&Req) -> Req>,
-    /// The maximum number of retries. `None` means [`RETRIES`].
+    /// The maximum number of retries. `None` means [`DEFAULT_RETRIES`].
     pub(super) retries: Option<u32>,
     pub(super) hedge_after: Option<Duration>,
 }
@@ -58,7 +58,7 @@ pub(super) struct Options<Req> {
 impl<Req> Options<Req> {
     /// Returns the maximum number of retries.
     pub(super) fn retries(&self) -> u32 {
-        self.retries.unwrap_or(if self.copy.is_some() { RETRIES } else { 0 })
+        self.retries.unwrap_or(if self.copy.is_some() { DEFAULT_RETRIES } else { 0 })
     }
 }
 

@@ -3,18 +3,18 @@
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-/// The budget allows one retry per this many calls, plus [`EACH_SECOND`] retries per second.
-const CALLS_FOR_ONE: u32 = 5;
-const EACH_SECOND: u32 = 10;
+/// The budget allows one retry per this many calls, plus [`FREE_RETRIES_PER_SECOND`] retries per second.
+const CALLS_PER_RETRY: u32 = 5;
+const FREE_RETRIES_PER_SECOND: u32 = 10;
 /// The maximum number of calls that can be saved up for later retries.
-const SAVED: u32 = 100 * CALLS_FOR_ONE;
+const MAX_SAVED_CALLS: u32 = 100 * CALLS_PER_RETRY;
 
 /// Limits how often the calls of one client are retried.
 #[derive(Debug)]
-pub(super) struct RetryBudget(Mutex<Spending>);
+pub(super) struct RetryBudget(Mutex<BudgetState>);
 
 #[derive(Debug)]
-struct Spending {
+struct BudgetState {
     /// The number of calls that have not been spent on a retry yet.
     calls: u32,
     second: Instant,
@@ -24,27 +24,27 @@ struct Spending {
 
 impl RetryBudget {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(Spending { calls: 0, second: Instant::now(), free: 0 }))
+        Self(Mutex::new(BudgetState { calls: 0, second: Instant::now(), free: 0 }))
     }
 
     /// Counts an idempotent call.
     pub(super) fn on_call(&self) {
         let mut spending = self.0.lock();
-        spending.calls = (spending.calls + 1).min(SAVED);
+        spending.calls = (spending.calls + 1).min(MAX_SAVED_CALLS);
     }
 
     /// Charges one retry to the budget. Returns `false` if the budget is exhausted.
     pub(super) fn spend(&self) -> bool {
         let mut spending = self.0.lock();
-        if spending.calls >= CALLS_FOR_ONE {
-            spending.calls -= CALLS_FOR_ONE;
+        if spending.calls >= CALLS_PER_RETRY {
+            spending.calls -= CALLS_PER_RETRY;
             return true;
         }
         if spending.second.elapsed() >= Duration::from_secs(1) {
             (spending.second, spending.free) = (Instant::now(), 0);
         }
         spending.free += 1;
-        spending.free <= EACH_SECOND
+        spending.free <= FREE_RETRIES_PER_SECOND
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{Boot, NodeId, peers::Peers};
 pub(super) type CallKey = (NodeId, u64);
 
 /// The maximum number of remembered cancellations that arrived without their request.
-const EARLY: usize = 1024;
+const MAX_EARLY_CANCELLATIONS: usize = 1024;
 
 /// The handlers of a node that did not complete at their first poll.
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl Running {
     }
 
     /// Returns whether the call was cancelled before its request arrived, and forgets that cancellation. Only the last
-    /// [`EARLY`] cancellations are remembered.
+    /// [`MAX_EARLY_CANCELLATIONS`] cancellations are remembered.
     pub(super) fn was_cancelled(&self, call: CallKey) -> bool {
         self.has_early.load(Ordering::Relaxed) && self.state.lock().early.remove(&call)
     }
@@ -88,7 +88,7 @@ impl Running {
             let _ended = handler.cancel.send(());
             return;
         }
-        if state.early_order.len() >= EARLY
+        if state.early_order.len() >= MAX_EARLY_CANCELLATIONS
             && let Some(oldest) = state.early_order.pop_front()
         {
             state.early.remove(&oldest);
@@ -153,7 +153,7 @@ mod tests {
         assert!(!running.was_cancelled(call(2)), "remembered once");
         running.cancel(call(3));
         assert!(running.was_cancelled(call(3)));
-        for id in 0..=EARLY as u64 {
+        for id in 0..=MAX_EARLY_CANCELLATIONS as u64 {
             running.cancel(call(10 + id));
         }
         assert!(!running.was_cancelled(call(10)), "the oldest are forgotten");

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     CallContext, Calls, Request,
     envelope::Response,
-    handling::{Handling, Pace},
+    handling::{Handling, SpawnPolicy},
 };
 use crate::{
     ReceiverId,
@@ -102,7 +102,7 @@ where
     /// handled.
     async fn serve(self, closing: CancellationToken, times: Arc<CallTimes>) {
         let Self { mut worker, handler, calls } = self;
-        let (server, pace) = (worker.id(), Arc::new(Pace::new()));
+        let (server, pace) = (worker.id(), Arc::new(SpawnPolicy::new()));
         let dispatcher = Dispatcher { server, handler, calls, pace, times };
         let mut is_open = true;
         loop {
@@ -128,7 +128,7 @@ struct Dispatcher<F> {
     server: ReceiverId,
     handler: F,
     calls: Arc<Calls>,
-    pace: Arc<Pace>,
+    pace: Arc<SpawnPolicy>,
     times: Arc<CallTimes>,
 }
 

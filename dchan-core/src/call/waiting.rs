@@ -18,9 +18,9 @@ use crate::{Timers, inbox::AnnouncedType};
 
 /// The deadlines of ended calls are purged once the heap has more entries than this, and more than twice as many as
 /// there are waiting calls.
-const ENDED: usize = 1024;
+const PURGE_THRESHOLD: usize = 1024;
 /// The maximum number of calls that are timed out while the table is locked once.
-const AT_ONCE: usize = 1024;
+const MAX_TIMEOUTS_PER_LOCK: usize = 1024;
 
 /// The calls that wait for an answer.
 ///
@@ -156,7 +156,7 @@ impl WaitingCalls {
             table.next_search = table.next_deadline();
             let next = table.next_search;
             drop(table);
-            let is_done = late.len() < AT_ONCE;
+            let is_done = late.len() < MAX_TIMEOUTS_PER_LOCK;
             for call in late {
                 let _gone = call.end.send(End::Late);
             }
@@ -170,16 +170,16 @@ impl WaitingCalls {
 impl Table {
     fn insert(&mut self, id: u64, deadline: Instant, call: WaitingCall) {
         self.calls.insert(id, call);
-        if self.deadlines.len() > ENDED.max(2 * self.calls.len()) {
+        if self.deadlines.len() > PURGE_THRESHOLD.max(2 * self.calls.len()) {
             self.deadlines.retain(|Reverse((_, id))| self.calls.contains_key(id));
         }
         self.deadlines.push(Reverse((deadline, id)));
     }
 
-    /// Removes up to [`AT_ONCE`] calls whose deadline has passed at `now`.
+    /// Removes up to [`MAX_TIMEOUTS_PER_LOCK`] calls whose deadline has passed at `now`.
     fn take_late(&mut self, now: Instant) -> Vec<WaitingCall> {
         let mut late = Vec::new();
-        while late.len() < AT_ONCE
+        while late.len() < MAX_TIMEOUTS_PER_LOCK
             && let Some(next) = self.deadlines.peek_mut()
             && next.0.0 <= now
         {
@@ -272,7 +272,7 @@ mod tests {
         for id in 1..100_000 {
             drop(calls.add(id, after(10), rejects::<()>));
         }
-        assert!(calls.table.lock().deadlines.len() <= ENDED + 1);
+        assert!(calls.table.lock().deadlines.len() <= PURGE_THRESHOLD + 1);
         assert_eq!(calls.search(began), Some(after(5)));
         assert_eq!(calls.search(after(5)), None);
     }

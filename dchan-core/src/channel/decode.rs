@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The maximum allocation, in bytes, of a queue of values that is kept for reuse.
-const SPARE: usize = 16 * 1024;
+const MAX_SPARE_QUEUE_BYTES: usize = 16 * 1024;
 
 /// The batch that a receiver is processing.
 pub(super) struct DecodedBatch<T> {
@@ -239,7 +239,7 @@ impl<T: Send + 'static> DecodedBatch<T> {
     pub(super) fn into_spare(self) -> Option<Box<dyn ErasedQueue>> {
         let Items::Values(queue, _) = self.items else { return None };
         let room = Values::<T>::of(&*queue)?.0.capacity() * size_of::<LocalItem<T>>();
-        (room <= SPARE).then_some(queue)
+        (room <= MAX_SPARE_QUEUE_BYTES).then_some(queue)
     }
 
     /// Returns the messages that were not removed, so that they can go back to their sender. Their number and size are
@@ -284,7 +284,7 @@ pub(super) struct ReassemblyBuffer(Vec<u8>);
 
 impl ReassemblyBuffer {
     /// The maximum capacity that is kept between messages, in bytes.
-    const KEPT: usize = 2 << 20;
+    const MAX_KEPT_BYTES: usize = 2 << 20;
 
     /// Calls `read` with the pieces of a large message as one slice. Copies them if there are several.
     pub(super) fn join<R>(&mut self, pieces: &[Bytes], read: impl FnOnce(&[u8]) -> R) -> R {
@@ -295,7 +295,7 @@ impl ReassemblyBuffer {
         self.0.reserve_exact(pieces.iter().map(Bytes::len).sum());
         pieces.iter().for_each(|piece| self.0.extend_from_slice(piece));
         let read = read(&self.0);
-        if self.0.capacity() > Self::KEPT {
+        if self.0.capacity() > Self::MAX_KEPT_BYTES {
             self.0 = Vec::new();
         }
         read

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use crate::{MembershipError, Namespace, NamespaceError, NodeId};
 
-const CLOSED: &str = "the node has stopped, or the receiver of a private channel is gone";
+const CLOSED_MESSAGE: &str = "the node has stopped, or the receiver of a private channel is gone";
 
 /// The error returned by [`Sender::send`](crate::Sender::send). Contains the message that was not sent.
 #[derive(Clone, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl<T> SendError<T> {
 impl<T> fmt::Display for SendError<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Closed(_) => f.write_str(CLOSED),
+            Self::Closed(_) => f.write_str(CLOSED_MESSAGE),
             Self::TooLarge { size, limit, .. } => {
                 write!(f, "the message has {size} bytes: expected at most {limit}")
             }
@@ -179,7 +179,7 @@ impl<T> std::error::Error for SendTimeoutError<T> {}
 #[non_exhaustive]
 pub enum PermitError {
     /// The node has stopped, or the receiver of a private channel is gone.
-    #[error("{CLOSED}")]
+    #[error("{CLOSED_MESSAGE}")]
     Closed,
     /// The permit was requested from within the `Serialize` implementation of a message.
     #[error("a permit cannot be reserved while a message is encoded")]

@@ -73,14 +73,14 @@ fn again_with<R>(host: &Arc<dyn HostNode>, decode: impl FnOnce() -> R) -> Option
         return None;
     }
     let before = HOST.replace(Some(host.clone()));
-    let _restored = Restored(before);
+    let _restored = HostGuard(before);
     Some(decode())
 }
 
 /// Restores the earlier `HOST` when it is dropped, also if a user's `Deserialize` panics.
-struct Restored(Option<Arc<dyn HostNode>>);
+struct HostGuard(Option<Arc<dyn HostNode>>);
 
-impl Drop for Restored {
+impl Drop for HostGuard {
     fn drop(&mut self) {
         HOST.replace(self.0.take());
     }

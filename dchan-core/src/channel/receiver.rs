@@ -16,7 +16,7 @@ use futures::Stream;
 use serde::de::DeserializeOwned;
 use tracing::Span;
 
-use self::{copies::Copies, options::Options};
+use self::{copies::BroadcastTracker, options::Options};
 use super::{
     HostNode, RecvError, TryRecvError,
     decode::{DecodedBatch, Item, ReassemblyBuffer, block_on},
@@ -66,7 +66,7 @@ pub struct Receiver<T: Send + 'static> {
     reassembly: ReassemblyBuffer,
     options: Option<Box<Options>>,
     /// `None` until the first broadcast.
-    copies: Option<Box<Copies>>,
+    copies: Option<Box<BroadcastTracker>>,
 }
 
 /// The options with which a receiver is opened.

@@ -22,8 +22,9 @@ use crate::{
 
 /// The sending half of a channel.
 ///
-/// Each message goes to one receiver that has free buffer capacity. The sender load-balances round-robin, starting with
-/// a random receiver. Messages from one sender to one receiver arrive in order.
+/// Each message goes to one receiver that has free buffer capacity. By [default](crate::OpenSender::pick), the sender
+/// load-balances round-robin, starting with a random receiver. Messages from one sender to one receiver arrive in
+/// order.
 ///
 /// Cloning a sender is cheap. All senders of a channel on one node share the capacity that the receivers grant to that
 /// node. Dropping a sender loses no messages: the node continues to deliver the messages that it has accepted.
@@ -207,8 +208,8 @@ impl<T> Sender<T> {
     /// Waits until all messages that this node has accepted for this channel so far are settled.
     ///
     /// The node asks the receivers to acknowledge each message as soon as it is taken, so the flush completes one round
-    /// trip after the last message is taken. Receivers always acknowledge messages with a [receipt](Self::send_tracked)
-    /// that promptly. The flush does not wait for broadcasts to receivers that were opened with
+    /// trip after the last message is taken. Messages with a [receipt](Self::send_tracked) are acknowledged immediately
+    /// even without a flush. The flush does not wait for broadcasts to receivers that were opened with
     /// [`may_miss`](crate::OpenReceiver::may_miss).
     ///
     /// # Errors

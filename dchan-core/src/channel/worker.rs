@@ -53,13 +53,14 @@ pub(super) struct WorkerShared {
 
 /// A worker with more slots than this is assumed to run short jobs, and removes them from the inbox in batches, because
 /// locking the inbox costs as much as one such job.
-const SHORT: usize = 64;
+const BATCHING_THRESHOLD: usize = 64;
 
 impl<T: Send + 'static> Worker<T> {
     /// Creates a worker for the jobs in `inbox`. The caller must have [limited](crate::inbox::Core::work) the inbox to
     /// `places` jobs, and registers the worker in the membership view afterwards.
     pub(crate) fn new(inbox: Arc<Inbox>, node: Arc<dyn HostNode>, places: u64) -> Self {
-        let most_ready = if places > SHORT as u64 { SHORT / 2 } else { 1 };
+        let most_ready =
+            if places > BATCHING_THRESHOLD as u64 { BATCHING_THRESHOLD / 2 } else { 1 };
         Self {
             shared: Arc::new(WorkerShared { inbox, node }),
             ready: VecDeque::new(),

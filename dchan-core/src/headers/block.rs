@@ -7,7 +7,7 @@ use super::{Entries, Headers, put_length, take_part};
 
 /// The maximum size of the entries that a peer may send. It exceeds [`Headers::MAX`], because later versions may add
 /// entries.
-const MOST: usize = 2 * Headers::MAX;
+const MAX_BLOCK_BYTES: usize = 2 * Headers::MAX;
 
 /// The encoded entries that precede a message from a peer.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ impl<'a> HeaderBlock<'a> {
         let (block, value) = Self::split_checked(message)?;
         let mut entries = Entries(block.0);
         entries.by_ref().for_each(drop);
-        (block.0.len() <= MOST && entries.0.is_empty()).then_some((block, value))
+        (block.0.len() <= MAX_BLOCK_BYTES && entries.0.is_empty()).then_some((block, value))
     }
 
     /// Like [`split`](Self::split), for a message that was validated when it arrived.
@@ -98,7 +98,7 @@ mod tests {
         for damaged in [&ends_within_entry[..], &not_text, &longer_than_memory] {
             assert!(HeaderBlock::split(damaged).is_none(), "{damaged:?}");
         }
-        let too_large = headers(&[("k", &"x".repeat(MOST))]);
+        let too_large = headers(&[("k", &"x".repeat(MAX_BLOCK_BYTES))]);
         assert!(HeaderBlock::split(&block(&too_large, &Headers::default())).is_none());
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 
 /// Tracks which broadcasts a receiver has received.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct BroadcastTracker {
     /// The stream of each lane. Beyond [`MOST_STREAMS`] entries, the oldest lanes are forgotten.
     lanes: BTreeMap<SlotId, Stream>,
     /// The number of the next broadcast of each stream.
@@ -25,7 +25,7 @@ pub(super) struct Copies {
     missed: u64,
 }
 
-impl Copies {
+impl BroadcastTracker {
     /// Counts a copy that follows the last one of its lane.
     fn on_next(&mut self, lane: SlotId) {
         if let Some(next) = self.lanes.get(&lane).and_then(|stream| self.next.get_mut(stream)) {
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_within_a_lane_and_between_lanes_is_counted() {
-        let mut copies = Copies::default();
+        let mut copies = BroadcastTracker::default();
         assert!(copies.on_marked(1, NodeId(1), mark(7, 100)));
         (0..4).for_each(|_| copies.on_next(1));
         assert_eq!(copies.missed, 0);
@@ -154,7 +154,7 @@ mod tests {
     fn a_kept_broadcast_is_left_out_if_the_receiver_has_had_it_or_a_newer_one() {
         let late =
             |stream, number, time| CopyMark { stream, number, time: Some(time), is_late: true };
-        let mut copies = Copies::default();
+        let mut copies = BroadcastTracker::default();
         assert!(copies.on_marked(1, NodeId(1), late(7, 5, 50)));
         assert!(!copies.on_marked(2, NodeId(1), late(7, 5, 50)));
         assert!(!copies.on_marked(3, NodeId(1), late(8, 9, 40)));
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn peers_cannot_make_it_grow_without_bound() {
-        let mut copies = Copies::default();
+        let mut copies = BroadcastTracker::default();
         for stream in 0..3 * MOST_STREAMS as u64 {
             copies.on_marked(stream / 2, NodeId(1), mark(stream, u64::MAX));
             copies.on_marked(stream / 2, NodeId(1), mark(stream, 0));

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// If a batch from a sender in this process has fewer messages than this, the receiver is outpacing the sender.
-const FEW: u64 = 32;
+const SMALL_BATCH_LEN: u64 = 32;
 
 impl<T: Send + 'static> Receiver<T> {
     /// Settles the messages that `recv` has returned, hands all other messages back to their senders, and closes the
@@ -155,7 +155,7 @@ impl<T: Send + 'static> Receiver<T> {
             self.begin(batch);
         }
         // A single message does not indicate that more will follow soon.
-        self.caught_up = local && had + has > 1 && has < FEW;
+        self.caught_up = local && had + has > 1 && has < SMALL_BATCH_LEN;
     }
 
     /// Makes `batch` the current one, whose messages the application gets next.
