@@ -4,9 +4,10 @@ use std::fmt;
 
 macro_rules! breaches {
     ($($(#[$doc:meta])* $kind:ident => $name:literal,)*) => {
-        /// How a peer violated the protocol, or why a connection was refused.
+        /// A kind of protocol violation by a peer, or a reason for refusing a connection.
         ///
-        /// [`Metrics::breaches`](crate::Metrics::breaches) counts them, and `docs/security.md` lists what counts as one.
+        /// [`Metrics::breaches`](crate::Metrics::breaches) counts these events, and `docs/security.md` lists their
+        /// causes.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum Breach {
@@ -14,10 +15,10 @@ macro_rules! breaches {
         }
 
         impl Breach {
-            /// All kinds.
+            /// All variants of this enum.
             pub const ALL: &'static [Breach] = &[$(Breach::$kind,)*];
 
-            /// The label for metrics and logs.
+            /// Returns the name that metrics and logs use for this kind.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Breach::$kind => $name,)*
@@ -32,57 +33,57 @@ breaches! {
     Malformed => "malformed",
     /// A connection did not complete its handshake in time.
     Late => "late",
-    /// A connection was closed because too many were in their handshake.
+    /// A connection was closed because too many handshakes were in progress.
     Crowded => "crowded",
-    /// A connection ended during its handshake, as those of port scanners do.
+    /// A connection closed during its handshake, which is typical of port scanners.
     Unfinished => "unfinished",
     /// The first frame was not a handshake.
     Handshake => "handshake",
-    /// The peer has another protocol version.
+    /// The peer uses a different protocol version.
     Version => "version",
-    /// The peer belongs to another cluster, by name or id.
+    /// The peer belongs to a cluster with a different name or id.
     Cluster => "cluster",
-    /// The peer uses another transport.
+    /// The peer uses a different transport.
     Transport => "transport",
     /// The peer's certificate is not valid for the host that it advertises.
     Name => "name",
-    /// A node dialled itself: an address in its configuration leads back to it.
+    /// The node connected to itself, because an address in its configuration leads back to it.
     Oneself => "oneself",
-    /// An older incarnation of a node that is connected.
+    /// The peer is an older incarnation of a node that is already connected.
     Outdated => "outdated",
-    /// A second process with the id of a node that is connected.
+    /// The peer is a second process with the id of a node that is already connected.
     Duplicate => "duplicate",
-    /// A node that is not in the membership view, while too many such nodes are connected.
+    /// The peer is not in the membership view, and too many such peers are already connected.
     Stranger => "stranger",
     /// A frame cannot be decoded.
     Undecodable => "undecodable",
     /// A frame or a control message refers to a lane that does not exist.
     UnknownLane => "unknown_lane",
-    /// A peer opened more lanes than it may.
+    /// A peer exceeded the limit on open lanes.
     TooManyLanes => "too_many_lanes",
     /// A frame or a message is out of order.
     Order => "order",
-    /// A peer sent more than it had credit for, or announced impossible credit.
+    /// A peer exceeded its flow-control credit, or announced an impossible amount of credit.
     Credit => "credit",
-    /// A peer confirmed messages or bytes that were never sent.
+    /// A peer acknowledged messages or bytes that were never sent.
     Future => "future",
-    /// A part of a large message or request does not fit the parts before it.
+    /// A fragment of a large message or request is inconsistent with the preceding fragments.
     Part => "part",
     /// A message or a request exceeds the size limit.
     TooLarge => "too_large",
-    /// A sending node does not confirm that messages could not be decoded.
+    /// A sending node did not acknowledge the reports that its messages could not be decoded.
     Unconfirmed => "unconfirmed",
-    /// A message at the wrong time, such as data after the end of a lane or a second handshake.
+    /// A message arrived at the wrong time, such as data after the end of a lane, or a second handshake.
     Untimely => "untimely",
-    /// A peer did not return credit that was reclaimed, while other lanes wait for it.
+    /// A peer did not return reclaimed credit while other lanes were waiting for it.
     Unanswered => "unanswered",
-    /// A peer does not read the answers to its requests.
+    /// A peer does not read the replies to its requests.
     Unread => "unread",
 }
 
 impl Breach {
-    /// Whether this is a violation within an established connection. No fault of the network or of a process makes a
-    /// correct peer commit one.
+    /// Returns whether this is a violation on an established connection. A correct peer never causes one, regardless of
+    /// network or process faults.
     pub(crate) fn is_violation(self) -> bool {
         self >= Self::Undecodable
     }

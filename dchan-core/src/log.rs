@@ -1,4 +1,4 @@
-//! Limits log lines that peers can cause, and formats errors for them.
+//! Rate limiting for log lines that peers can trigger, and error formatting for those lines.
 
 use std::{
     collections::BTreeMap,
@@ -10,8 +10,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Limits the log lines that peers, unknown hosts and unstable connections can cause: a number of lines of each kind in
-/// an interval. Suppressed lines are counted, and the next line of that kind says how many there were.
+/// A rate limiter for log lines that peers, unknown hosts or unstable connections can trigger.
+///
+/// It allows a fixed number of lines of each kind per interval. Suppressed lines are counted, and the next permitted
+/// line of that kind reports the count.
 ///
 /// ```
 /// # let (peer, error) = ("10.0.0.1:9", "noise");
@@ -21,7 +23,7 @@ use tokio::time::Instant;
 /// }
 /// ```
 ///
-/// Kinds are constants in the code and never come from a peer, so there are few.
+/// Kinds are constants in the code and never come from a peer, so their number is bounded.
 #[derive(Debug)]
 pub struct LogLimit {
     lines: u32,
@@ -29,7 +31,7 @@ pub struct LogLimit {
     kinds: Mutex<BTreeMap<&'static str, Kind>>,
 }
 
-/// The number of lines that were suppressed before one that may be written.
+/// Permission to write a log line, with the number of lines that were suppressed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
     lines: u64,
@@ -43,19 +45,21 @@ struct Kind {
 }
 
 impl Default for LogLimit {
-    /// 5 lines of each kind per minute.
+    /// Creates a limiter that allows 5 lines of each kind per minute.
     fn default() -> Self {
         Self::new(5, Duration::from_secs(60))
     }
 }
 
 impl LogLimit {
-    /// Allows `lines` lines of each kind per `interval`, which starts with the first of them.
+    /// Creates a limiter that allows `lines` lines of each kind per `interval`. The interval starts with its first
+    /// line.
     pub const fn new(lines: u32, interval: Duration) -> Self {
         Self { lines, interval, kinds: Mutex::new(BTreeMap::new()) }
     }
 
-    /// Returns `Some` if a line of this kind may be written now. Otherwise counts it as suppressed.
+    /// Returns `Some` if a line of this kind may be written now. Otherwise counts the line as suppressed and returns
+    /// `None`.
     pub fn pass(&self, kind: &'static str) -> Option<Held> {
         let now = Instant::now();
         let mut kinds = self.kinds.lock();
@@ -71,8 +75,9 @@ impl LogLimit {
         Some(Held { lines: std::mem::take(&mut kind.held) })
     }
 
-    /// Returns the kinds that had suppressed lines in an interval that is over, and how many, and resets those counts.
-    /// So the end of a flood is logged even if no line follows.
+    /// Returns and resets the counts of suppressed lines for each kind whose interval has ended.
+    ///
+    /// Call this periodically to log the end of a flood even if no further line follows.
     pub fn overdue(&self) -> Vec<(&'static str, u64)> {
         let now = Instant::now();
         let mut kinds = self.kinds.lock();
@@ -91,8 +96,9 @@ impl LogLimit {
 }
 
 impl Held {
-    /// The number of lines of this kind that were suppressed and not reported before. `None` instead of 0, so that the
-    /// field is left out of the log line.
+    /// Returns the number of suppressed lines of this kind that have not been reported yet.
+    ///
+    /// The result is `None` instead of 0, so that the field is omitted from the log line.
     pub fn lines(self) -> Option<u64> {
         (self.lines > 0).then_some(self.lines)
     }

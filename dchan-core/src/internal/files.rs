@@ -1,4 +1,4 @@
-//! Locks directories, and writes files so that they outlive a power failure.
+//! Directory locks, and fsynced file operations that survive a power failure.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -8,30 +8,30 @@ use std::{
 
 use tracing::{debug, warn};
 
-/// The name of the file that the user of a directory has locked.
+/// The name of the lock file in a locked directory.
 pub const LOCK: &str = "lock";
-/// The length of the first line of a lock file, which has the id of the process. All releases read that many bytes.
+/// The length of a lock file's first line, which holds the process id. All releases read exactly this many bytes.
 const HOLDER_LEN: usize = 20;
-/// The most bytes of a note that are read.
+/// The maximum number of bytes that are read from a note.
 const MAX_NOTE_LEN: u64 = 256;
 
 /// Keeps a directory locked until it is dropped.
 #[derive(Debug)]
 pub struct DirLock(File);
 
-/// Why a directory was not locked.
+/// The error returned when a directory cannot be locked.
 #[derive(Debug)]
 pub enum LockError {
-    /// Another process, or another part of this one, has the lock.
+    /// Another process, or another part of this process, holds the lock.
     InUse {
         /// The id of that process, or `unknown`.
         holder: String,
     },
     /// The lock file cannot be opened or locked.
     Io {
-        /// The lock file.
+        /// The path of the lock file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -60,8 +60,8 @@ impl DirLock {
         Ok(Self(file))
     }
 
-    /// The note that an earlier holder has left. Releases up to 0.3 erase it when they lock the directory, so a note proves
-    /// that none of them has used the directory since.
+    /// Returns the note that an earlier lock holder left. Releases up to 0.3 erase the note when they lock the
+    /// directory, so a note proves that none of them has used the directory since.
     pub fn note(&self) -> io::Result<Vec<u8>> {
         let (mut file, mut note) = (&self.0, Vec::new());
         file.seek(SeekFrom::Start(HOLDER_LEN as u64))?;
@@ -69,7 +69,7 @@ impl DirLock {
         Ok(note)
     }
 
-    /// Leaves a note for later holders. It is not flushed.
+    /// Leaves a note for later lock holders. The note is not fsynced.
     pub fn set_note(&self, note: &[u8]) -> io::Result<()> {
         let mut file = &self.0;
         file.seek(SeekFrom::Start(HOLDER_LEN as u64))?;
@@ -80,21 +80,21 @@ impl DirLock {
 
 impl Drop for DirLock {
     fn drop(&mut self) {
-        // Closing is not enough: a child process that is just being started has a copy of the descriptor.
+        // Closing the file is not enough, because a child process that is being spawned holds a copy of the descriptor.
         if let Err(error) = self.0.unlock() {
             warn!(%error, "a directory may stay locked until this process ends");
         }
     }
 }
 
-/// The id of the process in a lock file, if it can be read.
+/// Returns the process id in a lock file, if it can be read.
 fn holder(file: &File) -> Option<u32> {
     let mut line = String::new();
     file.take(HOLDER_LEN as u64).read_to_string(&mut line).ok()?;
     line.trim().parse().ok()
 }
 
-/// Replaces a small file in one step, and flushes it: a crash leaves the old content or the new one.
+/// Replaces a small file atomically and fsyncs it. After a crash, the file has either the old or the new content.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
@@ -106,7 +106,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_dir(parent(path))
 }
 
-/// Creates a directory and its missing parents, and flushes their names.
+/// Creates a directory and its missing parents, and fsyncs each new directory entry.
 pub fn create_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -118,7 +118,8 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Flushes the names in a directory, on Unix only. Until then a power failure may undo that a file was made, renamed or removed.
+/// Fsyncs a directory, on Unix only. Until then, a power failure can undo the creation, renaming or removal of a file
+/// in it.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     // Not every system can open a directory.
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }

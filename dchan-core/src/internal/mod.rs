@@ -1,3 +1,3 @@
-//! What the crates of dchan share with each other. It is no part of the API, and may change in any release.
+//! Code that the dchan crates share. It is not part of the public API, and can change in any release.
 
 pub mod files;

@@ -7,9 +7,9 @@ use tokio::sync::watch;
 use super::{Change, Context, Membership, MembershipError, NodeEntry, View};
 use crate::{ClusterId, Version};
 
-/// A membership that is kept in memory, for tests and for programs with several nodes in one process.
+/// An in-memory membership, for tests and for programs that run several nodes in one process.
 ///
-/// [`StaticMembership::member`] creates the handle of each node.
+/// Call [`StaticMembership::member`] to create a handle for each node.
 #[derive(Debug)]
 pub struct StaticMembership {
     list: watch::Sender<Arc<View>>,
@@ -22,12 +22,12 @@ impl StaticMembership {
         Arc::new(Self { list: watch::Sender::new(Arc::new(view)) })
     }
 
-    /// Returns the membership for one more node, which joins when it starts.
+    /// Returns the membership handle for one more node, which joins when it starts.
     pub fn member(self: &Arc<Self>) -> Arc<dyn Membership> {
         Arc::new(Member { list: self.clone(), joined: Mutex::new(None) })
     }
 
-    /// Applies changes as if a node had requested them. Returns the version of the view with them.
+    /// Applies changes as if a node had requested them, and returns the resulting version of the view.
     pub fn change(&self, changes: &[Change]) -> Version {
         let mut version = Version::default();
         self.list.send_modify(|view| {

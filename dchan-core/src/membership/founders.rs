@@ -2,57 +2,61 @@ use serde::Serialize;
 
 use crate::{Addr, NodeId};
 
-/// A node that votes for the leader and for changes of the membership view.
+/// A Raft voter: a node that votes in leader elections and on changes to the membership view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Founder {
-    /// Its node id.
+    /// The founder's node id.
     pub id: NodeId,
-    /// Its address.
+    /// The founder's address.
     pub addr: Addr,
-    /// Whether it leads.
+    /// Whether the founder is the current leader.
     pub leads: bool,
-    /// Whether it is in the membership view. If not, it counts as a vote that is missing.
+    /// Whether the founder is in the membership view. A founder that is not in the view counts as a missing vote.
     pub listed: bool,
 }
 
 impl Founder {
-    /// Creates the description of a founder, for memberships.
+    /// Creates the description of a founder. Intended for implementations of a membership.
     pub fn new(id: NodeId, addr: Addr, leads: bool, listed: bool) -> Self {
         Self { id, addr, leads, listed }
     }
 }
 
-/// A change of the founders, for [`Node::change_founders`](crate::Node::change_founders).
+/// A change to the set of founders (Raft voters), for [`Node::change_founders`](crate::Node::change_founders).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FounderChange {
-    /// The address of the node that gets a vote.
+    /// The address of the node that becomes a founder.
     pub added: Option<Addr>,
-    /// The address of the founder that loses its vote.
+    /// The address of the node that stops being a founder.
     pub removed: Option<Addr>,
-    /// Whether the change is made although nodes of the first releases may lose the cluster by it.
+    /// Whether to make the change even if nodes of dchan 0.2 or earlier could lose contact with the cluster as a
+    /// result.
     pub forced: bool,
 }
 
 impl FounderChange {
-    /// Gives a vote to the node at this address. It must be in the cluster already.
+    /// Promotes the node at this address to a founder. The node must already be a member of the cluster.
     pub fn add(addr: Addr) -> Self {
         Self { added: Some(addr), removed: None, forced: false }
     }
 
-    /// Takes the vote of the founder at this address, which may be down. If it runs, it stays in the cluster.
+    /// Removes the vote of the founder at this address.
+    ///
+    /// The founder can be down. If it is running, it stays in the cluster as a non-voting member.
     pub fn remove(addr: Addr) -> Self {
         Self { added: None, removed: Some(addr), forced: false }
     }
 
-    /// Gives the vote of the founder at `old` to the node at `new`, in one step.
+    /// Moves the vote of the founder at `old` to the node at `new`, in a single step.
     pub fn replace(old: Addr, new: Addr) -> Self {
         Self { added: Some(new), removed: Some(old), forced: false }
     }
 
-    /// Makes the change although there are nodes of dchan 0.2 or earlier. These look for the cluster only at the founders
-    /// that they were started with.
+    /// Makes the change even if the cluster contains nodes of dchan 0.2 or earlier.
+    ///
+    /// Those nodes only look for the cluster at the founder addresses that they were started with.
     pub fn force(mut self) -> Self {
         self.forced = true;
         self

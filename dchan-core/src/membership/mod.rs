@@ -22,107 +22,127 @@ pub use view::{NodeEntry, View};
 
 /// Tracks the nodes of a cluster and their receivers in a *membership view*.
 ///
-/// The rules are numbered in `docs/contract.md`. The view is only used to choose where messages go: it never proves
-/// that a node is dead, and messages do not wait for it once a channel is open.
+/// `docs/contract.md` lists the numbered rules that an implementation must follow. The view is only used for routing.
+/// It never proves that a node is dead, and messages on an open channel never wait for it.
 #[async_trait]
 pub trait Membership: Debug + Send + Sync + 'static {
-    /// Joins the cluster. Returns when this node is in the view.
+    /// Joins the cluster, and returns when this node is in the view.
     ///
-    /// Called once. Connections work already, so requests may arrive before this is called.
+    /// The node calls this method once. Connections already work at that point, so requests can arrive before the call.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels joining. After that, and after an error, call [`leave`](Membership::leave), then
-    /// drop the membership.
+    /// Dropping the future cancels the join. After a cancellation or an error, call [`leave`](Membership::leave) and
+    /// then drop the membership.
     async fn start(&self, context: Context) -> Result<(), MembershipError>;
 
-    /// Applies all of the changes or none of them. Returns the version of the view with them, once they are committed
-    /// and [`view`](Membership::view) shows them on this node. A change that was applied before is not an error.
-    /// Changes that wait at the same time should be committed together.
+    /// Applies the changes atomically, and returns the version of the view that contains them.
     ///
-    /// Waits while there is no leader or no quorum. The caller limits the time.
+    /// The method returns once the changes are committed and visible in [`view`](Membership::view) on this node.
+    /// Changes are idempotent: applying one again is not an error. Implementations should batch concurrent calls into
+    /// one commit.
+    ///
+    /// It waits for as long as there is no leader or no quorum. The caller applies the timeout.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the changes may or may not be applied.
     async fn apply(&self, changes: Vec<Change>) -> Result<Version, MembershipError>;
 
-    /// Returns the membership view as this node knows it, now and after each change. Also called before
-    /// [`start`](Membership::start).
+    /// Returns a watch receiver for this node's copy of the membership view.
+    ///
+    /// The node also calls this method before [`start`](Membership::start).
     fn view(&self) -> watch::Receiver<Arc<View>>;
 
-    /// Returns the status of the membership. Called about every two seconds, and whenever an application asks for it.
-    /// Must not block.
+    /// Returns the status of the membership. This method must not block.
+    ///
+    /// The node calls it about every two seconds, and whenever the application asks for the status.
     fn status(&self) -> MembershipStatus {
         MembershipStatus::default()
     }
 
-    /// Returns the nodes that vote for changes of the view. By default, fails.
+    /// Returns the founders, which are the nodes that vote on changes to the view.
+    ///
+    /// # Errors
+    ///
+    /// The default implementation always returns [`MembershipError::NoFounders`].
     async fn founders(&self) -> Result<Vec<Founder>, MembershipError> {
         Err(MembershipError::NoFounders)
     }
 
-    /// Changes who votes, and returns when that is done. By default, fails.
+    /// Changes the set of founders, and returns when the change is complete.
+    ///
+    /// # Errors
+    ///
+    /// The default implementation always returns [`MembershipError::NoFounders`].
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the change may be made or not.
+    /// If the future is dropped, the change may or may not take effect.
     async fn change_founders(&self, _change: FounderChange) -> Result<(), MembershipError> {
         Err(MembershipError::NoFounders)
     }
 
-    /// Removes this node and its receivers from the view, and stops everything that [`start`](Membership::start) has
-    /// started, also after that has failed. No task is left when it returns. Without a quorum it returns an error after
-    /// `within`, and stops as well. If the nodes that could change the view are gone, that is no error, and it need not
-    /// wait.
+    /// Removes this node and its receivers from the view, and stops the membership.
+    ///
+    /// It must stop everything that [`start`](Membership::start) has started, even if `start` failed. No task may
+    /// remain when it returns.
+    ///
+    /// # Errors
+    ///
+    /// Without a quorum, it returns an error after `within`, and still stops. If the nodes that could change the view
+    /// are gone, that is not an error, and the method does not need to wait.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, call this again.
+    /// If the future is dropped, call the method again.
     async fn leave(&self, within: Duration) -> Result<(), MembershipError>;
 }
 
-/// A change of the membership view.
+/// A change to the membership view.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Change {
-    /// Adds a node, or updates its entry. If the boot id is new or the incarnation higher, receivers of the node's
-    /// earlier processes are removed. Ignored if the view has a higher incarnation of the node.
+    /// Adds a node or updates its entry.
+    ///
+    /// If the boot id is new or the incarnation is higher, the receivers of the node's earlier processes are removed.
+    /// The change is ignored if the view has a higher incarnation of the node.
     Node {
-        /// The node.
+        /// The id of the node.
         id: NodeId,
-        /// Its entry in the view.
+        /// The node's entry in the view.
         entry: NodeEntry,
     },
-    /// Removes a node and its receivers. Ignored if the view has a higher incarnation: the node has come back.
+    /// Removes a node and its receivers. Ignored if the view has a higher incarnation, which means that the node has
+    /// rejoined.
     NodeGone {
-        /// The node.
+        /// The id of the node.
         id: NodeId,
         /// The highest incarnation to remove.
         incarnation: Incarnation,
     },
-    /// Adds a receiver. Ignored unless the view has its node with the same boot id.
+    /// Adds a receiver. Ignored unless the view contains the receiver's node with the same boot id.
     Receiver {
         /// The name of the channel.
         namespace: Namespace,
-        /// The receiver.
+        /// The id of the receiver.
         id: ReceiverId,
-        /// Its node.
+        /// The node that the receiver runs on.
         node: NodeId,
     },
     /// Removes a receiver.
     ReceiverGone {
         /// The name of the channel.
         namespace: Namespace,
-        /// The receiver.
+        /// The id of the receiver.
         id: ReceiverId,
     },
 }
 
-/// What a membership needs of its node.
+/// The services that a node provides to its membership.
 #[derive(Debug)]
 pub struct Context {
-    /// This node.
+    /// The identity of this node.
     pub me: Me,
     /// Sends requests to other nodes.
     pub requests: Requests,
@@ -134,22 +154,23 @@ pub struct Context {
     pub timers: Timers,
 }
 
-/// The node that a membership belongs to.
+/// The identity of the node that a membership belongs to.
 #[derive(Clone, Debug)]
 pub struct Me {
-    /// Its node id.
+    /// The id of the node.
     pub id: NodeId,
-    /// The id of its process.
+    /// The id of the node's process.
     pub boot: Boot,
-    /// The number of the life that it starts in. If the node was removed from the view, the membership raises this.
+    /// The incarnation number that the node starts with. The membership increases it if the node was removed from the
+    /// view.
     pub incarnation: Incarnation,
-    /// The address at which other nodes can reach it.
+    /// The address that other nodes use to reach this node.
     pub addr: Addr,
-    /// Its labels.
+    /// The node's tags.
     pub tags: OrdMap<String, String>,
 }
 
-/// The state of the connections to all peers that were ever connected.
+/// The connection state of every peer that has ever been connected.
 pub type Links = OrdMap<NodeId, LinkState>;
 
 /// The state of the connection to one peer.
@@ -157,20 +178,20 @@ pub type Links = OrdMap<NodeId, LinkState>;
 pub struct LinkState {
     /// The id of the peer's process.
     pub boot: Boot,
-    /// Whether there is a connection and the peer has sent something recently.
+    /// Whether the peer is connected and has sent something recently.
     pub alive: bool,
     /// The version of the peer's view, as of its last heartbeat.
     pub version: Version,
-    /// The last measured round trip.
+    /// The most recently measured round-trip time.
     pub round_trip: Option<Duration>,
 }
 
-/// Why an operation of the membership failed.
+/// The error returned when a membership operation fails.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// This node cannot join the cluster, for example because it belongs to another one or its data directory was
-    /// emptied.
+    /// This node cannot join the cluster, for example because it belongs to another cluster or its data directory was
+    /// wiped.
     #[error("cannot join the cluster: {0}")]
     Refused(String),
     /// No cluster was found.
@@ -182,15 +203,15 @@ pub enum MembershipError {
     /// The changes of one call are too large to be committed together.
     #[error("changes of {len} bytes: expected at most {max}")]
     TooLarge {
-        /// Their size in bytes.
+        /// The size of the changes in bytes.
         len: usize,
         /// The limit in bytes.
         max: usize,
     },
-    /// The membership has no nodes that vote.
+    /// The membership has no founders (voters).
     #[error("this membership has no founders")]
     NoFounders,
-    /// The founders cannot be changed like this.
+    /// The requested change to the founders is not possible. The text gives the reason.
     #[error("the founders are not changed: {0}")]
     FoundersNotChanged(String),
     /// The membership cannot read or write its storage.

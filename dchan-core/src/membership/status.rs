@@ -1,18 +1,18 @@
 use serde::Serialize;
 
-/// The status of a membership, as far as its own node knows.
+/// The status of a membership, as seen by its own node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MembershipStatus {
-    /// Whether changes could be committed recently: there is a leader, it answers, and it has a majority.
+    /// Whether the cluster recently had a responsive leader with a quorum, so that changes could be committed.
     pub quorum: bool,
     /// The current Raft term, or 0 if the membership has none.
     pub term: u64,
-    /// How often the leader has changed or was lost since the node started.
+    /// The number of times that the leader has changed or been lost since the node started.
     pub leader_changes: u64,
     /// A problem that an operator must solve, such as a full disk.
     pub fault: Option<String>,
-    /// The membership has stopped, and only a restart of the node helps.
+    /// Whether the membership has stopped. Only a restart of the node recovers from this.
     pub stopped: bool,
     /// Additional metrics.
     pub samples: Vec<Sample>,
@@ -21,18 +21,20 @@ pub struct MembershipStatus {
 /// A metric that a membership adds to those of its node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Sample {
-    /// The name in Prometheus, such as `dchan_raft_log_bytes`. Names of counters end in `_total`, and no others do.
+    /// The Prometheus metric name, such as `dchan_raft_log_bytes`. A name ends in `_total` if and only if it is a
+    /// counter.
     pub name: &'static str,
-    /// The help text, in one line.
+    /// The help text, as a single line.
     pub help: &'static str,
-    /// A label and its value. Samples with the same name must be adjacent and have different values.
+    /// An optional label name and value. Samples with the same metric name must be adjacent and have different label
+    /// values.
     pub label: Option<(&'static str, &'static str)>,
-    /// Its value.
+    /// The value of the sample.
     pub value: f64,
 }
 
 impl Default for MembershipStatus {
-    /// The status of a membership that has no leader and cannot fail.
+    /// Returns the status of a membership that needs no leader and cannot fail.
     fn default() -> Self {
         Self {
             quorum: true,

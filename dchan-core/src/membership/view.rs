@@ -4,55 +4,57 @@ use serde::{Deserialize, Serialize};
 use super::Change;
 use crate::{Addr, Boot, ClusterId, Incarnation, Namespace, NodeId, ReceiverId, Version};
 
-/// The nodes and receivers of a cluster at one time, as one node knows them.
+/// A snapshot of the nodes and receivers of a cluster, as cached by one node.
 ///
-/// Views share unchanged parts with earlier ones, so that clones are cheap, and [`OrdMap::diff`] takes time in
-/// proportion to the differences.
+/// A view shares its unchanged parts with earlier views. Cloning is therefore cheap, and [`OrdMap::diff`] takes time
+/// proportional to the number of differences.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct View {
-    /// The number of changes so far.
+    /// The version of the view, which increases with every change.
     pub version: Version,
     /// The id of the cluster, once it exists.
     pub cluster: Option<ClusterId>,
-    /// The current leader, if this node knows it. Nodes may differ in this.
+    /// The current leader, if this node knows it. Different nodes can report different leaders.
     #[serde(skip)]
     pub leader: Option<NodeId>,
-    /// All nodes.
+    /// All nodes, by id.
     pub nodes: OrdMap<NodeId, NodeEntry>,
-    /// All receivers, and their nodes.
+    /// All receivers, each mapped to the node that it runs on.
     pub receivers: OrdMap<(Namespace, ReceiverId), NodeId>,
-    /// The receivers of each node, to remove them with the node.
+    /// An index of the receivers by node, used to remove them together with their node.
     by_node: OrdMap<NodeId, OrdSet<(Namespace, ReceiverId)>>,
 }
 
 /// The entry of a node in the view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
-    /// Its address.
+    /// The node's advertised address.
     pub addr: Addr,
-    /// The id of its process.
+    /// The id of the node's process.
     pub boot: Boot,
-    /// The number of its current life.
+    /// The node's incarnation number.
     pub incarnation: Incarnation,
-    /// Its labels.
+    /// The node's tags (key-value labels).
     pub tags: OrdMap<String, String>,
 }
 
 impl NodeEntry {
-    /// Whether the node has a tag with this key and value.
+    /// Returns whether the node has a tag with this key and value.
     pub fn has_tag(&self, key: &str, value: &str) -> bool {
         self.tags.get(key).is_some_and(|known| known == value)
     }
 }
 
 impl View {
-    /// Creates the empty view of a cluster.
+    /// Creates an empty view for a cluster.
     pub fn of_cluster(cluster: ClusterId) -> Self {
         Self { cluster: Some(cluster), ..Self::default() }
     }
 
-    /// Whether this view, which may come from a peer, is consistent: each receiver belongs to the current process of
-    /// its node, the list by node has the same receivers, and the version is far from an overflow.
+    /// Returns whether the view is internally consistent. Use this to validate a view received from a peer.
+    ///
+    /// In a consistent view, every receiver belongs to the current process of its node, the index by node contains the
+    /// same receivers, and the version is far from overflowing.
     pub fn is_sound(&self) -> bool {
         let listed = |((_, id), node): (&(Namespace, ReceiverId), &NodeId)| {
             self.nodes.get(node).is_some_and(|entry| entry.boot == id.boot)
@@ -67,7 +69,7 @@ impl View {
             && self.version.0 < u64::MAX / 2
     }
 
-    /// Returns the receivers of a channel, and their nodes.
+    /// Returns the receivers of a channel, each with the node that it runs on.
     pub fn receivers_of(
         &self,
         namespace: &Namespace,
@@ -79,8 +81,9 @@ impl View {
             .map(|((_, id), node)| (*id, *node))
     }
 
-    /// Returns the nodes that have this tag. For several tags, filter the result by those of the
-    /// [entries](NodeEntry::has_tag).
+    /// Returns the nodes that have the given tag.
+    ///
+    /// To require several tags, filter the result with [`NodeEntry::has_tag`].
     ///
     /// ```
     /// # use dchan_core::View;
@@ -95,14 +98,14 @@ impl View {
         nodes.filter(move |(_, entry)| entry.has_tag(key, value))
     }
 
-    /// Returns the receivers on a node, with their channels.
+    /// Returns the receivers on a node, each with its channel.
     pub fn receivers_on(&self, node: NodeId) -> impl Iterator<Item = &(Namespace, ReceiverId)> {
         self.by_node.get(&node).into_iter().flatten()
     }
 
-    /// Applies changes as [`Change`] describes them, and raises the version by one for all of them together.
+    /// Applies a batch of changes as documented on [`Change`], and increments the version once for the whole batch.
     ///
-    /// Every membership should use this, so that changes have the same meaning everywhere.
+    /// Every membership should use this method, so that changes have the same meaning everywhere.
     pub fn apply(&mut self, changes: &[Change]) {
         self.version.0 += 1;
         for change in changes {

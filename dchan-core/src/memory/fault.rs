@@ -1,13 +1,15 @@
 use std::{ops::Range, time::Duration};
 
-/// Random faults of a [`MemoryNetwork`](super::MemoryNetwork). There are none by default. They follow from the
-/// network's seed.
+/// The random faults of a [`MemoryNetwork`](super::MemoryNetwork), derived from the network's seed. The default has no
+/// faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// How long each frame and each dial takes, at random. Frames of one lane stay in order. An empty range means its
-    /// start.
+    /// The range of the random latency of each frame and each connection attempt.
+    ///
+    /// Frames of one lane stay in order. An empty range means a fixed latency equal to its start.
     pub delay: Range<Duration>,
-    /// A connection is cut once in so many frames on average, and frames in flight are lost. 0 means never.
+    /// The average number of frames after which a connection breaks and loses its frames in flight. 0 disables this
+    /// fault.
     pub cut_every: u64,
 }
 

@@ -27,14 +27,14 @@ struct State {
     rng: fastrand::Rng,
     /// The pipe from each end.
     pipes: [Pipe; 2],
-    /// The ends that were told that the connection is broken.
+    /// For each end, whether it sees the connection as broken.
     severed: [bool; 2],
     /// The ends that have dropped both of their halves.
     gone: [bool; 2],
     /// The ends that have read their stream to its end.
     ended: [bool; 2],
-    /// One end was told that the connection is broken, and the other was not. It breaks at both ends when the network
-    /// is healed.
+    /// Whether the connection is half-open: only one end sees it as broken. It breaks at both ends when the network is
+    /// healed.
     forgotten: bool,
 }
 
@@ -46,8 +46,8 @@ pub(super) struct End {
 }
 
 impl Link {
-    /// `ends`: the addresses of both ends, the dialling one first. `limit`: how many bytes may be in flight in each
-    /// direction. `seed`: determines the random faults.
+    /// Creates a connection. `ends` holds both addresses, the dialling end first. `limit` is the maximum number of
+    /// bytes in flight per direction, and `seed` determines the random faults.
     pub(super) fn new(ends: [Addr; 2], limit: usize, faults: Faults, seed: u64) -> Arc<Self> {
         let state = State {
             faults,
@@ -72,7 +72,7 @@ impl Link {
         [0, 1].map(|side| Arc::new(End { link: self.clone(), side }))
     }
 
-    /// Whether both ends exist and neither was told that the connection is broken.
+    /// Returns whether both ends exist and neither sees the connection as broken.
     pub(super) fn is_up(&self) -> bool {
         let state = self.state.lock();
         state.severed == [false; 2] && state.gone == [false; 2]
@@ -89,7 +89,7 @@ impl Link {
         self.wake();
     }
 
-    /// Lets nothing arrive that the end at `from` sends or has in flight, until [`heal`](Self::heal).
+    /// Blocks everything that the end at `from` sends or has in flight, until [`heal`](Self::heal).
     pub(super) fn discard_from(&self, from: &Addr) {
         let mut state = self.state.lock();
         for side in 0..2 {
@@ -97,7 +97,7 @@ impl Link {
         }
     }
 
-    /// Breaks the connection, and tells only the end at `seen_by`.
+    /// Breaks the connection so that only the end at `seen_by` gets an error.
     pub(super) fn half_open(&self, seen_by: &Addr) {
         let mut state = self.state.lock();
         for side in 0..2 {
@@ -109,8 +109,7 @@ impl Link {
         self.wake();
     }
 
-    /// Stops discarding frames. The connection breaks now at both ends if anything was lost, or if only one end was
-    /// told that it is broken.
+    /// Stops discarding frames. The connection breaks at both ends if anything was lost or if it is half-open.
     pub(super) fn heal(&self) {
         let mut state = self.state.lock();
         let lost = state.forgotten
@@ -146,8 +145,8 @@ impl State {
         self.gone[1 - side] && !self.pipes[1 - side].discards
     }
 
-    /// Moves the frames that fit from the batch into the pipe from the end `side`, except those of some lanes, chosen
-    /// at random. Returns whether it has taken any.
+    /// Moves as many frames as fit from the batch into the pipe from end `side`, skipping some randomly chosen lanes.
+    /// Returns whether it moved any.
     fn push(&mut self, side: usize, limit: usize, batch: &mut FrameBatch) -> bool {
         // Some lanes are blocked at random, so that callers cannot rely on whole batches being sent.
         let unlucky = self.rng.u64(..16);
@@ -173,7 +172,7 @@ impl State {
         taken
     }
 
-    /// Puts a frame on its way, with a random delay. May cut the connection.
+    /// Sends a frame with a random delay. This may break the connection.
     fn send_frame(&mut self, side: usize, frame: Frame) {
         let at = Instant::now() + self.faults.draw_delay(&mut self.rng);
         self.pipes[side].push(frame, at, &mut self.rng);
@@ -194,8 +193,8 @@ impl End {
         &self.link.ends[1 - self.side]
     }
 
-    /// Waits until there is room for a frame, and sends as many as fit. Frames of some lanes, chosen at random, may
-    /// stay in the batch.
+    /// Waits until the buffer has space for a frame, then sends as many frames as fit. Frames of some randomly chosen
+    /// lanes may stay in the batch.
     pub(super) async fn send(&self, batch: &mut FrameBatch) -> Result<(), ErrorKind> {
         loop {
             {

@@ -1,4 +1,4 @@
-//! The reference transport: a network within one process, which can simulate faults.
+//! The reference transport: an in-process network with fault injection.
 
 mod fault;
 mod link;
@@ -22,12 +22,14 @@ use crate::{Addr, ErrorKind, Transport, TransportError};
 pub use fault::Faults;
 use link::{End, Link};
 
-/// A network within one process, for tests and simulations. Cloning is cheap.
+/// A simulated network within one process, for tests and simulations. Cloning it is cheap.
 ///
-/// It guarantees what the contract of [`Transport`] requires *and nothing more*. Frames of different lanes overtake
-/// each other, and batches are sent in part. A connection loses frames in flight when its halves are dropped, unless
-/// its sink was closed *and* its stream was read to the end. Faults happen at random ([`Faults`]) or on request. All
-/// randomness follows from the seed, so that a run on one thread with paused time can be repeated.
+/// It guarantees what the [`Transport`] contract requires *and nothing more*. Frames of different lanes are reordered,
+/// and batches are sent partially. Dropping the halves of a connection loses the frames in flight, unless the sink was
+/// closed *and* the stream was read to its end.
+///
+/// Faults are injected at random ([`Faults`]) or on request. All randomness is derived from the seed, so a
+/// single-threaded run with a paused clock is reproducible.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -69,7 +71,7 @@ struct State {
 }
 
 impl MemoryNetwork {
-    /// The default capacity in bytes for each direction of a connection.
+    /// The default buffer size in bytes for each direction of a connection.
     pub const BUFFER: usize = 256 * 1024;
 
     /// Creates a network without faults.
@@ -77,8 +79,10 @@ impl MemoryNetwork {
         Self::with_buffer(seed, Self::BUFFER)
     }
 
-    /// Creates a network with a capacity of `buffer` bytes for each direction of a connection. Writers wait when it is
-    /// used up. Each frame counts 64 bytes in addition to its payload, and a single frame always fits.
+    /// Creates a network with a buffer of `buffer` bytes for each direction of a connection.
+    ///
+    /// Writers wait while the buffer is full. Each frame uses 64 bytes in addition to its payload, and a single frame
+    /// always fits into an empty buffer.
     pub fn with_buffer(seed: u64, buffer: usize) -> Self {
         let state = State {
             rng: fastrand::Rng::with_seed(seed),
@@ -94,13 +98,15 @@ impl MemoryNetwork {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Returns the transport of the node at this address, from which its dials come. With port 0, the first address
-    /// that the transport listens on is used.
+    /// Returns the transport for the node at this address, which is also the source address of its outgoing
+    /// connections.
+    ///
+    /// With port 0, the transport uses the first address that it listens on.
     pub fn transport(&self, node: &Addr) -> Arc<dyn Transport> {
         Arc::new(transport::MemoryTransport::new(self.clone(), node.clone()))
     }
 
-    /// Sets the random faults between all nodes, except pairs that have their own from
+    /// Sets the random faults between all nodes, except for pairs configured with
     /// [`set_faults_between`](Self::set_faults_between).
     pub fn set_faults(&self, faults: Faults) {
         let mut state = self.shared.state.lock();
@@ -117,41 +123,50 @@ impl MemoryNetwork {
         state.pair_faults.insert(pair(a, b), faults);
     }
 
-    /// Cuts all connections between two nodes. Frames in flight are lost, and both ends are told. New connections are
-    /// possible at once.
+    /// Breaks all connections between two nodes.
+    ///
+    /// Frames in flight are lost, and both sides get an error. The nodes can reconnect immediately.
     pub fn cut(&self, a: &Addr, b: &Addr) {
         self.shared.state.lock().links_between(a, b).for_each(|link| link.cut());
     }
 
-    /// Cuts all connections.
+    /// Breaks all connections in the network.
     pub fn cut_all(&self) {
         self.shared.state.lock().links().for_each(|link| link.cut());
     }
 
-    /// Partitions two nodes: nothing that they send to each other arrives, neither end is told, and dials hang.
+    /// Creates a network partition between two nodes.
+    ///
+    /// No traffic gets through in either direction, neither side gets an error, and connection attempts hang.
     pub fn partition(&self, a: &Addr, b: &Addr) {
         self.black_hole(a, b);
         self.black_hole(b, a);
     }
 
-    /// Lets nothing arrive that `from` sends to `to`: writers wait once the buffer is full. Neither end is told, and
-    /// the other direction works. Dials hang in both directions.
+    /// Creates a one-way partition, in which nothing that `from` sends reaches `to`.
+    ///
+    /// Writers wait once the buffer is full. Neither side gets an error, and the opposite direction keeps working.
+    /// Connection attempts hang in both directions.
     pub fn black_hole(&self, from: &Addr, to: &Addr) {
         let mut state = self.shared.state.lock();
         state.one_way_partitions.insert((from.clone(), to.clone()));
         state.links_between(from, to).for_each(|link| link.discard_from(from));
     }
 
-    /// Breaks the connections between two nodes, and tells only `seen_by`. For `other` they seem to work, but nothing
-    /// that it sends arrives. New connections are possible at once.
+    /// Makes the connections between two nodes half-open: they break, but only `seen_by` gets an error.
+    ///
+    /// To `other`, the connections appear to work, but nothing that it sends arrives. The nodes can reconnect
+    /// immediately.
     pub fn half_open(&self, seen_by: &Addr, other: &Addr) {
         self.shared.state.lock().links_between(seen_by, other).for_each(|link| {
             link.half_open(seen_by);
         });
     }
 
-    /// Ends [`partition`](Self::partition), [`black_hole`](Self::black_hole) and [`half_open`](Self::half_open) between
-    /// two nodes. Connections that are half open or have lost frames break now at both ends; the others continue.
+    /// Ends any [`partition`](Self::partition), [`black_hole`](Self::black_hole) or [`half_open`](Self::half_open)
+    /// fault between two nodes.
+    ///
+    /// Connections that are half-open or have lost frames break on both sides. Other connections keep working.
     pub fn heal(&self, a: &Addr, b: &Addr) {
         let mut state = self.shared.state.lock();
         state.one_way_partitions.retain(|(from, to)| pair(from, to) != pair(a, b));
@@ -159,7 +174,8 @@ impl MemoryNetwork {
         self.shared.changed.send_replace(());
     }
 
-    /// Heals all nodes. Random faults stay: see [`set_faults`](Self::set_faults).
+    /// Applies [`heal`](Self::heal) to all pairs of nodes. Random faults from [`set_faults`](Self::set_faults) stay in
+    /// effect.
     pub fn heal_all(&self) {
         let mut state = self.shared.state.lock();
         state.one_way_partitions.clear();
@@ -167,8 +183,9 @@ impl MemoryNetwork {
         self.shared.changed.send_replace(());
     }
 
-    /// Returns the number of working connections between two nodes: both ends exist, and neither was told that the
-    /// connection is broken.
+    /// Returns the number of working connections between two nodes.
+    ///
+    /// A connection is working if both of its sides exist and it has not broken on either side.
     pub fn connections(&self, a: &Addr, b: &Addr) -> usize {
         self.shared.state.lock().links_between(a, b).filter(|link| link.is_up()).count()
     }

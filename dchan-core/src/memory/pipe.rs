@@ -7,9 +7,9 @@ use crate::{Frame, FrameBatch, LaneId};
 /// One direction of a connection: frames in flight, in the order in which they will arrive.
 #[derive(Debug, Default)]
 pub(super) struct Pipe {
-    /// Frames in flight, by their time of arrival, their position among those, and their number.
+    /// The frames in flight, keyed by arrival time, position among frames with that time, and sequence number.
     frames: BTreeMap<(Instant, u64, u64), Frame>,
-    /// For each lane with frames in flight: when the last one arrives, and their number.
+    /// For each lane with frames in flight, the arrival time of its last frame and the number of frames.
     lanes: HashMap<LaneId, Tail>,
     cost: usize,
     next: u64,
@@ -36,11 +36,11 @@ pub(super) enum Found {
 impl Pipe {
     /// By how many positions a frame may overtake frames of other lanes.
     const SHUFFLE: u64 = 16;
-    /// What each frame counts in addition to its payload, so that empty frames are limited, too.
+    /// The overhead charged for each frame in addition to its payload, so that empty frames are limited too.
     const FRAME_COST: usize = 64;
 
-    /// Whether this frame and those in flight take at most `limit` bytes together. An empty pipe always has room for
-    /// one.
+    /// Returns whether this frame and the frames in flight fit into `limit` bytes. An empty pipe always accepts one
+    /// frame.
     pub(super) fn fits(&self, frame: &Frame, limit: usize) -> bool {
         self.cost == 0 || self.cost + cost(frame) <= limit
     }
@@ -100,7 +100,7 @@ impl Pipe {
         self.closed || !self.frames.is_empty()
     }
 
-    /// Counts a frame as no longer in flight, which frees its room.
+    /// Removes a frame from the in-flight accounting, which frees its buffer space.
     fn arrived(&mut self, frame: &Frame) {
         self.cost -= cost(frame);
         if let Some(tail) = self.lanes.get_mut(&frame.lane) {
@@ -112,7 +112,7 @@ impl Pipe {
     }
 }
 
-/// How much of the limit for frames in flight a frame uses.
+/// Returns the buffer space that a frame uses.
 fn cost(frame: &Frame) -> usize {
     frame.payload.len() + Pipe::FRAME_COST
 }

@@ -17,13 +17,13 @@ pub(super) const BACKLOG: usize = 128;
 #[derive(Debug)]
 pub(super) struct MemoryTransport {
     network: MemoryNetwork,
-    /// The address from which its dials come.
+    /// The source address of the node's outgoing connections.
     place: Mutex<Addr>,
 }
 
 impl MemoryTransport {
-    /// `place`: the address from which the node dials. If its port is 0, [`listen`](Transport::listen) replaces it by
-    /// the address that it has bound.
+    /// Creates the transport. `place` is the source address of outgoing connections. If its port is 0,
+    /// [`listen`](Transport::listen) replaces it with the bound address.
     pub(super) fn new(network: MemoryNetwork, place: Addr) -> Self {
         Self { network, place: Mutex::new(place) }
     }
@@ -83,7 +83,7 @@ impl Drop for MemoryListener {
     }
 }
 
-/// Makes a connection of one end, which closes when both halves of the connection are dropped.
+/// Wraps one end in a connection. The end closes when both halves of the connection are dropped.
 fn connection(end: Arc<End>) -> Connection {
     let peer = end.peer().clone();
     Connection::new(MemorySink(end.clone()), MemoryStream(end), peer)

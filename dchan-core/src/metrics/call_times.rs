@@ -1,27 +1,27 @@
-//! How long a server takes for its calls.
+//! A log-linear histogram of the time that a server takes to handle calls.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-/// How many buckets: the last one has all times above a minute.
+/// The number of buckets. The last one holds all durations above a minute.
 const BUCKETS: usize = 104;
 
-/// Counts the calls of a server by the time that they took.
+/// Counts a server's calls by duration.
 #[derive(Debug)]
 pub(crate) struct CallTimes {
-    /// Each bucket is a quarter of its power of two wide, in microseconds.
+    /// The buckets, in microseconds. Each power of two is divided into four buckets.
     answered: [AtomicU64; BUCKETS],
     failed: AtomicU64,
 }
 
-/// The calls of a server since it was opened.
+/// The counters for a server's calls since it was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallCounts {
-    /// How many were answered, by the time that they took: see [`limit`](Self::limit).
+    /// A histogram of the answered calls by duration. [`limit`](Self::limit) returns the bound of each bucket.
     pub answered: Vec<u64>,
-    /// How many have no answer, as the handler panicked or was too slow for its caller.
+    /// The number of calls that got no reply, because the handler panicked or was too slow for its caller.
     pub failed: u64,
 }
 
@@ -47,7 +47,7 @@ impl CallTimes {
 }
 
 impl CallCounts {
-    /// The longest time of calls in that bucket.
+    /// Returns the inclusive upper bound of a histogram bucket.
     pub fn limit(bucket: usize) -> Duration {
         let micros = match bucket as u64 {
             bucket @ 0..8 => bucket,
@@ -57,7 +57,7 @@ impl CallCounts {
     }
 }
 
-/// The bucket for a time. Those below 8 µs have one for each microsecond.
+/// Returns the bucket for a duration. Below 8 µs, each microsecond has its own bucket.
 fn bucket(took: Duration) -> usize {
     let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
     if micros < 8 {

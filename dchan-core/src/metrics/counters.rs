@@ -1,4 +1,4 @@
-//! Counters that are updated while a node runs. They are read one by one, not at the same moment.
+//! Counters that are updated while a node runs. They are read one at a time, not as an atomic snapshot.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ impl Tally {
         *self.0.lock().entry(word).or_default() += 1;
     }
 
-    /// How many events were counted so far, by label.
+    /// Returns the counts by label.
     pub(crate) fn read(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().clone()
     }
@@ -40,12 +40,12 @@ impl Meter {
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// Counts messages. They are independent of frames: a frame may have many of them, or a part of one.
+    /// Counts messages. This is independent of frames, because a frame can hold many messages or a fragment of one.
     pub(crate) fn add_messages(&self, messages: u64) {
         self.messages.fetch_add(messages, Relaxed);
     }
 
-    /// The totals of all that was counted so far.
+    /// Returns the current totals.
     pub(crate) fn read(&self) -> Traffic {
         let [frames, bytes, messages] =
             [&self.frames, &self.bytes, &self.messages].map(|count| count.load(Relaxed));

@@ -16,10 +16,10 @@ pub(crate) use call_times::CallTimes;
 pub(crate) use counters::{NodeCounters, PeerCounters, Tally};
 pub use round_trips::{Histogram, RoundTrips};
 
-/// The metrics of a node at one moment: see [`Node::metrics`](crate::Node::metrics).
+/// A snapshot of a node's metrics. Returned by [`Node::metrics`](crate::Node::metrics).
 ///
-/// Totals, and numbers in maps by reason, start at 0 with the node and only increase. Those of a peer or channel start
-/// again if it was removed and comes back. `docs/metrics.md` lists the reasons.
+/// Totals and the per-reason maps are counters: they start at 0 when the node starts and only increase. The counters of
+/// a peer or channel reset if it is removed and later returns. `docs/metrics.md` lists the reasons.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Metrics {
@@ -31,50 +31,49 @@ pub struct Metrics {
     pub live: bool,
     /// Whether the node is [ready](crate::Health::ready).
     pub ready: bool,
-    /// The number of running tasks, without those of the membership.
+    /// The number of running tasks, excluding the tasks of the membership.
     pub tasks: usize,
-    /// Incoming connections that failed their handshake, by reason.
+    /// The number of incoming connections that failed their handshake, by reason.
     pub handshakes_failed: BTreeMap<&'static str, u64>,
-    /// Protocol violations and refused connections of any host, by [kind](crate::Breach::name).
+    /// The number of protocol violations and refused connections from any host, by [kind](crate::Breach::name).
     pub breaches: BTreeMap<&'static str, u64>,
-    /// The membership view.
+    /// The metrics of the membership view.
     pub list: ListMetrics,
-    /// All peers in the membership view, and others that still have connections or lanes.
+    /// The metrics of every peer that is in the membership view or still has connections or lanes.
     pub peers: BTreeMap<NodeId, PeerMetrics>,
-    /// All channels that this node sends to or receives from.
+    /// The metrics of every channel that this node sends to or receives from.
     pub namespaces: BTreeMap<Namespace, NamespaceMetrics>,
-    /// The jobs of all queues on the disk of this node.
+    /// The job counts of every queue on this node's disk.
     pub queues: BTreeMap<Namespace, JobCounts>,
-    /// The queues on the disk of this node that are damaged or cannot be opened, each with the reason.
+    /// The queues on this node's disk that are damaged or cannot be opened, each with the reason.
     pub queue_faults: BTreeMap<Namespace, String>,
-    /// The memory for messages to other nodes.
+    /// The memory used by unacknowledged messages to other nodes.
     pub retained: RetainedMetrics,
-    /// The memory for jobs at workers of other nodes, which is limited separately.
+    /// The memory used by jobs that workers on other nodes hold. It has a separate budget.
     pub retained_jobs: RetainedMetrics,
-    /// The outcomes of all messages that this node has accepted since it started. Calls and private channels are
-    /// left out.
+    /// The outcomes of all messages that this node has accepted since it started, excluding calls and private channels.
     pub ledger: Ledger,
 }
 
-/// How many jobs of a queue on disk are in which state. Those that are done are not counted.
+/// The number of jobs in each state in a durable queue. Completed jobs are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobCounts {
-    /// Ready for a worker.
+    /// Jobs that are ready for a worker.
     pub waiting: usize,
-    /// To be ready later: pushed with a delay, or failed and waiting for the next attempt.
+    /// Jobs that become ready later, because they were pushed with a delay or are waiting for a retry.
     pub delayed: usize,
-    /// At a worker.
+    /// Jobs that a worker holds.
     pub running: usize,
-    /// Without another attempt, unless they are retried.
+    /// Failed jobs, which get no further attempt unless they are explicitly retried.
     pub failed: usize,
 }
 
-/// The membership view as this node knows it.
+/// The metrics of this node's membership view.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ListMetrics {
-    /// The number of changes so far.
+    /// The version of the view, which increases with every change.
     pub version: Version,
     /// The current leader, if this node knows it.
     pub leader: Option<NodeId>,
@@ -86,16 +85,18 @@ pub struct ListMetrics {
     pub status: MembershipStatus,
 }
 
-/// The memory for messages that were accepted for other nodes and are not taken. The 64 KiB that each lane may always
-/// use do not count. It is reserved in blocks of 64 KiB.
+/// The memory used by messages that were accepted for other nodes and have not been taken yet.
+///
+/// Each lane (the stream to one receiver) can always use 64 KiB, which is not counted here. Memory beyond that is
+/// reserved in blocks of 64 KiB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RetainedMetrics {
-    /// The bytes that lanes have reserved.
+    /// The number of bytes that lanes have reserved.
     pub bytes: u64,
-    /// The limit in bytes: `limits.retained`.
+    /// The limit in bytes, from `limits.retained`.
     pub limit: u64,
-    /// The number of lanes that wait for memory.
+    /// The number of lanes that are waiting for memory.
     pub waiting: usize,
 }
 
@@ -105,66 +106,68 @@ pub struct RetainedMetrics {
 pub struct PeerMetrics {
     /// The address of the peer, if it is known.
     pub addr: Option<Addr>,
-    /// Whether there is a connection.
+    /// Whether the peer is connected.
     pub up: bool,
-    /// Whether there is a connection but the peer is silent, so that no new messages are sent to it.
+    /// Whether the peer is connected but silent. No new messages are routed to a suspect peer.
     pub suspect: bool,
-    /// For how long nothing has come from the peer. `None` if it was heard lately, or was never connected.
+    /// How long the peer has been silent. `None` if it sent something recently or has never been connected.
     pub silent: Option<Duration>,
-    /// What this node has passed to the transport.
+    /// The traffic that this node has passed to the transport for the peer.
     pub sent: Traffic,
-    /// What this node has received.
+    /// The traffic that this node has received from the peer.
     pub received: Traffic,
-    /// The round trips of heartbeats.
+    /// The round-trip times of heartbeats.
     pub round_trips: RoundTrips,
-    /// Established connections: `dialled` by this node, or `accepted` by it.
+    /// The number of established connections, by direction: `dialled` or `accepted` by this node.
     pub links: BTreeMap<&'static str, u64>,
-    /// Ended connections, by reason.
+    /// The number of closed connections, by reason.
     pub cuts: BTreeMap<&'static str, u64>,
-    /// Failed dials, by reason.
+    /// The number of failed connection attempts, by reason.
     pub dials_failed: BTreeMap<&'static str, u64>,
-    /// Protocol violations by the peer, by [kind](crate::Breach::name).
+    /// The number of protocol violations by the peer, by [kind](crate::Breach::name).
     pub protocol_errors: BTreeMap<&'static str, u64>,
-    /// How often the peer was unreachable for `times.lane`, so that all lanes were given up.
+    /// The number of times that all lanes were given up because the peer was unreachable for `times.lane`.
     pub given_up: u64,
-    /// What waits to be sent to the peer.
+    /// The state of the send queue for the peer.
     pub queue: QueueMetrics,
-    /// Lanes to receivers of the peer.
+    /// The number of lanes (streams to one receiver each) from this node to the peer.
     pub lanes_out: usize,
-    /// Lanes from the peer to receivers of this node.
+    /// The number of lanes from the peer to receivers on this node.
     pub lanes_in: usize,
-    /// Closed lanes from the peer that it has not confirmed.
+    /// The number of closed lanes from the peer whose closing the peer has not acknowledged.
     pub lanes_over: usize,
 }
 
-/// The traffic of one direction.
+/// The traffic counters for one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Traffic {
-    /// Frames, including those of heartbeats and credit.
+    /// The number of frames, including heartbeat and flow-control frames.
     pub frames: u64,
-    /// The bytes of their payloads.
+    /// The total payload size of the frames in bytes.
     pub bytes: u64,
-    /// Messages. One that is sent again after a broken connection counts again.
+    /// The number of messages. A message that is retransmitted after a broken connection is counted again.
     pub messages: u64,
 }
 
-/// What waits to be sent to a peer. Without a connection, everything except the window is 0.
+/// The state of the send queue for a peer. Without a connection, all fields except `window` are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct QueueMetrics {
-    /// Bytes of data in flight.
+    /// The number of data bytes that were sent and not yet acknowledged.
     pub unconfirmed: u64,
-    /// How many bytes may be in flight now. This follows the path, up to `limits.link`.
+    /// The current limit on unacknowledged bytes. It adapts to the network path, up to `limits.link`.
     pub window: u64,
-    /// Control messages, and lanes whose credit must be announced.
+    /// The number of queued control messages, plus the lanes whose credit must be announced.
     pub control: usize,
-    /// Frames of requests and answers, and final frames of closed lanes.
+    /// The number of queued frames for requests and replies, plus the final frames of closed lanes.
     pub frames: usize,
-    /// Lanes that have something to send.
+    /// The number of lanes that have data to send.
     pub lanes: usize,
-    /// Approximate bytes of messages in those lanes. Senders wait when it is more than the connection can send in 100
-    /// ms, but not below 4 times `limits.link`, and always above 16 times.
+    /// The approximate size of the messages in those lanes, in bytes.
+    ///
+    /// Senders wait when this exceeds the amount that the connection can send in 100 ms. That threshold is clamped to
+    /// between 4 and 16 times `limits.link`.
     pub waiting: u64,
 }
 
@@ -177,26 +180,27 @@ pub struct NamespaceMetrics {
     pub ledger: Ledger,
     /// The number of open senders. Clones count as one.
     pub senders: usize,
-    /// The number of sends that wait for credit.
+    /// The number of sends that are waiting for flow-control credit (backpressure).
     pub waiting: usize,
-    /// How many messages could be sent without waiting, over all receivers.
+    /// The number of messages that can be sent without waiting, summed over all receivers.
     pub credit: u64,
-    /// Accepted messages that wait for a receiver.
+    /// The number of accepted messages that are waiting for a receiver.
     pub homeless: usize,
     /// The number of receivers in the membership view.
     pub receivers: usize,
     /// The number of receivers on this node.
     pub receivers_here: usize,
-    /// Messages that have arrived on this node and are not taken.
+    /// The number of messages that have arrived on this node and have not been taken yet.
     pub queued: u64,
-    /// Their size in bytes.
+    /// The total size of those messages in bytes.
     pub queued_bytes: u64,
-    /// Messages that receivers and workers on this node could not decode, since the first of those that are open now.
+    /// The number of messages that receivers and workers on this node could not decode, since the first of the
+    /// currently open ones was opened.
     pub undecodable: u64,
 }
 
 impl NamespaceMetrics {
-    /// Adds other senders of the channel, which choose its receivers in another way.
+    /// Adds the metrics of another group of the channel's senders, which chooses receivers differently.
     pub(crate) fn add_senders(&mut self, others: &Self) {
         self.ledger += others.ledger;
         self.senders += others.senders;
@@ -208,8 +212,9 @@ impl NamespaceMetrics {
 }
 
 impl Metrics {
-    /// Returns all metrics in the text format of Prometheus, version 0.0.4. Serve them as `text/plain; version=0.0.4`.
-    /// `docs/metrics.md` lists the names.
+    /// Returns all metrics in the Prometheus text exposition format, version 0.0.4.
+    ///
+    /// Serve the text with the content type `text/plain; version=0.0.4`. `docs/metrics.md` lists the metric names.
     pub fn to_prometheus(&self) -> String {
         prometheus::text(self)
     }

@@ -214,8 +214,7 @@ impl Text {
         self.peers(m, family, |p| p.received.messages);
     }
 
-    /// Writes the state of the connection to each peer, how many connections were established, failed and ended, and
-    /// the round trips.
+    /// Writes the connection state, the connection counters and the round-trip times for each peer.
     fn links(&mut self, metrics: &Metrics) {
         use Kind::{Counter, Gauge};
         let m = metrics;
@@ -257,7 +256,7 @@ impl Text {
         }
     }
 
-    /// Writes a family with a round trip for each peer. Peers without a measured one are left out.
+    /// Writes a family with one round-trip time per peer. Peers without a measurement are omitted.
     fn round_trip(
         &mut self,
         metrics: &Metrics,
@@ -272,7 +271,7 @@ impl Text {
         }
     }
 
-    /// Writes how much waits for the connection to each peer, and how many lanes there are.
+    /// Writes the state of the send queue and the number of lanes for each peer.
     fn queues(&mut self, metrics: &Metrics) {
         use Kind::Gauge;
         let m = metrics;
@@ -336,7 +335,7 @@ impl Text {
         }
     }
 
-    /// Writes how many jobs of each queue on disk are in which state.
+    /// Writes the number of jobs in each state for each durable queue.
     fn jobs(&mut self, metrics: &Metrics) {
         type Value = fn(&JobCounts) -> usize;
         let states: [(&str, &str, Value); 4] = [
@@ -358,8 +357,8 @@ impl Text {
         }
     }
 
-    /// Writes how many messages had which outcome: for each channel, or for the whole node if the name is `None`.
-    /// `prefix`: what the names of the metrics begin with. `of`: what their help texts end with.
+    /// Writes the message outcome counters for each channel, or for the whole node if the channel is `None`. The metric
+    /// names start with `prefix`, and the help texts end with `of`.
     fn ledger(&mut self, prefix: &str, of: &str, ledgers: &[(Option<&Channel<'_>>, Ledger)]) {
         use Kind::{Counter, Gauge};
         type Value = fn(&Ledger) -> u64;
@@ -400,10 +399,10 @@ impl Text {
     }
 }
 
-/// What the labels of a channel say.
+/// The label values of a channel.
 struct Channel<'a> {
     name: &'a Namespace,
-    /// The name of the service whose requests go through it, if it is not a plain channel.
+    /// The name of the service, if this channel carries a service's requests.
     service: Option<&'a str>,
 }
 
@@ -412,8 +411,8 @@ impl<'a> Channel<'a> {
         Self { name, service: name.service() }
     }
 
-    /// The requests to the service `price` have the label `namespace="call/price"`, as a plain channel of this name has.
-    /// Another label tells them apart.
+    /// Returns the labels. Requests to the service `price` have the label `namespace="call/price"`, the same as a plain
+    /// channel with that name. The additional `call` label distinguishes them.
     fn labels(&self) -> Vec<Label<'_>> {
         let service = self.service.iter().map(|service| ("call", service as &dyn Display));
         [("namespace", &self.name as &dyn Display)].into_iter().chain(service).collect()

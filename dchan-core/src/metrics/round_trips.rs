@@ -2,17 +2,17 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// The round trips of heartbeats to a peer, since the first connection with it.
+/// The round-trip times of heartbeats to a peer, since the first connection to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RoundTrips {
-    /// The last round trip.
+    /// The most recent round-trip time.
     pub last: Option<Duration>,
-    /// A moving average, to which each round trip adds an eighth.
+    /// An exponentially weighted moving average, in which each new sample has a weight of 1/8.
     pub smoothed: Option<Duration>,
-    /// The shortest round trip.
+    /// The minimum round-trip time.
     pub min: Option<Duration>,
-    /// The distribution of all round trips.
+    /// The distribution of all round-trip times.
     pub histogram: Histogram,
 }
 
@@ -26,18 +26,19 @@ impl RoundTrips {
     }
 }
 
-/// A distribution of durations.
+/// A histogram of durations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Histogram {
-    /// The number of durations in each bucket of [`BOUNDS`](Self::BOUNDS). The last bucket has those above all bounds.
+    /// The number of durations in each bucket of [`BOUNDS`](Self::BOUNDS). The additional last bucket holds the
+    /// durations above all bounds.
     pub counts: [u64; Self::BOUNDS.len() + 1],
     /// The sum of all durations.
     pub sum: Duration,
 }
 
 impl Histogram {
-    /// The upper bounds of the buckets.
+    /// The inclusive upper bounds of the buckets.
     pub const BOUNDS: [Duration; 14] = [
         Duration::from_micros(100),
         Duration::from_micros(250),
@@ -62,7 +63,7 @@ impl Histogram {
         self.sum = self.sum.saturating_add(time);
     }
 
-    /// Returns the number of durations.
+    /// Returns the number of recorded durations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }

@@ -24,19 +24,20 @@ use crate::{
 /// Keeps a node running. If the last one is dropped before a shutdown, the node stops abruptly.
 pub(super) struct NodeGuard {
     inner: Arc<Inner>,
-    /// The node is part of its cluster, and may have accepted messages.
+    /// Whether the node has joined its cluster, and so may have accepted messages.
     is_started: AtomicBool,
-    /// Dropping this guard does not stop the node.
+    /// If set, this guard neither keeps the node running nor stops it when dropped.
     lets_stop: bool,
 }
 
 impl NodeGuard {
-    /// Called once for each node, as dropping a guard stops the node. Clones of the node share it.
+    /// Creates the node's owning guard, which all clones of the node share. Call this once per node, because dropping
+    /// the guard stops the node.
     pub(super) fn new(inner: Arc<Inner>) -> Self {
         Self { inner, is_started: AtomicBool::new(false), lets_stop: false }
     }
 
-    /// A guard for what the node itself opens, which does not keep it running.
+    /// Creates a guard that does not keep the node running, for channels that the node opens itself.
     pub(super) fn that_lets_stop(inner: Arc<Inner>) -> Self {
         Self { inner, is_started: AtomicBool::new(true), lets_stop: true }
     }
@@ -61,9 +62,9 @@ impl HostNode for NodeGuard {
         self.inner.release(router);
     }
 
-    /// Removes a receiver from the membership view, in the background. One that is still closing keeps its inbox: call
-    /// this again once it is closed. Does nothing while the node shuts down, as it then leaves the view with all of its
-    /// receivers.
+    /// Removes a receiver from the membership view in the background. A receiver that is still closing keeps its inbox,
+    /// so call this again once it has closed. Does nothing during a shutdown, because the node then leaves the view
+    /// with all of its receivers.
     fn unregister_receiver(&self, inbox: &Arc<Inbox>) {
         let inner = &self.inner;
         let known = inner.shared.inboxes.lock().contains_key(&inbox.id);
@@ -126,9 +127,9 @@ impl HostNode for NodeGuard {
         (id, Arc::new(KeptSender { inner: self.inner.clone(), id, receiver, has_outcome }))
     }
 
-    /// Opens a sender that has arrived in a message, and returns its router. `None` if this node shuts down. Once the
-    /// receiver has answered or is gone, tells the process that keeps another sender that this one has arrived
-    /// (protocol rule 38).
+    /// Opens a sender that arrived in a message, and returns its router, or `None` if this node is shutting down. Once
+    /// the receiver has responded or is gone, reports the arrival to the originating process, which keeps a stand-in
+    /// sender open until then (protocol rule 38).
     fn open_passed(&self, sender: &PassedSender) -> Option<Arc<Router>> {
         let inner = &self.inner;
         let router = inner.acquire_router(sender.channel.clone()).ok()?;
@@ -155,8 +156,8 @@ impl HostNode for NodeGuard {
 }
 
 impl NodeGuard {
-    /// Opens a private channel: its receiver is not in the membership view, and other nodes get senders only in
-    /// messages (protocol rule 37). If the node accepts no more messages, the channel is closed from the start.
+    /// Opens a private channel. Its receiver is not in the membership view, and other nodes obtain senders only through
+    /// messages (protocol rule 37). If the node no longer accepts messages, the channel is created closed.
     pub(super) fn open_private(&self) -> (Arc<Router>, Arc<Inbox>) {
         let (inner, me) = (&self.inner, &self.inner.shared.me);
         let name = Namespace::private();
@@ -181,8 +182,8 @@ impl NodeGuard {
 }
 
 impl Inner {
-    /// Connects a router to the receiver of a private channel, which is on `node`, unless that was done before. When
-    /// the lane to the receiver ends, the receiver counts as gone, and the router is closed.
+    /// Connects a router to the receiver of a private channel on `node`, unless it is already connected. When the lane
+    /// to the receiver ends, the receiver is considered gone and the router is closed.
     pub(super) fn connect(&self, router: &Arc<Router>, receiver: ReceiverId, node: NodeId) {
         if router.only_receiver().is_some() {
             return;
@@ -197,14 +198,14 @@ impl Inner {
     }
 }
 
-/// Learns the outcome of a message with a sender of a private channel. This node keeps another sender until that one
-/// has arrived (protocol rule 38).
+/// Observes the outcome of a message that contains a sender of a private channel. This node keeps a stand-in sender
+/// open until the transferred sender has arrived (protocol rule 38).
 struct KeptSender {
     inner: Arc<Inner>,
     id: u64,
     /// The receiver of the private channel, and its node.
     receiver: (ReceiverId, NodeId),
-    /// The outcome of the message is known.
+    /// Whether the outcome of the message is known.
     has_outcome: AtomicBool,
 }
 
@@ -213,9 +214,9 @@ impl Passed for KeptSender {
         self.inner.calls.keep_until_outcome(self.id);
     }
 
-    /// Releases the kept sender: at once if the other process has reported the arrival of the sent one or the message
-    /// was not taken, else when that is reported, at the latest after `times.lane`. Without such a report, the receiver
-    /// is told that a sender was lost.
+    /// Releases the stand-in sender. This happens immediately if the other process has already reported the arrival of
+    /// the transferred sender, or if the message was not taken. Otherwise it happens when the report arrives, or after
+    /// `times.lane` at the latest. Without a report, the receiver is notified that a sender was lost.
     fn on_outcome(&self, outcome: Outcome) {
         self.has_outcome.store(true, Ordering::Relaxed);
         let (inner, id, receiver) = (self.inner.clone(), self.id, self.receiver);
@@ -226,14 +227,14 @@ impl Passed for KeptSender {
         };
         self.inner.shared.spawn_until_stopped(async move {
             if arrived.is_some() {
-                // Dropped here, as the caller may hold locks.
+                // The sender is dropped in this task, because the caller may hold locks.
                 return;
             }
             if outcome == Outcome::Taken {
                 sleep(inner.shared.config.times.lane).await;
             }
             if let Some(sender) = inner.calls.release(id) {
-                // Its end comes after that: a receiver without senders would report the end of the channel.
+                // Report the loss first. A receiver without senders would report the end of the channel instead.
                 inner.calls.report_loss(receiver.0, receiver.1).await;
                 drop(sender);
             }

@@ -1,6 +1,6 @@
-//! Services of single nodes.
+//! Internal services that are addressed to one specific node.
 //!
-//! The membership view does not list them, so they cost the cluster nothing. Other nodes call them by the id of the node.
+//! They are not listed in the membership view, so they add no load to the cluster. Other nodes call them by node id.
 
 use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,17 +17,18 @@ use crate::{
     router::Router,
 };
 
-/// Tells which jobs of queues a node has. Numbers from 16 on are free for the crates on top of this one.
+/// The service that reports which queued jobs a node holds. Service numbers from 16 up are available to the crates
+/// built on this one.
 pub(super) const JOBS: u8 = 0;
-/// The same for the jobs of one queue. Nodes of release 0.3 lack it.
+/// Like [`JOBS_SERVICE`], but for the jobs of one queue. Nodes of release 0.3 do not offer it.
 pub(super) const JOBS_OF_QUEUE: u8 = 1;
 
-/// How many calls of such a service are processed at the same time.
+/// The number of calls that each of these services processes concurrently.
 const AT_ONCE: u64 = 64;
 
 impl Node {
-    /// Answers the calls that other nodes address to this one, until it stops. Does not keep the node running. Does nothing
-    /// if the node has this service already. `number`: 16 to 255.
+    /// Offers the internal service `number` (16 to 255) to other nodes until this node stops. The service does not keep
+    /// the node running. Does nothing if the node already offers it.
     #[doc(hidden)]
     pub fn serve_nodes<Req, F, Fut>(&self, number: u8, handler: F) -> Result<(), OpenError>
     where
@@ -38,11 +39,12 @@ impl Node {
         self.inner().serve_nodes(number, handler)
     }
 
-    /// Calls the service that the node `to` [offers](Self::serve_nodes), which may be this one.
+    /// Calls an internal service that the node `to` [offers](Self::serve_nodes). `to` can be this node.
     ///
     /// # Errors
     ///
-    /// As [`Client::call`]. [`CallError::NoServer`]: the node does not offer the service, as those of earlier versions.
+    /// Returns the same errors as [`Client::call`]. [`CallError::NoServer`] means that the node does not offer the
+    /// service, for example because it runs an earlier version.
     #[doc(hidden)]
     pub async fn ask_node<Req, Resp>(
         &self,
@@ -58,13 +60,14 @@ impl Node {
         self.inner().ask_node(to, number, request, within).await
     }
 
-    /// As [`ask_node`](Self::ask_node), for requests whose duration depends on their size: the call also ends once nothing
-    /// has come from the node for the time `silence`, so `within` can be long. A node that does not answer heartbeats gets
-    /// no request.
+    /// Like [`ask_node`](Self::ask_node), for requests whose duration depends on their size.
+    ///
+    /// The call also fails once the node has been silent for `silence`, so `within` can be long. No request is sent to
+    /// a node that does not answer heartbeats.
     ///
     /// # Errors
     ///
-    /// [`CallError::Busy`]: the node was out of reach, and has not got the request.
+    /// [`CallError::Busy`] means that the node was unreachable and did not receive the request.
     #[doc(hidden)]
     pub async fn ask_live_node<Req, Resp>(
         &self,
@@ -162,7 +165,7 @@ impl Inner {
         self.call_node(to, process, &client, request, within).await
     }
 
-    /// The process of a node in the view, and the client of one of its services.
+    /// Returns the boot id of a node in the view, and a client for one of its services.
     fn client_of<Req, Resp>(
         self: &Arc<Self>,
         node: NodeId,
@@ -177,7 +180,7 @@ impl Inner {
         Ok((process, self.node_client(node, process, number)?))
     }
 
-    /// Calls a service of a process, until that is gone.
+    /// Calls a service of a process, and fails as soon as that process is gone.
     async fn call_node<Req, Resp>(
         &self,
         to: NodeId,
@@ -203,7 +206,7 @@ impl Inner {
         }
     }
 
-    /// The client of a service of that process. It is kept for the next call, until the node stops.
+    /// Returns a client for a service of the given process. The client is cached until the node stops.
     fn node_client<Req, Resp>(
         self: &Arc<Self>,
         node: NodeId,
@@ -236,7 +239,7 @@ impl Inner {
         let client = Client::<Req, Resp>::new("node", sender, self.calls.clone());
         clients.insert(id, NodeClient { router, client: Box::new(client.clone()) });
         drop(clients);
-        // Not with the lock, as that drops senders.
+        // Drop these after releasing the lock, because that drops senders.
         drop(gone);
         Ok(client)
     }
@@ -252,9 +255,9 @@ fn no_server(node: NodeId) -> CallError {
     CallError::NoServer { name: format!("node {node}") }
 }
 
-/// The channel and the receiver of a service of this process.
+/// Returns the channel and the receiver id of a service of the given process.
 fn address_of(number: u8, process: Boot) -> Result<(Namespace, ReceiverId), OpenError> {
     let name = service(&format!("{}{number}/{process}", Namespace::INTERNAL))?;
-    // That of answers is the highest.
+    // The highest counter value is reserved for the receiver of replies.
     Ok((name, ReceiverId { boot: process, counter: u64::MAX - 1 - u64::from(number) }))
 }

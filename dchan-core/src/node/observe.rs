@@ -1,4 +1,4 @@
-//! The metrics of a node, and what it logs periodically.
+//! Collects a node's metrics, and writes its periodic log lines.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,18 +12,19 @@ use crate::{
     peers::Peer,
 };
 
-/// How often the health is checked. An idle node wakes up for this.
+/// The interval between health checks. Even an idle node wakes up for them.
 const LOOK: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Returns the metrics of the node. This briefly locks each peer and lane: call it once a second, not for each
-    /// message.
+    /// Returns a snapshot of the node's metrics.
+    ///
+    /// This briefly locks each peer and lane, so call it about once per second rather than for each message.
     pub fn metrics(&self) -> Metrics {
         self.inner().metrics()
     }
 
-    /// Returns a function that tells how often peers have violated the protocol within established connections, by kind. It
-    /// does not keep the node. Test clusters check that there are no violations.
+    /// Returns a function that reports the protocol violations of peers on established connections, by kind. The
+    /// function does not keep the node alive. Test clusters use it to check that there are no violations.
     #[doc(hidden)]
     pub fn violations(&self) -> Box<dyn Fn() -> BTreeMap<&'static str, u64> + Send + Sync> {
         let violations = self.inner().shared.violations.clone();
@@ -62,8 +63,8 @@ impl Inner {
         }
     }
 
-    /// The metrics of each channel that has senders or receivers here, including those for the requests of calls.
-    /// Private channels and those for answers are left out.
+    /// Returns the metrics of each channel with local senders or receivers, including the request channels of services.
+    /// Private channels and reply channels are omitted.
     fn namespaces(&self) -> BTreeMap<Namespace, NamespaceMetrics> {
         let view = self.shared.view.borrow().clone();
         let mut routers = self.all_routers();
@@ -72,7 +73,7 @@ impl Inner {
         for router in routers {
             let mut metrics = router.metrics();
             if router.choice.has_tags() {
-                // The senders choose from some of them.
+                // This router only knows the receivers that match its tags.
                 metrics.receivers = view.receivers_of(&router.namespace).count();
             }
             all.entry(router.namespace.clone()).or_default().add_senders(&metrics);
@@ -87,7 +88,7 @@ impl Inner {
             entry.receivers_here += 1;
             entry.queued += queued.messages;
             entry.queued_bytes += queued.bytes;
-            // The receivers of a channel count together.
+            // All receivers of a channel share one counter.
             entry.undecodable = inbox.undecodable.count();
         }
         all
@@ -111,7 +112,7 @@ impl Inner {
     /// even if no such line follows.
     fn log_suppressed(&self) {
         for (kind, suppressed) in self.shared.log.overdue() {
-            // At the level of those lines.
+            // Use the same level as the suppressed lines.
             if kind == Peer::LINK || kind == Breach::Unfinished.name() {
                 info!(kind, suppressed, "similar log lines were suppressed");
             } else {

@@ -23,7 +23,7 @@ struct Difference {
     removed: Vec<ReceiverId>,
 }
 
-/// What must be compared with the membership view.
+/// The pending requests to compare this node's state with the membership view.
 #[derive(Default)]
 pub(super) struct PendingReconcile {
     scope: Mutex<ReconcileScope>,
@@ -32,14 +32,14 @@ pub(super) struct PendingReconcile {
 
 #[derive(Default)]
 struct ReconcileScope {
-    /// All receivers of this node.
+    /// Whether to compare all receivers of this node.
     all: bool,
     /// Receivers that were closed and may still be in the view.
     closed: BTreeSet<(Namespace, ReceiverId)>,
 }
 
 impl PendingReconcile {
-    /// Extends what is compared with the view, and wakes the task that does so.
+    /// Extends the scope of the next comparison, and wakes the reconciler task.
     fn request(&self, extend: impl FnOnce(&mut ReconcileScope)) {
         extend(&mut self.scope.lock());
         self.requested.notify_one();
@@ -82,8 +82,8 @@ impl Inner {
         }
     }
 
-    /// Passes a new membership view on: to the routers whose receivers have changed, and to the peers whose entries
-    /// have. Returns whether the view may not match the open receivers of this node.
+    /// Propagates a new membership view to the routers whose receivers changed and to the peers whose entries changed.
+    /// Returns whether the view may differ from this node's open receivers.
     fn apply_view(self: &Arc<Self>, new: &Arc<View>) -> bool {
         let (me, boot) = (self.shared.me.id, self.shared.me.boot);
         let mut differs = false;
@@ -140,10 +140,11 @@ impl Inner {
         self.shared.inbox(id).filter(|inbox| inbox.is_open())
     }
 
-    /// Takes the requests to correct the membership view, and returns the changes for them: for all receivers of this
-    /// node and for its tags, or only for some that were closed. Empty if the view does not have this process.
+    /// Takes the pending requests, and returns the changes that correct the membership view. They cover either all
+    /// receivers and tags of this node, or only some closed receivers. Returns no changes if this process is not in the
+    /// view.
     fn changes_due(&self) -> Vec<Change> {
-        // Before the view is read: a request that arrives later is handled the next time.
+        // Take the requests before reading the view. A request that arrives later is handled in the next round.
         let ReconcileScope { all, closed } =
             std::mem::take(&mut *self.pending_reconcile.scope.lock());
         let view = self.shared.view.borrow().clone();
@@ -158,8 +159,8 @@ impl Inner {
             return listed.map(gone).collect();
         }
         let registered = self.registered.lock();
-        // First, so that no sender that chooses by tag sees a receiver with earlier ones.
-        // A node that leaves must not be added again.
+        // Tags come first, so that a sender that selects by tag never sees a new receiver with outdated tags. A node
+        // that is leaving must not be added again.
         let tags = self.tags.change_due(me, entry).filter(|_| !self.is_closing());
         let mut changes = Vec::from_iter(tags);
         for id in registered.iter() {
@@ -192,8 +193,8 @@ impl Inner {
         });
     }
 
-    /// Applies changes in parts that are as large as the membership allows. After an error, some of them may be
-    /// applied.
+    /// Applies changes in batches that are as large as the membership allows. After an error, some of the changes may
+    /// have been applied.
     async fn apply_in_parts(&self, mut changes: &[Change]) -> Result<(), MembershipError> {
         let mut most = changes.len();
         while !changes.is_empty() {

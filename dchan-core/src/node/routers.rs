@@ -1,4 +1,4 @@
-//! The routers of a node: one for each channel and way to choose its receivers.
+//! The routers of a node. There is one for each combination of a channel and a way of choosing its receivers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,12 +9,12 @@ use crate::{
     router::{Choice, Pick, Router, follow_round_trips},
 };
 
-/// How many ways to choose receivers the senders of one channel on a node may have. Each has lanes of its own, and a
-/// receiver accepts 256 from one node.
+/// The maximum number of ways of choosing receivers per channel on one node. Each has its own lanes, and a receiver
+/// accepts at most 256 lanes from one node.
 const MOST_CHOICES: usize = 64;
 
 impl Inner {
-    /// Returns the router of a channel for senders that choose receivers as usual: see
+    /// Returns the router of a channel for senders with the default choice of receivers. See
     /// [`acquire_router_with`](Self::acquire_router_with).
     pub(super) fn acquire_router(
         self: &Arc<Self>,
@@ -23,8 +23,8 @@ impl Inner {
         self.acquire_router_with(namespace, Choice::default())
     }
 
-    /// Returns the router of a channel for senders with this choice, which is created if there is none, and counts one
-    /// more sender, until [`release`](Self::release) is called.
+    /// Returns the router of a channel for senders with this choice, and creates it if necessary. Increments the
+    /// router's count of senders, which [`release`](Self::release) decrements.
     pub(super) fn acquire_router_with(
         self: &Arc<Self>,
         namespace: Namespace,
@@ -39,7 +39,7 @@ impl Inner {
         Ok(router)
     }
 
-    /// As [`acquire_router_with`](Self::acquire_router_with), with the applied view, which is locked.
+    /// Like [`acquire_router_with`](Self::acquire_router_with), for a caller that has locked the applied view.
     pub(super) fn hold_router(
         &self,
         view: &View,
@@ -83,7 +83,7 @@ impl Inner {
                 () = self.shared.stopping.cancelled() => return,
             }
             let mut routers = self.routers.lock();
-            // A node that stops accounts for all of its routers in the end.
+            // A stopping node accounts for all of its routers at the end of the shutdown.
             if !router.retires() || self.is_closing() {
                 return;
             }
@@ -103,13 +103,13 @@ impl Inner {
         }
     }
 
-    /// Has the next sender of the channel get another router than this one, which is closed.
+    /// Removes a closed router, so that the channel's next sender gets a new one.
     pub(super) fn forget_router(&self, router: &Arc<Router>) {
         remove(&mut self.routers.lock(), router);
     }
 }
 
-/// Removes a router, unless another one has its place.
+/// Removes a router from the map, unless another router has already replaced it.
 fn remove(routers: &mut BTreeMap<(Namespace, Choice), Arc<Router>>, router: &Arc<Router>) {
     let key = (router.namespace.clone(), router.choice.clone());
     if routers.get(&key).is_some_and(|known| Arc::ptr_eq(known, router)) {

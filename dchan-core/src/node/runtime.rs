@@ -26,11 +26,11 @@ pub(super) fn check_runtime() -> Result<(), StartError> {
     }
 }
 
-/// Stops a node when its runtime is dropped. All of its tasks are gone then, and senders and receivers on other
-/// runtimes must be told.
+/// Stops a node when its runtime is dropped. All of the node's tasks are gone at that point, so senders and receivers
+/// on other runtimes must be notified.
 struct StopWithRuntime {
     inner: Weak<Inner>,
-    /// As long as the node runs.
+    /// Watches the runtime for as long as the node runs.
     _watch: RuntimeWatch,
 }
 
@@ -47,8 +47,8 @@ impl Drop for StopWithRuntime {
 }
 
 impl Inner {
-    /// Runs a task that ends only when the node stops. If the runtime drops the task before, the node stops. Sees to it
-    /// that the runtime serves sockets and timers while some of its threads are blocked.
+    /// Runs a task that only ends when the node stops, and stops the node if the runtime drops the task earlier. Also
+    /// ensures that the runtime keeps serving sockets and timers while some of its threads are blocked.
     pub(super) async fn while_runtime_lives(self: Arc<Self>, task: impl Future<Output = ()>) {
         let me = Arc::downgrade(&self);
         let _watch = RuntimeWatch::start(self.shared.span.clone(), move || {

@@ -14,10 +14,10 @@ use super::{AuthorityError, pem::Pem, validity::Validity};
 const YEARS: Duration = Duration::days(3650);
 /// How long a node's certificate is valid by default.
 const YEAR: Duration = Duration::days(365);
-/// Certificates are valid from a little earlier on, as clocks differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 const SKEW: Duration = Duration::hours(1);
 
-/// The certificate authority of one cluster. Its key allows to create certificates for any node.
+/// The certificate authority (CA) of one cluster. Anyone who has its key can issue a certificate for any node.
 #[derive(Debug)]
 pub struct Authority {
     certificate: String,
@@ -25,7 +25,7 @@ pub struct Authority {
     validity: Validity,
 }
 
-/// The certificate of a node, and its key.
+/// A node certificate and its private key, as issued by an [`Authority`].
 #[derive(Clone, Debug)]
 pub struct Issued {
     certificate: String,
@@ -33,14 +33,14 @@ pub struct Issued {
 }
 
 impl Authority {
-    /// Creates an authority that is valid for ten years.
+    /// Creates a certificate authority that is valid for ten years.
     ///
     /// # Errors
     ///
-    /// The operating system has no secure random numbers.
+    /// Returns an error if the operating system cannot provide secure random numbers.
     pub fn new() -> Result<Self, AuthorityError> {
         let key = KeyPair::generate()?;
-        // A unique name: two authorities with the same name would be confused until a signature fails.
+        // The name is unique, because two CAs with the same name would be confused until a signature check fails.
         let mut params = params(&format!("dchan authority {:016x}", fastrand::u64(..)), YEARS);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -49,13 +49,15 @@ impl Authority {
         Ok(Self { certificate: made.pem(), issuer: Issuer::new(params, key), validity })
     }
 
-    /// Loads an existing authority. If there are several certificates, as while an authority is being replaced, the one
-    /// that belongs to the key is used.
+    /// Loads an existing certificate authority from PEM.
+    ///
+    /// If `certificate` contains several certificates, as it does during CA rotation, the one that matches the key is
+    /// used.
     ///
     /// # Errors
     ///
-    /// The texts are not certificates and a key in PEM, or no certificate belongs to the key, or the one that does has
-    /// expired or is not one of an authority.
+    /// Returns an error if the inputs are not PEM certificates and a PEM key, if no certificate matches the key, or if
+    /// the matching certificate has expired or is not a CA certificate.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, AuthorityError> {
         let unusable = |what| move |source| AuthorityError::Unusable { what, source };
         let key = KeyPair::from_pem(key).map_err(unusable("key"))?;
@@ -69,11 +71,12 @@ impl Authority {
         Ok(Self { certificate: text.only_certificates(), issuer, validity })
     }
 
-    /// Creates a certificate for a node with these hosts. It is valid for one year, but no longer than the authority.
+    /// Issues a node certificate for the given hosts. It is valid for one year, or until the CA expires if that is
+    /// earlier.
     ///
     /// # Errors
     ///
-    /// There is no host, or one is not valid, or the authority has expired.
+    /// Returns an error if `hosts` is empty or contains an invalid host, or if the CA has expired.
     pub fn issue(
         &self,
         hosts: impl IntoIterator<Item = impl AsRef<str>>,
@@ -85,12 +88,13 @@ impl Authority {
         self.issue_between(hosts, now - SKEW, until)
     }
 
-    /// Creates a certificate for a node with these hosts, valid between two times, which are not checked. Peers also
-    /// refuse it once the authority has expired.
+    /// Issues a node certificate for the given hosts with an explicit validity period.
+    ///
+    /// The period is not checked. Peers also refuse the certificate once the CA has expired.
     ///
     /// # Errors
     ///
-    /// There is no host, or one is not valid, or the authority has expired.
+    /// Returns an error if `hosts` is empty or contains an invalid host, or if the CA has expired.
     pub fn issue_between(
         &self,
         hosts: impl IntoIterator<Item = impl AsRef<str>>,
@@ -115,25 +119,25 @@ impl Authority {
         Ok(Issued { certificate, key: key.serialize_pem() })
     }
 
-    /// Returns the certificate of the authority in PEM, or all certificates that [`from_pem`](Self::from_pem) got. Every
-    /// node needs them.
+    /// Returns the CA certificate in PEM format, or all certificates that were passed to [`from_pem`](Self::from_pem).
+    /// Every node needs them.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate
     }
 
-    /// Returns the key of the authority in PEM. No node needs it.
+    /// Returns the CA's private key in PEM format. Nodes do not need it.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 }
 
 impl Issued {
-    /// Returns the certificate in PEM.
+    /// Returns the certificate in PEM format.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate
     }
 
-    /// Returns its key in PEM.
+    /// Returns the certificate's private key in PEM format.
     pub fn key_pem(&self) -> &str {
         &self.key
     }
@@ -146,7 +150,8 @@ fn is_for_key(certificate: &CertificateDer<'_>, key: &KeyPair) -> bool {
     })
 }
 
-/// What all certificates have in common: a name, and the time from [`SKEW`] ago until `good` from now.
+/// Returns the parameters that all certificates share: a name, and a validity period from [`CLOCK_SKEW`] ago until
+/// `good` from now.
 fn params(name: &str, good: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -162,7 +167,8 @@ fn name(host: &str) -> Result<SanType, AuthorityError> {
         return Ok(SanType::IpAddress(ip));
     }
     let refused = || AuthorityError::Host { host: host.to_owned() };
-    // What peers compare the certificate with. It has no dot at the end, and they accept none in a certificate.
+    // Peers compare the certificate with this form of the name. It has no trailing dot, and they do not accept one in a
+    // certificate.
     let checked = DnsName::try_from(host).map_err(|_| refused())?;
     if checked.as_ref() != host {
         return Err(refused());

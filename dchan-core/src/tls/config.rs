@@ -12,13 +12,16 @@ use tokio::time::Instant;
 use super::{TlsError, material::Material};
 use crate::{log::ErrorChain, transport::names_are_for};
 
-/// The shortest time between two checks whether files have changed.
+/// The minimum interval between two checks for changed files.
 const LOOK: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(5) };
 
-/// The TLS configuration of a node: its certificate and key, and the authorities whose certificates it accepts. It uses
-/// TLS 1.3 only, and both ends must have a certificate.
+/// The mutual TLS configuration of a node: its certificate, its private key, and the certificate authorities (CAs) that
+/// it trusts.
 ///
-/// Clones share one configuration. Renewed certificates apply to new connections, and existing ones are not affected.
+/// Only TLS 1.3 is used, and both sides of a connection must present a certificate.
+///
+/// Clones share one configuration. Renewed certificates apply to new connections; existing connections are not
+/// affected.
 #[derive(Clone)]
 pub struct Tls {
     shared: Arc<Shared>,
@@ -31,7 +34,8 @@ struct Shared {
 
 struct State {
     material: Arc<Material>,
-    /// The contents when the files were last read. Their times are not compared, as images give all files the same one.
+    /// The contents of the files when they were last read. Modification times are not compared, because container
+    /// images give all files the same time.
     read: Option<Contents>,
     looked: Instant,
 }
@@ -47,16 +51,19 @@ struct Files {
 struct Contents([Vec<u8>; 3]);
 
 impl Tls {
-    /// Reads PEM files: the certificates of the authorities, the node's certificate (followed by intermediate ones, if
-    /// any), and its key.
+    /// Loads the configuration from PEM files, and reloads them when they change.
     ///
-    /// Before a connection is established, changed files are read again, at most every 5 s. If they are not valid, a
-    /// warning is logged, and the previous ones are kept.
+    /// `ca` contains the trusted CA certificates, `certificate` the node's certificate followed by any intermediate
+    /// certificates, and `key` the node's private key.
+    ///
+    /// Before a connection is established, the files are checked for changes, at most once every 5 s. This allows
+    /// certificate rotation without a restart. If the new files are invalid, a warning is logged and the previous
+    /// certificates stay in use.
     ///
     /// # Errors
     ///
-    /// A file cannot be read or parsed, or the certificate names no host or does not belong to the key. In the first
-    /// file, all certificates must be those of authorities, and at least one of them must not have expired.
+    /// Returns an error if a file cannot be read or parsed, or if the node's certificate names no host or does not
+    /// match the key. `ca` must contain only CA certificates, and at least one of them must not have expired.
     pub fn from_files(
         ca: impl Into<PathBuf>,
         certificate: impl Into<PathBuf>,
@@ -67,13 +74,15 @@ impl Tls {
         Ok(Self::new(read.material()?, Some(read), Some(files)))
     }
 
-    /// Uses PEM texts: the certificates of the authorities, the node's certificate (followed by intermediate ones, if
-    /// any), and its key.
+    /// Creates the configuration from PEM data in memory.
+    ///
+    /// `ca` contains the trusted CA certificates, `certificate` the node's certificate followed by any intermediate
+    /// certificates, and `key` the node's private key.
     ///
     /// # Errors
     ///
-    /// A text cannot be parsed, or the certificate names no host or does not belong to the key. In `ca`, all
-    /// certificates must be those of authorities, and at least one of them must not have expired.
+    /// Returns an error if an input cannot be parsed, or if the node's certificate names no host or does not match the
+    /// key. `ca` must contain only CA certificates, and at least one of them must not have expired.
     pub fn from_pem(
         ca: impl AsRef<[u8]>,
         certificate: impl AsRef<[u8]>,
@@ -83,18 +92,20 @@ impl Tls {
         Ok(Self::new(material, None, None))
     }
 
-    /// `read`: the contents of `files`. Both are `None` if the certificates do not come from files.
+    /// Creates the configuration. `read` is the contents of `files`; both are `None` if the certificates do not come
+    /// from files.
     fn new(material: Material, read: Option<Contents>, files: Option<Files>) -> Self {
         material.log("certificates read");
         let state = State { material: Arc::new(material), read, looked: now() };
         Self { shared: Arc::new(Shared { files, state: Mutex::new(state) }) }
     }
 
-    /// Reads the files again now. Does nothing unless this was created by [`from_files`](Self::from_files).
+    /// Reloads the files immediately. Does nothing unless the configuration was created by
+    /// [`from_files`](Self::from_files).
     ///
     /// # Errors
     ///
-    /// See [`from_files`](Self::from_files). The previous certificates are kept.
+    /// Returns the same errors as [`from_files`](Self::from_files). The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Some(files) = &self.shared.files else { return Ok(()) };
         let read = files.read()?;
@@ -105,11 +116,11 @@ impl Tls {
         Ok(())
     }
 
-    /// Replaces all certificates and the key. Files are ignored until they change again.
+    /// Replaces all certificates and the key with PEM data from memory. Any files are ignored until they change again.
     ///
     /// # Errors
     ///
-    /// See [`from_files`](Self::from_files). The previous certificates are kept.
+    /// Returns the same errors as [`from_pem`](Self::from_pem). The previous certificates then stay in use.
     pub fn replace(
         &self,
         ca: impl AsRef<[u8]>,
@@ -118,7 +129,7 @@ impl Tls {
     ) -> Result<(), TlsError> {
         let material = Material::new(ca.as_ref(), certificate.as_ref(), key.as_ref())?;
         material.log("certificates renewed");
-        // Files that cannot be read now count as changed once they can.
+        // Files that are unreadable now count as changed once they become readable.
         let read = self.shared.files.as_ref().and_then(|files| files.read().ok());
         let mut state = self.shared.state.lock();
         (state.material, state.read) = (Arc::new(material), read);
@@ -130,22 +141,28 @@ impl Tls {
         self.material().names.clone()
     }
 
-    /// Whether the node's certificate names this host, compared as peers do it: ignoring case, and with IP addresses in
-    /// any notation. Does not check whether the certificate has expired.
+    /// Returns whether the node's certificate names this host.
+    ///
+    /// The comparison is the same as a peer's: it ignores case, and IP addresses match in any notation. It does not
+    /// check whether the certificate has expired.
     pub fn is_for(&self, host: &str) -> bool {
         names_are_for(&self.material().names, host)
     }
 
-    /// Returns the configuration for a connection that this node dials. The peer's certificate must be valid for the
-    /// dialled host. Call this for each connection, so that renewed certificates apply. `protocol`: its ALPN name.
+    /// Returns the rustls configuration for an outgoing connection, with `protocol` as the ALPN name.
+    ///
+    /// The peer's certificate must be valid for the dialled host. Call this method for each connection, so that renewed
+    /// certificates take effect.
     pub fn client(&self, protocol: &[u8]) -> ClientConfig {
         let mut client = self.material().client.clone();
         client.alpn_protocols = vec![protocol.to_vec()];
         client
     }
 
-    /// Returns the configuration for an incoming connection. The peer must have a certificate of an authority, for any
-    /// host. Call this for each connection, so that renewed certificates apply. `protocol`: its ALPN name.
+    /// Returns the rustls configuration for an incoming connection, with `protocol` as the ALPN name.
+    ///
+    /// The peer must present a certificate from a trusted CA, for any host. Call this method for each connection, so
+    /// that renewed certificates take effect.
     pub fn server(&self, protocol: &[u8]) -> ServerConfig {
         let mut server = self.material().server.clone();
         server.alpn_protocols = vec![protocol.to_vec()];
@@ -210,7 +227,7 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// The time of a check whether files have changed, to limit how often that is done.
+/// Returns the real current time, which is used to rate-limit the checks for changed files.
 #[allow(
     clippy::disallowed_methods,
     reason = "files change in real time, whatever tests do with theirs"

@@ -1,6 +1,6 @@
 use std::{error::Error, io, path::PathBuf};
 
-/// Why a TLS configuration is not valid.
+/// The error returned when a TLS configuration is invalid.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -9,83 +9,83 @@ pub enum TlsError {
     Read {
         /// The path of the file.
         path: PathBuf,
-        /// The cause.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A text does not contain certificates or a key in PEM.
+    /// An input does not contain the expected PEM certificates or key.
     #[error("{what}: expected {expected} in PEM: {reason}")]
     Pem {
-        /// Which of the three texts.
+        /// The input concerned: the CA certificates, the node's certificate or the key.
         what: &'static str,
-        /// What was expected.
+        /// The content that was expected.
         expected: &'static str,
-        /// The problem.
+        /// A description of the problem.
         reason: String,
     },
-    /// The certificates and the key do not fit each other, or TLS 1.3 does not support them.
+    /// The certificates and the key do not match, or TLS 1.3 does not support them.
     #[error("{what} cannot be used")]
     Unusable {
-        /// Which of the three texts.
+        /// The input concerned: the CA certificates, the node's certificate or the key.
         what: &'static str,
-        /// The cause.
+        /// The underlying error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The node's certificate has no host.
+    /// The node's certificate contains no DNS name or IP address.
     #[error("the certificate names no host: expected a DNS name or an IP address in it")]
     Nameless,
 }
 
-/// Why a certificate could not be created.
+/// The error returned when a certificate authority (CA) cannot be created or loaded, or cannot issue a certificate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AuthorityError {
-    /// A certificate needs at least one host.
+    /// No host was given. A certificate needs at least one.
     #[error("no host for the certificate: expected at least one")]
     NoHost,
-    /// A host is not valid.
+    /// A host is neither an IP address nor a valid DNS name.
     #[error(
         "{host:?} is not a host: expected an IP address, or a DNS name without a port and without a dot at its end"
     )]
     Host {
-        /// The host.
+        /// The invalid host.
         host: String,
     },
-    /// The certificate or the key of the authority is not valid.
+    /// The CA's certificate or key is invalid.
     #[error("the authority's {what} cannot be used")]
     Unusable {
-        /// Which of the two.
+        /// The input concerned: the certificate or the key.
         what: &'static str,
-        /// The cause.
+        /// The underlying error.
         source: rcgen::Error,
     },
-    /// The text has no certificate in PEM.
+    /// The input contains no PEM certificate.
     #[error(transparent)]
     Pem(#[from] TlsError),
     /// The certificate cannot be parsed.
     #[error("its certificate cannot be read")]
     Unreadable,
-    /// The certificate is not one of an authority. Usually it belongs to a node.
+    /// The certificate is not a CA certificate. Usually it is a node's certificate.
     #[error(
         "the certificate of {subject:?} does not belong to an authority: expected CA:TRUE among its constraints"
     )]
     NotAnAuthority {
-        /// Its subject.
+        /// The subject of the certificate.
         subject: String,
     },
-    /// The certificate of the authority has expired.
+    /// The CA certificate has expired.
     #[error(
         "its certificate expired on {until}: create a new authority, and issue certificates from it"
     )]
     Expired {
-        /// The last day on which it was valid.
+        /// The last day on which the certificate was valid.
         until: String,
     },
-    /// The key does not belong to the certificate.
+    /// The key does not match the certificate.
     #[error(
         "the key does not belong to the certificate of the authority: expected both files of one authority"
     )]
     OtherKey,
-    /// Creating the certificate has failed.
+    /// Generating the certificate failed.
     #[error("cannot create the certificate")]
     Make(#[from] rcgen::Error),
 }

@@ -4,7 +4,9 @@ use crate::Identity;
 use rustls::pki_types::CertificateDer;
 use x509_parser::{extensions::GeneralName, prelude::FromDer, prelude::X509Certificate};
 
-/// Returns the identity in a peer's chain of certificates, which the caller must have verified. `None` if it is empty.
+/// Returns the identity in a peer's certificate chain, or `None` if the chain is empty.
+///
+/// The caller must have verified the chain.
 pub fn identity_of(chain: &[CertificateDer<'_>]) -> Option<Identity> {
     let first = chain.first()?;
     let certificate = first.as_ref().to_vec().into();
@@ -29,7 +31,7 @@ fn ip(octets: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
 }
 
-/// Explains a TLS alert to the operator of a cluster. Peers only send its number.
+/// Returns an explanation of a TLS alert for operators. Peers only send the alert's number.
 pub fn explain(alert: u8) -> &'static str {
     match alert {
         42 | 46 => {

@@ -16,7 +16,7 @@ pub(super) struct Material {
     pub(super) client: ClientConfig,
     pub(super) server: ServerConfig,
     pub(super) names: Vec<String>,
-    /// The number of valid authorities, and of all.
+    /// The number of currently valid CAs, and the total number of CAs.
     pub(super) authorities: (usize, usize),
 }
 
@@ -37,8 +37,8 @@ impl Material {
         Ok(Self { client, server: server(trusted, chain, key)?, names, authorities })
     }
 
-    /// Logs the certificates that are used from now on, as a warning if some authorities have expired or are not valid
-    /// yet. `what`: the event, which begins the line.
+    /// Logs the certificates that are now in use, as a warning if some CAs have expired or are not valid yet. `what`
+    /// names the event and starts the log line.
     pub(super) fn log(&self, what: &'static str) {
         let (authorities, all) = self.authorities;
         let names = self.names.iter().take(8).cloned().collect::<Vec<_>>().join(", ");
@@ -56,8 +56,8 @@ impl Material {
     }
 }
 
-/// The settings for dialling: the node shows its certificate, and accepts peers with one of a `trusted` authority for
-/// the dialled host.
+/// Builds the configuration for outgoing connections. The node presents its certificate, and requires a certificate for
+/// the dialled host from a `trusted` CA.
 fn client(
     trusted: Arc<Trusted>,
     chain: Vec<CertificateDer<'static>>,
@@ -75,7 +75,8 @@ fn client(
     Ok(client)
 }
 
-/// The settings for listening: the node shows its certificate, and requires one of a `trusted` authority from peers.
+/// Builds the configuration for incoming connections. The node presents its certificate, and requires a client
+/// certificate from a `trusted` CA.
 fn server(
     trusted: Arc<Trusted>,
     chain: Vec<CertificateDer<'static>>,
@@ -92,7 +93,7 @@ fn server(
     Ok(server)
 }
 
-/// The error for a certificate or key that could be parsed, and yet cannot be used. `what`: which one.
+/// Returns the error for a certificate or key that was parsed but cannot be used. `what` names the input.
 pub(super) fn unusable(
     what: &'static str,
     source: impl std::error::Error + Send + Sync + 'static,

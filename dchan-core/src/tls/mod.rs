@@ -1,11 +1,11 @@
-//! TLS for transports: the certificate of a node, and the authorities that it accepts.
+//! Mutual TLS for transports: a node's certificate, and the certificate authorities (CAs) that it trusts.
 //!
-//! A cluster has its own certificate authority, and each node has a certificate of it for the host that the node
-//! advertises. Both ends of a connection present theirs ([`Tls`]), and the core compares its hosts with the address in
-//! the peer's hello. [`Authority`] creates such certificates.
+//! Each cluster has its own CA, which issues every node a certificate for the host that the node advertises. Both sides
+//! of a connection present their certificates ([`Tls`]), and the core checks the hosts in the peer's certificate
+//! against the address in the peer's handshake. [`Authority`] issues such certificates.
 //!
-//! A transport calls [`Tls::client`] and [`Tls::server`] for each connection, so that renewed certificates apply, and
-//! returns the peer's [`identity_of`].
+//! A transport calls [`Tls::client`] or [`Tls::server`] for each connection, so that renewed certificates take effect,
+//! and reports the peer's identity from [`identity_of`].
 //!
 //! ```
 //! use dchan_core::tls::{Authority, Tls};
@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, ring};
 
-/// The algorithms of all connections, independent of the default that the application has set.
+/// Returns the crypto provider for all connections, regardless of the default that the application has installed.
 #[expect(
     deprecated,
     reason = "it has no post-quantum algorithms; aws-lc-rs has, and takes users half a minute longer to compile"

@@ -12,18 +12,18 @@ use super::TlsError;
 const BEGIN: &[u8] = b"BEGIN ";
 const DASHES: &[u8] = b"-----";
 
-/// One of the PEM texts of a node.
+/// One of a node's PEM inputs.
 #[derive(Clone, Copy)]
 pub(super) struct Pem<'a> {
-    /// Its purpose, for errors.
+    /// The name of the input, for error messages.
     pub(super) what: &'static str,
     pub(super) bytes: &'a [u8],
 }
 
 impl Pem<'_> {
-    /// Returns all certificates, of which there must be at least one. The text may also have keys, parameters and
-    /// requests, as one file may hold everything. Anything else is an error: it could be an authority that would be
-    /// ignored.
+    /// Returns all certificates, of which there must be at least one. The input can also contain keys, parameters and
+    /// signing requests, because one file may hold everything. Any other block is an error, since it could be a CA
+    /// certificate that would otherwise be silently ignored.
     pub(super) fn certificates(self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         const EXPECTED: &str = "certificates";
         let text = self.text();
@@ -46,7 +46,7 @@ impl Pem<'_> {
         Ok(found)
     }
 
-    /// Returns the blocks of the certificates as they are, without any keys beside them.
+    /// Returns the certificate blocks unchanged, without any keys that the input also contains.
     pub(super) fn only_certificates(self) -> String {
         let text = self.text();
         let is_one = |block: &Block<'_>| matches!(block.read(), Ok((SectionKind::Certificate, _)));
@@ -76,7 +76,7 @@ impl Pem<'_> {
         Err(self.error(EXPECTED, unusable.unwrap_or_else(|| "there is none".into())))
     }
 
-    /// The error for a text without what was `expected`.
+    /// Returns the error for an input that lacks the `expected` content.
     fn error(self, expected: &'static str, reason: String) -> TlsError {
         TlsError::Pem { what: self.what, expected, reason }
     }
@@ -152,7 +152,7 @@ impl Block<'_> {
         self.label().ends_with("PRIVATE KEY") || self.label().ends_with("PARAMETERS")
     }
 
-    /// Says which block cannot be used, and why. `at`: the number of blocks before it.
+    /// Describes which block cannot be used, and why. `at` is the block's zero-based index.
     fn named(&self, at: usize, reason: &str) -> String {
         format!("block {} ({:?}) cannot be used: {reason}", at + 1, self.label())
     }

@@ -14,8 +14,10 @@ use rustls::{
 
 use super::{TlsError, material::unusable, provider};
 
-/// Encryption without authentication, for transports that require TLS. Creates a new key that is never stored, and
-/// accepts any peer. Use it only for addresses that no other machine can reach.
+/// A TLS configuration that encrypts but does not authenticate, for transports that require TLS.
+///
+/// It uses an ephemeral key that is never stored, and accepts any peer. Use it only for addresses that no other machine
+/// can reach.
 #[derive(Clone, Debug)]
 pub struct ThrowAway {
     client: ClientConfig,
@@ -23,11 +25,11 @@ pub struct ThrowAway {
 }
 
 impl ThrowAway {
-    /// Creates settings with a new key, which is never stored. They encrypt, and accept any peer.
+    /// Creates a configuration with a new ephemeral key.
     ///
     /// # Errors
     ///
-    /// The operating system has no secure random numbers.
+    /// Returns an error if the operating system cannot provide secure random numbers.
     pub fn new() -> Result<Self, TlsError> {
         let what = "a throw-away key";
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
@@ -52,14 +54,14 @@ impl ThrowAway {
         Ok(Self { client, server })
     }
 
-    /// Returns the configuration for a connection that this node dials. `protocol`: its ALPN name.
+    /// Returns the rustls configuration for an outgoing connection, with `protocol` as the ALPN name.
     pub fn client(&self, protocol: &[u8]) -> ClientConfig {
         let mut client = self.client.clone();
         client.alpn_protocols = vec![protocol.to_vec()];
         client
     }
 
-    /// Returns the configuration for an incoming connection. `protocol`: its ALPN name.
+    /// Returns the rustls configuration for an incoming connection, with `protocol` as the ALPN name.
     pub fn server(&self, protocol: &[u8]) -> ServerConfig {
         let mut server = self.server.clone();
         server.alpn_protocols = vec![protocol.to_vec()];
@@ -84,7 +86,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         Ok(ServerCertVerified::assertion())
     }
 
-    /// Checks the signature: the peer must have the key of its certificate, though that may be any.
+    /// Checks the signature. Any certificate is accepted, but the peer must hold its private key.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
@@ -95,7 +97,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
-    /// Checks the signature: the peer must have the key of its certificate, though that may be any.
+    /// Checks the signature. Any certificate is accepted, but the peer must hold its private key.
     fn verify_tls13_signature(
         &self,
         message: &[u8],

@@ -1,4 +1,4 @@
-//! The authorities whose certificates a node accepts.
+//! The certificate authorities (CAs) that a node trusts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,8 +20,8 @@ use super::{TlsError, material::unusable, provider, validity::Validity};
 
 const WHAT: &str = "the authority";
 
-/// The authorities of a cluster. Each is only accepted while its own certificate is valid. webpki does not check that,
-/// so each handshake uses those that are valid at the time.
+/// The trusted CAs of a cluster. A CA is only trusted while its own certificate is valid. webpki does not check that,
+/// so each handshake uses only the CAs that are valid at that time.
 #[derive(Debug)]
 pub(super) struct Trusted {
     authorities: Vec<Root>,
@@ -38,8 +38,8 @@ struct Root {
 }
 
 impl Trusted {
-    /// Checks that all are certificates of authorities, and that at least one has not expired. One that is not valid
-    /// yet is no error, as the clock of this machine may not be set yet: it counts once it is valid.
+    /// Checks that all certificates are CA certificates, and that at least one has not expired. A certificate that is
+    /// not valid yet is accepted, because this machine's clock may not be set yet. It is trusted once it becomes valid.
     pub(super) fn new(
         certificates: Vec<CertificateDer<'static>>,
         now: UnixTime,

@@ -4,7 +4,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::AuthorityError;
 
-/// The period in which the certificate of an authority is valid, in seconds since 1970.
+/// The validity period of a CA certificate, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Validity {
     pub(super) from: u64,
@@ -12,7 +12,7 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    /// Reads the period, and checks that the certificate is one of an authority.
+    /// Reads the validity period, and checks that the certificate is a CA certificate.
     pub(super) fn of_authority(certificate: &CertificateDer<'_>) -> Result<Self, AuthorityError> {
         let parsed = X509Certificate::from_der(certificate);
         let (_, parsed) = parsed.map_err(|_| AuthorityError::Unreadable)?;

@@ -20,35 +20,35 @@ pub(super) const FAMILY_NOT_SUPPORTED: i32 = if cfg!(windows) {
     47
 };
 
-/// The kind of a transport's failure. The core decides from this alone whether to try again.
+/// The category of a transport error. The core decides whether to retry from this value alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// This transport cannot use the address. Trying again is useless.
+    /// The transport cannot use this address. Retrying does not help.
     Address,
     /// The address to listen on is in use.
     InUse,
     /// No node answers at the address.
     Unreachable,
-    /// The operation took too long.
+    /// The operation timed out.
     TimedOut,
     /// An established connection has failed.
     Broken,
-    /// The peer or this node refuses the connection, for example because of a certificate or missing TLS.
+    /// The peer or this node refused the connection, for example because of a certificate or because TLS is missing.
     Refused,
-    /// The peer has sent bytes that are not frames.
+    /// The peer sent bytes that are not valid frames.
     Protocol,
-    /// This machine has no more sockets, memory or ports, or has no address to dial from.
+    /// This machine has run out of sockets, memory or ports, or has no local address to connect from.
     Exhausted,
 }
 
 impl ErrorKind {
-    /// Whether the same call may succeed later without a change of configuration.
+    /// Returns whether a retry can succeed without a change of configuration.
     pub fn is_transient(self) -> bool {
         !matches!(self, Self::Address | Self::Refused)
     }
 
-    /// The label for metrics.
+    /// Returns the label value for this kind in metrics.
     pub fn word(self) -> &'static str {
         match self {
             Self::Address => "address",
@@ -78,7 +78,7 @@ impl std::fmt::Display for ErrorKind {
     }
 }
 
-/// A failure of a transport: its kind, the operation, the peer, and the cause.
+/// A transport error, consisting of its kind, the failed operation, the peer and the cause.
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} {peer}: {kind}")]
 #[non_exhaustive]
@@ -87,9 +87,9 @@ pub struct TransportError {
     pub kind: ErrorKind,
     /// The operation that failed: "listen at", "dial", "send to" or "receive from".
     pub operation: &'static str,
-    /// The address of the peer, or the one to listen on.
+    /// The address of the peer, or the listen address.
     pub peer: Addr,
-    /// The cause.
+    /// The underlying error.
     #[source]
     pub source: Option<Box<dyn Error + Send + Sync>>,
 }
@@ -100,8 +100,10 @@ impl TransportError {
         Self { kind, operation, peer: peer.clone(), source: None }
     }
 
-    /// Creates an error from one of the operating system, and derives its kind. That also depends on `operation`, which
-    /// must be "dial" for errors of [`Transport::dial`](crate::Transport::dial).
+    /// Creates an error from an I/O error, and derives its kind.
+    ///
+    /// The kind also depends on `operation`, which must be "dial" for errors from
+    /// [`Transport::dial`](crate::Transport::dial).
     pub fn io(operation: &'static str, peer: &Addr, source: io::Error) -> Self {
         use io::ErrorKind as Io;
         let kind = match source.kind() {
@@ -133,17 +135,19 @@ impl TransportError {
         self
     }
 
-    /// Whether the connection was refused at each address of the host that this machine can send to: no process listens
-    /// on the port, or a firewall refuses for it. The kind of such an error is [`Unreachable`](ErrorKind::Unreachable).
+    /// Returns whether the connection was refused at every address of the host that this machine has a route to.
     ///
-    /// This looks for an [`io::Error`] of the kind [`ConnectionRefused`](io::ErrorKind::ConnectionRefused) among the
-    /// causes. Transports that use [`io`](Self::io) and [`Addr::reach`] provide it.
+    /// This means that no process listens on the port, or that a firewall rejects the connection. Such an error has the
+    /// kind [`Unreachable`](ErrorKind::Unreachable).
+    ///
+    /// The method looks for an [`io::Error`] of the kind [`ConnectionRefused`](io::ErrorKind::ConnectionRefused) in the
+    /// chain of causes. Transports that use [`io`](Self::io) and [`Addr::reach`] provide one.
     pub fn is_port_closed(&self) -> bool {
         self.io_cause().is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    /// Whether the error of a dial says that nothing has answered it: neither the peer's host nor a node, proxy or other
-    /// program there.
+    /// Returns whether a dial got no response at all, neither from the peer's host nor from a node, proxy or other
+    /// program on it.
     pub(crate) fn is_unanswered(&self) -> bool {
         use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
         let is_unanswered = |error: &io::Error| {
@@ -153,8 +157,8 @@ impl TransportError {
             || self.io_cause().is_some_and(is_unanswered)
     }
 
-    /// Whether this machine cannot send to the address, for example as it has no IPv6 or no free port. Such an error
-    /// says nothing about the peer.
+    /// Returns whether this machine cannot send to the address, for example because it has no IPv6 or no free port.
+    /// Such an error reveals nothing about the peer.
     pub(super) fn is_without_route(&self) -> bool {
         use io::ErrorKind::{AddrNotAvailable, NetworkUnreachable};
         self.io_cause().is_some_and(|error| {
@@ -169,7 +173,7 @@ impl TransportError {
             .find_map(|error| error.downcast_ref())
     }
 
-    /// Adds the cause.
+    /// Sets the underlying error.
     #[must_use]
     pub fn because(mut self, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         self.source = Some(source.into());

@@ -4,20 +4,24 @@ use bytes::Bytes;
 
 use crate::LaneId;
 
-/// The unit that a transport carries: some bytes of one lane.
+/// The unit of data that a transport carries: a sequence of bytes that belongs to one lane.
+///
+/// A lane is the ordered, flow-controlled stream from one sending node to one receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// The lane that they belong to.
+    /// The lane that the frame belongs to.
     pub lane: LaneId,
-    /// The bytes, from none to [`Frame::MAX`].
+    /// The payload, from 0 to [`Frame::MAX`] bytes long.
     pub payload: Bytes,
-    /// The last frame of the lane: a transport that uses one stream per lane may finish that stream.
+    /// Whether this is the last frame of its lane. A transport that uses one stream per lane can then finish that
+    /// stream.
     pub last: bool,
 }
 
 impl Frame {
-    /// The largest payload in bytes: two messages of 64 KiB, and their headers. It is a constant of the contract and is
-    /// not negotiated.
+    /// The maximum payload size in bytes, which fits two messages of 64 KiB and their headers.
+    ///
+    /// The value is fixed by the transport contract and is not negotiated.
     pub const MAX: usize = 136 * 1024;
 
     /// Creates a frame that is not the last one of its lane.
@@ -26,7 +30,7 @@ impl Frame {
     }
 }
 
-/// Frames that are passed to or from a transport, oldest first.
+/// A queue of frames that is passed to or from a transport, oldest first.
 #[derive(Debug, Default)]
 pub struct FrameBatch {
     frames: VecDeque<Frame>,
@@ -39,26 +43,26 @@ impl FrameBatch {
         Self::default()
     }
 
-    /// Adds a frame at the end.
+    /// Appends a frame to the back of the batch.
     pub fn push(&mut self, frame: Frame) {
         self.bytes += frame.payload.len();
         self.frames.push_back(frame);
     }
 
-    /// Adds a frame at the front.
+    /// Inserts a frame at the front of the batch.
     pub fn push_front(&mut self, frame: Frame) {
         self.bytes += frame.payload.len();
         self.frames.push_front(frame);
     }
 
-    /// Removes the first frame.
+    /// Removes and returns the first frame, or `None` if the batch is empty.
     pub fn pop(&mut self) -> Option<Frame> {
         let frame = self.frames.pop_front()?;
         self.bytes -= frame.payload.len();
         Some(frame)
     }
 
-    /// Removes the first frame for which `wanted` returns true. The others keep their order.
+    /// Removes and returns the first frame for which `wanted` returns `true`. The other frames keep their order.
     pub fn take_where(&mut self, wanted: impl FnMut(&Frame) -> bool) -> Option<Frame> {
         let at = self.frames.iter().position(wanted)?;
         let frame = self.frames.remove(at)?;
@@ -66,22 +70,22 @@ impl FrameBatch {
         Some(frame)
     }
 
-    /// Returns the frames in order.
+    /// Returns an iterator over the frames, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Frame> {
         self.frames.iter()
     }
 
-    /// The number of frames.
+    /// Returns the number of frames.
     pub fn len(&self) -> usize {
         self.frames.len()
     }
 
-    /// The total size of the payloads.
+    /// Returns the total size of the payloads in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether the batch has no frames.
+    /// Returns whether the batch has no frames.
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }

@@ -1,7 +1,6 @@
-//! The interface to the network: what a transport must do. Everything that is the same for all transports is in the
-//! core.
+//! The interface that a network transport implements. Logic that is common to all transports lives in the core.
 //!
-//! The rules are numbered in `docs/contract.md`; the conformance suite checks each of them.
+//! `docs/contract.md` lists the numbered rules, and the conformance suite checks each of them.
 
 mod error;
 mod frame;
@@ -21,24 +20,31 @@ pub use retry::SocketRetry;
 
 /// Carries frames between two processes.
 ///
-/// The contract in one sentence: *frames of one lane arrive in order, whole and at most once, or the connection is
-/// reported broken.* There is no order between lanes. The core does everything else: handshake, credit, retries,
-/// reconnection and limits.
+/// The contract in one sentence: *the frames of one lane arrive in order, intact and at most once, or the connection is
+/// reported as broken.* A lane is the stream from one sending node to one receiver, and there is no ordering between
+/// lanes. The core handles everything else: the handshake, flow control, retries, reconnection and limits.
 #[async_trait]
 pub trait Transport: Debug + Send + Sync + 'static {
-    /// The name of the transport. Peers compare it in their handshake, so that nodes with different transports get a
-    /// clear error.
+    /// Returns the name of the transport.
+    ///
+    /// Peers compare the names during the handshake, so that nodes with different transports get a clear error.
     fn name(&self) -> &'static str;
 
-    /// Starts to listen. With port 0, [`Listener::local_addr`] returns the port that was chosen.
+    /// Starts listening on `at`. With port 0, [`Listener::local_addr`] returns the assigned port.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future closes the socket.
     async fn listen(&self, at: &Addr) -> Result<Box<dyn Listener>, TransportError>;
 
-    /// Connects to a listener. Keeps trying while the listener's queue is full, which a Unix socket reports as
-    /// `WouldBlock`: the core limits the time. Without a connection, no error is [`ErrorKind::Broken`].
+    /// Connects to a listener.
+    ///
+    /// While the listener's backlog is full, which a Unix socket reports as `WouldBlock`, the implementation must keep
+    /// trying. The core applies the timeout.
+    ///
+    /// # Errors
+    ///
+    /// An error must never have the kind [`ErrorKind::Broken`], because no connection was established.
     ///
     /// # Cancel safety
     ///
@@ -46,28 +52,33 @@ pub trait Transport: Debug + Send + Sync + 'static {
     async fn dial(&self, to: &Addr) -> Result<Connection, TransportError>;
 }
 
-/// Accepts connections. Dropping it stops listening, and does not affect accepted connections.
+/// Accepts incoming connections. Dropping the listener stops listening, but does not affect accepted connections.
 #[async_trait]
 pub trait Listener: Debug + Send + 'static {
-    /// The address that it listens on, with the port that was chosen for port 0.
+    /// Returns the listen address, with the assigned port if port 0 was requested.
     fn local_addr(&self) -> Addr;
 
-    /// Waits for the next connection. An error means that the listener has failed for good. Errors of a single peer
-    /// must be returned by [`Incoming::ready`].
+    /// Waits for the next incoming connection.
+    ///
+    /// # Errors
+    ///
+    /// An error means that the listener has failed permanently. Errors that concern a single peer must be returned by
+    /// [`Incoming::ready`] instead.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: no connection is lost.
+    /// This method must be cancel safe: dropping the future loses no connection.
     async fn accept(&mut self) -> Result<Incoming, TransportError>;
 }
 
-/// A connection that a peer has opened, before the transport's own handshake.
+/// An incoming connection that has not completed the transport's own handshake yet.
 #[non_exhaustive]
 pub struct Incoming {
-    /// The address of the peer's socket. If that has none, as the dialling end of a Unix socket, the listener's.
+    /// The address of the peer's socket. If that socket has no address, like the connecting end of a Unix socket, this
+    /// is the listener's address.
     pub peer: Addr,
-    /// Completes the transport's own handshake, such as that of TLS. The core runs this in a task of its own with a
-    /// timeout, so that a slow peer does not block others.
+    /// Completes the transport's own handshake, such as the TLS handshake. The core runs this future in a separate task
+    /// with a timeout, so that a slow peer does not block others.
     pub ready: Ready,
 }
 
@@ -75,7 +86,7 @@ pub struct Incoming {
 pub type Ready = Pin<Box<dyn Future<Output = Result<Connection, TransportError>> + Send>>;
 
 impl Incoming {
-    /// Creates an incoming connection. `ready` completes the transport's own handshake, such as that of TLS.
+    /// Creates an incoming connection. `ready` completes the transport's own handshake, such as the TLS handshake.
     pub fn new(
         peer: Addr,
         ready: impl Future<Output = Result<Connection, TransportError>> + Send + 'static,
@@ -90,13 +101,13 @@ impl Debug for Incoming {
     }
 }
 
-/// Both directions of a connection. Dropping both halves aborts it.
+/// An established connection, split into a sending and a receiving half. Dropping both halves aborts it.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Connection {
-    /// Sends frames.
+    /// The sending half.
     pub sink: Box<dyn FrameSink>,
-    /// Receives frames.
+    /// The receiving half.
     pub stream: Box<dyn FrameStream>,
     /// The address of the peer's socket.
     pub peer: Addr,
@@ -110,8 +121,9 @@ impl Connection {
         Self { sink: Box::new(sink), stream: Box::new(stream), peer, identity: None }
     }
 
-    /// Adds the identity that the transport has verified. The core refuses the peer if the certificate is not for the
-    /// host that its node advertises.
+    /// Attaches the peer identity that the transport has verified.
+    ///
+    /// The core refuses the peer if the certificate is not valid for the host that the peer advertises.
     #[must_use]
     pub fn with_identity(mut self, identity: Identity) -> Self {
         self.identity = Some(identity);
@@ -122,22 +134,23 @@ impl Connection {
 /// The identity of a peer, as verified by the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The names (DNS or IP) in the peer's certificate.
+    /// The DNS names and IP addresses in the peer's certificate.
     pub names: Vec<String>,
-    /// The peer's certificate, in DER.
+    /// The peer's certificate, DER-encoded.
     pub certificate: Bytes,
 }
 
 impl Identity {
-    /// Whether the certificate is valid for this host: a DNS name, ignoring case, or an IP address in any notation. A
-    /// name with an asterisk only matches itself.
+    /// Returns whether the certificate names this host.
+    ///
+    /// DNS names are compared ignoring case, and IP addresses match in any notation. Wildcards are not expanded: a name
+    /// with an asterisk only matches itself.
     pub fn is_for(&self, host: &str) -> bool {
         names_are_for(&self.names, host)
     }
 }
 
-/// Whether a certificate with these names is valid for this host: a DNS name, ignoring case, or an IP address in any
-/// notation. A name with an asterisk only matches itself.
+/// Returns whether one of the names matches this host, by the rules of [`Identity::is_for`].
 pub(crate) fn names_are_for(names: &[String], host: &str) -> bool {
     match host.parse::<IpAddr>() {
         Ok(ip) => names.iter().any(|name| name.parse() == Ok(ip)),
@@ -145,36 +158,42 @@ pub(crate) fn names_are_for(names: &[String], host: &str) -> bool {
     }
 }
 
-/// The sending half of a connection. One task owns it.
+/// The sending half of a connection. A single task owns it.
 #[async_trait]
 pub trait FrameSink: Debug + Send + 'static {
-    /// Waits until a frame can be sent, then removes whole frames from the front of the batch and sends them. Frames of
-    /// blocked lanes stay in the batch in their order, while those of other lanes are sent. With an empty batch it
-    /// flushes: after that, everything that was removed is sent without another call.
+    /// Waits until at least one frame can be sent, then removes whole frames from the front of the batch and sends
+    /// them.
     ///
-    /// Waits without a timeout as long as the peer does not read: the core finds dead peers. It must not buffer without
-    /// bound meanwhile; that of a socket is enough.
+    /// Frames of blocked lanes stay in the batch, in order, while frames of other lanes are sent. A call with an empty
+    /// batch flushes the sink: afterwards, all frames removed so far are transmitted without any further call.
+    ///
+    /// If the peer does not read, the method waits without a timeout, because the core detects dead peers. It must not
+    /// buffer without bound in the meantime; the socket's buffer is enough.
     ///
     /// # Errors
     ///
-    /// The connection is broken. Frames that were removed from a batch may or may not have arrived. The core then drops
-    /// both halves.
+    /// Returns an error if the connection is broken. Frames that were removed from a batch may or may not have arrived.
+    /// The core then drops both halves.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: the sink finishes frames that were removed from the batch. Those that are still in it were not
-    /// sent.
+    /// This method must be cancel safe: the sink finishes sending any frame that it has removed from the batch, and
+    /// frames that remain in the batch have not been sent.
     async fn send(&mut self, batch: &mut FrameBatch) -> Result<(), TransportError>;
 
-    /// Whether everything that was removed from batches is sent without another call, so that the core need not flush.
-    /// Return false if this is not known.
+    /// Returns whether all frames removed from batches will be transmitted without a further call, so that the core can
+    /// skip the flush.
+    ///
+    /// Return `false` if this is not known.
     fn is_flushed(&self) -> bool {
         false
     }
 
-    /// Ends this direction. Every frame that was removed from a batch reaches the peer before its stream ends. Keep the
-    /// connection's [`FrameStream`] until that has ended, too: dropping it earlier aborts the connection, and frames in
-    /// flight may be lost.
+    /// Closes the sending direction gracefully.
+    ///
+    /// Every frame that was removed from a batch reaches the peer before the peer's stream ends. The caller must keep
+    /// the connection's [`FrameStream`] until that has ended too. Dropping it earlier aborts the connection and can
+    /// lose frames in flight.
     ///
     /// # Cancel safety
     ///
@@ -182,20 +201,21 @@ pub trait FrameSink: Debug + Send + 'static {
     async fn close(self: Box<Self>) -> Result<(), TransportError>;
 }
 
-/// The receiving half of a connection. One task owns it, and calls it for as long as the connection lives.
+/// The receiving half of a connection. A single task owns it and keeps reading for as long as the connection exists.
 #[async_trait]
 pub trait FrameStream: Debug + Send + 'static {
-    /// Waits for frames and appends them to the batch. Returns as soon as at least one has arrived, or the peer's
-    /// direction has ended.
+    /// Waits for frames and appends them to the batch.
+    ///
+    /// Returns as soon as at least one frame has arrived or the peer has closed its sending direction.
     ///
     /// # Errors
     ///
-    /// The connection is broken, or the peer has sent bytes that are not frames ([`ErrorKind::Protocol`]). The core
-    /// then drops both halves.
+    /// Returns an error if the connection is broken, or if the peer sent bytes that are not valid frames
+    /// ([`ErrorKind::Protocol`]). The core then drops both halves.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: no frame is lost.
+    /// This method must be cancel safe: dropping the future loses no frame.
     async fn recv(&mut self, batch: &mut FrameBatch) -> Result<Received, TransportError>;
 }
 
@@ -204,8 +224,10 @@ pub trait FrameStream: Debug + Send + 'static {
 pub enum Received {
     /// At least one frame was appended.
     Frames,
-    /// The peer's direction has ended. This does not prove a graceful close: only the core's `Bye` message does. So a
-    /// transport that cannot tell an end from a break may return this for both.
+    /// The stream from the peer has ended.
+    ///
+    /// This does not prove a graceful close; only the core's `Bye` message does. A transport that cannot distinguish a
+    /// close from a broken connection can therefore return this value for both.
     End,
 }
 

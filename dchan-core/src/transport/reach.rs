@@ -1,4 +1,4 @@
-//! Connecting to hosts with several addresses.
+//! Happy Eyeballs (RFC 8305): connecting to a host that has several addresses.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -8,24 +8,25 @@ use tokio::{net::lookup_host, time::timeout};
 use super::{ErrorKind, TransportError};
 use crate::Addr;
 
-/// How long to wait for one address before the next one is tried, too.
+/// How long to wait for one address before trying the next one in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 impl Addr {
-    /// Connects to the first address of the host that answers. For transports: `connect` opens the connection.
+    /// Resolves the host and connects to the first of its addresses that responds.
     ///
-    /// If an address has failed or has not answered for 250 ms, the next one is tried at the same time, as in RFC 8305.
-    /// Packets to an address may be dropped without an answer.
+    /// This is a helper for transports, which supply `connect` to open a connection to one address. Because packets to
+    /// an address can be dropped silently, the next address is tried in parallel when an attempt fails or gets no
+    /// response within 250 ms, as in Happy Eyeballs (RFC 8305).
     ///
     /// # Errors
     ///
-    /// The host has no address, or all addresses have failed: then this is the last failure. Addresses that this
-    /// machine cannot send to only count if there are no others. A closed port is only reported if it is closed at all
-    /// addresses that count: see [`TransportError::is_port_closed`].
+    /// Returns an error if the host has no address, or the last failure if all addresses fail. Addresses that this
+    /// machine has no route to are ignored unless there are no others. A closed port is only reported if it is closed
+    /// at all remaining addresses. See [`TransportError::is_port_closed`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops all attempts.
+    /// Dropping the future cancels all attempts.
     pub async fn reach<T, F: Future<Output = Result<T, TransportError>>>(
         &self,
         connect: impl FnMut(SocketAddr) -> F,
@@ -37,14 +38,14 @@ impl Addr {
     }
 }
 
-/// Returns how much the failure at one address says about the host. A missing route says nothing, and a closed port may
-/// be open at another address.
+/// Ranks a failure at one address by how much it reveals about the host. A missing route reveals nothing, and a closed
+/// port may be open at another address.
 fn weight(error: &TransportError) -> (bool, bool) {
     (!error.is_without_route(), !error.is_port_closed())
 }
 
-/// Connects to one address after another, without waiting long for each. Returns the first success, or else the last
-/// failure among those of the greatest `weight`. `None` without an address.
+/// Starts staggered connection attempts, one per address. Returns the first success, or else the last of the failures
+/// with the greatest `weight`. Returns `None` if there is no address.
 async fn first<T, E, W: Ord, F: Future<Output = Result<T, E>>>(
     addresses: impl IntoIterator<Item = SocketAddr>,
     mut connect: impl FnMut(SocketAddr) -> F,

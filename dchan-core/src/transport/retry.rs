@@ -9,11 +9,11 @@ const DEAD: [i32; 3] = if cfg!(windows) {
     [9, 22, 38]
 };
 
-/// Decides whether and when to use a socket again after an error. For transports whose sockets accept or receive.
+/// Exponential backoff for socket errors, for transports that accept connections or receive datagrams.
 ///
-/// accept(2) also returns errors of single connections (EHOSTUNREACH, EPROTO and others) and missing resources (EMFILE,
-/// ENOBUFS). The socket still works after those, but needs a pause: missing resources would cause the same error at
-/// once.
+/// accept(2) also reports errors of individual connections (EHOSTUNREACH, EPROTO and others) and resource exhaustion
+/// (EMFILE, ENOBUFS). The socket still works after such errors, but the caller should wait before retrying, because an
+/// exhausted resource would cause the same error again immediately.
 ///
 /// ```
 /// # async fn accept(listener: tokio::net::TcpListener) -> std::io::Result<tokio::net::TcpStream> {
@@ -38,10 +38,11 @@ impl SocketRetry {
     const FIRST: Duration = Duration::from_millis(1);
     const LONGEST: Duration = Duration::from_millis(50);
 
-    /// Returns how long to wait after this error: 1 ms, doubling each time up to 50 ms. `None` if the socket or its
-    /// runtime is dead.
+    /// Returns how long to wait after this error, or `None` if the socket or its runtime is no longer usable.
+    ///
+    /// The delay starts at 1 ms and doubles with each consecutive error, up to 50 ms.
     pub fn after(&mut self, error: &io::Error) -> Option<Duration> {
-        // Errors that are not of the operating system come from the runtime, which has ended.
+        // An error without an OS error code comes from the runtime, which has shut down.
         let code = error.raw_os_error()?;
         if DEAD.contains(&code) {
             return None;
@@ -50,12 +51,12 @@ impl SocketRetry {
         Some(self.pause)
     }
 
-    /// Whether there were so many errors in a row that they should be logged.
+    /// Returns whether there have been enough consecutive errors that they should be logged.
     pub fn is_stuck(&self) -> bool {
         self.pause == Self::LONGEST
     }
 
-    /// Resets the pause after the socket has worked.
+    /// Resets the backoff after a successful operation.
     pub fn on_success(&mut self) {
         self.pause = Duration::ZERO;
     }

@@ -1,4 +1,5 @@
-//! Asks workers what has become of the jobs that an earlier process of their queue had sent (protocol rule 46).
+//! Recovery after a restart: asks workers for the state of the jobs that an earlier process of their queue sent
+//! (protocol rule 46).
 
 use std::{collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
@@ -18,23 +19,23 @@ use crate::{
     wire::NackReason,
 };
 
-/// What a node says of a job of a queue.
+/// The state of a queued job, as reported by a node with workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobState {
-    /// It waits at a worker, or is being processed.
+    /// A worker holds the job, either buffered or in progress.
     InHand,
-    /// A worker has finished with it.
+    /// A worker has finished with the job, with this outcome.
     Over(JobOutcome),
 }
 
-/// Asks a node for jobs of one queue, each with its stamp if that is known.
+/// A request for the state of jobs of one queue, each with its stamp if that is known.
 #[derive(Serialize, Deserialize)]
 struct JobsOfQueue {
     queue: Namespace,
     jobs: Vec<(JobId, Option<u64>)>,
 }
 
-/// The answer of a node that was asked for jobs.
+/// The reply to a request for the state of jobs.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct JobsHere {
     pub(super) in_hand: Vec<JobId>,
@@ -42,21 +43,26 @@ pub(super) struct JobsHere {
     pub(super) failed: Vec<(JobId, NackReason)>,
 }
 
-/// The most jobs that a node is asked for at once.
+/// The maximum number of jobs in one request.
 const MOST_ASKED: usize = 10_000;
 
-/// How long a node may take to answer.
+/// The timeout for a node's reply.
 const ANSWER: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Asks all nodes for these jobs: a worker that is closing finishes its jobs, and is in no list. Returns what they know,
-    /// and whether all of them have answered: only then is a job that is not among the results at no worker. If several
-    /// nodes have had a job, the state that counts comes last. Jobs of all queues with these ids are found.
+    /// Asks all nodes for the state of the given jobs.
+    ///
+    /// Returns the reported states, and whether every node replied. Only if every node replied does a missing job prove
+    /// that no worker has it. If several nodes report the same job, the authoritative state comes last. Jobs are
+    /// matched by id, regardless of their queue.
+    ///
+    /// All nodes are asked because a worker that is closing still finishes its jobs, but is no longer in the membership
+    /// view.
     pub async fn find_jobs(&self, jobs: &[JobId]) -> (Vec<(JobId, JobState)>, bool) {
         let (mut processes, mut found) = (self.processes(), Vec::new());
         let have_all =
             self.find_jobs_at(&mut processes, jobs, |job, state| found.push((job, state))).await;
-        // One that has failed may have had another attempt elsewhere.
+        // A job that failed on one node may have had another attempt elsewhere.
         found.sort_by_key(|(_, state)| match state {
             JobState::Over(JobOutcome::Done) => 2,
             JobState::InHand => 1,
@@ -65,15 +71,16 @@ impl Node {
         (found, have_all)
     }
 
-    /// The processes of all nodes in the membership view.
+    /// Returns the boot id of each node in the membership view, which identifies the node's current process.
     pub fn processes(&self) -> BTreeMap<NodeId, Boot> {
         let view = self.inner().shared.view.borrow();
         view.nodes.iter().map(|(node, entry)| (*node, entry.boot)).collect()
     }
 
-    /// Asks these processes for jobs, and calls `on_found` as soon as one has answered. Returns whether all of them have
-    /// answered or have ended, and keeps only those in `processes` which must be asked again: they have not answered, or have
-    /// some of the jobs in hand.
+    /// Asks the given processes for the state of jobs, and calls `on_found` for each job as soon as its reply arrives.
+    ///
+    /// Returns whether every process has replied or ended. Afterwards, `processes` contains only the processes that
+    /// must be asked again, because they did not reply or still hold some of the jobs.
     pub async fn find_jobs_at(
         &self,
         processes: &mut BTreeMap<NodeId, Boot>,
@@ -84,8 +91,8 @@ impl Node {
         self.find_queued_jobs(processes, None, &jobs, on_found).await
     }
 
-    /// As [`find_jobs_at`](Self::find_jobs_at), for the jobs of `queue` that were [lent](super::QueueSender::lend) with these
-    /// stamps. `None` stands for any queue, or any stamp. Nodes of release 0.3 compare the ids alone.
+    /// Like [`find_jobs_at`](Self::find_jobs_at), for the jobs of `queue` that were [lent](super::QueueSender::lend)
+    /// with the given stamps. `None` matches any queue or any stamp. Nodes of release 0.3 compare only the ids.
     #[doc(hidden)]
     pub async fn find_queued_jobs(
         &self,
@@ -106,7 +113,7 @@ impl Node {
                     }
                     found.into_iter().for_each(|(job, state)| on_found(job, state));
                 }
-                // It has no worker, and had none.
+                // The node has never had a worker.
                 Err(CallError::NoServer { .. }) => _ = processes.remove(&node),
                 Err(_) if self.has_ended(node, process) => _ = processes.remove(&node),
                 Err(_) => have_all = false,
@@ -147,7 +154,7 @@ impl Node {
         if let Some(queue) = queue {
             let asked = JobsOfQueue { queue: queue.clone(), jobs: jobs.to_vec() };
             match self.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER).await {
-                // It is of release 0.3, or has no worker.
+                // The node runs release 0.3, or has no worker.
                 Err(CallError::NoServer { .. }) => {}
                 answer => return answer,
             }
@@ -158,7 +165,8 @@ impl Node {
 }
 
 impl Inner {
-    /// Tells the queues of other processes which of their jobs are here. Call this before a worker is opened.
+    /// Starts the services through which queues in other processes ask which of their jobs are here. Call this before
+    /// opening a worker.
     pub(in crate::node) fn tell_of_jobs(self: &Arc<Self>) -> Result<(), OpenError> {
         let shared = Arc::downgrade(&self.shared);
         let answer = move |asked| {
@@ -178,7 +186,8 @@ impl Inner {
 
 impl JobsHere {
     fn find(shared: &Shared, asked: &AskedJobs) -> Self {
-        // In this order: a job that is finished in between is found twice, and not never.
+        // Check the inboxes before the finished jobs, so that a job that finishes in between is found twice rather than
+        // missed.
         let mut inboxes: Vec<_> = shared.inboxes.lock().values().cloned().collect();
         inboxes.retain(|inbox| asked.may_be_in(&inbox.namespace));
         let in_hand = inboxes.iter().flat_map(|inbox| inbox.with(|core| core.queued_jobs()));
