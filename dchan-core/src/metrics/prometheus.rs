@@ -27,60 +27,65 @@ impl Text {
     /// Writes the metrics of the node itself: health, tasks, memory, protocol violations, and outcomes of messages.
     fn node(&mut self, metrics: &Metrics) {
         use Kind::{Counter, Gauge};
-        self.family("dchan_node_info", Gauge, "Always 1: the label is the id of the node.");
+        self.family("dchan_node_info", Gauge, "Always 1. The node label holds the node id.");
         self.sample("dchan_node_info", &[("node", &metrics.node)], 1);
         let uptime = metrics.uptime.as_secs_f64();
         self.one("dchan_uptime_seconds", Gauge, "Time since the node started.", uptime);
         let [live, ready] = [metrics.live, metrics.ready].map(u8::from);
-        self.one("dchan_live", Gauge, "Whether the node runs: a probe for liveness.", live);
+        self.one(
+            "dchan_live",
+            Gauge,
+            "1 if the node is running, otherwise 0. For liveness probes.",
+            live,
+        );
         self.one(
             "dchan_ready",
             Gauge,
-            "Whether the node is part of its cluster: a probe for readiness.",
+            "1 if the node is a member of its cluster, otherwise 0. For readiness probes.",
             ready,
         );
         self.one(
             "dchan_tasks",
             Gauge,
-            "Tasks of the node, without those of the membership.",
+            "Running tasks of the node, excluding the membership's tasks.",
             metrics.tasks,
         );
         let RetainedMetrics { bytes, limit, waiting } = metrics.retained;
         self.one(
             "dchan_retained_bytes",
             Gauge,
-            "Bytes of messages kept until receivers on other nodes have taken them, beyond 64 KiB each.",
+            "Bytes of messages retained until remote receivers take them, beyond 64 KiB per lane.",
             bytes,
         );
         self.one(
             "dchan_retained_limit_bytes",
             Gauge,
-            "The limit of these bytes: limits.retained.",
+            "Limit on retained message bytes (limits.retained).",
             limit,
         );
         self.one(
             "dchan_retained_lanes_waiting",
             Gauge,
-            "Lanes that wait for this memory: receivers that take nothing hold up others.",
+            "Lanes waiting for message memory. Stalled receivers can block others.",
             waiting,
         );
         let RetainedMetrics { bytes, limit, waiting } = metrics.retained_jobs;
         self.one(
             "dchan_retained_jobs_bytes",
             Gauge,
-            "Bytes of jobs kept until workers on other nodes have done them, beyond 64 KiB each.",
+            "Bytes of jobs retained until remote workers complete them, beyond 64 KiB per lane.",
             bytes,
         );
         self.one(
             "dchan_retained_jobs_limit_bytes",
             Gauge,
-            "The limit of these bytes: limits.retained.",
+            "Limit on retained job bytes (limits.retained).",
             limit,
         );
         self.one(
             "dchan_retained_jobs_lanes_waiting",
             Gauge,
-            "Lanes to workers that wait for this memory: long jobs hold up others.",
+            "Lanes waiting for job memory. Long-running jobs can block others.",
             waiting,
         );
         let name = "dchan_handshakes_failed_total";
@@ -89,7 +94,7 @@ impl Text {
             self.sample(name, &[("reason", reason)], count);
         }
         let name = "dchan_breaches_total";
-        self.family(name, Counter, "Protocol violations and refused connections of any host.");
+        self.family(name, Counter, "Protocol violations and refused connections, from any host.");
         for (kind, count) in &metrics.breaches {
             self.sample(name, &[("kind", kind)], count);
         }
@@ -104,8 +109,7 @@ impl Text {
     fn list(&mut self, metrics: &Metrics) {
         use Kind::{Counter, Gauge};
         let list = &metrics.list;
-        let help =
-            "The version of the membership view, which differs between nodes for moments only.";
+        let help = "Version of the membership view. It differs between nodes only briefly.";
         self.one("dchan_list_version", Gauge, help, list.version.0);
         self.one("dchan_list_nodes", Gauge, "Nodes in the membership view.", list.nodes);
         self.one(
@@ -116,23 +120,28 @@ impl Text {
         );
         let status = &list.status;
         let quorum = u8::from(status.quorum);
-        self.one("dchan_quorum", Gauge, "Whether a leader with a majority answers.", quorum);
+        self.one(
+            "dchan_quorum",
+            Gauge,
+            "1 if a leader with a quorum is responding, otherwise 0.",
+            quorum,
+        );
         let fault = u8::from(status.fault.is_some() || status.stopped);
         self.one(
             "dchan_membership_fault",
             Gauge,
-            "Whether the membership has a fault that needs an operator.",
+            "1 if the membership has a fault that needs an operator, otherwise 0.",
             fault,
         );
         self.one(
             "dchan_term",
             Gauge,
-            "The current Raft term. It rises with each election.",
+            "Current Raft term. It increases with each leader election.",
             status.term,
         );
         let leads = u8::from(list.leader == Some(metrics.node));
-        self.one("dchan_leads", Gauge, "Whether this node is the Raft leader.", leads);
-        let help = "Changes of the leader, or to none, that this node has seen.";
+        self.one("dchan_leads", Gauge, "1 if this node is the Raft leader, otherwise 0.", leads);
+        let help = "Leader changes seen by this node, including loss of the leader.";
         self.one("dchan_leader_changes_total", Counter, help, status.leader_changes);
         self.samples(&status.samples);
     }
@@ -188,28 +197,29 @@ impl Text {
         let m = metrics;
         self.peers(
             m,
-            ("dchan_sent_frames_total", Counter, "Frames given to the transport."),
+            ("dchan_sent_frames_total", Counter, "Frames passed to the transport."),
             |p| p.sent.frames,
         );
         self.peers(
             m,
-            ("dchan_sent_bytes_total", Counter, "Bytes of payload in these frames."),
+            ("dchan_sent_bytes_total", Counter, "Payload bytes sent to the peer."),
             |p| p.sent.bytes,
         );
         let family = (
             "dchan_sent_messages_total",
             Counter,
-            "Messages in these frames, those repeated after a break included.",
+            "Messages sent to the peer, including retransmissions.",
         );
         self.peers(m, family, |p| p.sent.messages);
-        let family = ("dchan_received_frames_total", Counter, "Frames received.");
+        let family = ("dchan_received_frames_total", Counter, "Frames received from the peer.");
         self.peers(m, family, |p| p.received.frames);
-        let family = ("dchan_received_bytes_total", Counter, "Bytes of payload in these frames.");
+        let family =
+            ("dchan_received_bytes_total", Counter, "Payload bytes received from the peer.");
         self.peers(m, family, |p| p.received.bytes);
         let family = (
             "dchan_received_messages_total",
             Counter,
-            "Messages in these frames, repeated ones included.",
+            "Messages received from the peer, including retransmissions.",
         );
         self.peers(m, family, |p| p.received.messages);
     }
@@ -218,39 +228,43 @@ impl Text {
     fn links(&mut self, metrics: &Metrics) {
         use Kind::{Counter, Gauge};
         let m = metrics;
-        self.family("dchan_peer_info", Gauge, "Always 1: where the peer can be reached.");
+        self.family("dchan_peer_info", Gauge, "Always 1. The addr label holds the peer's address.");
         for (id, peer) in &m.peers {
             if let Some(addr) = &peer.addr {
                 self.sample("dchan_peer_info", &[("peer", id), ("addr", addr)], 1);
             }
         }
-        let family = ("dchan_link_up", Gauge, "Whether there is a connection to the peer.");
+        let family = ("dchan_link_up", Gauge, "1 if the peer is connected, otherwise 0.");
         self.peers(m, family, |p| u8::from(p.up));
         let family = (
             "dchan_link_suspect",
             Gauge,
-            "Whether the peer is silent, so that it gets no new messages.",
+            "1 if the peer is silent and gets no new messages, otherwise 0.",
         );
         self.peers(m, family, |p| u8::from(p.suspect));
         let family =
-            ("dchan_links_total", "by", "Connections that were established, dialled or accepted.");
+            ("dchan_links_total", "by", "Connections established, either dialled or accepted.");
         self.peers_by_reason(m, family, |p| &p.links);
-        let family = ("dchan_link_cuts_total", "reason", "Connections that ended.");
+        let family = ("dchan_link_cuts_total", "reason", "Connections closed or lost.");
         self.peers_by_reason(m, family, |p| &p.cuts);
-        let family = ("dchan_dials_failed_total", "reason", "Failed attempts to connect.");
+        let family = ("dchan_dials_failed_total", "reason", "Failed connection attempts.");
         self.peers_by_reason(m, family, |p| &p.dials_failed);
         let family = ("dchan_protocol_errors_total", "kind", "Protocol violations by the peer.");
         self.peers_by_reason(m, family, |p| &p.protocol_errors);
-        let help = "How often all lanes were given up because the peer was unreachable.";
+        let help = "Times that all lanes were given up because the peer was unreachable.";
         self.peers(m, ("dchan_peer_given_up_total", Counter, help), |p| p.given_up);
-        let help = "The last round trip of a heartbeat.";
+        let help = "Most recent heartbeat round-trip time.";
         self.round_trip(m, ("dchan_round_trip_last_seconds", help), |p| p.round_trips.last);
-        let help = "The moving average of round trips: each new one counts an eighth.";
+        let help = "Moving average of the round-trip time. Each new sample has a weight of 1/8.";
         self.round_trip(m, ("dchan_round_trip_smoothed_seconds", help), |p| p.round_trips.smoothed);
-        let help = "The shortest round trip.";
+        let help = "Minimum heartbeat round-trip time.";
         self.round_trip(m, ("dchan_round_trip_min_seconds", help), |p| p.round_trips.min);
         let name = "dchan_round_trip_seconds";
-        self.family(name, Kind::Histogram, "Round trips of heartbeats, from 100 µs to 2.5 s.");
+        self.family(
+            name,
+            Kind::Histogram,
+            "Heartbeat round-trip time (latency), in buckets from 100 µs to 2.5 s.",
+        );
         for (id, peer) in &m.peers {
             self.histogram(name, ("peer", id), &peer.round_trips.histogram);
         }
@@ -276,24 +290,31 @@ impl Text {
         use Kind::Gauge;
         let m = metrics;
         let family =
-            ("dchan_link_unconfirmed_bytes", Gauge, "Bytes of data sent and not confirmed.");
+            ("dchan_link_unconfirmed_bytes", Gauge, "Data bytes sent and not yet acknowledged.");
         self.peers(m, family, |p| p.queue.unconfirmed);
-        let family = ("dchan_link_window_bytes", Gauge, "The limit of unconfirmed bytes.");
+        let family = (
+            "dchan_link_window_bytes",
+            Gauge,
+            "Flow-control window: the limit on unacknowledged bytes.",
+        );
         self.peers(m, family, |p| p.queue.window);
-        let family = ("dchan_queue_control", Gauge, "Control messages that wait to be sent.");
+        let family = ("dchan_queue_control", Gauge, "Control messages waiting to be sent.");
         self.peers(m, family, |p| p.queue.control);
         let family =
-            ("dchan_queue_frames", Gauge, "Frames of requests and responses that wait to be sent.");
+            ("dchan_queue_frames", Gauge, "Request and response frames waiting to be sent.");
         self.peers(m, family, |p| p.queue.frames);
-        let family = ("dchan_queue_lanes", Gauge, "Lanes that have something to send.");
+        let family = ("dchan_queue_lanes", Gauge, "Lanes with data waiting to be sent.");
         self.peers(m, family, |p| p.queue.lanes);
         let family =
-            ("dchan_queue_bytes", Gauge, "Approximate bytes of messages that wait in these lanes.");
+            ("dchan_queue_bytes", Gauge, "Approximate bytes of messages waiting to be sent.");
         self.peers(m, family, |p| p.queue.waiting);
         self.peers(m, ("dchan_lanes_out", Gauge, "Lanes to the peer."), |p| p.lanes_out);
         self.peers(m, ("dchan_lanes_in", Gauge, "Lanes from the peer."), |p| p.lanes_in);
-        let family =
-            ("dchan_lanes_over", Gauge, "Closed lanes from the peer whose end is not confirmed.");
+        let family = (
+            "dchan_lanes_over",
+            Gauge,
+            "Closed lanes from the peer whose closing is not yet acknowledged.",
+        );
         self.peers(m, family, |p| p.lanes_over);
     }
 
@@ -308,23 +329,23 @@ impl Text {
         self.ledger("dchan", "by channel", &ledgers);
         type Value = fn(&NamespaceMetrics) -> u64;
         let gauges: [(&str, &str, Value); 8] = [
-            ("dchan_senders", "Senders open here.", |n| n.senders as u64),
-            ("dchan_sends_waiting", "Sends that wait for credit.", |n| n.waiting as u64),
-            ("dchan_credit_messages", "Messages that could be sent at once.", |n| n.credit),
-            ("dchan_homeless_messages", "Accepted messages that wait for a receiver.", |n| {
+            ("dchan_senders", "Open senders on this node.", |n| n.senders as u64),
+            ("dchan_sends_waiting", "Sends waiting for flow-control credit (backpressure).", |n| {
+                n.waiting as u64
+            }),
+            ("dchan_credit_messages", "Messages that can be sent without waiting.", |n| n.credit),
+            ("dchan_homeless_messages", "Accepted messages waiting for a receiver.", |n| {
                 n.homeless as u64
             }),
             ("dchan_receivers", "Receivers in the membership view.", |n| n.receivers as u64),
-            ("dchan_receivers_here", "Receivers open here.", |n| n.receivers_here as u64),
-            ("dchan_queued_messages", "Messages that have arrived and are not taken.", |n| {
-                n.queued
-            }),
-            ("dchan_queued_bytes", "Bytes of messages that have arrived and are not taken.", |n| {
+            ("dchan_receivers_here", "Open receivers on this node.", |n| n.receivers_here as u64),
+            ("dchan_queued_messages", "Messages buffered at this node's receivers.", |n| n.queued),
+            ("dchan_queued_bytes", "Bytes of messages buffered at this node's receivers.", |n| {
                 n.queued_bytes
             }),
         ];
         let gauges = gauges.map(|(name, help, value)| (name, Gauge, help, value));
-        let help = "Messages that receivers here could not decode.";
+        let help = "Messages that this node's receivers could not decode.";
         let undecodable: (_, _, _, Value) =
             ("dchan_undecodable_messages_total", Counter, help, |n| n.undecodable);
         for (name, kind, help, value) in gauges.into_iter().chain([undecodable]) {
@@ -339,10 +360,18 @@ impl Text {
     fn jobs(&mut self, metrics: &Metrics) {
         type Value = fn(&JobCounts) -> usize;
         let states: [(&str, &str, Value); 4] = [
-            ("dchan_waiting_jobs", "Jobs on disk here that are ready for a worker.", |j| j.waiting),
-            ("dchan_delayed_jobs", "Jobs on disk here that are ready later.", |j| j.delayed),
-            ("dchan_running_jobs", "Jobs on disk here that a worker has.", |j| j.running),
-            ("dchan_failed_jobs", "Jobs on disk here that have no more attempts.", |j| j.failed),
+            ("dchan_waiting_jobs", "Jobs stored on this node that are ready for a worker.", |j| {
+                j.waiting
+            }),
+            (
+                "dchan_delayed_jobs",
+                "Jobs stored on this node that are delayed or awaiting a retry.",
+                |j| j.delayed,
+            ),
+            ("dchan_running_jobs", "Jobs stored on this node that a worker holds.", |j| j.running),
+            ("dchan_failed_jobs", "Jobs stored on this node that have failed permanently.", |j| {
+                j.failed
+            }),
         ];
         for (name, help, value) in states {
             self.family(name, Kind::Gauge, help);
@@ -351,7 +380,11 @@ impl Text {
             }
         }
         let name = "dchan_faulty_queues";
-        self.family(name, Kind::Gauge, "1 for a queue here that is damaged or cannot be opened.");
+        self.family(
+            name,
+            Kind::Gauge,
+            "1 for each queue on this node that is damaged or cannot be opened.",
+        );
         for queue in metrics.queue_faults.keys() {
             self.sample(name, &[("namespace", queue)], 1);
         }
@@ -365,10 +398,8 @@ impl Text {
         let values: [(&str, Kind, &str, Value); 5] = [
             ("accepted_messages_total", Counter, "Messages accepted", |l| l.accepted),
             ("taken_messages_total", Counter, "Messages taken", |l| l.taken),
-            ("unknown_messages_total", Counter, "Messages that may have been taken or not", |l| {
-                l.unknown
-            }),
-            ("in_flight_messages", Gauge, "Messages that are not settled", |l| l.in_flight),
+            ("unknown_messages_total", Counter, "Messages with an unknown outcome", |l| l.unknown),
+            ("in_flight_messages", Gauge, "Messages without an outcome yet", |l| l.in_flight),
             ("rerouted_messages_total", Counter, "Messages sent to another receiver", |l| {
                 l.rerouted
             }),
