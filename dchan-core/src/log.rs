@@ -109,7 +109,7 @@ impl Held {
 pub(crate) struct ErrorChain<'a>(pub(crate) &'a (dyn Error + 'a));
 
 impl ErrorChain<'_> {
-    const MAX: usize = 500;
+    const MAX_CHARS: usize = 500;
 }
 
 impl fmt::Display for ErrorChain<'_> {
@@ -120,7 +120,7 @@ impl fmt::Display for ErrorChain<'_> {
             write!(text, ": {error}")?;
             below = error.source();
         }
-        text.chars().take(Self::MAX).try_for_each(|char| match char.is_control() {
+        text.chars().take(Self::MAX_CHARS).try_for_each(|char| match char.is_control() {
             true => write!(f, "{}", char.escape_default()),
             false => f.write_char(char),
         })
@@ -140,7 +140,7 @@ mod tests {
         let said = ErrorChain(&error).to_string();
         assert_eq!(said, "dial a:1: refused: no\\n2026 ERROR \\u{1b}[2J");
         let long = TransportError::new(ErrorKind::Broken, "dial", &at).because("x".repeat(10_000));
-        assert_eq!(ErrorChain(&long).to_string().len(), ErrorChain::MAX);
+        assert_eq!(ErrorChain(&long).to_string().len(), ErrorChain::MAX_CHARS);
     }
 
     const MINUTE: Duration = Duration::from_secs(60);

@@ -35,7 +35,7 @@ pub(super) enum Found {
 
 impl Pipe {
     /// By how many positions a frame may overtake frames of other lanes.
-    const SHUFFLE: u64 = 16;
+    const MAX_REORDERING: u64 = 16;
     /// The overhead charged for each frame in addition to its payload, so that empty frames are limited too.
     const FRAME_COST: usize = 64;
 
@@ -48,7 +48,7 @@ impl Pipe {
     /// Adds a frame that arrives at `at`, or later if earlier frames of its lane do. Its order among frames of other
     /// lanes with the same time is random.
     pub(super) fn push(&mut self, frame: Frame, at: Instant, rng: &mut fastrand::Rng) {
-        let place = (at, self.next + rng.u64(..=Self::SHUFFLE));
+        let place = (at, self.next + rng.u64(..=Self::MAX_REORDERING));
         let tail = self.lanes.entry(frame.lane).or_insert(Tail { at: place, frames: 0 });
         if tail.frames > 0 {
             tail.at = place.max((tail.at.0, tail.at.1 + 1));

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The default number of calls that a server processes concurrently.
-const AT_ONCE: usize = 256;
+const DEFAULT_CONCURRENCY: usize = 256;
 
 /// Configures a [`Server`]. Created by [`Node::serve`]; await it to open the server.
 #[must_use = "a server is opened when this is awaited"]
@@ -77,7 +77,7 @@ impl Node {
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
         let (node, name) = (self.clone(), name.into());
-        OpenServer { node, name, handler, at_once: AT_ONCE, request: PhantomData }
+        OpenServer { node, name, handler, at_once: DEFAULT_CONCURRENCY, request: PhantomData }
     }
 
     /// Opens a request/reply client for the service `name`. Configure the returned [`OpenClient`], then await it.

@@ -65,7 +65,7 @@ use shutdown::LeaveWhenDropped;
 use tags::ChangedTags;
 
 /// The capacity of the request queues between the membership and the connections, in each direction.
-const QUEUE: usize = 1024;
+const REQUEST_QUEUE_CAPACITY: usize = 1024;
 
 /// A handle to a running node, which is this process's member of the cluster. Cloning the handle is cheap.
 ///
@@ -210,8 +210,8 @@ impl Node {
             addr: options.advertise.unwrap_or(local),
             tags: options.tags,
         };
-        let (requests, calls) = Requests::channel(QUEUE);
-        let (asked, questions) = mpsc::channel(QUEUE);
+        let (requests, calls) = Requests::channel(REQUEST_QUEUE_CAPACITY);
+        let (asked, questions) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let view = membership.view();
         let shared = Arc::new(Shared::new(me.clone(), options.config, transport, view, asked));
         let links = shared.links.subscribe();

@@ -20,11 +20,11 @@ use crate::{
 /// The service that reports which queued jobs a node holds. Service numbers from 16 up are available to the crates
 /// built on this one.
 pub(super) const JOBS: u8 = 0;
-/// Like [`JOBS_SERVICE`], but for the jobs of one queue. Nodes of release 0.3 do not offer it.
+/// Like [`JOBS`], but for the jobs of one queue. Nodes of release 0.3 do not offer it.
 pub(super) const JOBS_OF_QUEUE: u8 = 1;
 
 /// The number of calls that each of these services processes concurrently.
-const AT_ONCE: u64 = 64;
+const SERVICE_CONCURRENCY: u64 = 64;
 
 impl Node {
     /// Offers the internal service `number` (16 to 255) to other nodes until this node stops. The service does not keep
@@ -139,11 +139,11 @@ impl Inner {
             return Ok(());
         }
         let inbox = Inbox::new(id, name, CAPACITY, max_message, false, Arc::default());
-        inbox.with(|core| core.work(Volume::new(AT_ONCE, CAPACITY.bytes)));
+        inbox.with(|core| core.work(Volume::new(SERVICE_CONCURRENCY, CAPACITY.bytes)));
         inboxes.insert(id, inbox.clone());
         drop(inboxes);
         let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
-        let worker = Worker::<Request<Req>>::new(inbox, host, AT_ONCE);
+        let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY);
         let server = Serving { worker, handler, calls: self.calls.clone() }.start("node");
         self.node_services.lock().push(server);
         Ok(())

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The interval between health checks. Even an idle node wakes up for them.
-const LOOK: Duration = Duration::from_secs(2);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Returns a snapshot of the node's metrics.
@@ -98,7 +98,11 @@ impl Inner {
     pub(super) async fn observe(self: Arc<Self>) {
         let stopping = self.shared.stopping.clone();
         let mut before = Health::of(Vec::new());
-        while stopping.run_until_cancelled(self.shared.timers.sleep(LOOK)).await.is_some() {
+        while stopping
+            .run_until_cancelled(self.shared.timers.sleep(HEALTH_CHECK_INTERVAL))
+            .await
+            .is_some()
+        {
             let now = self.health();
             if now != before && self.shared.log.pass("health").is_some() {
                 now.log();

@@ -124,19 +124,19 @@ impl Outcomes {
 }
 
 /// Observes the outcome of one job.
-struct Watched {
+struct JobObserver {
     id: JobId,
     failure: Mutex<Option<JobOutcome>>,
     outcomes: Arc<Outcomes>,
 }
 
-impl fmt::Debug for Watched {
+impl fmt::Debug for JobObserver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watched").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("JobObserver").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
-impl Passed for Watched {
+impl Passed for JobObserver {
     fn may_come_again(&self) {}
 
     fn on_failure(&self, why: &Failure) {
@@ -259,7 +259,7 @@ impl QueueSender {
             receipt.set_job(id);
             receipt.set_queued(stamp);
             let outcomes = self.outcomes.clone();
-            receipt.hold_passed(vec![Arc::new(Watched {
+            receipt.hold_passed(vec![Arc::new(JobObserver {
                 id,
                 failure: Mutex::default(),
                 outcomes,

@@ -11,7 +11,7 @@ use crate::{
 
 /// The maximum number of ways of choosing receivers per channel on one node. Each has its own lanes, and a receiver
 /// accepts at most 256 lanes from one node.
-const MOST_CHOICES: usize = 64;
+const MAX_CHOICES: usize = 64;
 
 impl Inner {
     /// Returns the router of a channel for senders with the default choice of receivers. See
@@ -57,8 +57,8 @@ impl Inner {
         }
         let first = (namespace.clone(), Choice::default());
         let known = routers.range(first..).take_while(|((name, _), _)| *name == namespace).count();
-        if known >= MOST_CHOICES {
-            return Err(OpenError::TooManyChoices { channel: namespace, max: MOST_CHOICES });
+        if known >= MAX_CHOICES {
+            return Err(OpenError::TooManyChoices { channel: namespace, max: MAX_CHOICES });
         }
         let router = Router::with_choice(namespace.clone(), choice, self.peers.clone());
         router.hold();

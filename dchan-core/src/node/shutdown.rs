@@ -13,10 +13,10 @@ use super::{Inner, Node};
 use crate::{CallContext, Ledger, MembershipError, timers::in_runtime};
 
 /// The default timeout of a graceful shutdown.
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// About 34 years. Longer durations would overflow an `Instant`.
-const FOREVER: Duration = Duration::from_secs(1 << 30);
+const MAX_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1 << 30);
 
 /// The error returned when a graceful shutdown was incomplete. The node has still stopped, and none of its tasks
 /// remain.
@@ -60,7 +60,7 @@ impl Node {
     ///
     /// Dropping the future stops the node abruptly.
     pub async fn shutdown(self) -> Result<(), ShutdownError> {
-        self.shutdown_within(DEADLINE).await
+        self.shutdown_within(DEFAULT_SHUTDOWN_TIMEOUT).await
     }
 
     /// Shuts the node down gracefully like [`shutdown`](Self::shutdown), but within `time` instead of 10 s.
@@ -94,8 +94,8 @@ impl Node {
         inner.is_stopping.store(true, Relaxed);
         // Dropped after `_abort`.
         let mut leaving = LeaveWhenDropped(Some(inner.clone()));
-        let _abort = Abort(inner.clone());
-        let time = time.min(FOREVER);
+        let _abort = AbortOnDrop(inner.clone());
+        let time = time.min(MAX_SHUTDOWN_TIMEOUT);
         let now = Instant::now();
         // Jobs get 80% of the time, so that a slow job leaves some time for settling accepted messages. Such a job is
         // returned to its sender and counts as started. The last 15% is for leaving the membership view and closing
@@ -133,9 +133,9 @@ impl Node {
 }
 
 /// Stops the node abruptly when dropped, which happens when a shutdown completes or is cancelled.
-struct Abort(Arc<Inner>);
+struct AbortOnDrop(Arc<Inner>);
 
-impl Drop for Abort {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }

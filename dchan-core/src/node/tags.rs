@@ -10,13 +10,13 @@ use super::{Inner, Node};
 use crate::{Change, NodeEntry, NodeId, View, timers::in_runtime};
 
 /// The key prefix that is reserved for tags that nodes set themselves.
-const RESERVED: &str = "dchan.";
+const RESERVED_PREFIX: &str = "dchan.";
 
 /// The maximum length of a key in bytes.
-const MAX_KEY: usize = 255;
+const MAX_KEY_LEN: usize = 255;
 
 /// The maximum total size of a node's tag keys and values in bytes. Every node in the cluster keeps them in memory.
-const MAX_ALL: usize = 16 << 10;
+const MAX_TOTAL_LEN: usize = 16 << 10;
 
 /// The error returned when a node's tags cannot be changed. None of the requested changes was applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,8 +61,8 @@ impl ChangedTags {
         next.extend(changes);
         let tags = apply_to(&next, entry.map(|entry| entry.tags.clone()).unwrap_or_default());
         let len = tags.iter().map(|(key, value)| key.len() + value.len()).sum();
-        if len > MAX_ALL {
-            return Err(TagError::TooLarge { len, max: MAX_ALL });
+        if len > MAX_TOTAL_LEN {
+            return Err(TagError::TooLarge { len, max: MAX_TOTAL_LEN });
         }
         *changed = next;
         Ok(())
@@ -94,9 +94,9 @@ fn apply_to(
 fn check_key(key: &str) -> Result<(), TagError> {
     let fault = if key.is_empty() {
         "is empty: expected 1 to 255 bytes"
-    } else if key.len() > MAX_KEY {
+    } else if key.len() > MAX_KEY_LEN {
         "is too long: expected 1 to 255 bytes"
-    } else if key.starts_with(RESERVED) {
+    } else if key.starts_with(RESERVED_PREFIX) {
         "begins with 'dchan.', which is reserved for tags that nodes set themselves"
     } else if key.contains('=') || key.chars().any(|c| c.is_control() || c.is_whitespace()) {
         "contains '=', a space or a control character"

@@ -11,11 +11,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::{AuthorityError, pem::Pem, validity::Validity};
 
 /// How long the certificate of an authority is valid.
-const YEARS: Duration = Duration::days(3650);
+const AUTHORITY_VALIDITY: Duration = Duration::days(3650);
 /// How long a node's certificate is valid by default.
-const YEAR: Duration = Duration::days(365);
+const NODE_VALIDITY: Duration = Duration::days(365);
 /// Certificates are backdated by this much to tolerate clock skew.
-const SKEW: Duration = Duration::hours(1);
+const CLOCK_SKEW: Duration = Duration::hours(1);
 
 /// The certificate authority (CA) of one cluster. Anyone who has its key can issue a certificate for any node.
 #[derive(Debug)]
@@ -41,7 +41,8 @@ impl Authority {
     pub fn new() -> Result<Self, AuthorityError> {
         let key = KeyPair::generate()?;
         // The name is unique, because two CAs with the same name would be confused until a signature check fails.
-        let mut params = params(&format!("dchan authority {:016x}", fastrand::u64(..)), YEARS);
+        let mut params =
+            params(&format!("dchan authority {:016x}", fastrand::u64(..)), AUTHORITY_VALIDITY);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let made = params.self_signed(&key)?;
@@ -83,9 +84,9 @@ impl Authority {
     ) -> Result<Issued, AuthorityError> {
         let now = OffsetDateTime::now_utc();
         let end = i64::try_from(self.validity.until).map(OffsetDateTime::from_unix_timestamp);
-        let until = now + YEAR;
+        let until = now + NODE_VALIDITY;
         let until = if let Ok(Ok(end)) = end { end.min(until) } else { until };
-        self.issue_between(hosts, now - SKEW, until)
+        self.issue_between(hosts, now - CLOCK_SKEW, until)
     }
 
     /// Issues a node certificate for the given hosts with an explicit validity period.
@@ -107,7 +108,7 @@ impl Authority {
             return Err(AuthorityError::NoHost);
         }
         self.validity.check_end(UnixTime::now())?;
-        let mut params = params("dchan node", YEAR);
+        let mut params = params("dchan node", NODE_VALIDITY);
         (params.not_before, params.not_after) = (from, until);
         params.subject_alt_names = names;
         params.use_authority_key_identifier_extension = true;
@@ -157,7 +158,7 @@ fn params(name: &str, good: Duration) -> CertificateParams {
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     let now = OffsetDateTime::now_utc();
-    (params.not_before, params.not_after) = (now - SKEW, now + good);
+    (params.not_before, params.not_after) = (now - CLOCK_SKEW, now + good);
     params
 }
 

@@ -13,7 +13,8 @@ use super::{TlsError, material::Material};
 use crate::{log::ErrorChain, transport::names_are_for};
 
 /// The minimum interval between two checks for changed files.
-const LOOK: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(5) };
+const RELOAD_CHECK_INTERVAL: Duration =
+    if cfg!(test) { Duration::ZERO } else { Duration::from_secs(5) };
 
 /// The mutual TLS configuration of a node: its certificate, its private key, and the certificate authorities (CAs) that
 /// it trusts.
@@ -173,7 +174,7 @@ impl Tls {
     fn material(&self) -> Arc<Material> {
         let mut state = self.shared.state.lock();
         let Some(files) = &self.shared.files else { return state.material.clone() };
-        if state.looked.elapsed() < LOOK {
+        if state.looked.elapsed() < RELOAD_CHECK_INTERVAL {
             return state.material.clone();
         }
         state.looked = now();

@@ -18,7 +18,7 @@ use rustls::{
 
 use super::{TlsError, material::unusable, provider, validity::Validity};
 
-const WHAT: &str = "the authority";
+const INPUT_NAME: &str = "the authority";
 
 /// The trusted CAs of a cluster. A CA is only trusted while its own certificate is valid. webpki does not check that,
 /// so each handshake uses only the CAs that are valid at that time.
@@ -47,16 +47,16 @@ impl Trusted {
         let mut authorities = Vec::new();
         for certificate in certificates {
             let validity = Validity::of_authority(&certificate);
-            let validity = validity.map_err(|source| unusable(WHAT, source))?;
+            let validity = validity.map_err(|source| unusable(INPUT_NAME, source))?;
             authorities.push(Root { certificate, validity });
         }
         if let Some(last) = authorities.iter().max_by_key(|authority| authority.validity.until) {
-            last.validity.check_end(now).map_err(|source| unusable(WHAT, source))?;
+            last.validity.check_end(now).map_err(|source| unusable(INPUT_NAME, source))?;
         }
-        let roots = store(&authorities).map_err(|source| unusable(WHAT, source))?;
+        let roots = store(&authorities).map_err(|source| unusable(INPUT_NAME, source))?;
         let names = roots.subjects();
         let signatures = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
-        let signatures = signatures.map_err(|source| unusable(WHAT, source))?;
+        let signatures = signatures.map_err(|source| unusable(INPUT_NAME, source))?;
         Ok(Self { authorities, names, signatures })
     }
 

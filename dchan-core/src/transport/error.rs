@@ -3,7 +3,7 @@ use std::{error::Error, io, iter};
 use crate::Addr;
 
 /// ENFILE, EMFILE and ENOBUFS, for which the standard library has no kinds.
-const EXHAUSTED: [i32; 3] = if cfg!(windows) {
+const EXHAUSTION_ERRNOS: [i32; 3] = if cfg!(windows) {
     [10024, 10024, 10055]
 } else if cfg!(any(target_os = "linux", target_os = "android")) {
     [23, 24, 105]
@@ -117,7 +117,7 @@ impl TransportError {
             Io::TimedOut => ErrorKind::TimedOut,
             Io::InvalidData => ErrorKind::Protocol,
             Io::OutOfMemory | Io::QuotaExceeded => ErrorKind::Exhausted,
-            _ if source.raw_os_error().is_some_and(|code| EXHAUSTED.contains(&code)) => {
+            _ if source.raw_os_error().is_some_and(|code| EXHAUSTION_ERRNOS.contains(&code)) => {
                 ErrorKind::Exhausted
             }
             _ => ErrorKind::Broken,

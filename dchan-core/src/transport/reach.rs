@@ -9,7 +9,7 @@ use super::{ErrorKind, TransportError};
 use crate::Addr;
 
 /// How long to wait for one address before trying the next one in parallel.
-const HEAD_START: Duration = Duration::from_millis(250);
+const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 impl Addr {
     /// Resolves the host and connects to the first of its addresses that responds.
@@ -57,7 +57,7 @@ async fn first<T, E, W: Ord, F: Future<Output = Result<T, E>>>(
         let ended = match addresses.next() {
             Some(address) => {
                 attempts.push(connect(address));
-                timeout(HEAD_START, attempts.next()).await
+                timeout(CONNECTION_ATTEMPT_DELAY, attempts.next()).await
             }
             None => Ok(attempts.next().await),
         };

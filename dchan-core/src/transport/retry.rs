@@ -1,7 +1,7 @@
 use std::{io, time::Duration};
 
 /// EBADF, EINVAL and ENOTSOCK: the socket is closed, or was never listening.
-const DEAD: [i32; 3] = if cfg!(windows) {
+const DEAD_SOCKET_ERRNOS: [i32; 3] = if cfg!(windows) {
     [10009, 10022, 10038]
 } else if cfg!(any(target_os = "linux", target_os = "android")) {
     [9, 22, 88]
@@ -35,8 +35,8 @@ pub struct SocketRetry {
 }
 
 impl SocketRetry {
-    const FIRST: Duration = Duration::from_millis(1);
-    const LONGEST: Duration = Duration::from_millis(50);
+    const MIN_BACKOFF: Duration = Duration::from_millis(1);
+    const MAX_BACKOFF: Duration = Duration::from_millis(50);
 
     /// Returns how long to wait after this error, or `None` if the socket or its runtime is no longer usable.
     ///
@@ -44,16 +44,16 @@ impl SocketRetry {
     pub fn after(&mut self, error: &io::Error) -> Option<Duration> {
         // An error without an OS error code comes from the runtime, which has shut down.
         let code = error.raw_os_error()?;
-        if DEAD.contains(&code) {
+        if DEAD_SOCKET_ERRNOS.contains(&code) {
             return None;
         }
-        self.pause = (self.pause * 2).clamp(Self::FIRST, Self::LONGEST);
+        self.pause = (self.pause * 2).clamp(Self::MIN_BACKOFF, Self::MAX_BACKOFF);
         Some(self.pause)
     }
 
     /// Returns whether there have been enough consecutive errors that they should be logged.
     pub fn is_stuck(&self) -> bool {
-        self.pause == Self::LONGEST
+        self.pause == Self::MAX_BACKOFF
     }
 
     /// Resets the backoff after a successful operation.
@@ -71,14 +71,14 @@ mod tests {
         let (mut ended, mut retry) = (Vec::new(), SocketRetry::default());
         for code in 1..134 {
             match retry.after(&io::Error::from_raw_os_error(code)) {
-                Some(pause) => assert!(pause >= SocketRetry::FIRST, "{code}"),
+                Some(pause) => assert!(pause >= SocketRetry::MIN_BACKOFF, "{code}"),
                 None => ended.push(code),
             }
         }
-        assert_eq!(ended, DEAD);
+        assert_eq!(ended, DEAD_SOCKET_ERRNOS);
         assert!(retry.is_stuck());
         retry.on_success();
-        assert_eq!(retry.after(&io::Error::from_raw_os_error(113)), Some(SocketRetry::FIRST));
+        assert_eq!(retry.after(&io::Error::from_raw_os_error(113)), Some(SocketRetry::MIN_BACKOFF));
         assert_eq!(retry.after(&io::Error::other("the runtime is shutting down")), None);
     }
 }

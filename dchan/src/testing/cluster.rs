@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use super::{
     membership::SharedView,
     process::Process,
-    start::{SEED, StartCluster},
+    start::{SEED_VARIABLE, StartCluster},
 };
 use crate::Node;
 
@@ -276,7 +276,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let seed = self.seed;
-            eprintln!("the cluster had the seed {seed}: {SEED}={seed} repeats its faults");
+            eprintln!("the cluster had the seed {seed}: {SEED_VARIABLE}={seed} repeats its faults");
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::Node;
 use crate::queue::{FOR_ALL, QUEUES_TAG};
 
 /// If this environment variable is set, as it is in dchan's own tests, any protocol violation by a node fails the test.
-const STRICT: &str = "DCHAN_TEST_STRICT";
+const STRICT_VARIABLE: &str = "DCHAN_TEST_STRICT";
 
 /// The simulated process of a node. A killed process stays here until the node is restarted.
 pub(super) struct Process {
@@ -124,7 +124,9 @@ impl Drop for Process {
         self.node.abort();
         self.tasks.iter().chain(&self.removal).for_each(AbortHandle::abort);
         let violations = self.node.violations()();
-        if !violations.is_empty() && std::env::var_os(STRICT).is_some() && !std::thread::panicking()
+        if !violations.is_empty()
+            && std::env::var_os(STRICT_VARIABLE).is_some()
+            && !std::thread::panicking()
         {
             panic!("a peer of node {} has violated the protocol: {violations:?}", self.node.id());
         }

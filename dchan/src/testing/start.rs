@@ -10,7 +10,7 @@ use dchan_core::Config;
 use super::Cluster;
 
 /// The environment variable that holds the seed of a run to reproduce.
-pub(super) const SEED: &str = "DCHAN_SEED";
+pub(super) const SEED_VARIABLE: &str = "DCHAN_SEED";
 
 /// Configures a test [`Cluster`]. Await it to start the cluster.
 #[derive(Debug)]
@@ -69,6 +69,6 @@ impl IntoFuture for StartCluster {
 }
 
 fn seed_of_environment() -> Option<u64> {
-    let seed = env::var(SEED).ok()?;
-    Some(seed.parse().unwrap_or_else(|_| panic!("{SEED} is {seed:?}: expected a number")))
+    let seed = env::var(SEED_VARIABLE).ok()?;
+    Some(seed.parse().unwrap_or_else(|_| panic!("{SEED_VARIABLE} is {seed:?}: expected a number")))
 }

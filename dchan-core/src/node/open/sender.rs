@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// How long opening a sender waits for the receivers to respond. Connecting to a node takes a few round trips.
-const ANSWERS: Duration = Duration::from_millis(250);
+const RECEIVER_ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Configures a [`Sender`]. Created by [`Node::sender`]; await it to open the sender.
 #[must_use = "a sender is opened when this is awaited"]
@@ -231,7 +231,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for OpenSender<T> {
                     router.wait_for_tap().await.wait_for_listed(taps).await;
                 }
             };
-            let _late = timeout(ANSWERS, answered).await;
+            let _late = timeout(RECEIVER_ANSWER_TIMEOUT, answered).await;
             Ok(sender)
         })
     }

@@ -44,10 +44,10 @@ pub(super) struct JobsHere {
 }
 
 /// The maximum number of jobs in one request.
-const MOST_ASKED: usize = 10_000;
+const MAX_JOBS_PER_REQUEST: usize = 10_000;
 
 /// The timeout for a node's reply.
-const ANSWER: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Asks all nodes for the state of the given jobs.
@@ -135,7 +135,7 @@ impl Node {
         jobs: &[(JobId, Option<u64>)],
     ) -> Result<Vec<(JobId, JobState)>, CallError> {
         let mut found = Vec::new();
-        for part in jobs.chunks(MOST_ASKED) {
+        for part in jobs.chunks(MAX_JOBS_PER_REQUEST) {
             let JobsHere { in_hand, done, failed } = self.ask_for_part(node, queue, part).await?;
             let failed = failed.into_iter().map(|(job, why)| (job, JobState::Over(why.into())));
             found.extend(failed);
@@ -153,14 +153,14 @@ impl Node {
     ) -> Result<JobsHere, CallError> {
         if let Some(queue) = queue {
             let asked = JobsOfQueue { queue: queue.clone(), jobs: jobs.to_vec() };
-            match self.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER).await {
+            match self.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER_TIMEOUT).await {
                 // The node runs release 0.3, or has no worker.
                 Err(CallError::NoServer { .. }) => {}
                 answer => return answer,
             }
         }
         let ids: Vec<JobId> = jobs.iter().map(|(job, _)| *job).collect();
-        self.inner().ask_node(node, JOBS, ids, ANSWER).await
+        self.inner().ask_node(node, JOBS, ids, ANSWER_TIMEOUT).await
     }
 }
 

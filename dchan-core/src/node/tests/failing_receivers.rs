@@ -19,15 +19,15 @@ const STEP: Duration = Duration::from_millis(10);
 
 /// Whether each of some servers or workers fails, and how often it was tried.
 #[derive(Clone, Default)]
-struct Places(Arc<[Place; 3]>);
+struct Targets(Arc<[Target; 3]>);
 
 #[derive(Default)]
-struct Place {
+struct Target {
     fails: AtomicBool,
     tried: AtomicUsize,
 }
 
-impl Places {
+impl Targets {
     fn set_failing(&self, at: usize, fails: bool) {
         self.0[at].fails.store(fails, SeqCst);
     }
@@ -90,7 +90,7 @@ async fn client(node: &Node, servers: usize) -> Client<(), usize> {
 
 /// How often `act`, which is repeated all the time, has tried the place `at` in each of some times of half a second.
 async fn attempts_at<F: Future<Output = ()>>(
-    places: &Places,
+    places: &Targets,
     at: usize,
     times: usize,
     act: impl Fn() -> F,
@@ -123,7 +123,7 @@ async fn a_server_that_keeps_failing_gets_one_call_after_each_pause() {
     let nodes = nodes(1).await;
     // The failing server is in another process, and then in that of the client.
     for failing in [1, 0] {
-        let places = Places::default();
+        let places = Targets::default();
         let mut servers = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
             servers.push(places.serve(node, at).await);
@@ -149,7 +149,7 @@ async fn a_server_that_keeps_failing_gets_one_call_after_each_pause() {
 #[tokio::test(start_paused = true)]
 async fn a_worker_that_keeps_failing_gets_one_job_after_each_pause() {
     for failing in [1, 0] {
-        let (nodes, places) = (nodes(1).await, Places::default());
+        let (nodes, places) = (nodes(1).await, Targets::default());
         for (at, node) in nodes.iter().enumerate() {
             places.work(node, at).await;
         }
@@ -169,7 +169,7 @@ async fn a_worker_that_keeps_failing_gets_one_job_after_each_pause() {
 /// Neither while all fail, nor when the last that did not is gone.
 #[tokio::test(start_paused = true)]
 async fn no_call_waits_for_the_end_of_a_pause() {
-    let (nodes, places) = (nodes(1).await, Places::default());
+    let (nodes, places) = (nodes(1).await, Targets::default());
     let mut servers = Vec::new();
     for (at, node) in nodes.iter().enumerate() {
         servers.push(places.serve(node, at).await);
@@ -197,7 +197,7 @@ async fn no_call_waits_for_the_end_of_a_pause() {
 /// Servers and workers begin to fail and recover all the time, and several of each may fail together.
 async fn all_calls_and_jobs_end(seed: u64) {
     let (nodes, mut rng) = (nodes(seed).await, fastrand::Rng::with_seed(seed));
-    let (calls, jobs, mut servers) = (Places::default(), Places::default(), Vec::new());
+    let (calls, jobs, mut servers) = (Targets::default(), Targets::default(), Vec::new());
     for (at, node) in nodes.iter().enumerate() {
         servers.push(calls.serve(node, at).await);
         jobs.work(node, at).await;
