@@ -1,4 +1,4 @@
-//! Answers the [requests](super::service) of other nodes.
+//! The handlers for the [requests](super::service) of other nodes.
 
 use std::{pin::pin, sync::Arc, task::Poll};
 
@@ -16,12 +16,12 @@ use super::{
     service::{Answer, BETWEEN_KEEPERS, OPERATIONS, Pushed, QUEUES, QueueChange, Request},
 };
 
-/// The most jobs that one answer lists.
+/// The maximum number of jobs in one answer.
 const MAX_LISTED: usize = 1000;
 
-/// Answers other nodes from now on.
+/// Starts serving the queue services to other nodes.
 pub(super) fn offer(queues: &Arc<Queues>) -> Result<(), OpenError> {
-    // The last one is what others fall back to.
+    // The fallback service is registered last.
     for service in [BETWEEN_KEEPERS, OPERATIONS, QUEUES] {
         let known = Arc::downgrade(queues);
         queues.node().serve_nodes(service, move |request| match known.upgrade() {
@@ -33,7 +33,8 @@ pub(super) fn offer(queues: &Arc<Queues>) -> Result<(), OpenError> {
 }
 
 impl Queues {
-    /// This is called in the order of the requests, while their futures run in any.
+    /// Handles one request. This function is called in request order, but the returned futures run
+    /// in any order.
     fn answer(self: Arc<Self>, service: u8, request: Request) -> BoxFuture<'static, Answer> {
         match request {
             Request::Push(job) => {
@@ -92,7 +93,7 @@ impl Queues {
         self.copies().ok_or_else(|| "the node has no data directory".into())
     }
 
-    /// Stores a job of another node, after those that this was called with before.
+    /// Stores a job that another node has pushed. Jobs are stored in the order of the calls.
     pub(super) fn push_here(
         self: &Arc<Self>,
         job: Pushed,
@@ -109,7 +110,8 @@ impl Queues {
     ) -> Result<PushOutcome, Refusal> {
         turn.wait().await;
         let home = self.open_for_push(job.queue(), &job.settings).await.map_err(Refusal::Disk)?;
-        // Only now: to open a queue adds what was pushed to an earlier process.
+        // This lookup must follow the opening, which loads the recent pushes of the previous
+        // process.
         let earlier = self.recent.find(&home.name, job.id, job.age.unwrap_or_default());
         let job = job.into_unstored();
         if let Some(earlier) = earlier {
@@ -121,7 +123,7 @@ impl Queues {
             });
         }
         let mut pushing = pin!(home.push(job));
-        // The first poll gives the job its place in the store's line.
+        // The first poll fixes the job's position in the store's write order.
         let first = poll!(&mut pushing);
         drop(turn);
         let outcome = match first {
@@ -134,7 +136,8 @@ impl Queues {
         Ok(outcome)
     }
 
-    /// Changes a queue. A keeper that lacks it makes it for a pause, as it may get its jobs at any time.
+    /// Applies a change to a queue. For a pause, a keeper creates the queue if necessary, because
+    /// it may receive jobs for it at any time.
     async fn change(
         self: &Arc<Self>,
         queue: Namespace,
@@ -151,7 +154,7 @@ impl Queues {
     }
 }
 
-/// The answer to a push. `is_current`: the pushing node is of a later release than 0.3.
+/// Builds the answer to a push. `is_current` means that the pushing node is newer than release 0.3.
 fn answer_push(pushed: Result<PushOutcome, Refusal>, is_current: bool) -> Answer {
     match pushed {
         Ok(outcome) if is_current => Answer::Stored(outcome),
@@ -163,7 +166,7 @@ fn answer_push(pushed: Result<PushOutcome, Refusal>, is_current: bool) -> Answer
 }
 
 impl Home {
-    /// Makes a change. Returns how many jobs it concerns. Blocks.
+    /// Applies a change, and returns the number of affected jobs. Blocks.
     fn change(&self, change: &QueueChange) -> Result<usize, String> {
         Ok(match change {
             QueueChange::Retry(Some(job)) => self.retry(*job).into(),

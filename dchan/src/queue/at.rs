@@ -1,4 +1,4 @@
-//! Looks at the queues of other nodes, and changes them.
+//! Inspecting and changing the queues of any node, by request/reply.
 
 use std::time::Duration;
 
@@ -13,53 +13,59 @@ use super::{
     service::{Answer, OPERATIONS, Patience, QueueChange, QueueStatus, Request, ask, ask_only},
 };
 
-/// For questions. A node answers them once it has read all of its queues after a start.
+/// The timeouts of queries. After a start, a node only answers once it has opened all its queues.
 const QUESTION: Patience =
     Patience { silence: Duration::from_secs(5), total: Duration::from_secs(60) };
-/// For requests whose duration depends on the number of jobs, or on their size.
+/// The timeouts of requests whose duration depends on the number or size of the jobs.
 const WORK: Patience = Patience { total: Duration::from_secs(3600), ..QUESTION };
 
-/// The queues of another node, or of this one.
+/// A handle to inspect and change the queues on one node, which can be this node. Returned by
+/// [`Node::queues_at`](crate::Node::queues_at).
 #[derive(Debug)]
 pub struct QueueAt {
     node: Node,
     at: NodeId,
 }
 
-/// Why a node has not told of its queues, or has not changed one.
+/// The error returned when a request to inspect or change a node's queues fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueueError {
-    /// The node has not answered. A change may have been made if the error [says so](CallError::may_have_run).
+    /// The node did not answer. If [`CallError::may_have_run`] is true, the change may have been
+    /// applied.
     #[error("it did not answer: {0}")]
     NoAnswer(CallError),
-    /// The node has refused the request. The text says why, and what to do.
+    /// The node refused the request. The message gives the reason and the remedy.
     #[error("{0}")]
     Refused(String),
-    /// The node is of an earlier release, which does not know the request.
+    /// The node runs an earlier release that does not support the request.
     #[error("it runs an earlier release of dchan, which cannot do that")]
     Unsupported,
-    /// The node is a founder that has left the membership view. If it keeps queues, it misses the change.
+    /// The node is a founder (a Raft voter) that has left the membership view. If it stores queues,
+    /// it has missed the change.
     #[error("it is a founder that is down: if it keeps queues, repeat this when it is back")]
     FounderDown,
 }
 
-/// The nodes that may have queues on their disk.
+/// Returns the nodes that may have queues on their disk.
 pub(crate) fn nodes_with_queues(node: &Node) -> Vec<NodeId> {
     let view = node.view().borrow().clone();
     let may_have = view.nodes.iter().filter(|(_, entry)| entry.tags.contains_key(QUEUES_TAG));
     may_have.map(|(id, _)| *id).collect()
 }
 
-/// Changes a queue on all nodes that may have it, at the same time. Returns how many jobs that concerns on each.
-/// Founders that are down are errors, as most founders keep queues, unless the change is for a single job.
+/// Changes a queue concurrently on all nodes that may have it. Returns the number of affected jobs
+/// for each node.
+///
+/// A founder that is down is reported as an error, because most founders keep queues. A change of a
+/// single job does not report such founders.
 pub(crate) async fn change_everywhere(
     node: &Node,
     queue: &Namespace,
     change: &QueueChange,
 ) -> Vec<(NodeId, Result<usize, QueueError>)> {
     let ask = async |at| (at, QueueAt::new(node, at).try_change(queue, change.clone()).await);
-    // A membership without votes has none.
+    // A membership implementation without voting has no founders.
     let mut down = node.founders().await.unwrap_or_default();
     let is_for_one = matches!(change, QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)));
     down.retain(|founder| !founder.listed && !is_for_one);
@@ -69,12 +75,13 @@ pub(crate) async fn change_everywhere(
 }
 
 impl QueueAt {
-    /// Those of the node `at`, which `node` asks.
+    /// Creates a handle with which `node` sends requests to the node `at`.
     pub(crate) fn new(node: &Node, at: NodeId) -> Self {
         Self { node: node.that_lets_stop(), at }
     }
 
-    /// All queues there: those that are open, and those that [did not open](QueueStatus::is_closed).
+    /// Returns the status of all queues on the node, including queues that [failed to
+    /// open](QueueStatus::is_closed).
     ///
     /// # Errors
     ///
@@ -87,7 +94,8 @@ impl QueueAt {
         }
     }
 
-    /// Up to `most` jobs of a queue, and at most 1,000, as [`Queue::jobs`](super::Queue::jobs) returns them.
+    /// Lists up to `most` jobs of a queue, like [`Queue::jobs`](super::Queue::jobs). One call
+    /// returns at most 1,000 jobs.
     ///
     /// # Errors
     ///
@@ -108,7 +116,7 @@ impl QueueAt {
         }
     }
 
-    /// The content of a job. `None` if the queue has no such job.
+    /// Reads the content of a job. Returns `None` if the queue has no such job.
     ///
     /// # Errors
     ///
@@ -125,8 +133,10 @@ impl QueueAt {
         }
     }
 
-    /// The first 80 characters of a job: a text as it is, and any other value as JSON. The rest is neither read nor sent.
-    /// `None` if the queue has no such job.
+    /// Returns the first 80 characters of a job, or `None` if the queue has no such job.
+    ///
+    /// Text is returned unchanged, and any other value as JSON. The node reads only the start of
+    /// the job, and sends only the excerpt.
     ///
     /// # Errors
     ///
@@ -145,7 +155,7 @@ impl QueueAt {
         }
     }
 
-    /// Changes a queue. Returns how many jobs that concerns.
+    /// Applies a change to a queue, and returns the number of affected jobs.
     ///
     /// # Errors
     ///
@@ -163,12 +173,13 @@ impl QueueAt {
         }
     }
 
-    /// Deletes a queue with its jobs and settings, and returns the number of these jobs. A later push makes it again.
+    /// Deletes a queue with its jobs and settings, and returns the number of deleted jobs. A later
+    /// push creates the queue again.
     ///
     /// # Errors
     ///
-    /// [`QueueError::Refused`] while workers have jobs of the queue, if the program of that node has opened it, and if it is
-    /// damaged.
+    /// Returns [`QueueError::Refused`] if workers have jobs of the queue, if the node's own program
+    /// has opened the queue, or if the queue is damaged.
     pub async fn delete(&self, queue: &Namespace) -> Result<usize, QueueError> {
         match self.ask_current(Request::Delete { queue: queue.clone() }, WORK).await {
             Ok(Answer::Changed(jobs)) => Ok(jobs),
@@ -180,14 +191,17 @@ impl QueueAt {
         }
     }
 
-    /// All queues that are open there. Empty after an error, too, which is logged: prefer [`try_status`](Self::try_status).
+    /// Returns the status of all open queues on the node.
+    ///
+    /// On an error, this logs a warning and returns an empty list. Prefer
+    /// [`try_status`](Self::try_status).
     pub async fn status(&self) -> Vec<QueueStatus> {
         let mut queues = self.or_default(self.try_status().await);
         queues.retain(|queue| !queue.is_closed);
         queues
     }
 
-    /// As [`try_jobs`](Self::try_jobs), but empty after an error, which is logged.
+    /// Like [`try_jobs`](Self::try_jobs), but logs an error and returns an empty list instead.
     pub async fn jobs(
         &self,
         queue: &Namespace,
@@ -198,16 +212,17 @@ impl QueueAt {
         self.or_default(self.try_jobs(queue, state, after, most).await)
     }
 
-    /// As [`try_read`](Self::try_read), but `None` after an error, which is logged.
+    /// Like [`try_read`](Self::try_read), but logs an error and returns `None` instead.
     pub async fn read(&self, queue: &Namespace, job: JobId) -> Option<StoredMessage> {
         self.or_default(self.try_read(queue, job).await)
     }
 
-    /// As [`try_change`](Self::try_change), with less exact errors.
+    /// Like [`try_change`](Self::try_change), but with less precise errors.
     ///
     /// # Errors
     ///
-    /// See [`CallError`]. [`CallError::WrongRequest`] stands for a refusal, whose reason is logged.
+    /// See [`CallError`]. A refusal is returned as [`CallError::WrongRequest`], and its reason is
+    /// logged.
     pub async fn change(&self, queue: &Namespace, change: QueueChange) -> Result<usize, CallError> {
         self.try_change(queue, change).await.map_err(|error| match error {
             QueueError::NoAnswer(error) => error,
@@ -218,7 +233,8 @@ impl QueueAt {
         })
     }
 
-    /// Sends a request that all releases know. `None`: the node has no queue, and so offers no service.
+    /// Sends a request that all releases support. Returns `None` if the node has no queues, and
+    /// therefore does not offer the service.
     async fn ask(
         &self,
         request: impl Fn() -> Request,
@@ -230,7 +246,7 @@ impl QueueAt {
         }
     }
 
-    /// Sends a request that nodes of release 0.3 do not know.
+    /// Sends a request that release 0.3 does not support.
     async fn ask_current(
         &self,
         request: Request,
@@ -242,7 +258,8 @@ impl QueueAt {
         }
     }
 
-    /// Whether the node is in the view and is no keeper. A keeper lacks the service only while it starts or stops.
+    /// Returns whether the node is in the view and is not a keeper. A keeper only lacks the service
+    /// while it starts or stops.
     fn may_lack_service(&self) -> bool {
         let view = self.node.view().borrow().clone();
         view.nodes.get(&self.at).is_some_and(|entry| !entry.has_tag(QUEUES_TAG, FOR_ALL))
@@ -256,7 +273,7 @@ impl QueueAt {
     }
 }
 
-/// Turns refusals into errors.
+/// Converts a refusal or a failed call to a [`QueueError`].
 fn checked(answer: Result<Answer, CallError>) -> Result<Answer, QueueError> {
     match answer {
         Ok(Answer::Refused(reason)) => Err(QueueError::Refused(reason)),

@@ -1,4 +1,5 @@
-//! A lock for each id and unique key, so that pushes with copies see only jobs that are acknowledged.
+//! A lock per job id and per unique key, so that a push with copies is only deduplicated against
+//! acknowledged jobs.
 
 use std::{collections::HashSet, pin::pin};
 
@@ -6,7 +7,7 @@ use dchan_core::JobId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The ids and keys of the pushes that are under way.
+/// The ids and keys of the pushes in progress.
 #[derive(Default)]
 pub(super) struct Claims {
     taken: Mutex<Taken>,
@@ -19,7 +20,7 @@ struct Taken {
     keys: HashSet<Box<str>>,
 }
 
-/// Keeps other pushes with the id or the key waiting until it is dropped.
+/// A guard that blocks other pushes with the same id or key until it is dropped.
 pub(super) struct Claim<'a> {
     claims: &'a Claims,
     id: JobId,
@@ -27,7 +28,7 @@ pub(super) struct Claim<'a> {
 }
 
 impl Claims {
-    /// Waits until no other push has the id or the key. Cancel-safe.
+    /// Waits until no other push holds the id or the key, and locks both. Cancel-safe.
     pub(super) async fn claim(&self, id: JobId, key: Option<Box<str>>) -> Claim<'_> {
         loop {
             let mut released = pin!(self.released.notified());
@@ -41,7 +42,7 @@ impl Claims {
 }
 
 impl Taken {
-    /// Takes both, or neither.
+    /// Locks both the id and the key, or neither. Returns whether it locked them.
     fn take(&mut self, id: JobId, key: Option<&str>) -> bool {
         let is_free = !self.ids.contains(&id) && key.is_none_or(|key| !self.keys.contains(key));
         if is_free {

@@ -1,7 +1,9 @@
-//! Copies of a queue's jobs on the disks of other nodes (protocol rule 48).
+//! The home's side of storing copies of jobs on other nodes (protocol rule 48).
 //!
-//! The node with the queue, its *home*, gives no job to a worker before the other nodes have it. It tells them which jobs are
-//! over, and [reconciles](super::reconcile) its store with their copies when it starts, and whenever it was cut off.
+//! The node with the queue is its *home*, and the keepers with copies are *holders*. The home
+//! delivers no job before the holders have stored it. It notifies the holders of finished jobs, and
+//! [reconciles](super::reconcile) its store with their copies at startup and after each network
+//! partition.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -26,19 +28,25 @@ use super::{
     service::{Answer, BETWEEN_KEEPERS, CopyRequest, Patience, Pushed, Request, ask},
 };
 
-/// How long a new job is held back on the disk of its home, unless the other nodes have it before.
+/// The minimum delay of a job that is *awaiting its copies*.
+///
+/// The disk format has no such state. Instead, the job is stored with this delay, and gets its own
+/// delay once the holders have it. If the home crashes in between, the job becomes ready when this
+/// delay ends.
 const HELD: Duration = Duration::from_secs(60);
-/// How many copies share the path to a node at most, as a keeper takes so many pushes at once.
+/// The maximum number of copies that share the link to a holder. A keeper handles this many pushes
+/// concurrently.
 const SHARING: u64 = 64;
 
-/// What the home of a queue knows of the copies of its jobs.
+/// The home's state for the copies of one queue.
 pub(super) struct Copies {
     pub(super) node: Node,
     pub(super) history: History,
     claims: Claims,
-    /// Workers may have jobs: all nodes have said what they have taken over.
+    /// Whether jobs may be delivered: all keepers have reported which jobs they have taken over.
     pub(super) may_feed: AtomicBool,
-    /// Jobs that are over, of which the other nodes must hear, each with the next mark at its end.
+    /// Finished jobs that the holders must be notified of, each with the next mark at the time when
+    /// it ended.
     pub(super) over: Mutex<Vec<(JobId, CopyMark)>>,
     pub(super) has_more: Notify,
 }
@@ -53,21 +61,22 @@ impl Copies {
         self.may_feed.load(Ordering::SeqCst)
     }
 
-    /// Tells the other nodes, a little later, that these jobs were over when `as_of` was the next mark.
+    /// Schedules a notification to the holders that these jobs had ended when `as_of` was the next
+    /// mark.
     pub(super) fn forget(&self, jobs: impl IntoIterator<Item = JobId>, as_of: CopyMark) {
         self.over.lock().extend(jobs.into_iter().map(|job| (job, as_of)));
         self.has_more.notify_one();
     }
 
-    /// The other nodes that keep queues.
+    /// Returns the other keepers.
     pub(super) fn others(&self) -> Vec<NodeId> {
         let mut all = self.node.nodes_with(QUEUES_TAG, FOR_ALL);
         all.retain(|node| *node != self.node.id());
         all
     }
 
-    /// Has `count` other nodes store a job, or all that answer if they are fewer. Returns their number, and fails if there is
-    /// none.
+    /// Stores a job on `count` other keepers, or on all that answer if there are fewer. Returns the
+    /// number of copies, and fails if no copy was made.
     async fn store(
         &self,
         job: &Pushed,
@@ -80,12 +89,14 @@ impl Copies {
         let (mut trouble, mut out_of_reach) = ("no other node keeps queues".to_owned(), Vec::new());
         while Instant::now() < deadline {
             let mut holders = self.others();
-            // One that has not answered may have the job nevertheless, and hears later that it is over.
+            // A keeper that has not answered may still have stored the job. It is notified when the
+            // job ends.
             if holders.iter().all(|node| out_of_reach.contains(node)) {
                 out_of_reach.clear();
             }
             holders.retain(|node| !out_of_reach.contains(node));
-            // The same ones for all jobs, so that few nodes must be asked later.
+            // Rendezvous hashing on the home's id selects the same holders for all jobs, so that
+            // few nodes must be asked later.
             holders.sort_by_key(|node| std::cmp::Reverse(mix(self.node.id().0 ^ node.0)));
             holders.truncate(count);
             let request = || {
@@ -117,13 +128,15 @@ impl Copies {
 }
 
 impl Home {
-    /// As [`push`](Self::push), and has `count` other nodes store the job before any worker gets it.
+    /// Like [`push`](Self::push), but also stores the job on `count` other nodes before any worker
+    /// gets it.
     pub(super) async fn push_with_copies(
         &self,
         job: Unstored,
         count: usize,
     ) -> Result<PushOutcome, Refusal> {
-        // Otherwise this push could find the job of another one that fails, and is withdrawn.
+        // Without the lock, this push could be deduplicated against another push that then fails
+        // and withdraws its job.
         let _claim = self.copies.claims.claim(job.id, job.unique.clone()).await;
         let held = Unstored { delay: job.delay.max(HELD), ..job.clone() };
         let outcome = self.store_job(held).await?;
@@ -147,7 +160,7 @@ impl Home {
         }
     }
 
-    /// Repeats the push of a job that this node has stored.
+    /// Handles a retried push of a job that this node has stored, by making any outstanding copies.
     pub(super) async fn push_again(&self, job: Unstored) -> Result<(), Refusal> {
         let count = self.settings().copies();
         if count == 0 {
@@ -157,7 +170,8 @@ impl Home {
         self.copy_again(job.id, &job, count).await
     }
 
-    /// The mark that the copy of the next job would get. `None` if the queue makes no copies.
+    /// Returns the mark that the copy of the next job would get, or `None` if the queue makes no
+    /// copies.
     pub(super) fn copy_mark(&self) -> Option<CopyMark> {
         (self.settings().copies() > 0).then(|| self.next_mark())
     }
@@ -166,8 +180,9 @@ impl Home {
         self.copies.history.mark(self.store.next_number())
     }
 
-    /// Copies the job `id`, which the push of `pushed` has found, if it may be held back: its own push may have ended before
-    /// other nodes had it. It stays after an error, as it may be acknowledged.
+    /// Copies the existing job `id`, which the push of `pushed` has found, if it may still be
+    /// awaiting its copies. Its own push may have ended before the holders had it. The job stays in
+    /// the queue after an error, because it may have been acknowledged.
     async fn copy_again(&self, id: JobId, pushed: &Unstored, count: usize) -> Result<(), Refusal> {
         if !self.store.is_held(id.0) {
             return Ok(());
@@ -186,13 +201,13 @@ impl Home {
         Ok(())
     }
 
-    /// Has `count` other nodes store a job that is held back here.
+    /// Stores a job that is awaiting its copies on `count` other nodes.
     async fn copy(&self, job: &Unstored, count: usize) -> Result<(), Refusal> {
         let history = &self.copies.history;
         history
             .begin_run()
             .map_err(|error| Refusal::Disk(format!("cannot prepare copies: {error}")))?;
-        // It was discarded meanwhile.
+        // The job was discarded in the meantime.
         let Some(number) = self.store.number(job.id.0) else { return Ok(()) };
         let copy = Pushed::new(self.name.clone(), job);
         let made = self.copies.store(&copy, job.size(), history.mark(number), count).await?;
@@ -204,7 +219,7 @@ impl Home {
         Ok(())
     }
 
-    /// Gives a job that is held back its own delay.
+    /// Ends a job's wait for its copies by giving the job its own delay.
     fn release(&self, job: &Unstored) {
         if job.delay < HELD {
             self.store.set_delay(job.id.0, job.delay);

@@ -1,4 +1,4 @@
-//! The beginning of a job, for people.
+//! Short, human-readable previews of jobs.
 
 use dchan_core::{Headers, JobId, StoredMessage};
 use serde::{Deserialize, Deserializer};
@@ -9,31 +9,32 @@ use super::{
 };
 use crate::json::JsonWriter;
 
-/// How many characters of a job are shown.
+/// The number of characters in an excerpt.
 const TEXT: usize = 80;
-/// How many bytes of a job are read for that, besides its headers.
+/// The number of bytes of a job that are read for an excerpt, in addition to its headers.
 const READ: usize = 16 * 1024;
 
 impl Home {
-    /// The [`excerpt`] of a job, of which only the beginning is read.
+    /// Returns the [`excerpt`] of a job. Reads only the start of the job.
     pub(super) fn excerpt(&self, job: JobId) -> Result<Option<String>, StoreError> {
         let Some(preview) = self.store.preview(job.0, READ + 2 * Headers::MAX)? else {
             return Ok(None);
         };
         let mut start = &preview.start[..];
         if start.len() < preview.len {
-            // A text must not end within a character.
+            // Text must not be cut in the middle of a UTF-8 character.
             let partial = start.iter().rev().take(4).position(|byte| byte & 0xc0 != 0x80);
             start = &start[..start.len() - partial.map_or(0, |more| more + 1)];
         }
-        // Zeros stand for the rest, so that the lengths in the value are right. They are not shown.
+        // Padding with zeros keeps the length prefixes in the value valid. The padding is not
+        // shown.
         let mut body = vec![0; preview.len];
         body[..start.len()].copy_from_slice(start);
         Ok(split_headers(preview.schema, body.into()).map(|(_, message)| excerpt(&message)))
     }
 }
 
-/// The beginning of a job's content: a text as it is, and any other value as JSON.
+/// Returns the start of a job's content: text unchanged, and any other value as JSON.
 pub(super) fn excerpt(message: &StoredMessage) -> String {
     let Ok(Shown(text)) = message.read() else { return String::new() };
     let mut chars = text.char_indices();
@@ -43,7 +44,7 @@ pub(super) fn excerpt(message: &StoredMessage) -> String {
     }
 }
 
-/// The beginning of a value of any type.
+/// The start of a value of any type, as text.
 struct Shown(String);
 
 impl<'de> Deserialize<'de> for Shown {
@@ -55,7 +56,7 @@ impl<'de> Deserialize<'de> for Shown {
             let most = bytes.len().min(TEXT * 8);
             return Ok(Self(String::from_utf8_lossy(&bytes[..most]).into()));
         }
-        // Of a long value, the beginning is there.
+        // A long value ends with an error, but its start has been written by then.
         if json.is_empty() { written.map(|()| Self(json)) } else { Ok(Self(json)) }
     }
 }

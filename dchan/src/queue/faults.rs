@@ -1,4 +1,5 @@
-//! The queues of a node that are damaged or cannot be opened.
+//! Tracks the queues of a node that are damaged or cannot be opened, and schedules attempts to
+//! reopen them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,33 +14,34 @@ use tracing::error;
 
 use super::service::QueueStatus;
 
-/// The least time before a queue that did not open is tried again.
+/// The minimum time between attempts to open a queue.
 const REOPEN_AFTER: Duration = Duration::from_secs(2);
-/// A queue that takes long to read waits so many times as long as that took.
+/// The time between attempts is at least this multiple of the duration of the last attempt.
 const REOPEN_FACTOR: u32 = 100;
 
-/// What is wrong with the queues of a node.
+/// The faults of a node's queues.
 #[derive(Default)]
 pub(super) struct Faults {
-    /// Queues on the disk that did not open.
+    /// The queues on disk that failed to open.
     closed: BTreeMap<Namespace, Closed>,
-    /// Why copies of these queues did not open.
+    /// The error for each queue whose copies failed to open.
     pub(super) of_copies: BTreeMap<Namespace, String>,
     /// The queues that have a fault in the metrics.
     published: BTreeSet<Namespace>,
 }
 
-/// A queue that did not open.
+/// A queue that failed to open.
 struct Closed {
     reason: String,
     dir: PathBuf,
-    /// When a file was last added to the directory or removed, as a salvage does.
+    /// The modification time of the directory. It changes when a salvage adds or removes files.
     modified: Option<SystemTime>,
     next_attempt: Instant,
 }
 
 impl Faults {
-    /// Records that a queue did not open, after the time `took`. One without a directory has no jobs, and is no fault.
+    /// Records that opening a queue failed after `took`. A queue without a directory has no jobs,
+    /// so it does not count as a fault.
     pub(super) fn on_failed(
         &mut self,
         name: Namespace,
@@ -60,24 +62,24 @@ impl Faults {
         self.closed.remove(name).is_some()
     }
 
-    /// Why a queue did not open.
+    /// Returns why a queue failed to open.
     pub(super) fn reason(&self, name: &Namespace) -> Option<String> {
         self.closed.get(name).map(|closed| closed.reason.clone())
     }
 
-    /// As [`reason`](Self::reason), but `None` if the queue may be tried again.
+    /// Like [`reason`](Self::reason), but returns `None` if another attempt is due.
     pub(super) fn recent_reason(&self, name: &Namespace) -> Option<String> {
         self.closed.get(name).filter(|closed| !closed.is_due()).map(|closed| closed.reason.clone())
     }
 
-    /// The queues that may be tried again. Forgets those whose directory is gone.
+    /// Returns the queues for which another attempt is due. Forgets queues whose directory is gone.
     pub(super) fn due(&mut self) -> Vec<Namespace> {
         self.closed.retain(|_, closed| closed.dir.exists());
         let due = self.closed.iter().filter(|(_, closed)| closed.is_due());
         due.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The queues that did not open.
+    /// Returns the status of the queues that failed to open.
     pub(super) fn status(&self) -> impl Iterator<Item = QueueStatus> {
         self.closed.iter().map(|(name, closed)| QueueStatus {
             name: name.clone(),
@@ -90,7 +92,8 @@ impl Faults {
         })
     }
 
-    /// Puts all faults into the metrics of the node, and logs new ones. `damaged`: those of open queues.
+    /// Publishes all faults in the node's metrics, and logs new ones. `damaged` has the faults of
+    /// open queues.
     pub(super) fn publish(&mut self, node: &Node, damaged: Vec<(Namespace, String)>) {
         let mut faults = self.of_copies.clone();
         faults.extend(damaged);

@@ -1,7 +1,8 @@
-//! Gives the jobs of a queue to workers, and writes down what becomes of them (protocol rules 46 and 47).
+//! The dispatcher of a queue: delivers jobs to workers and records their outcomes (protocol rules
+//! 46 and 47).
 //!
-//! A job is *running* only while a worker has it. The feeder begins one when it holds a worker's place, and the router gives
-//! back each job that leaves its worker.
+//! A job is *running* only while a worker has it. The feeder starts an attempt only when it holds a
+//! worker's slot, and the router returns each job that leaves its worker.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -18,25 +19,26 @@ use super::{
     store::StoreError,
 };
 
-/// How many jobs are given out before outcomes are written down.
+/// The maximum number of jobs that are delivered before the feeder records outcomes again.
 const AT_ONCE: usize = 64;
-/// The pause after an error of the disk.
+/// How long the feeder waits after a disk error.
 const DISK_PAUSE: Duration = Duration::from_secs(1);
-/// How often workers are asked for the jobs that an earlier process had given them.
+/// How often recovery asks the workers about the jobs that the previous process delivered.
 const ASK_PERIOD: Duration = Duration::from_secs(1);
-/// How often jobs are taken back that wait in the router: one that a worker cannot read waits there for another one.
+/// How often the feeder recalls jobs from the router. A job that one worker cannot decode waits
+/// there for another worker.
 const RECALL_PERIOD: Duration = Duration::from_secs(1);
-/// The reason of an attempt that has ended with its worker.
+/// The failure reason of an attempt whose worker was lost.
 const WORKER_GONE: &str = "the process that had it is gone";
 
-/// Gives the jobs of a queue to workers until the node stops.
+/// The task that delivers the jobs of a queue to workers until the node stops.
 pub(super) struct Feeder {
     home: Arc<Home>,
     sender: Arc<QueueSender>,
     running: HashMap<JobId, Running>,
-    /// There may be a job that is ready.
+    /// Whether the store may have a ready job.
     may_have_ready: bool,
-    /// After an error of the disk.
+    /// The end of the wait after a disk error.
     not_before: Option<Instant>,
 }
 
@@ -53,7 +55,7 @@ impl Feeder {
         Self { home, sender, running, may_have_ready: true, not_before: None }
     }
 
-    /// Gives out jobs until the node stops or the queue is deleted, then closes the store.
+    /// Delivers jobs until the node stops or the queue is deleted, and then closes the store.
     pub(super) async fn run(mut self) {
         let (home, sender, mut outcomes) = (self.home.clone(), self.sender.clone(), Vec::new());
         let mut recalls = interval(RECALL_PERIOD);
@@ -88,13 +90,14 @@ impl Feeder {
         home.has_ended.send_replace(true);
     }
 
-    /// Whether workers may get jobs, as far as the queue knows.
+    /// Returns whether the state of the queue allows delivering a job.
     fn feeds(&self) -> bool {
         let home = &self.home;
         self.may_have_ready && home.copies.may_feed() && !home.is_paused() && !home.is_stopping()
     }
 
-    /// Gives out jobs while workers have room, but not so many that outcomes wait for long.
+    /// Delivers jobs while workers have free slots, up to one batch, so that outcomes are not
+    /// delayed for long.
     fn begin_some(&mut self) {
         for _ in 0..AT_ONCE {
             if !self.feeds() || self.not_before.is_some() || !self.sender.has_room_now() {
@@ -104,7 +107,7 @@ impl Feeder {
         }
     }
 
-    /// Gives the oldest job that is ready to a worker.
+    /// Delivers the oldest ready job to a worker.
     fn begin_next(&mut self) {
         self.not_before = None;
         let begun = match self.home.store.begin_next() {
@@ -117,7 +120,7 @@ impl Feeder {
         };
         let id = JobId(begun.id);
         let Some((headers, message)) = split_headers(begun.schema, begun.body) else {
-            // Its checksum is right, so a later version has written it.
+            // The checksum matches, so a newer version has written this job.
             self.home.store.fail(id.0, "this version of dchan cannot read the job");
             return;
         };
@@ -135,17 +138,17 @@ impl Feeder {
         self.not_before = Some(Instant::now() + DISK_PAUSE);
     }
 
-    /// Writes down what has become of jobs.
+    /// Records the outcomes of jobs in the store.
     fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {
         let mut done = Vec::new();
         for (id, outcome) in outcomes.drain(..) {
             let is_lost = outcome == JobOutcome::Lost;
             if is_lost && (self.home.is_stopping() || self.sender.is_closed()) {
-                // The worker may still have it, and the next process asks.
+                // The worker may still have the job. The next process of this node asks for it.
                 continue;
             }
             match (self.running.remove(&id), outcome) {
-                // The outcome is that of an earlier job with this id, which was discarded.
+                // The outcome belongs to an earlier, discarded job with the same id.
                 (Some(job), _) if !is_lost && !job.lent.is_settled() => {
                     self.running.insert(id, job);
                 }
@@ -177,7 +180,7 @@ impl Home {
         self.on_removed(jobs, as_of);
     }
 
-    /// Writes down that a job is not done, and when it has its next attempt.
+    /// Records an unsuccessful attempt, and either schedules a retry or marks the job as failed.
     fn on_failure(&self, id: JobId, attempt: u32, outcome: JobOutcome) {
         if matches!(outcome, JobOutcome::Failed { .. } | JobOutcome::Refused { .. }) {
             self.setbacks.lock().forget(&[id.0]);
@@ -204,7 +207,7 @@ impl Home {
         }
     }
 
-    /// Counts an attempt that has ended with its worker. The next one needs no pause.
+    /// Records an attempt whose worker was lost. The job is redelivered without backoff.
     fn on_worker_gone(&self, id: JobId, attempt: u32) {
         if attempt >= self.settings().most() {
             self.fail(id, attempt, WORKER_GONE, "job has failed: it stays in the queue");
@@ -213,7 +216,7 @@ impl Home {
         }
     }
 
-    /// Keeps a job without another attempt, and logs `line`.
+    /// Marks a job as permanently failed, and logs `line`.
     fn fail(&self, id: JobId, attempt: u32, reason: &str, line: &'static str) {
         if let Some(held) = self.log.pass(line) {
             warn!(queue = %self.name, job = %id, attempt, reason, suppressed = held.lines(), "{line}");
@@ -221,8 +224,8 @@ impl Home {
         self.store.fail(id.0, reason);
     }
 
-    /// Finds out what has become of jobs that an earlier process had given to workers, and gives the others out again. Returns
-    /// when all of them are settled.
+    /// Recovers after a restart: asks the workers about the jobs that were running, and requeues
+    /// the jobs that no worker has. Returns when all of these jobs are settled.
     pub(super) async fn recover(self: Arc<Self>, node: Node) {
         let stamped = |id| (JobId(id), self.store.stamp(id));
         let mut open: BTreeMap<_, _> = self.store.interrupted().into_iter().map(stamped).collect();
@@ -230,13 +233,14 @@ impl Home {
             return;
         }
         info!(queue = %self.name, jobs = open.len(), "asking workers for the jobs that they had before the restart");
-        // Processes that join later cannot have them.
+        // Processes that join later cannot have these jobs.
         let (mut processes, mut failed) = (node.processes(), HashMap::new());
         while !open.is_empty() && !self.is_stopping() {
             let asked: Vec<_> = open.clone().into_iter().collect();
             let mut in_hand = BTreeSet::new();
             let on_found = |job: JobId, state| match state {
-                // At once, as its worker may end before all others have answered.
+                // Recorded immediately, because the worker may exit before all other nodes have
+                // answered.
                 JobState::Over(JobOutcome::Done) if open.remove(&job).is_some() => {
                     self.on_done(&[job.0]);
                 }
@@ -246,13 +250,13 @@ impl Home {
             };
             if node.find_queued_jobs(&mut processes, Some(&self.name), &asked, on_found).await {
                 open.retain(|id, _| {
-                    // One that has failed may have had another attempt elsewhere.
+                    // A job that failed on one worker may be running on another.
                     let (outcome, is_in_hand) = (failed.remove(id), in_hand.contains(id));
                     let attempt = self.store.attempts(id.0).unwrap_or(1);
                     match outcome {
                         _ if is_in_hand => {}
                         Some(why) => self.on_failure(*id, attempt, why),
-                        // Either no worker had begun it, or its process has ended with it.
+                        // Either no worker had started the job, or the worker's process has ended.
                         None => self.on_worker_gone(*id, attempt),
                     }
                     is_in_hand

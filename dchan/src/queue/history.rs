@@ -1,10 +1,14 @@
-//! Tells whether a job of which another node has a copy is over, or is missing from the store (protocol rule 48).
+//! Decides whether a copy belongs to a finished job or to a job that the store has lost (protocol
+//! rule 48).
 //!
-//! That the store lacks a job proves nothing: its directory may be new, salvaged or restored from a backup. So each opening of
-//! the queue that makes copies is a *run* with a random id, and each copy has a mark: the run, and the number of its job. The
-//! job is over only if the store descends from that run, and had got past that number when the run ended.
+//! The absence of a job from the store proves nothing, because the directory may be new, salvaged
+//! or restored from a backup. Therefore each opening of a queue that makes copies starts a *run*
+//! with a random id, and each copy has a *mark*: the run and the job's sequence number. The job is
+//! finished only if the store descends from that run, and had passed that sequence number when the
+//! run ended.
 //!
-//! The runs of a deleted queue stay in a *tombstone*, as a node with its copies may be down for any time.
+//! The runs of a deleted queue are kept in a *tombstone*, because a holder of its copies may be
+//! down for any length of time.
 
 use std::{
     fs, io,
@@ -18,12 +22,13 @@ use tracing::warn;
 
 use super::store::write_file;
 
-/// The file with the [`Runs`], in postcard. A salvage removes it.
+/// The file that holds the [`Runs`], encoded with postcard. A salvage removes it.
 const FILE: &str = "id";
-/// How many runs are remembered. The jobs of older copies count as missing, and run again.
+/// The number of runs that are remembered. Jobs with copies from older runs count as missing, and
+/// run again.
 const MAX_RUNS: usize = 1000;
 
-/// Which job of which store a copy is of.
+/// Identifies the store and the job that a copy was made from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CopyMark {
     pub(super) run: u64,
@@ -38,25 +43,25 @@ pub(super) struct History {
     runs: Mutex<Runs>,
 }
 
-/// What tells which jobs a store has had.
+/// The persistent list of runs, which determines the jobs that a store has contained.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Runs {
-    /// The store is older than this file, so it may have copies without marks.
+    /// The store is older than this file, so there may be copies without marks.
     is_inherited: bool,
-    /// Each with the number of the first job after it, once it has ended.
+    /// The id of each run and, once it has ended, the sequence number of the first job after it.
     runs: Vec<(u64, Option<u64>)>,
 }
 
 impl CopyMark {
-    /// Whether the copy was made after the moment at which `now` was the next mark.
+    /// Returns whether the copy was made after the moment at which `now` was the next mark.
     pub(super) fn is_after(self, now: Self) -> bool {
         self.run == now.run && self.number >= now.number
     }
 }
 
 impl History {
-    /// Reads the history of a store that was just opened, and ends its last run. A new store descends from the deleted one of
-    /// its name. Blocks.
+    /// Reads the history of a store that was just opened, and ends its last run. A new store
+    /// descends from a deleted store with the same name. Blocks.
     pub(super) fn open(dir: &Path, next_number: u64) -> Self {
         let stored = Runs::read(&dir.join(FILE));
         let mut has_changed = stored.is_none() && next_number == 0;
@@ -68,12 +73,12 @@ impl History {
         if has_changed && let Err(error) = runs.write(dir) {
             warn!(path = ?dir, %error, "cannot write down which copies belong to the queue");
         }
-        // Not from the generator that tests seed: a restart must have another id.
+        // This avoids the generator that tests seed, because a restart must get a different id.
         let run = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), next_number);
         Self { dir: dir.into(), run, runs: Mutex::new(runs) }
     }
 
-    /// Writes this run down, unless that was done. Call it before a copy is sent.
+    /// Persists this run, unless that has been done. Call it before sending a copy.
     pub(super) fn begin_run(&self) -> io::Result<()> {
         let mut runs = self.runs.lock();
         if runs.runs.last().is_none_or(|(last, _)| *last != self.run) {
@@ -86,7 +91,7 @@ impl History {
         Ok(())
     }
 
-    /// The mark of a copy that this run makes of the job with that number.
+    /// Returns the mark for a copy of the job with this sequence number.
     pub(super) fn mark(&self, number: u64) -> CopyMark {
         CopyMark { run: self.run, number }
     }
@@ -110,18 +115,20 @@ impl History {
 }
 
 impl Runs {
-    /// Those of the last queue that was deleted from this directory.
+    /// Reads the runs from the tombstone of the queue that was last deleted from this directory.
     pub(super) fn of_deleted(dir: &Path) -> Option<Self> {
         Self::read(&tombstone_of(dir)?.join(FILE))
     }
 
-    /// Whether the store has had the job of a copy. Nodes of release 0.3 make and keep no marks.
+    /// Returns whether the store has ever contained the job of a copy. Release 0.3 neither creates
+    /// nor stores marks.
     pub(super) fn has_had(&self, copy: Option<CopyMark>) -> bool {
         let Some(CopyMark { run, number }) = copy else { return self.is_inherited };
         self.runs.iter().any(|(known, end)| *known == run && end.is_none_or(|end| number < end))
     }
 
-    /// `None` if the file is missing or damaged: the jobs of all copies count as missing then, which loses none.
+    /// Returns `None` if the file is missing or damaged. The jobs of all copies then count as
+    /// missing, so no job is lost.
     fn read(file: &Path) -> Option<Self> {
         postcard::from_bytes(&fs::read(file).ok()?).ok()
     }
@@ -131,7 +138,7 @@ impl Runs {
     }
 }
 
-/// The directory of the tombstone for `queues/NAME`: `deleted-queues/NAME`.
+/// Returns the tombstone directory `deleted-queues/NAME` for `queues/NAME`.
 fn tombstone_of(dir: &Path) -> Option<PathBuf> {
     Some(dir.parent()?.with_file_name("deleted-queues").join(dir.file_name()?))
 }

@@ -1,4 +1,4 @@
-//! A queue on the disk of this node.
+//! A queue on this node's disk: its store, its settings and its pause state.
 
 use std::{
     fs, io,
@@ -29,35 +29,35 @@ use super::{
     store::{NewJob, Pushed, Store, StoreError, sync_dir, write_file},
 };
 
-/// Exists while the queue is paused.
+/// The file that exists while the queue is paused.
 const PAUSED: &str = "paused";
-/// Its content if the pause is for all nodes. Otherwise it is empty.
+/// The content of that file for a cluster-wide pause. For a local pause, the file is empty.
 const EVERYWHERE: &[u8] = b"everywhere\n";
-/// What programs have set for the queue: a [`StoredMessage`], whose type may change.
+/// The file with the queue's settings. It holds a [`StoredMessage`], so that the type can evolve.
 const SETTINGS: &str = "settings";
 
-/// A queue on the disk of this node. Its [feeder](super::feeder) gives the jobs to workers.
+/// A queue on this node's disk. Its [feeder](super::feeder) delivers the jobs to workers.
 pub(crate) struct Home {
     pub(crate) name: Namespace,
     pub(super) store: Store,
     settings: Mutex<Settings>,
-    /// Notified when these have changed.
+    /// Notified when the settings have changed.
     pub(super) changed_settings: Notify,
     pub(super) copies: Copies,
-    /// The most bytes of a message.
+    /// The maximum size of a message, in bytes.
     limit: u64,
     pub(super) seen: Seen,
     pub(super) setbacks: Mutex<Setbacks>,
     pub(super) log: LogLimit,
     recent: Arc<RecentPushes>,
     dir: PathBuf,
-    /// Locked while its file is written.
+    /// Stays locked while the pause file is written.
     pause: Mutex<Option<Pause>>,
     is_paused: AtomicBool,
-    /// The node shuts down: workers get no more jobs.
+    /// The node is shutting down, so workers get no more jobs.
     is_stopping: AtomicBool,
     is_deleted: AtomicBool,
-    /// Notified when one of these has changed.
+    /// Notified when one of the flags above, or `copies.may_feed`, has changed.
     pub(super) changed: Notify,
     /// The program of this node has opened the queue.
     pub(super) is_used_here: AtomicBool,
@@ -65,16 +65,16 @@ pub(crate) struct Home {
     pub(super) has_ended: tokio::sync::watch::Sender<bool>,
 }
 
-/// For which nodes a queue is paused.
+/// The scope of a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pause {
-    /// For this one, by its program.
+    /// This node only, as requested by its own program.
     Here,
-    /// Also for those that get the queue later.
+    /// All nodes, including nodes that create the queue later.
     Everywhere,
 }
 
-/// A job that is to be stored.
+/// A job that has not been stored yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Unstored {
     pub(crate) id: JobId,
@@ -85,14 +85,15 @@ pub(crate) struct Unstored {
 }
 
 impl Unstored {
-    /// The bytes of the message and its schema.
+    /// Returns the size of the message and its schema, in bytes.
     pub(super) fn size(&self) -> u64 {
         (self.message.schema.len() + self.message.value.len()) as u64
     }
 }
 
 impl Home {
-    /// Opens the queue of `node` in a directory, or makes it. Blocks. `limit`: the most bytes of a message.
+    /// Opens or creates the queue in `dir`. `limit` is the maximum size of a message in bytes.
+    /// Blocks.
     pub(super) fn open(
         node: Node,
         name: Namespace,
@@ -106,7 +107,8 @@ impl Home {
             warn!(queue = %name, %error, "cannot read the settings of the queue: it has the default attempts, pauses and copies until they are set again");
             Settings::default()
         });
-        // Their pushes may be repeated, as the last process may have ended before it answered.
+        // These pushes may be retried, because the previous process may have ended before it
+        // answered.
         let pushed = store.take_last_pushed().into_iter();
         recent.add_earlier(&name, pushed.map(|(id, second)| (JobId(id), time_since(second))));
         Ok(Self {
@@ -131,12 +133,13 @@ impl Home {
         })
     }
 
-    /// How often a job is tried, and when.
+    /// Returns the current settings.
     pub(super) fn settings(&self) -> Settings {
         self.settings.lock().clone()
     }
 
-    /// Changes what a program has set, and writes it down. If that fails, it holds until the process ends.
+    /// Applies and persists the given settings. If the write fails, they still apply until the
+    /// process ends.
     pub(super) fn set(&self, settings: &Settings) {
         let mut now = self.settings.lock();
         let before = now.clone();
@@ -176,7 +179,7 @@ impl Home {
         })
     }
 
-    /// The outcome of a push that has found this job.
+    /// Returns the outcome of a push that was deduplicated against this job.
     pub(super) fn known(&self, id: JobId) -> PushOutcome {
         PushOutcome::Known { id, state: self.store.state(id.0) }
     }
@@ -201,7 +204,7 @@ impl Home {
         self.store.list(state, after, most).into_iter().map(QueueJob::from).collect()
     }
 
-    /// The headers and the message of a job.
+    /// Reads the headers and the message of a job.
     pub(super) fn read(&self, job: JobId) -> Result<Option<(Headers, StoredMessage)>, StoreError> {
         Ok(self.store.read(job.0)?.and_then(|begun| split_headers(begun.schema, begun.body)))
     }
@@ -214,9 +217,10 @@ impl Home {
         self.discard_by(|store| store.discard(job.0).then_some(job.0).into_iter().collect()) > 0
     }
 
-    /// Discards all jobs in a state or, without one, in any, except those that workers have. Returns their number. Blocks.
+    /// Discards all jobs in `state`, or in any state for `None`, except running jobs. Returns their
+    /// number. Blocks.
     pub(super) fn discard_all(&self, state: Option<JobState>) -> usize {
-        // In the order in which a job goes from one to the next by itself.
+        // A job can move to a later state in this list during the call, so this order misses none.
         let states = [JobState::Failed, JobState::Delayed, JobState::Waiting].into_iter();
         let states = states.filter(|one| state.is_none_or(|state| state == *one));
         self.discard_by(|store| states.flat_map(|state| store.discard_all(state)).collect())
@@ -230,7 +234,8 @@ impl Home {
         jobs.len()
     }
 
-    /// Forgets jobs that have left the store. `as_of`: the [`copy_mark`](Self::copy_mark) before that.
+    /// Cleans up after jobs have left the store. `as_of` is the [`copy_mark`](Self::copy_mark) from
+    /// before their removal.
     pub(super) fn on_removed(&self, jobs: &[u128], as_of: Option<CopyMark>) {
         self.setbacks.lock().forget(jobs);
         if let Some(as_of) = as_of {
@@ -238,7 +243,8 @@ impl Home {
         }
     }
 
-    /// Retries or discards the failed jobs with this reason: `newest` and those that failed before it. Returns their number.
+    /// Applies `change` to the failed jobs with this reason: `newest` and all that failed before
+    /// it. Returns the number of changed jobs.
     pub(super) fn change_by_reason(
         &self,
         reason: &str,
@@ -251,21 +257,23 @@ impl Home {
         same.filter(|job| change(JobId(job.id))).count()
     }
 
-    /// Pauses the queue or ends that. A failure to write it down is logged: it holds until the process ends.
+    /// Pauses or resumes the queue. If the write fails, the error is logged, and the change applies
+    /// until the process ends.
     pub(super) fn set_paused(&self, pause: Option<Pause>) {
         if let Err(error) = self.try_set_paused(pause) {
             warn!(queue = %self.name, %error, "cannot write down whether the queue is paused: after a restart it is as before");
         }
     }
 
-    /// As [`set_paused`](Self::set_paused), but returns the failure.
+    /// Like [`set_paused`](Self::set_paused), but returns the error.
     pub(super) fn try_set_paused(&self, pause: Option<Pause>) -> io::Result<()> {
         let mut now = self.pause.lock();
         *now = pause.and(pause.max(*now));
         self.is_paused.store(now.is_some(), Ordering::SeqCst);
         self.changed.notify_one();
         match *now {
-            // The file decides, as an earlier write may have failed.
+            // This compares with the file rather than with memory, because an earlier write may
+            // have failed.
             pause if pause == read_pause(&self.dir) => Ok(()),
             Some(Pause::Here) => write_file(&self.dir, PAUSED, &[]),
             Some(Pause::Everywhere) => write_file(&self.dir, PAUSED, EVERYWHERE),
@@ -277,7 +285,7 @@ impl Home {
         self.is_paused.load(Ordering::SeqCst)
     }
 
-    /// Gives workers no more jobs, as the node shuts down.
+    /// Stops delivering jobs, because the node is shutting down.
     pub(super) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.changed.notify_one();
@@ -305,23 +313,23 @@ impl Home {
     }
 }
 
-/// Puts the headers before a message.
+/// Encodes the headers, followed by the message.
 pub(super) fn with_headers(headers: &Headers, value: Bytes) -> Bytes {
     let headers: Vec<(&str, &str)> = headers.iter().collect();
-    // Texts can always be encoded.
+    // Encoding strings cannot fail.
     let mut body = postcard::to_allocvec(&headers).unwrap_or_else(|_| vec![0]);
     body.extend_from_slice(&value);
     body.into()
 }
 
-/// Splits what [`with_headers`] has made.
+/// Splits the output of [`with_headers`] into headers and message.
 pub(super) fn split_headers(schema: Bytes, body: Bytes) -> Option<(Headers, StoredMessage)> {
     let (headers, value) = postcard::take_from_bytes::<Vec<(&str, &str)>>(&body).ok()?;
     let value = body.slice_ref(value);
     Some((headers.into_iter().collect(), StoredMessage { schema, value }))
 }
 
-/// The time since the end of a second of the wall clock.
+/// Returns the wall-clock time since the end of the given Unix second.
 #[expect(clippy::disallowed_methods, reason = "another process has read the same clock")]
 fn time_since(second: u32) -> Duration {
     let end = UNIX_EPOCH + Duration::from_secs(u64::from(second) + 1);

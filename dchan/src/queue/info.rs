@@ -1,4 +1,4 @@
-//! What a queue says of its jobs.
+//! The public descriptions of the jobs in a queue.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,39 +7,40 @@ use serde::{Deserialize, Serialize};
 
 use super::store::{self, JobInfo};
 
-/// The state of a job that is not done.
+/// The state of an unfinished job in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum JobState {
-    /// Ready for a worker.
+    /// The job is ready, and waits for a worker with a free slot.
     Waiting,
-    /// Ready later.
+    /// The job becomes ready later, because it was pushed with a delay or waits for a retry.
     Delayed,
-    /// At a worker.
+    /// A worker has the job.
     Running,
-    /// Without another attempt.
+    /// The job has used all its attempts, or was refused. It stays in the queue as a dead letter
+    /// until it is retried or discarded.
     Failed,
 }
 
-/// A job that is not done.
+/// The metadata of an unfinished job, as listed by [`Queue::jobs`](super::Queue::jobs).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueJob {
-    /// Its id, which [workers](dchan_core::Job::id) see as well.
+    /// The id of the job. Workers see the same value as [`Job::id`](dchan_core::Job::id).
     pub id: JobId,
-    /// Its state.
+    /// The current state of the job.
     pub state: JobState,
-    /// How many attempts have begun.
+    /// The number of attempts that have started.
     pub attempts: u32,
-    /// When it was pushed, in whole seconds.
+    /// The time of the push, in whole seconds.
     pub pushed_at: SystemTime,
-    /// The time until it is ready. Zero if it is not delayed.
+    /// The time until the job is ready. Zero unless the job is delayed.
     pub due_in: Duration,
-    /// Why the last attempt has failed.
+    /// The reason why the last attempt failed.
     pub reason: Option<String>,
-    /// Its [unique key](super::Push::unique).
+    /// The [unique key](super::Push::unique) of the job.
     pub unique: Option<String>,
-    /// Its place in the order of pushing.
+    /// The sequence number of the job, in push order.
     pub(crate) number: u64,
 }
 

@@ -1,4 +1,7 @@
-//! Pushing to a queue on the disk of another node.
+//! Pushes jobs from a node without a disk to a keeper (protocol rule 50).
+//!
+//! The keeper is chosen by rendezvous hashing. A push fails over to the next keeper, and a circuit
+//! breaker avoids keepers that have failed recently.
 
 use std::{
     cmp::Reverse,
@@ -24,48 +27,51 @@ use super::{
 
 /// The tag of nodes that may have queues on their disk.
 pub(crate) const QUEUES_TAG: &str = "dchan.queues";
-/// Its value where only programs of the node itself use them.
+/// The tag's value on a node that only stores its own queues.
 pub(crate) const OWN: &str = "own";
-/// Its value where the node keeps queues for others.
+/// The tag's value on a keeper, which also stores queues for other nodes.
 pub(crate) const FOR_ALL: &str = "all";
 
-/// How long a push goes on while no keeper answers. The time that a keeper spends on it does not count.
+/// How long a push is retried while no keeper answers. Time that a keeper spends on the push is not
+/// counted.
 pub(super) const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a keeper may be silent before a request to it ends.
+/// How long a keeper may be silent before a request to it fails.
 pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between attempts.
+/// The delay between rounds of attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
-/// How long a push waits for the return of a keeper that may have stored its job, before another one gets it.
+/// How long a push waits for a keeper that may have stored the job, before it fails over to another
+/// keeper.
 const FAILOVER_AFTER: Duration = Duration::from_secs(5);
-/// How long a keeper that has failed a push gets only those that no other one takes.
+/// How long a keeper is ranked last after it has failed a push.
 const AVOIDED_FOR: Duration = Duration::from_secs(5);
 
-/// The nodes that keep queues for this one, which has no disk.
+/// The client with which a node without a disk pushes the jobs of one queue to keepers.
 pub(crate) struct Keepers {
     node: Node,
     pub(super) name: Namespace,
     settings: Settings,
-    /// When keepers have failed a push last: a circuit breaker.
+    /// The circuit breaker: the time of each keeper's last failed push.
     failures: Mutex<BTreeMap<NodeId, Instant>>,
-    /// The size of all jobs that are being pushed.
+    /// The total size of the pushes in progress.
     bytes_under_way: AtomicU64,
     log: LogLimit,
 }
 
-/// What one push has found out about the keepers.
+/// The failover state of one push.
 #[derive(Default)]
 struct Search {
-    /// The last keeper that may have stored the job without an answer, and since when.
+    /// The last keeper that may have stored the job without answering, and the time of its first
+    /// such failure.
     unanswered: Option<(NodeId, Instant)>,
-    /// Those that were asked in vain in this round.
+    /// The keepers that could not be reached in this round.
     out_of_reach: Vec<NodeId>,
-    /// Those whose disk does not take the job.
+    /// The keepers that have refused the job with a disk error.
     refusing: Vec<NodeId>,
-    /// Why the last attempt has failed.
+    /// The error of the last attempt.
     last_error: Option<Refusal>,
 }
 
-/// Counts the bytes of a job until its push ends.
+/// A guard that counts the bytes of a job until its push ends.
 struct UnderWay<'a>(&'a AtomicU64, u64);
 
 impl Keepers {
@@ -74,7 +80,8 @@ impl Keepers {
         Self { node, name, settings, failures, bytes_under_way, log }
     }
 
-    /// Has another node store a job (protocol rule 50). Pushes reach a keeper in the order in which they are first polled.
+    /// Stores a job on a keeper (protocol rule 50). Pushes reach a keeper in the order in which
+    /// they are first polled.
     pub(super) async fn push(&self, job: Unstored) -> Result<PushOutcome, Refusal> {
         let _under_way = UnderWay::begin(&self.bytes_under_way, job.size());
         let began = Instant::now();
@@ -116,15 +123,15 @@ impl Keepers {
         Err(search.end(error.unwrap_or_else(|| Refusal::NoKeeper(no_keeper.into()))))
     }
 
-    /// Logs that a method of the queue does nothing on this node.
+    /// Warns that `method` has no effect on a node without a disk.
     pub(super) fn warn_of(&self, method: &'static str) {
         if let Some(held) = self.log.pass(method) {
             warn!(queue = %self.name, method, suppressed = held.lines(), "this node has no data directory, so the method finds and changes no jobs: use `Node::change_queue`, `Node::queues_at` or `dchan jobs`");
         }
     }
 
-    /// The keepers that may get the job, the preferred one first: rendezvous hashing. A unique key has only one, as no other
-    /// knows whether it is taken.
+    /// Ranks the keepers for a job by rendezvous hashing, best first. A job with a unique key gets
+    /// only one keeper, because no other keeper knows whether the key is in use.
     fn ranked(&self, job: &Unstored) -> Vec<NodeId> {
         let mut keepers = self.node.nodes_with(QUEUES_TAG, FOR_ALL);
         if let Some(key) = &job.unique {
@@ -137,7 +144,8 @@ impl Keepers {
         keepers
     }
 
-    /// Sends the job to one keeper. `age`: for how long the push has gone on if this repeats it, and otherwise zero.
+    /// Sends the job to one keeper. `age` is the time since the push began if this is a retry, and
+    /// otherwise zero.
     async fn ask(
         &self,
         keeper: NodeId,
@@ -149,7 +157,8 @@ impl Keepers {
         (request.settings, request.age) = (self.settings.clone(), Some(age));
         let request = Request::Push(request);
         let asked = self.node.ask_live_node(keeper, QUEUES, request, SILENCE_TIMEOUT, within);
-        // If the runtime put off the first poll, later pushes of the task would overtake this one.
+        // If tokio's cooperative scheduling deferred the first poll, later pushes of the task would
+        // overtake this one.
         Ok(match unconstrained(asked).await? {
             Answer::Stored(outcome) => Ok(outcome),
             Answer::Pushed(Ok(id)) if id == job.id => Ok(PushOutcome::Added(id)),
@@ -175,10 +184,11 @@ impl Keepers {
 }
 
 impl Search {
-    /// The keeper to ask next. `None` at the end of a round, after which the caller pauses.
+    /// Returns the keeper to try next, or `None` at the end of a round. The caller then waits
+    /// before the next round.
     fn next(&mut self, ranked: &[NodeId]) -> Option<NodeId> {
         let mut usable = ranked.iter().copied().filter(|node| !self.refusing.contains(node));
-        // That one knows the job by its id, and another one would not.
+        // Only this keeper can deduplicate the job by its id, so it is the only one tried for now.
         let awaited = self.unanswered.filter(|(_, since)| since.elapsed() < FAILOVER_AFTER);
         let awaited = awaited.and_then(|(first, _)| usable.clone().find(|node| *node == first));
         let next = usable.find(|node| {
@@ -203,7 +213,8 @@ impl Search {
         }
     }
 
-    /// The error of the push, which says whether some keeper may have the job.
+    /// Returns the final error of the push, which is `Unconfirmed` if a keeper may have stored the
+    /// job.
     fn end(&self, refusal: Refusal) -> Refusal {
         match self.unanswered {
             Some((keeper, _)) => {
@@ -227,13 +238,14 @@ impl Drop for UnderWay<'_> {
     }
 }
 
-/// How long a node that answers heartbeats may take to store so many bytes: a minute, and their transfer at 10 kB/s. Beyond
-/// that, its disk hangs.
+/// Returns how long a node that answers heartbeats may take to store `bytes`: one minute, plus the
+/// transfer time at 10 kB/s. After that, its disk is assumed to hang.
 pub(super) fn time_limit(bytes: u64) -> Duration {
     Duration::from_secs(60 + bytes / 10_000)
 }
 
-/// Spreads each bit over all 64. It must stay as it is: equal keys lead to one node, from nodes of all versions.
+/// A 64-bit hash finalizer. It must never change, because nodes of all versions must map a key to
+/// the same keeper.
 pub(super) fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let number = (number ^ (number >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,7 @@
-//! Copies of the jobs of other nodes' queues.
+//! The holder's side of copies: stores the jobs of other nodes' queues.
+//!
+//! Each pair of queue and home has its own [`Store`]. A waiting or delayed job in such a store is a
+//! copy that is kept for its home. A failed job is a copy that was [taken over](TAKEN_OVER).
 
 use std::{
     collections::BTreeMap,
@@ -23,9 +26,9 @@ use super::{
     store::{self, JobInfo, NewJob, State, Store},
 };
 
-/// The reason that marks copies of jobs which a node has taken over.
+/// The failure reason that is stored with a copy whose job was taken over.
 pub(super) const TAKEN: &str = "taken over";
-/// How many jobs are looked at together.
+/// The number of jobs that are listed in one page.
 pub(super) const PAGE: usize = 1000;
 
 /// Open stores, by queue and home.
@@ -35,7 +38,8 @@ type Stores = BTreeMap<(Namespace, NodeId), Arc<Store>>;
 pub(super) struct KeptCopies {
     dir: PathBuf,
     pub(super) stores: Arc<Mutex<Stores>>,
-    /// After that time, the first node with a copy takes a job over, and after twice the time the second.
+    /// The first holder takes over a job when its home has been gone for this long, the second
+    /// holder after twice this time, and so on.
     pub(super) patience: Duration,
 }
 
@@ -55,7 +59,7 @@ impl KeptCopies {
         let too_long = || Refusal::Disk("the name of the queue is too long".into());
         let dir = self.dir_of(queue, home).ok_or_else(too_long)?;
         let key = (queue.clone(), home);
-        // Known once it is open, even if the caller has given up.
+        // The task registers the store itself, so that it is known even if the caller is cancelled.
         let opening = tokio::task::spawn_blocking(move || {
             let store = Arc::new(Store::open(&dir)?);
             stores.insert(key, store.clone());
@@ -72,7 +76,8 @@ impl KeptCopies {
         self.stores.lock().await.get(&(queue.clone(), home)).cloned()
     }
 
-    /// Opens what is there. Returns the queues whose copies cannot be opened, and why.
+    /// Opens all stores of copies on disk. Returns the error for each queue whose copies cannot be
+    /// opened.
     pub(super) async fn open_all(&self) -> BTreeMap<Namespace, String> {
         let mut faults = BTreeMap::new();
         for home in entries(&self.dir) {
@@ -86,7 +91,8 @@ impl KeptCopies {
         faults
     }
 
-    /// Stores a copy. It replaces that of an earlier job with its id, of whose end this node has not heard yet.
+    /// Stores a copy. It replaces the copy of an earlier job with the same id, whose end this node
+    /// has not been notified of yet.
     pub(super) async fn add(&self, copy: CopyRequest) -> Result<JobId, Refusal> {
         let CopyRequest { home, holders, job, mark } = copy;
         let store = self.store(job.queue(), home).await?;
@@ -106,11 +112,12 @@ impl KeptCopies {
         }
     }
 
-    /// Up to a page of the copies: those that are kept, and those that were taken over.
+    /// Lists one page of copies, separated into kept and taken-over copies.
     pub(super) async fn list(&self, queue: &Namespace, home: NodeId, after: Option<u64>) -> Answer {
         let (mut kept, mut taken, mut next, mut marks) = (Vec::new(), Vec::new(), None, Vec::new());
         if let Some(store) = self.find(queue, home).await {
-            // In the order in which a copy goes from one to the next.
+            // A copy can move to a later state in this list during the call, so this order misses
+            // none.
             for state in [State::Delayed, State::Waiting, State::Failed] {
                 let page = store.list(state, after, PAGE);
                 if page.len() == PAGE {
@@ -129,13 +136,13 @@ impl KeptCopies {
         Answer::Copies { kept, taken, next, marks }
     }
 
-    /// The job of a copy, for its home.
+    /// Reads a copy, so that its home can restore the job.
     pub(super) async fn read(&self, queue: Namespace, home: NodeId, job: JobId) -> Option<Pushed> {
         let store = self.find(&queue, home).await?;
         Some(Pushed::new(queue, &read_copy(&store, &store.info(job.0)?)?.job))
     }
 
-    /// Removes copies of jobs that are over, or marks those that another node has taken over.
+    /// Removes the copies of finished jobs, or marks copies as taken over by another node.
     pub(super) async fn forget(&self, forget: Forget) -> usize {
         let Forget { queue, home, jobs, is_taken_over, as_of } = forget;
         let Some(store) = self.find(&queue, home).await else { return 0 };
@@ -153,7 +160,7 @@ impl KeptCopies {
         over.len()
     }
 
-    /// Deletes the stores that have no copy, and that no request uses.
+    /// Deletes the stores that are empty and not in use by a request.
     pub(super) async fn remove_empty(&self) {
         let mut stores = self.stores.lock().await;
         let is_empty = |store: &Arc<Store>| {
@@ -186,7 +193,8 @@ impl KeptCopies {
     }
 }
 
-/// Removes the copies of the jobs that were deleted with their queue, which had these runs.
+/// Removes the copies of jobs that were deleted with their queue. `runs` comes from the queue's
+/// tombstone.
 pub(super) fn drop_deleted(store: &Store, runs: &Runs) {
     for state in [State::Delayed, State::Waiting] {
         let mut last = None;
@@ -200,7 +208,7 @@ pub(super) fn drop_deleted(store: &Store, runs: &Runs) {
     }
 }
 
-/// Deletes a store of copies, and the directory of its home if it was the last. Blocks.
+/// Deletes a store of copies, and also its home's directory if that is now empty. Blocks.
 fn delete(dir: &Path) -> Result<(), String> {
     Store::delete(dir).map_err(|error| error.to_string())?;
     match dir.parent().filter(|home| entries(home).is_empty()) {
@@ -209,8 +217,11 @@ fn delete(dir: &Path) -> Result<(), String> {
     }
 }
 
-/// What the store of copies keeps as the unique key of one: `NUL id run number`, and `NUL key` if the job has a key. So no
-/// copy is ever left out because of its job's key, which an earlier job may have had. Release 0.3 has stored the job's key.
+/// The metadata of a copy, which is encoded in its unique key: `NUL id run number`, followed by
+/// `NUL key` if the job has a key.
+///
+/// The id makes each label distinct, so a copy is never deduplicated against an earlier job with
+/// the same key. Release 0.3 stored the job's own key instead.
 #[derive(Debug, PartialEq, Eq)]
 struct Label {
     mark: Option<CopyMark>,

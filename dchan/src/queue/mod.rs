@@ -1,7 +1,10 @@
-//! Work that waits on disk until a worker has done it.
+//! Durable job queues, which store each job on disk until a worker has finished it.
 //!
-//! A [`Queue`] is what its users see. Its [`home`] has the [`store`] with the jobs and gives them to workers. A node without a
-//! disk pushes to the queue of a [`keeper`], which the [`service`] of each node does for it.
+//! [`Queue`] is the public handle. The node that has a queue on its disk is the queue's [`home`].
+//! The home keeps the jobs in a write-ahead log, the [`store`], and its [`feeder`] delivers them to
+//! workers. A node without a disk pushes its jobs to a [`keeper`], using the requests in
+//! [`service`]. A home can also store [`copies`] of its jobs on other keepers, which perform a
+//! [`takeover`] if the home is lost.
 
 mod answer;
 mod at;
@@ -54,12 +57,19 @@ use self::{
     keeper::Keepers,
 };
 
-/// A queue of jobs, which wait on disk until a worker has done them.
+/// A durable job queue, which stores each job on disk until a worker has finished it.
 ///
-/// [`push`](Self::push) returns once the job is on disk, whether there is a worker or not. From then on it survives the end
-/// of this process. The [workers](dchan_core::Node::worker) of the channel with the same name get the jobs, at least once
-/// each, as they have room; plain receivers get none. Cloning is cheap, and dropping a queue changes nothing: its node goes
-/// on with the jobs until it is shut down.
+/// [`push`](Self::push) returns once the job is fsynced, even if no worker is running. From then
+/// on, the job survives a crash of this process. The [workers](dchan_core::Node::worker) of the
+/// channel with the same name get the jobs as they have free slots, with at-least-once delivery.
+/// Plain receivers get no jobs.
+///
+/// A queue is not replicated: each node with a data directory has its own queue of a given name. A
+/// node without one pushes to a *keeper*, a node that [stores queues for
+/// others](crate::Builder::keep_queues).
+///
+/// Cloning a `Queue` is cheap. Dropping it does not close the queue: the node keeps delivering the
+/// jobs until it shuts down.
 ///
 /// ```no_run
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct Mail { to: String }
@@ -80,17 +90,17 @@ pub struct Queue<T> {
     message: PhantomData<fn(T)>,
 }
 
-/// Where the jobs of a queue are.
+/// Where the jobs of a queue are stored.
 #[derive(Clone)]
 enum Place {
     /// On the disk of this node.
     Here(Arc<Home>),
-    /// On those of other nodes.
+    /// On the disks of keepers.
     Elsewhere(Arc<Keepers>),
 }
 
 impl Place {
-    /// The name of the queue.
+    /// Returns the name of the queue.
     fn name(&self) -> &Namespace {
         match self {
             Self::Here(home) => &home.name,
@@ -121,22 +131,27 @@ impl<T> Queue<T> {
         Self { place, node, queues, message: PhantomData }
     }
 
-    /// The name of the queue, and of the channel whose workers get its jobs.
+    /// Returns the name of the queue, which is also the name of the channel whose workers get its
+    /// jobs.
     pub fn name(&self) -> &Namespace {
         self.place.name()
     }
 }
 
 impl<T: Serialize + Send + 'static> Queue<T> {
-    /// Adds a job when the result is awaited. That returns its [id](dchan_core::Job::id) once the job is on disk.
+    /// Adds a job to the queue.
+    ///
+    /// Set options on the returned [`Push`], and await it. It resolves to the job's
+    /// [id](dchan_core::Job::id) once the job is fsynced. Concurrent pushes share one fsync (group
+    /// commit).
     ///
     /// # Errors
     ///
-    /// See [`PushError`], which contains the job.
+    /// See [`PushError`], which gives the job back.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the job may have been added or not.
+    /// If the future is dropped, the job may or may not have been added.
     #[doc(alias = "enqueue")]
     #[doc(alias = "publish")]
     pub fn push(&self, job: T) -> Push<T> {
@@ -145,17 +160,20 @@ impl<T: Serialize + Send + 'static> Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// How many jobs of this node's queue are in which state.
+    /// Returns the number of jobs in each state in this node's queue.
     ///
-    /// This method and those below concern the jobs on the disk of this node. On a node without a disk they find nothing,
-    /// change nothing, and log a warning: use [`Node::change_queue`](crate::Node::change_queue),
+    /// This method and the other methods that inspect or change jobs only work on this node's disk.
+    /// On a node without a data directory, they do nothing and log a warning. Use
+    /// [`Node::change_queue`](crate::Node::change_queue),
     /// [`Node::queues_at`](crate::Node::queues_at) or `dchan jobs` there.
     pub fn counts(&self) -> JobCounts {
         self.home("counts").map(|home| home.counts()).unwrap_or_default()
     }
 
-    /// The jobs of this node's queue in that state, in the order in which they were pushed: up to `most`, from the first one
-    /// after `after` on. [`read`](Self::read) returns their content.
+    /// Lists up to `most` jobs of this node's queue that are in `state`, in push order.
+    ///
+    /// To get the next page, pass the last job of the previous page as `after`. Use
+    /// [`read`](Self::read) to get the content of a job.
     ///
     /// ```no_run
     /// # fn example(mails: dchan::Queue<String>) {
@@ -173,35 +191,41 @@ impl<T> Queue<T> {
             .unwrap_or_default()
     }
 
-    /// Gives a failed or delayed job its next attempt as soon as a worker has room, with all attempts that it had at first.
-    /// Returns `false` if there is no such job.
+    /// Makes a failed or delayed job ready immediately, and resets its attempt count.
+    ///
+    /// Returns `false` if this node's queue has no failed or delayed job with this id.
     pub fn retry(&self, job: JobId) -> bool {
         self.home("retry").is_some_and(|home| home.retry(job))
     }
 
-    /// Removes a job that no worker has. Returns `false` if there is none with this id, or if a worker has it.
+    /// Removes a job that is not running.
+    ///
+    /// Returns `false` if this node's queue has no job with this id, or if a worker has the job.
     #[doc(alias = "cancel")]
     pub fn discard(&self, job: JobId) -> bool {
         self.home("discard").is_some_and(|home| home.discard(job))
     }
 
-    /// Gives workers no more jobs of this node's queue until [`resume`](Self::resume) is called, also after a restart. Jobs
-    /// can be pushed meanwhile.
+    /// Stops delivering the jobs of this node's queue to workers until [`resume`](Self::resume) is
+    /// called.
+    ///
+    /// The pause survives a restart. Jobs can still be pushed to a paused queue.
     pub fn pause(&self) {
         self.home("pause").inspect(|home| home.set_paused(Some(Pause::Here)));
     }
 
-    /// Ends a [`pause`](Self::pause).
+    /// Resumes the delivery of jobs after a [`pause`](Self::pause).
     pub fn resume(&self) {
         self.home("resume").inspect(|home| home.set_paused(None));
     }
 
-    /// Whether the queue is [paused](Self::pause).
+    /// Returns whether this node's queue is [paused](Self::pause).
     pub fn is_paused(&self) -> bool {
         self.home("is_paused").is_some_and(|home| home.is_paused())
     }
 
-    /// The queue on the disk of this node. Warns if there is none for `method` to work on.
+    /// Returns the queue on this node's disk. If the node has no disk, logs a warning that names
+    /// `method`.
     fn home(&self, method: &'static str) -> Option<&Arc<Home>> {
         match &self.place {
             Place::Here(home) => Some(home),
@@ -214,8 +238,10 @@ impl<T> Queue<T> {
 }
 
 impl<T: DeserializeOwned> Queue<T> {
-    /// The content of a job that is not done. `None` if this node has none with this id, or if it cannot be read as `T`, which
-    /// is logged.
+    /// Reads the content of an unfinished job from this node's queue.
+    ///
+    /// Returns `None` if there is no job with this id. Also returns `None`, and logs a warning, if
+    /// the job cannot be read or cannot be decoded as `T`.
     pub fn read(&self, job: JobId) -> Option<T> {
         let home = self.home("read")?;
         let decode = |(_, message)| self.node.read_stored(&home.name, &message);

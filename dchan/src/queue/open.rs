@@ -1,4 +1,4 @@
-//! Opening a queue.
+//! Opening a queue: its options, its errors and the name of its directory.
 
 use std::{
     fmt, future::IntoFuture, marker::PhantomData, ops::RangeInclusive, pin::Pin, sync::Arc,
@@ -10,27 +10,28 @@ use serde::{Deserialize, Serialize};
 
 use super::{Queue, queues::Queues, store::StoreError};
 
-/// The most attempts of a job, which workers see as a number of 4 bits.
+/// The maximum number of attempts of a job. The attempt count is sent to workers in 4 bits.
 const MOST_ATTEMPTS: u32 = 15;
 
-/// The longest name of a directory that common file systems allow, in bytes.
+/// The longest directory name that common file systems allow, in bytes.
 const LONGEST_DIR: usize = 255;
 
-/// The first pause between attempts, and the longest. With these, 15 attempts outlast an outage of 50 minutes.
+/// The default first and longest backoff delay. With these, 15 attempts outlast an outage of 50
+/// minutes.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
-/// How often a job is tried, and when, as far as programs have set it.
+/// The settings of a queue. A field is `None` if no program has set it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Settings {
     most: Option<u32>,
-    /// The first pause, and the longest.
+    /// The first and the longest backoff delay.
     pauses: Option<(Duration, Duration)>,
     /// How many other nodes store each job.
     copies: Option<usize>,
 }
 
 impl Settings {
-    /// Replaces what `other` has set.
+    /// Overwrites the fields that are set in `other`.
     pub(super) fn set(&mut self, other: &Self) {
         self.most = other.most.or(self.most);
         self.pauses = other.pauses.or(self.pauses);
@@ -41,18 +42,18 @@ impl Settings {
         Self { copies: Some(copies), ..Self::default() }
     }
 
-    /// How many other nodes store each job.
+    /// Returns how many other nodes store each job.
     pub(super) fn copies(&self) -> usize {
         self.copies.unwrap_or(0)
     }
 
-    /// How many times a worker may start a job.
+    /// Returns the maximum number of attempts of a job.
     pub(super) fn most(&self) -> u32 {
         self.most.unwrap_or(MOST_ATTEMPTS)
     }
 
-    /// The pause after so many attempts. Up to a quarter of it is added at random, so that jobs which have failed together
-    /// do not come back together.
+    /// Returns the delay after `attempts` failed attempts: exponential backoff with up to 25%
+    /// jitter, so that jobs which failed together are not retried together.
     pub(super) fn pause_after(&self, attempts: u32) -> Duration {
         let (first, longest) = self.pauses.unwrap_or(PAUSES);
         let pause = first.saturating_mul(1 << attempts.saturating_sub(1).min(30)).min(longest);
@@ -60,7 +61,12 @@ impl Settings {
     }
 }
 
-/// Options of a queue. Await it to open the queue.
+/// A builder for a [`Queue`], returned by [`Node::queue`](crate::Node::queue). Await it to open the
+/// queue.
+///
+/// The options apply to the node's whole queue, including the jobs that are already in it, and
+/// survive a restart. A keeper only receives them together with a job, so set them in every program
+/// that pushes to the queue.
 #[must_use = "a queue is opened when this is awaited"]
 pub struct OpenQueue<T> {
     node: Node,
@@ -70,23 +76,24 @@ pub struct OpenQueue<T> {
     message: PhantomData<fn(T)>,
 }
 
-/// Why a queue was not opened.
+/// The error returned when a queue cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenQueueError {
     /// The name is not valid.
     #[error(transparent)]
     Name(#[from] NamespaceError),
-    /// The name is too long for a directory, where each byte but `a-z`, `0-9`, `-`, `_` and `.` takes three.
+    /// The name is too long for a directory name. The limit is 255 bytes, where each byte other
+    /// than `a-z`, `0-9`, `-`, `_` and `.` counts as three.
     #[error("the name of the queue is too long for a directory: use a shorter one, or lower case")]
     TooLong,
-    /// The node has too many queues.
+    /// The node already has the maximum number of queues.
     #[error("the node has {most} queues already: use one for several kinds of jobs")]
     TooMany {
-        /// How many it may have.
+        /// The maximum number of queues on a node.
         most: usize,
     },
-    /// The files of the queue cannot be used. The text says why, and what to do.
+    /// The files of the queue cannot be used. The message gives the reason and the remedy.
     #[error("{0}")]
     Store(String, #[source] Option<std::io::Error>),
     /// The node has stopped, or cannot open the channel.
@@ -95,7 +102,7 @@ pub enum OpenQueueError {
 }
 
 impl OpenQueueError {
-    /// For a failure that has nothing to do with the files.
+    /// Wraps an error that is not caused by the queue's files.
     pub(super) fn io(error: std::io::Error) -> Self {
         Self::Store("the queue cannot be opened".into(), Some(error))
     }
@@ -116,38 +123,51 @@ impl<T> fmt::Debug for OpenQueue<T> {
 }
 
 impl<T> OpenQueue<T> {
-    /// Opens the queue `name` of `node`, whose queues are `queues`.
+    /// Creates a builder for the queue `name`. `queues` is the registry of the queues of `node`.
     pub(crate) fn new(node: Node, queues: Arc<Queues>, name: &str) -> Self {
         let (name, settings) = (name.into(), Settings::default());
         Self { node, queues, name, settings, message: PhantomData }
     }
 
-    /// Has each job stored on the disks of that many other nodes, too, which [keep queues](crate::Builder::keep_queues). If
-    /// this node is gone for two minutes, one of them goes on with its jobs. Default 0.
+    /// Stores a copy of each job on the disks of `nodes` other
+    /// [keepers](crate::Builder::keep_queues). Default 0.
     ///
-    /// [`push`](Queue::push) then returns once these nodes have the job. If fewer answer, those get it and a warning is logged;
-    /// without any, `push` fails after 10 s. After a start, workers get no jobs before all nodes that keep queues have said
-    /// what they have taken over, and none while there is no majority of founders.
+    /// If the node with the queue has been out of the membership view for two minutes (four times
+    /// `times.lane`), a keeper with copies takes over its jobs. With the default settings, this
+    /// failover takes about 140 s in total.
     ///
-    /// Copies protect against the loss of one disk, and are no replication. A lost copy is never made again, so replacing all
-    /// machines one by one loses jobs. A takeover forgets attempts, settings and pauses, so failed and finished jobs can run
-    /// again. `docs/work-queues.md` lists all limits.
+    /// [`push`](Queue::push) returns once all copies are fsynced. If fewer keepers answer, the job
+    /// gets fewer copies, and a warning is logged. If no keeper answers, `push` fails after 10 s.
+    /// After a start, the queue delivers no jobs until all keepers have reported which jobs they
+    /// have taken over. It also delivers no jobs while the founders (the Raft voters) have no
+    /// quorum.
+    ///
+    /// Copies protect against the loss of one disk, but they are not replication. A lost copy is
+    /// never recreated, so replacing all machines one by one loses jobs. A takeover forgets
+    /// attempts, settings and pauses, and failed or finished jobs can run again.
+    /// `docs/work-queues-reference.md` lists all limits.
     #[doc(alias = "replicas")]
     pub fn copies(mut self, nodes: usize) -> Self {
         self.settings.copies = Some(nodes);
         self
     }
 
-    /// Sets how many times a worker may start a job: 1 to 15. Other numbers are set to the nearest of these. After that, the
-    /// job stays in the queue as a [failed](super::JobState::Failed) one. Default 15.
+    /// Sets the maximum number of attempts for each job. The value is clamped to 1 to 15. Default
+    /// 15.
+    ///
+    /// A job that has used all its attempts stays in the queue as a
+    /// [failed](super::JobState::Failed) job, so the queue is its own dead-letter queue.
     pub fn attempts(mut self, attempts: u8) -> Self {
         self.settings.most = Some(u32::from(attempts).clamp(1, MOST_ATTEMPTS));
         self
     }
 
-    /// Sets how long a failed job waits for its next attempt: `first` after the first failure, and twice as long after each
-    /// further one, up to `longest`. Up to a quarter of the time is added at random. The default is 1 s to 10 minutes. A
-    /// worker can choose another time with [`Job::retry_in`](dchan_core::Job::retry_in).
+    /// Sets the exponential backoff between attempts, as `first..=longest`. Default 1 s to 10
+    /// minutes.
+    ///
+    /// A job waits for `first` after its first failure. The delay doubles after each further
+    /// failure, up to `longest`, and up to 25% of jitter is added. A worker can choose the delay of
+    /// a single retry with [`Job::retry_in`](dchan_core::Job::retry_in).
     pub fn retry_after(mut self, pauses: RangeInclusive<Duration>) -> Self {
         let (first, longest) = pauses.into_inner();
         self.settings.pauses = Some((first, longest.max(first)));
@@ -169,11 +189,11 @@ impl<T: 'static> IntoFuture for OpenQueue<T> {
     }
 }
 
-/// The name of the directory of a queue. `None` if no file system allows one so long.
+/// Returns the percent-encoded directory name of a queue, or `None` if it would be too long.
 pub(super) fn dir_of(name: &Namespace) -> Option<String> {
     let mut dir = String::new();
     for byte in name.as_str().bytes() {
-        // Lower case only, as some file systems do not distinguish.
+        // Upper case is escaped, because some file systems are case-insensitive.
         match byte {
             b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' => dir.push(byte.into()),
             b'.' if !dir.is_empty() => dir.push('.'),
@@ -183,7 +203,7 @@ pub(super) fn dir_of(name: &Namespace) -> Option<String> {
     (dir.len() <= LONGEST_DIR).then_some(dir)
 }
 
-/// The name of the queue in a directory that [`dir_of`] has named.
+/// Decodes a directory name from [`dir_of`] to the name of its queue.
 pub(super) fn name_of(dir: &str) -> Option<Namespace> {
     let (mut bytes, mut rest) = (Vec::new(), dir.as_bytes());
     while let Some((first, more)) = rest.split_first() {

@@ -7,34 +7,37 @@ use serde::{Deserialize, Serialize};
 
 use super::{JobState, Place, home::Unstored, store::StoreError};
 
-/// Adds a job to a queue when it is awaited: see [`Queue::push`](super::Queue::push).
+/// A builder for one push, returned by [`Queue::push`](super::Queue::push). Await it to add the
+/// job.
 #[must_use = "a job is added when this is awaited"]
 pub struct Push<T> {
     place: Place,
     job: T,
-    /// `None`: a random one.
+    /// `None` selects a random id.
     id: Option<JobId>,
     headers: Headers,
     delay: Duration,
     unique: Option<Box<str>>,
 }
 
-/// Whether a push has added its job: see [`Push::with_outcome`].
+/// Whether a push added its job or was deduplicated. Returned by [`Push::with_outcome`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PushOutcome {
-    /// The job with this id is new in the queue.
+    /// The job was added to the queue with this id.
     Added(JobId),
-    /// Nothing was added, as the queue knows another job with the same [id](Push::id) or [key](Push::unique).
+    /// Nothing was added, because the queue already knows a job with the same [id](Push::id) or
+    /// [unique key](Push::unique).
     Known {
-        /// The id of that job.
+        /// The id of the existing job.
         id: JobId,
-        /// Its state. `None` if it has ended a moment ago, or if the node that keeps it is of release 0.3.
+        /// The state of the existing job. `None` if it has just finished, or if its keeper runs
+        /// release 0.3.
         state: Option<JobState>,
     },
 }
 
 impl PushOutcome {
-    /// The id of the job that was added, or of the known one.
+    /// Returns the id of the added or existing job.
     pub fn id(self) -> JobId {
         match self {
             Self::Added(id) | Self::Known { id, .. } => id,
@@ -42,16 +45,17 @@ impl PushOutcome {
     }
 }
 
-/// Why a job was not added to a queue. Contains the job.
+/// The error returned when a push fails. All variants except `Headers` give the job back.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum PushError<T> {
-    /// The job cannot be encoded. One with a [`Sender`](dchan_core::Sender) in it cannot wait on a disk.
+    /// The job cannot be encoded. For example, a job that contains a [`Sender`](dchan_core::Sender)
+    /// cannot be stored on disk.
     #[error("the job cannot be encoded: {reason}")]
     Encode {
-        /// The job.
+        /// The job that was pushed.
         job: T,
-        /// Why.
+        /// The error message of the encoder.
         reason: String,
     },
     /// A header is not valid.
@@ -62,42 +66,48 @@ pub enum PushError<T> {
         "the job has {size} bytes: expected at most {limit}. Store the content elsewhere, or raise `limits.message`"
     )]
     TooLarge {
-        /// The job.
+        /// The job that was pushed.
         job: T,
-        /// Its size in bytes.
+        /// The encoded size of the job, in bytes.
         size: u64,
-        /// The limit.
+        /// The maximum size, in bytes.
         limit: u64,
     },
-    /// The disk did not take the job. The text says why, and what to do.
+    /// The job could not be written to disk, for example because the disk is full or the queue is
+    /// damaged.
     #[error("{reason}")]
     Disk {
-        /// The job.
+        /// The job that was pushed.
         job: T,
-        /// Why.
+        /// The cause of the error, and its remedy.
         reason: String,
     },
-    /// No node that [keeps queues](crate::Builder::keep_queues) has taken the job, or a copy of it, in time. The job may have
-    /// been added nevertheless, unless this comes from [`Push::with_outcome`]: push it again [with the same id](Push::id).
+    /// No [keeper](crate::Builder::keep_queues) has confirmed the job, or a copy of it, before the
+    /// timeout.
+    ///
+    /// The job may have been added anyway, so retry the push [with the same id](Push::id).
+    /// [`Push::with_outcome`] reports that case as [`Unconfirmed`](Self::Unconfirmed) instead.
     #[error("{reason}")]
     NoKeeper {
-        /// The job.
+        /// The job that was pushed.
         job: T,
-        /// What was tried.
+        /// A description of the last failure.
         reason: String,
     },
-    /// The job may have been added or not, as the node that got it has not answered. Only [`Push::with_outcome`] tells this
-    /// from [`NoKeeper`](Self::NoKeeper).
+    /// The job may or may not have been added, because a node that received it has not answered.
+    ///
+    /// Only [`Push::with_outcome`] returns this variant. Awaiting a [`Push`] directly returns
+    /// [`NoKeeper`](Self::NoKeeper) instead.
     #[error("{reason}")]
     Unconfirmed {
-        /// The job.
+        /// The job that was pushed.
         job: T,
-        /// What was tried.
+        /// A description of the last failure.
         reason: String,
     },
 }
 
-/// As [`PushError`], without the job.
+/// The serializable counterpart of [`PushError`], without the job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("the job has {size} bytes: expected at most {limit}")]
@@ -106,13 +116,13 @@ pub(crate) enum Refusal {
     Disk(String),
     #[error("{0}")]
     NoKeeper(String),
-    /// Nodes of release 0.3 do not know it.
+    /// Release 0.3 does not know this variant.
     #[error("{0}")]
     Unconfirmed(String),
 }
 
 impl Refusal {
-    /// The name of the variant, for spans.
+    /// Returns the error kind that is recorded in spans.
     fn kind(&self) -> &'static str {
         match self {
             Self::TooLarge { .. } => "TooLarge",
@@ -153,8 +163,10 @@ impl<T> Push<T> {
         }
     }
 
-    /// Lets no worker have the job before `delay` is over. The time runs while this process does not; after a restart nobody
-    /// waits for longer than `delay`, whatever the clock of the machine says.
+    /// Delays the job: no worker gets it before `delay` has passed.
+    ///
+    /// The delay keeps running while the process is down. After a restart, the remaining time is at
+    /// most `delay`, even if the wall clock has jumped.
     #[doc(alias = "delay")]
     #[doc(alias = "schedule")]
     pub fn after(mut self, delay: Duration) -> Self {
@@ -162,23 +174,31 @@ impl<T> Push<T> {
         self
     }
 
-    /// Adds the job only if no other one with this key is in the queue. Otherwise the result is the id of that one. A key is
-    /// free again once its job is done or [discarded](super::Queue::discard): a job that has failed keeps it.
+    /// Deduplicates the job: it is only added if no other job in the queue has this key. Otherwise
+    /// the push returns the id of the existing job.
+    ///
+    /// A key is free again once its job is done or [discarded](super::Queue::discard). A failed job
+    /// keeps its key. Keys apply per node, so duplicates are possible when keepers join or leave.
     #[doc(alias = "deduplicate")]
     pub fn unique(mut self, key: impl Into<String>) -> Self {
         self.unique = Some(key.into().into());
         self
     }
 
-    /// Sets the id of the job, which is random otherwise: an idempotency key, as for a transactional outbox. No job is added
-    /// while this queue has one with the id, nor within 10 s after another node has stored one for this node. Other queues
-    /// have ids of their own. [`with_outcome`](Self::with_outcome) tells whether the job was added.
+    /// Sets the id of the job, which serves as an idempotency key, for example in a transactional
+    /// outbox. The default is a random id.
+    ///
+    /// The push adds nothing while this queue has a job with the same id. A keeper also
+    /// deduplicates the id for 10 s after it has stored the job for a node without a disk, even if
+    /// the job is done by then. Each queue has its own ids. Use
+    /// [`with_outcome`](Self::with_outcome) to find out whether the job was added.
     pub fn id(mut self, id: JobId) -> Self {
         self.id = Some(id);
         self
     }
 
-    /// Sets the headers of the job, which workers [see](dchan_core::Job::headers).
+    /// Sets the headers of the job. Workers read them with
+    /// [`Job::headers`](dchan_core::Job::headers).
     pub fn headers(mut self, headers: Headers) -> Self {
         self.headers = headers;
         self
@@ -186,7 +206,8 @@ impl<T> Push<T> {
 }
 
 impl<T: Serialize + Send + 'static> Push<T> {
-    /// Adds the job as awaiting this does, and tells whether it was added or known.
+    /// Adds the job, like awaiting the `Push` directly, and reports whether it was added or
+    /// deduplicated.
     ///
     /// ```no_run
     /// # async fn example(reports: dchan::Queue<String>) -> Result<(), dchan::PushError<String>> {
@@ -199,15 +220,15 @@ impl<T: Serialize + Send + 'static> Push<T> {
     /// # Ok(()) }
     /// ```
     ///
-    /// A keeper of release 0.3 reports a job as added if it knows its id.
+    /// A keeper that runs release 0.3 reports a job as added even if it already knew the id.
     ///
     /// # Errors
     ///
-    /// See [`PushError`]. After [`PushError::Unconfirmed`] the job may be in the queue.
+    /// See [`PushError`]. After [`PushError::Unconfirmed`], the job may be in the queue.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the job may have been added or not.
+    /// If the future is dropped, the job may or may not have been added.
     pub async fn with_outcome(self) -> Result<PushOutcome, PushError<T>> {
         let Self { place, job, id, mut headers, delay, unique } = self;
         let (is_random, id) = (id.is_none(), id.unwrap_or_else(|| JobId(fastrand::u128(..))));
@@ -223,7 +244,8 @@ impl<T: Serialize + Send + 'static> Push<T> {
             Place::Elsewhere(keepers) => keepers.push(unstored).await,
         };
         span.end(pushed.as_ref().err().map(Refusal::kind));
-        // Only this push can have added a job with a random id, however late its repeat was.
+        // A job with this random id can only come from this push, even if a late retry finds it as
+        // known.
         let own = |outcome: PushOutcome| match is_random && outcome.id() == id {
             true => PushOutcome::Added(id),
             false => outcome,

@@ -1,4 +1,4 @@
-//! The queues of a node.
+//! The registry of a node's queues, which opens, monitors, deletes and closes them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,17 +36,18 @@ use super::{
     store::Store,
 };
 
-/// The most queues of a node. Each has open files, and any node can ask for one.
+/// The maximum number of queues on a node. Each queue has open files, and any node can cause one to
+/// be created.
 pub(super) const MOST_QUEUES: usize = 1000;
-/// How often the faults of queues are brought up to date.
+/// How often the fault metrics are updated.
 const FAULT_PERIOD: Duration = Duration::from_secs(1);
-/// Copies that did not open are tried again after so many of these periods.
+/// Copies that failed to open are retried after this many fault periods.
 const COPIES_PERIODS: u32 = 30;
-/// How long a new queue waits for other nodes to say whether it is paused.
+/// How long a new queue waits for other nodes to report whether it is paused.
 const PAUSE_PATIENCE: Patience =
     Patience { silence: Duration::from_secs(1), total: Duration::from_secs(2) };
 
-/// The queues of a node, which are opened once for all that use them.
+/// The queues of a node. Each queue is opened once, and shared by all its users.
 pub(crate) struct Queues {
     /// Does not keep the node running.
     node: Node,
@@ -55,21 +56,22 @@ pub(crate) struct Queues {
     runtime: Handle,
     open: Mutex<BTreeMap<Namespace, Arc<Home>>>,
     faults: Mutex<Faults>,
-    /// Locked while a queue is opened or deleted: its directory can only be opened once.
+    /// Held while a queue is opened or deleted, because a directory can only be opened once.
     opening: tokio::sync::Mutex<()>,
-    /// Those of other nodes' jobs.
+    /// The copies of other nodes' jobs.
     copies: Option<KeptCopies>,
-    /// Those of other nodes.
+    /// The recent pushes of other nodes.
     pub(super) recent: Arc<RecentPushes>,
-    /// The node opens what is on its disk, and does not know all of its queues yet.
+    /// Whether the node is still opening the queues on its disk, and so does not know all of them
+    /// yet.
     is_starting: watch::Sender<bool>,
     is_watching_faults: AtomicBool,
     is_stopping: AtomicBool,
 }
 
 impl Queues {
-    /// Those of a node with this data directory. Call it in the node's runtime. `patience`: how long a node may be gone before
-    /// this one takes over its jobs.
+    /// Creates the registry. Call it in the node's runtime. `takeover_delay` is how long a home may
+    /// be gone before this node takes over its jobs.
     pub(crate) fn new(node: &Node, data_dir: Option<&Path>, patience: Duration) -> Arc<Self> {
         Arc::new(Self {
             node: node.that_lets_stop(),
@@ -88,7 +90,7 @@ impl Queues {
 
     // ---- opening ----
 
-    /// Opens a queue on this node's disk or, if it has none, on those of others.
+    /// Opens a queue on this node's disk or, if the node has no disk, on keepers.
     pub(super) async fn open(
         self: &Arc<Self>,
         name: Namespace,
@@ -100,7 +102,7 @@ impl Queues {
         loop {
             let home = self.open_here(name.clone(), settings.clone()).await?;
             home.is_used_here.store(true, Ordering::SeqCst);
-            // A deletion that has not seen the flag is over then.
+            // This waits for any deletion that started before the flag was set.
             self.opened().await;
             if !home.is_deleted() {
                 return Ok(Place::Here(home));
@@ -108,7 +110,7 @@ impl Queues {
         }
     }
 
-    /// Opens a queue on the disk of this node, unless it is open.
+    /// Opens a queue on this node's disk unless it is already open, and applies the settings.
     pub(super) async fn open_here(
         self: &Arc<Self>,
         name: Namespace,
@@ -118,13 +120,15 @@ impl Queues {
             home.set(&settings);
             return Ok(home);
         }
-        // By a task: if a caller gave up, the directory would be in use by a queue that is not known.
+        // This runs in its own task. Otherwise a cancelled caller would leave the directory locked
+        // by an unregistered queue.
         let this = self.clone();
         let opening = self.runtime.spawn(async move { this.open_by_task(name, settings).await });
         opening.await.map_err(|_| OpenQueueError::Node(OpenError::NodeStopped))?
     }
 
-    /// As [`open_here`](Self::open_here), but does not read a queue again for each push that it has just failed to open.
+    /// Like [`open_here`](Self::open_here), but returns a recent error again instead of rereading a
+    /// broken queue for every push.
     pub(super) async fn open_for_push(
         self: &Arc<Self>,
         name: &Namespace,
@@ -201,7 +205,8 @@ impl Queues {
         Ok(home)
     }
 
-    /// Whether another node says that the queue is paused for all. One answer is enough, as a pause goes to every keeper.
+    /// Returns whether another node reports a cluster-wide pause of the queue. One such answer is
+    /// enough, because a pause is sent to every keeper.
     async fn is_paused_elsewhere(&self, name: &Namespace) -> bool {
         let others = nodes_with_queues(&self.node).into_iter().filter(|at| *at != self.node.id());
         let ask = async |at| match ask_only(
@@ -225,7 +230,8 @@ impl Queues {
         join_all(others.map(ask)).await.contains(&true)
     }
 
-    /// Opens all queues that there are on the disk of this node, so that their jobs go on without a program that uses them.
+    /// Starts acting as a keeper. Opens all queues on this node's disk, so that their jobs are
+    /// delivered even if no program opens them.
     pub(crate) async fn keep_all(self: &Arc<Self>) {
         self.is_starting.send_replace(true);
         if let Err(error) = answer::offer(self) {
@@ -251,15 +257,15 @@ impl Queues {
         self.is_starting.send_replace(false);
     }
 
-    /// Opens a queue that nobody waits for. An error becomes its fault.
+    /// Opens a queue in the background. An error is recorded as the queue's fault.
     async fn reopen(self: &Arc<Self>, name: Namespace) {
         if let Err(error) = self.open_here(name.clone(), Settings::default()).await {
             debug!(queue = %name, %error, "the queue did not open");
         }
     }
 
-    /// Compares a queue with the copies that `holder` has of its jobs, and makes it for that if its directory is gone. A queue
-    /// that makes copies does so by itself when it is opened.
+    /// Reconciles a queue with the copies on `holder`, and recreates the queue if its directory is
+    /// gone. A queue that makes copies reconciles itself when it is opened.
     pub(super) async fn reconcile(
         self: &Arc<Self>,
         name: Namespace,
@@ -276,15 +282,15 @@ impl Queues {
         }
     }
 
-    /// The runs of a queue that was deleted here, unless it exists again.
+    /// Returns the runs of a queue that was deleted here, unless the queue exists again.
     pub(super) fn tombstone(&self, name: &Namespace) -> Option<Runs> {
         Runs::of_deleted(&self.dir_of(name).ok().filter(|dir| !dir.exists())?)
     }
 
     // ---- faults ----
 
-    /// Starts the task that keeps the faults in the metrics up to date, unless it runs. A keeper also tries again to open what
-    /// did not open.
+    /// Starts the task that updates the fault metrics, unless it is running. On a keeper, the task
+    /// also retries queues that failed to open.
     fn watch_faults(self: &Arc<Self>) {
         if self.is_watching_faults.swap(true, Ordering::SeqCst) {
             return;
@@ -318,43 +324,43 @@ impl Queues {
         self.faults.lock().publish(&self.node, damaged);
     }
 
-    // ---- looking ----
+    // ---- inspecting ----
 
-    /// Waits until the node has opened what was on its disk at its start.
+    /// Waits until the node has opened the queues that were on its disk at startup.
     pub(super) async fn started(&self) {
         // The sender is in `self`, so this cannot fail.
         let _ = self.is_starting.subscribe().wait_for(|is_starting| !is_starting).await;
     }
 
-    /// Waits for the queues that are being opened or deleted.
+    /// Waits until no queue is being opened or deleted.
     pub(super) async fn opened(&self) {
         drop(self.opening.lock().await);
     }
 
-    /// The queues that are open here.
+    /// Returns all open queues.
     pub(crate) fn all(&self) -> Vec<Arc<Home>> {
         self.open.lock().values().cloned().collect()
     }
 
-    /// The queues that are open here, and those that did not open.
+    /// Returns the status of all queues, including queues that failed to open.
     pub(super) fn status(&self) -> Vec<QueueStatus> {
         let mut all: Vec<_> = self.all().iter().map(|home| home.status()).collect();
         all.extend(self.faults.lock().status());
         all
     }
 
-    /// A queue that is open here.
+    /// Returns the queue with this name if it is open.
     pub(super) fn find(&self, name: &Namespace) -> Option<Arc<Home>> {
         self.open.lock().get(name).cloned()
     }
 
-    /// As [`find`](Self::find), but an error for a queue that did not open.
+    /// Like [`find`](Self::find), but returns an error for a queue that failed to open.
     pub(super) fn find_intact(&self, name: &Namespace) -> Result<Option<Arc<Home>>, String> {
         let reason = self.faults.lock().reason(name);
         reason.map_or_else(|| Ok(self.find(name)), Err)
     }
 
-    /// Whether the node keeps queues for others.
+    /// Returns whether this node keeps queues for other nodes.
     pub(super) fn is_keeper(&self) -> bool {
         self.node.nodes_with(QUEUES_TAG, FOR_ALL).contains(&self.node.id())
     }
@@ -378,11 +384,11 @@ impl Queues {
         self.copies.as_ref()
     }
 
-    // ---- ending ----
+    // ---- deleting and closing ----
 
-    /// Deletes a queue with its jobs. Returns their number.
+    /// Deletes a queue with its jobs, and returns the number of deleted jobs.
     pub(super) async fn delete(self: &Arc<Self>, name: Namespace) -> Result<usize, String> {
-        // By a task, which ends even if the caller gives up.
+        // This runs in its own task, so that it completes even if the caller is cancelled.
         let this = self.clone();
         let deleting = self.runtime.spawn(async move { this.delete_by_task(name).await });
         deleting.await.map_err(|error| error.to_string())?
@@ -404,7 +410,8 @@ impl Queues {
         let jobs = tokio::task::spawn_blocking(move || emptied.discard_all(None)).await;
         let jobs = jobs.map_err(|error| error.to_string())?;
         if home.settings().copies() > 0 {
-            // Otherwise the copies would stay until this node is restarted, and be taken over if it is lost before.
+            // Otherwise the copies would remain until this node restarts, and would be taken over
+            // if the node is lost before that.
             for holder in home.copies.others() {
                 home.agree_with(holder).await.map_err(|error| {
                     format!("its {jobs} jobs are discarded, but the queue stays, as node {holder} may have copies: {error}")
@@ -429,13 +436,14 @@ impl Queues {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
-    /// Gives workers no more jobs, as the node shuts down. What becomes of those that they have is still written down.
+    /// Stops delivering jobs, because the node is shutting down. The outcomes of running jobs are
+    /// still recorded.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.all().iter().for_each(|home| home.stop());
     }
 
-    /// Waits until all queues are closed, once the node has stopped.
+    /// Waits until all queues are closed. Call it after the node has stopped.
     pub(crate) async fn closed(&self) {
         self.opened().await;
         for home in self.all() {
@@ -447,7 +455,7 @@ impl Queues {
     }
 }
 
-/// An error with its cause.
+/// Formats an error together with its cause.
 fn describe(error: &OpenQueueError) -> String {
     match error {
         OpenQueueError::Store(text, Some(cause)) => format!("{text}: {cause}"),
@@ -455,7 +463,8 @@ fn describe(error: &OpenQueueError) -> String {
     }
 }
 
-/// The names in a directory, sorted. None if it does not exist; other errors are logged.
+/// Returns the sorted names in a directory. The result is empty if the directory does not exist.
+/// Other errors are logged.
 pub(super) fn entries(dir: &Path) -> BTreeSet<String> {
     let names = fs::read_dir(dir).and_then(|entries| {
         entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()

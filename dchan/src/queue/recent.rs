@@ -25,51 +25,59 @@ use super::{
     push::{PushOutcome, Refusal},
 };
 
-/// How long a job is remembered for repeats of its own push, unless there are more than [`MAX_OLDER`].
+/// How long a job id is remembered to deduplicate retries of its push, unless there are more than
+/// [`MAX_OLDER`] ids.
 const REMEMBERED: Duration = Duration::from_secs(600);
-/// Beyond so many jobs, only those of the last [`PUSH_TIMEOUT`] are remembered. A later repeat adds its job again.
+/// Above this number of ids, only the ids of the last [`PUSH_TIMEOUT`] are remembered. A later
+/// retry adds its job again.
 const MAX_OLDER: usize = 128 * 1024;
-/// How many pushes may be under way. Callers that give up while the disk hangs leave theirs behind.
+/// The maximum number of pushes in progress. While the disk hangs, the pushes of callers that time
+/// out accumulate.
 const MAX_UNDER_WAY: usize = 1024;
-/// By how much the time of storing and the age of a push may differ: the store keeps whole seconds, and requests travel.
+/// The allowed difference between the age of a stored job and the age of its push. The store keeps
+/// whole seconds, and requests have latency.
 const TOLERANCE: Duration = Duration::from_secs(2);
 
 /// A queue, and the id of a job in it.
 type Key = (Namespace, JobId);
 
-/// The pushes of other nodes that are under way, and the last jobs that were stored. If an answer is lost, the push is
-/// repeated, and the job may be done by then: it must not run again.
+/// The deduplication window of a keeper: the pushes in progress, and the recently stored jobs.
+///
+/// If an answer is lost, the push is retried. The job may be done by then, and must not run again.
 #[derive(Default)]
 pub(super) struct RecentPushes(Mutex<Recent>);
 
 #[derive(Default)]
 struct Recent {
     under_way: HashMap<Key, Pushing>,
-    /// For each queue, what is closed when its last push has had its turn.
+    /// For each queue, a channel that is closed when its latest push has had its turn.
     last_turns: HashMap<Namespace, oneshot::Receiver<()>>,
     stored: HashMap<Key, Stored>,
-    /// The keys of `stored` with their times, the oldest first. A key that was stored again is in it twice.
+    /// The keys of `stored` with their times, oldest first. A key that was stored again appears
+    /// twice.
     order: VecDeque<(Key, Instant)>,
 }
 
 struct Stored {
     at: Instant,
-    /// Its id is free at once, except for a repeat of its own push.
+    /// The job was discarded. Its id is free immediately, except for a retry of its own push.
     is_discarded: bool,
 }
 
-/// Has the same result for all that wait for it.
+/// A push in progress, whose result is shared by all callers that wait for it.
 type Pushing = Shared<BoxFuture<'static, Result<PushOutcome, Refusal>>>;
 
-/// The place of a push among those to its queue. The next one has its turn when this is dropped.
+/// The position of a push in the order of its queue. The next push proceeds when this is dropped.
 pub(super) struct Turn {
     previous: Option<oneshot::Receiver<()>>,
     _next: oneshot::Sender<()>,
 }
 
 impl RecentPushes {
-    /// Runs a push in a task, which ends even if the caller gives up. If one of the same job is under way, waits for that
-    /// instead: only if this one `is_repeat` of it, the job counts as added.
+    /// Runs a push in its own task, which completes even if the caller is cancelled.
+    ///
+    /// If a push of the same job is in progress, this waits for that push instead. The job then
+    /// only counts as added if this call is a retry (`is_repeat`).
     pub(super) fn run<F>(
         self: &Arc<Self>,
         key: Key,
@@ -107,8 +115,8 @@ impl RecentPushes {
         pushing.boxed()
     }
 
-    /// What a push that has gone on for the time `age` gets instead of adding its job. `None`: no job with the id was stored
-    /// since [`PUSH_TIMEOUT`] before the push began.
+    /// Returns the outcome for a duplicate push that began `age` ago. Returns `None` if no job with
+    /// this id has been stored since [`PUSH_TIMEOUT`] before the push began.
     pub(super) fn find(&self, queue: &Namespace, id: JobId, age: Duration) -> Option<PushOutcome> {
         let recent = self.0.lock();
         let stored = recent.stored.get(&(queue.clone(), id))?;
@@ -125,7 +133,7 @@ impl RecentPushes {
         self.0.lock().add((queue.clone(), id), Instant::now());
     }
 
-    /// Adds the jobs that an earlier process has stored, each with the time since then.
+    /// Adds the jobs that the previous process stored, each with its age.
     pub(super) fn add_earlier(
         &self,
         queue: &Namespace,
@@ -176,10 +184,10 @@ impl Recent {
 }
 
 impl Turn {
-    /// Waits until the pushes before this one have had their turns.
+    /// Waits until all earlier pushes have had their turns.
     pub(super) async fn wait(&mut self) {
         if let Some(previous) = self.previous.take() {
-            // Nothing is ever sent: the end of the channel is the signal.
+            // Nothing is ever sent: closing the channel is the signal.
             let _ended = previous.await;
         }
     }

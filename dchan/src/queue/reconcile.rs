@@ -1,7 +1,8 @@
-//! Keeps the copies of a queue's jobs in step with its store (protocol rule 48).
+//! Anti-entropy between a queue's store and the copies of its jobs (protocol rule 48).
 //!
-//! The home asks each keeper which copies it has. It drops the jobs that were taken over, has the copies of jobs that are over
-//! removed, and fetches back the jobs that its store has lost. Until all keepers have answered, its workers get nothing.
+//! The home asks each keeper for its list of copies. It drops the jobs that were taken over,
+//! removes the copies of finished jobs, and restores the jobs that its store has lost. The home
+//! delivers no jobs until all keepers have answered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,18 +24,18 @@ use super::{
     service::{Answer, BETWEEN_KEEPERS, Forget, Patience, Request, ask, ask_only},
 };
 
-/// How long the ids of jobs that are over are collected before the other nodes hear of them.
+/// How long the ids of finished jobs are batched before the holders are notified.
 const COLLECT_FOR: Duration = Duration::from_millis(50);
-/// How often the home checks which nodes there are, and whether it is cut off.
+/// How often the home checks the list of keepers, and whether it is cut off from the cluster.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
-/// How many jobs are fetched back at the same time.
+/// The number of jobs that are restored concurrently.
 const FETCHED_AT_ONCE: usize = 16;
-/// For requests about copies.
+/// The timeouts of requests about copies.
 pub(super) const PATIENCE: Patience =
     Patience { silence: SILENCE_TIMEOUT, total: Duration::from_secs(600) };
 
 impl Home {
-    /// Keeps the other nodes up to date until the node stops.
+    /// Keeps the holders' copies up to date until the node stops.
     pub(super) async fn keep_copies(self: Arc<Self>) {
         let copies = &self.copies;
         let (mut agreed, mut silent_since) = (BTreeSet::new(), BTreeMap::new());
@@ -45,7 +46,7 @@ impl Home {
                 continue;
             }
             if !copies.node.health().ready {
-                // Others may take over the jobs.
+                // This node may be cut off, so other nodes may take over its jobs.
                 self.set_may_feed(false);
                 agreed.clear();
             }
@@ -58,7 +59,8 @@ impl Home {
                         silent_since.remove(node);
                         agreed.insert(*node);
                     }
-                    // It answers soon if it has just started, and not any more if it stops.
+                    // A keeper that is starting offers the service soon. A keeper that is stopping
+                    // never will.
                     Err(CallError::NoServer { .. })
                         if silent_since.entry(*node).or_insert_with(Instant::now).elapsed()
                             > PUSH_TIMEOUT =>
@@ -93,13 +95,13 @@ impl Home {
         }
     }
 
-    /// Compares the store with all copies that a node has.
+    /// Reconciles the store with all copies on one node.
     pub(super) async fn agree_with(&self, node: NodeId) -> Result<(), CallError> {
         let (me, mut after) = (&self.copies.node, None);
         loop {
             let request = || Request::Copies { queue: self.name.clone(), home: me.id(), after };
             let answer = ask(me, node, BETWEEN_KEEPERS, request, PATIENCE).await?;
-            // Otherwise it is of an earlier version.
+            // Any other answer comes from an earlier release.
             let Answer::Copies { kept, taken, next, marks } = answer else { return Ok(()) };
             let as_of = self.next_mark();
             if !taken.is_empty() {
@@ -122,7 +124,8 @@ impl Home {
         }
     }
 
-    /// Puts jobs back into the queue of which only a node's copies are left. Returns those that are back: they have new copies.
+    /// Restores jobs that only exist as copies on `node`. Returns the restored jobs, which now have
+    /// new copies.
     async fn fetch_all(&self, node: NodeId, jobs: Vec<JobId>) -> Vec<JobId> {
         let fetches = stream::iter(jobs).map(|job| self.fetch(node, job));
         let results: Vec<_> = fetches.buffered(FETCHED_AT_ONCE).collect().await;
@@ -137,7 +140,7 @@ impl Home {
         back
     }
 
-    /// Stores the job of a copy again. `None` if the copy is gone.
+    /// Restores one job from its copy. Returns `None` if the copy is gone.
     async fn fetch(&self, node: NodeId, job: JobId) -> Result<Option<JobId>, String> {
         let me = &self.copies.node;
         let request = Request::ReadCopy { queue: self.name.clone(), home: me.id(), job };
@@ -150,13 +153,15 @@ impl Home {
         };
         let mut pushed = self.push(copy.clone()).await;
         if matches!(pushed, Ok(PushOutcome::Known { id, .. }) if id != job) {
-            // A later job has its key, and both were acknowledged.
+            // A later job has the same key. Both pushes were acknowledged, so both jobs must be
+            // kept.
             pushed = self.push(Unstored { unique: None, ..copy }).await;
         }
         pushed.map(|_| Some(job)).map_err(|refusal| refusal.to_string())
     }
 
-    /// Has a node remove its copies of these jobs, unless they are later than the marks.
+    /// Asks a node to remove its copies of these jobs, except copies that are newer than the given
+    /// marks.
     async fn tell_over(&self, node: NodeId, jobs: &[(JobId, CopyMark)]) -> Result<(), CallError> {
         let me = &self.copies.node;
         for part in jobs.chunks(10 * PAGE) {

@@ -1,4 +1,4 @@
-//! What those see of a queue who look at the cluster.
+//! A queue's report for the cluster overview.
 
 use std::{
     collections::HashMap,
@@ -15,26 +15,26 @@ use super::{
 };
 use crate::overview::report::{FailedJob, FailedReport, QueueReport, SeenQueue};
 
-/// How many jobs are looked at to find reasons.
+/// The maximum number of jobs that are scanned for failure reasons.
 const MOST_FAILED: usize = 10_000;
-/// How many reasons are shown, and how many jobs of each.
+/// The number of failure reasons that are shown, and the number of jobs for each reason.
 const REASONS: usize = 10;
 const JOBS: usize = 20;
 /// How many running jobs are shown.
 const RUNNING: usize = 100;
 
-/// Counts the jobs of a queue since it was opened, and keeps what was shown last.
+/// The counters of a queue since it was opened, and a cache of the excerpts in the last report.
 #[derive(Default)]
 pub(super) struct Seen {
     pushed: AtomicU64,
     done: AtomicU64,
-    /// Why the last job was not stored.
+    /// The error of the last push, if it failed.
     refusal: Mutex<Option<String>>,
     texts: Mutex<HashMap<u128, String>>,
 }
 
 impl Seen {
-    /// Records that a job was pushed, or why not.
+    /// Records the result of a push.
     pub(super) fn on_pushed(&self, pushed: &Result<Pushed, StoreError>) {
         let refusal = match pushed {
             Ok(Pushed::New) => {
@@ -42,7 +42,7 @@ impl Seen {
                 None
             }
             Ok(Pushed::Known(_)) => None,
-            // The fault is the job's.
+            // This is a problem of the job, not of the queue.
             Err(StoreError::TooLarge { .. }) => return,
             Err(error) => Some(error.to_string()),
         };
@@ -58,7 +58,7 @@ impl Seen {
 }
 
 impl Home {
-    /// What those see who look at the cluster. Without `details`, only numbers.
+    /// Returns the queue's report for the cluster overview. Without `details`, it only has counts.
     pub(crate) fn see(&self, details: bool) -> SeenQueue {
         let mut report = QueueReport {
             name: self.name.as_str().into(),
@@ -87,13 +87,13 @@ impl Home {
         *self.seen.texts.lock() = texts.now;
     }
 
-    /// The beginning of a job's content, or why it cannot be read.
+    /// Returns the excerpt of a job, or the error if the job cannot be read.
     fn text(&self, job: u128) -> String {
         self.excerpt(JobId(job)).map_or_else(|error| error.to_string(), Option::unwrap_or_default)
     }
 }
 
-/// The texts of jobs, which are read from the disk once for as long as they are shown.
+/// A cache of job excerpts, so that a job is only read from disk once while it is shown.
 struct Texts<'a> {
     home: &'a Home,
     before: HashMap<u128, String>,
@@ -138,7 +138,7 @@ fn by_reason(failed: Vec<JobInfo>, texts: &mut Texts<'_>) -> Vec<FailedReport> {
     reasons.into_iter().map(report).collect()
 }
 
-/// The reason of most jobs that have failed before, and how many of them have it.
+/// Returns the most frequent failure reason among these jobs, and the number of jobs that have it.
 fn most_frequent(jobs: &[JobInfo]) -> Option<(String, usize)> {
     let mut counts = HashMap::<&str, usize>::new();
     for reason in jobs.iter().filter_map(|job| job.reason.as_deref()) {
@@ -148,7 +148,7 @@ fn most_frequent(jobs: &[JobInfo]) -> Option<(String, usize)> {
     Some((most.0.into(), most.1))
 }
 
-/// The time since a job was pushed, in seconds.
+/// Returns the time since a job was pushed, in seconds.
 #[expect(clippy::disallowed_methods, reason = "another process may have read the same clock")]
 fn age(job: &JobInfo) -> f64 {
     SystemTime::now().duration_since(job.pushed_at).unwrap_or_default().as_secs_f64()

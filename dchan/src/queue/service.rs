@@ -1,7 +1,8 @@
-//! The requests that nodes send each other about their queues.
+//! The request/reply protocol that nodes use for their queues.
 //!
-//! All three services take the same requests. They are apart so that no handler waits for a place that its own kind holds:
-//! handlers of [`QUEUES`] and [`OPERATIONS`] may call [`BETWEEN_KEEPERS`], whose handlers call nothing.
+//! All three services accept the same requests. They are separate to prevent a deadlock in which
+//! handlers hold all slots of a service and wait for another slot of that service. Handlers of
+//! [`QUEUES`] and [`OPERATIONS`] may call [`BETWEEN_KEEPERS`], whose handlers make no calls.
 
 use std::time::Duration;
 
@@ -17,20 +18,20 @@ use super::{
     push::{PushOutcome, Refusal},
 };
 
-/// The service for pushes. Nodes of release 0.3 have no other, and send all requests to it.
+/// The service for pushes. Release 0.3 has only this service, and sends all requests to it.
 pub(super) const QUEUES: u8 = 16;
-/// The service for copies, and for other questions that a push can cause.
+/// The service for copies, and for other requests that a push can cause.
 pub(super) const BETWEEN_KEEPERS: u8 = 18;
-/// The service for looking at queues, and for changing them.
+/// The service for inspecting and changing queues.
 pub(super) const OPERATIONS: u8 = 19;
 
 /// A request to one node. Fields and variants may be added.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
     Push(Pushed),
-    /// What queues there are.
+    /// Lists the queues.
     Status,
-    /// Jobs of a queue in that state, from the one after this number on.
+    /// Lists the jobs in `state` whose sequence numbers are greater than `after`.
     Jobs {
         queue: Namespace,
         state: JobState,
@@ -41,42 +42,44 @@ pub(super) enum Request {
         queue: Namespace,
         change: QueueChange,
     },
-    /// The content of a job.
+    /// Reads the content of a job.
     Read {
         queue: Namespace,
         job: JobId,
     },
-    /// Store a copy of a job.
+    /// Stores a copy of a job.
     Copy(CopyRequest),
-    /// Which copies of jobs of the queue at `home` there are, from the one after this number on.
+    /// Lists the copies for the queue at `home` whose sequence numbers are greater than `after`.
     Copies {
         queue: Namespace,
         home: NodeId,
         after: Option<u64>,
     },
     Forget(Forget),
-    // Nodes of release 0.3 do not know the rest.
-    /// The beginning of a job's content, as a text.
+    // Release 0.3 does not know the following variants.
+    /// Reads the start of a job's content, as text.
     Excerpt {
         queue: Namespace,
         job: JobId,
     },
-    /// Delete a queue with its jobs.
+    /// Deletes a queue with its jobs.
     Delete {
         queue: Namespace,
     },
-    /// The copy of a job of the queue at `home`.
+    /// Reads the copy of a job of the queue at `home`.
     ReadCopy {
         queue: Namespace,
         home: NodeId,
         job: JobId,
     },
-    /// The node `holder` has copies of jobs of this queue, of which the asked node may know nothing. Each job had `copies`.
+    /// Tells a home that `holder` has copies for this queue, which the home may have lost. `copies`
+    /// is the number of copies that each job had.
     Reconcile {
         queue: Namespace,
         holder: NodeId,
         copies: usize,
-        /// The holder has removed the copies that [`Answer::Deleted`] has named, and has more.
+        /// The holder has already removed the copies named by [`Answer::Deleted`], and still has
+        /// others.
         has_dropped_deleted: bool,
     },
 }
@@ -88,51 +91,54 @@ pub(super) enum Answer {
     Jobs(Vec<QueueJob>),
     Changed(usize),
     Read(Option<(Bytes, Bytes)>),
-    /// Those that are kept for their home, and those that were taken over from it. `next`: there are more after this number.
+    /// One page of copies: `kept` for their home, or `taken` over from it. If `next` is set, more
+    /// copies follow after that sequence number.
     Copies {
         kept: Vec<JobId>,
         taken: Vec<JobId>,
         next: Option<u64>,
-        /// The marks of those in `kept`.
+        /// The marks of the copies in `kept`.
         #[serde(default)]
         marks: Vec<Option<CopyMark>>,
     },
-    // Nodes of release 0.3 do not know the rest.
+    // Release 0.3 does not know the following variants.
     Stored(PushOutcome),
     Excerpt(Option<String>),
     Copy(Option<Pushed>),
-    /// Why the request was not carried out.
+    /// The reason why the request was refused.
     Refused(String),
-    /// The queue was deleted, with the jobs of these runs.
+    /// The queue was deleted, together with the jobs of these runs.
     Deleted(Runs),
 }
 
-/// A copy of a job for the disk of another node.
+/// A request to store a copy of a job.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct CopyRequest {
     /// The node with the queue.
     pub(super) home: NodeId,
-    /// All nodes that get a copy, in the order in which they take over.
+    /// All nodes that get a copy, in takeover order.
     pub(super) holders: Vec<NodeId>,
     pub(super) job: Pushed,
     #[serde(default)]
     pub(super) mark: Option<CopyMark>,
 }
 
-/// Copies that are not needed any more.
+/// A request to drop copies that are no longer needed.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Forget {
     pub(super) queue: Namespace,
     pub(super) home: NodeId,
     pub(super) jobs: Vec<JobId>,
-    /// A node has taken them over: their home must learn it when it is back.
+    /// A node has taken the jobs over. The holder remembers this, so that the home learns it when
+    /// it returns.
     pub(super) is_taken_over: bool,
-    /// For each job, the mark that the next job would have got when this one ended. A later copy is of another job.
+    /// For each job, the home's next mark at the time when the job ended. A copy with that mark or
+    /// a later one belongs to a newer job with the same id.
     #[serde(default)]
     pub(super) as_of: Vec<CopyMark>,
 }
 
-/// A job on its way to the disk of another node.
+/// A job as it is sent to another node. The name of this type is part of the schema on the wire.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Pushed {
     queue: Namespace,
@@ -142,55 +148,61 @@ pub(super) struct Pushed {
     value: Bytes,
     delay: Duration,
     unique: Option<Box<str>>,
-    /// What the program has set for the queue.
+    /// The queue settings of the pushing program.
     pub(super) settings: Settings,
-    /// For how long the push has gone on if this repeats it, and otherwise zero. `None` from nodes of release 0.3.
+    /// The time since the push began if this request is a retry, and otherwise zero. Release 0.3
+    /// sends `None`.
     #[serde(default)]
     pub(super) age: Option<Duration>,
 }
 
-/// A queue on one node.
+/// The status of a queue on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueStatus {
-    /// Its name.
+    /// The name of the queue.
     pub name: Namespace,
-    /// How many jobs are in which state.
+    /// The number of jobs in each state.
     pub jobs: JobCounts,
-    /// Workers get no jobs.
+    /// Whether the queue is paused, so that workers get no jobs.
     pub is_paused: bool,
-    /// How many times workers may begin a job. `None` if the node is of release 0.3, or the queue is not open.
+    /// The maximum number of attempts for each job. `None` if the node runs release 0.3, or if the
+    /// queue is not open.
     #[serde(default)]
     pub attempts: Option<u32>,
-    /// Why the queue is damaged, or did not open.
+    /// The error message, if the queue is damaged or failed to open.
     #[serde(default)]
     pub fault: Option<String>,
-    /// The queue did not open, so its jobs are neither counted nor given to workers. Only
+    /// Whether the queue failed to open. Its jobs are then neither counted nor delivered. Only
     /// [`try_status`](super::QueueAt::try_status) returns such queues.
     #[serde(default)]
     pub is_closed: bool,
-    /// The pause is for all nodes, so one that gets the queue later is paused, too.
+    /// Whether the pause is cluster-wide, so that a node that creates the queue later is paused,
+    /// too.
     #[serde(default)]
     pub(super) is_paused_everywhere: bool,
 }
 
-/// A change of a queue, from outside of the process that has it.
+/// An administrative change to a queue, for [`Node::change_queue`](crate::Node::change_queue) and
+/// [`QueueAt::try_change`](super::QueueAt::try_change).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum QueueChange {
-    /// Gives these jobs, or all failed ones, their next attempt now.
+    /// Retries this job immediately, and resets its attempt count. `None` retries all failed jobs.
     Retry(Option<JobId>),
-    /// Removes this job, or all failed ones.
+    /// Removes this job. `None` removes all failed jobs.
     Discard(Option<JobId>),
-    /// Gives workers no more jobs. Nodes that get a queue of this name later are paused, too.
+    /// Stops the delivery of jobs to workers. Nodes that create a queue with this name later are
+    /// paused, too.
     Pause,
-    /// Ends a pause.
+    /// Resumes the delivery of jobs after a pause.
     Resume,
-    /// As `Retry`, for the failed jobs with this reason: this one, and those that failed before it.
+    /// Retries the failed jobs that have this reason: the given job, and all that failed before it.
     RetryReason(String, JobId),
-    /// As `Discard`, for the same jobs.
+    /// Removes the failed jobs that have this reason: the given job, and all that failed before it.
     DiscardReason(String, JobId),
-    /// Removes all jobs in this state or, without one, in any. Jobs that workers have stay. Nodes of release 0.3 refuse it.
+    /// Removes all jobs in this state. `None` removes the jobs in all states. Running jobs are
+    /// never removed. Release 0.3 refuses this change.
     DiscardAll(Option<JobState>),
 }
 
@@ -215,16 +227,17 @@ impl Pushed {
     }
 }
 
-/// The time limits of a request.
+/// The timeouts of a request.
 #[derive(Clone, Copy)]
 pub(super) struct Patience {
-    /// For how long the node may be silent.
+    /// How long the node may be silent.
     pub(super) silence: Duration,
-    /// How long it may take while it answers heartbeats.
+    /// How long the request may take while the node answers heartbeats.
     pub(super) total: Duration,
 }
 
-/// Sends a request that all releases know to a service of a node, or to its only one if the node is of release 0.3.
+/// Sends a request that all releases support. Falls back to [`QUEUES`] if the node runs release
+/// 0.3, and so lacks `service`.
 pub(super) async fn ask(
     node: &Node,
     at: NodeId,
@@ -238,7 +251,7 @@ pub(super) async fn ask(
     }
 }
 
-/// Sends a request to a service of a node.
+/// Sends a request to one service of a node, without a fallback.
 pub(super) async fn ask_only(
     node: &Node,
     at: NodeId,

@@ -1,19 +1,21 @@
-//! The jobs that have come back to their queue without an outcome.
+//! Tracks jobs that returned to their queue without an outcome.
 
 use std::{collections::HashMap, time::Duration};
 
 use dchan_core::{JobId, LentJob};
 
-/// The first pause before a job is offered again that workers could not read, and the longest. The new version of a worker may
-/// be on its way, or only busy.
+/// The first and the longest delay before a job that no worker could decode is offered again. A
+/// worker of the new version may be about to start, or may only be busy.
 const UNREADABLE_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
-/// What a queue remembers of jobs whose worker was lost, or could not read them. It has only jobs that are in the queue.
+/// The jobs of a queue whose worker was lost or could not decode them. It only contains jobs that
+/// are still in the queue.
 #[derive(Default)]
 pub(super) struct Setbacks {
-    /// Their workers may still report them as done. Each has its stamp, as a later job may get its id.
+    /// Jobs whose lost worker may still acknowledge them. Each has its stamp, because a later job
+    /// may reuse the id.
     lost: HashMap<JobId, (Option<u64>, LentJob)>,
-    /// How often in a row no worker could read them.
+    /// For each job, the number of consecutive times that no worker could decode it.
     unreadable: HashMap<JobId, u32>,
 }
 
@@ -24,12 +26,13 @@ impl Setbacks {
         self.lost.insert(id, (stamp, lent));
     }
 
-    /// Removes what was lent to a lost worker, and returns it if it is the job with this stamp.
+    /// Removes the entry of a job whose worker was lost, and returns it if its stamp matches.
     pub(super) fn take_lost(&mut self, id: JobId, stamp: Option<u64>) -> Option<LentJob> {
         self.lost.remove(&id).filter(|(lent, _)| *lent == stamp).map(|(_, lent)| lent)
     }
 
-    /// Records that no worker could read a job. Returns how long it waits: exponential backoff with jitter.
+    /// Records that no worker could decode a job. Returns its next delay: exponential backoff with
+    /// jitter.
     pub(super) fn on_unreadable(&mut self, id: JobId) -> Duration {
         let times = self.unreadable.entry(id).or_default();
         let (first, longest) = UNREADABLE_PAUSES;
@@ -38,7 +41,7 @@ impl Setbacks {
         pause.mul_f64(1.0 - fastrand::f64() / 4.0)
     }
 
-    /// How many jobs no worker could read at their last attempt.
+    /// Returns the number of jobs that no worker could decode when they were last offered.
     pub(super) fn unreadable(&self) -> usize {
         self.unreadable.len()
     }

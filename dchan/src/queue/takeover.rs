@@ -1,4 +1,4 @@
-//! Taking over the jobs of which this node has copies, when their home is gone.
+//! Failover: a holder of copies takes over the jobs of a home that is gone (protocol rule 49).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,15 +20,16 @@ use super::{
     store::{State, Store},
 };
 
-/// For how long a home may be away and still learn which of its jobs others have taken over.
+/// How long a holder remembers a takeover, so that a returning home can learn of it.
 const REMEMBERED: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl Queues {
-    /// Takes over the jobs of homes that are gone, until the node stops.
+    /// Watches the homes of this node's copies until the node stops, and takes over the jobs of
+    /// homes that are gone.
     pub(super) async fn watch_homes(self: Arc<Self>) {
         let Some(copies) = self.copies() else { return };
         let mut gone_since = BTreeMap::<NodeId, Instant>::new();
-        // The processes of homes that know of the copies here.
+        // For each store, the process of its home that has been told about the copies.
         let mut reminded = BTreeMap::<(Namespace, NodeId), Boot>::new();
         while !self.is_stopping() {
             tokio::select! {
@@ -38,7 +39,7 @@ impl Queues {
             copies.remove_empty().await;
             let view = self.node().view().borrow().clone();
             gone_since.retain(|home, _| !view.nodes.contains_key(home));
-            // Otherwise this node may be the one that is cut off.
+            // A node that is not ready may itself be the one that is cut off.
             if !self.node().health().ready {
                 gone_since.clear();
                 continue;
@@ -69,7 +70,8 @@ impl Queues {
         }
     }
 
-    /// Tells a home that this node has copies of its jobs: it may have lost the queue. Returns whether it has heard that.
+    /// Tells a home that this node has copies of its jobs, in case the home has lost the queue.
+    /// Returns whether the home has confirmed it.
     async fn remind(&self, queue: Namespace, home: NodeId, store: &Store) -> bool {
         for has_dropped_deleted in [false, true] {
             let states = [State::Waiting, State::Delayed].into_iter();
@@ -85,7 +87,8 @@ impl Queues {
         false
     }
 
-    /// Takes over the jobs of which it is this node's turn, as their home has been `away` for so long.
+    /// Takes over the jobs for which it is this node's turn, given that their home has been gone
+    /// for `away`.
     async fn take_over(
         self: &Arc<Self>,
         queue: &Namespace,
@@ -115,7 +118,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Puts jobs into this node's own queue, unless a worker has or had them, or another node has taken them over.
+    /// Adds jobs to this node's own queue, except jobs that a worker is running or has finished, or
+    /// that another node has taken over.
     async fn adopt(
         self: &Arc<Self>,
         queue: &Namespace,
@@ -149,7 +153,7 @@ impl Queues {
                 moved.push(job);
             }
         }
-        // The last node that is left goes on alone.
+        // The last remaining keeper continues without copies.
         let alone = own.copies.others().is_empty();
         let pushes = moved.into_iter().map(async |job| {
             let id = job.id;
@@ -175,13 +179,13 @@ impl Queues {
                 let (queue, jobs, as_of) = (queue.clone(), over.clone(), Vec::new());
                 Request::Forget(Forget { queue, home, jobs, is_taken_over: true, as_of })
             };
-            // If it does not hear this, it asks when its own turn comes.
+            // A holder that misses this notification asks when its own turn comes.
             let _late = ask(self.node(), holder, BETWEEN_KEEPERS, request, PATIENCE).await;
         }
         Ok(())
     }
 
-    /// Those jobs of a home that are known to be taken over.
+    /// Returns the jobs of a home that the other holders report as taken over.
     async fn taken_by_others(
         &self,
         queue: &Namespace,

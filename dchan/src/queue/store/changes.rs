@@ -1,4 +1,4 @@
-//! What a queue does with jobs, besides giving them out.
+//! Store operations other than delivery: retrying, discarding and changing delays.
 
 use std::time::Duration;
 
@@ -13,27 +13,27 @@ use super::{
     record::Record,
 };
 
-/// How many jobs a bulk change handles before others get the lock.
+/// The number of jobs that a bulk change handles before it releases the lock.
 const BATCH: usize = 1000;
 
 impl Store {
-    /// How many attempts of a job have begun. `None` if there is no such job.
+    /// Returns the number of started attempts of a job, or `None` if there is no such job.
     pub(crate) fn attempts(&self, id: u128) -> Option<u32> {
         self.shared.log.lock().index.get(id).map(|job| job.attempts)
     }
 
-    /// The jobs that were pushed shortly before the store was opened, each with the time in seconds since 1970. They may be
-    /// done. Only the first call returns them.
+    /// Takes the jobs that were pushed shortly before the store was opened, each with its Unix time
+    /// in seconds. They may be done already. Later calls return nothing.
     pub(crate) fn take_last_pushed(&self) -> Vec<(u128, u32)> {
         std::mem::take(&mut self.shared.log.lock().last_pushed)
     }
 
-    /// Whether a job still has the delay that it was pushed with.
+    /// Returns whether a job is still in its initial delay: it is delayed, and has had no attempt.
     pub(crate) fn is_held(&self, id: u128) -> bool {
         self.shared.log.lock().is_held(id)
     }
 
-    /// Sets the delay of a job that still has the one that it was pushed with.
+    /// Replaces the delay of a job that is still in its initial delay.
     pub(crate) fn set_delay(&self, id: u128, delay: Duration) {
         let mut log = self.shared.log.lock();
         if log.is_held(id) {
@@ -44,7 +44,7 @@ impl Store {
         self.shared.ready.notify_one();
     }
 
-    /// Removes a job that still has the delay that it was pushed with. Returns `false` if there is none.
+    /// Removes a job that is still in its initial delay. Returns `false` if there is no such job.
     pub(crate) fn withdraw(&self, id: u128) -> bool {
         let mut log = self.shared.log.lock();
         let is_held = log.is_held(id);
@@ -56,8 +56,8 @@ impl Store {
         is_held
     }
 
-    /// Makes a job ready that is delayed or has failed, with all attempts that it had at first. Returns `false` if there is
-    /// none.
+    /// Makes a delayed or failed job ready, and resets its attempt count. Returns `false` if there
+    /// is no such job.
     pub(crate) fn restart(&self, id: u128) -> bool {
         let is_there = self.shared.log.lock().restart(&[id], Now::read()) > 0;
         self.shared.sync_soon();
@@ -65,7 +65,7 @@ impl Store {
         is_there
     }
 
-    /// Removes a job that does not run. Returns `false` if there is none.
+    /// Removes a job that is not running. Returns `false` if there is no such job.
     pub(crate) fn discard(&self, id: u128) -> bool {
         let mut log = self.shared.log.lock();
         let is_there = log.is_in(id, &[Status::Waiting, Status::Delayed, Status::Failed]);
@@ -77,8 +77,8 @@ impl Store {
         is_there
     }
 
-    /// Removes all jobs in a state, and returns their ids. Running jobs are never removed, nor are jobs that are pushed during the
-    /// call. Blocks for a time that grows with the number of jobs.
+    /// Removes all jobs in a state, and returns their ids. Running jobs and jobs that are pushed
+    /// during the call are never removed. Blocks for a time proportional to the number of jobs.
     pub(crate) fn discard_all(&self, state: State) -> Vec<u128> {
         let mut discarded = Vec::new();
         if state != State::Running {
@@ -90,8 +90,9 @@ impl Store {
         discarded
     }
 
-    /// [Restarts](Self::restart) all jobs in a state, which is delayed or failed, and returns their number. A job that fails again
-    /// during the call is not restarted twice. Blocks for a time that grows with the number of jobs.
+    /// [Restarts](Self::restart) all delayed or all failed jobs, and returns their number. A job
+    /// that fails again during the call is not restarted twice. Blocks for a time proportional to
+    /// the number of jobs.
     pub(crate) fn restart_all(&self, state: State) -> usize {
         let mut restarted = 0;
         self.in_batches(state, |log, ids| {
@@ -125,13 +126,13 @@ impl Log {
         self.index.get(id).is_some_and(|job| states.contains(&job.status))
     }
 
-    /// Whether a job has a delay, and never had an attempt.
+    /// Returns whether a job is delayed and has had no attempt.
     fn is_held(&self, id: u128) -> bool {
         let job = self.index.get(id);
         job.is_some_and(|job| job.status == Status::Delayed && job.attempts == 0)
     }
 
-    /// Returns how many of these jobs were delayed or had failed.
+    /// Restarts the jobs among `ids` that are delayed or failed, and returns their number.
     fn restart(&mut self, ids: &[u128], now: Now) -> usize {
         let (delay, mut records) = (stored_delay(None, now.wall), Vec::new());
         for &id in ids {

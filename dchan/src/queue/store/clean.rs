@@ -1,5 +1,8 @@
-//! Removes old segments. The oldest one is always the first to go: a segment may hold the outcomes of jobs whose
-//! records are in an older one, which would come back without them.
+//! Log compaction: copies the unfinished jobs of the oldest segment to the end of the log, and then
+//! removes that segment.
+//!
+//! Segments are always removed oldest first. A segment can hold the outcomes of jobs whose records
+//! are in an older segment, and these jobs would reappear without their outcomes.
 
 use super::{
     StoreError,
@@ -12,23 +15,23 @@ use super::{
     scan::Scan,
 };
 
-/// The sizes that the log goes by, in bytes.
+/// The size parameters of the log, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    /// A segment that has this size is the last but one.
+    /// The size at which a segment is full, and a new one is started.
     pub(super) segment: u64,
-    /// How much of a segment one step copies. The log cannot be used meanwhile.
+    /// How much of a segment one compaction step copies. The log is locked during a step.
     pub(super) step: u64,
-    /// How much may remain that no job needs, beside as much as the jobs need.
+    /// Compaction starts when the log exceeds twice the size of the unfinished jobs by this much.
     pub(super) slack: u64,
-    /// The same while nothing is pushed.
+    /// Replaces `slack` while nothing is being pushed.
     pub(super) idle_slack: u64,
-    /// The most bytes of jobs that are written with one call. A larger job begins a segment of its own.
+    /// The maximum size of one group commit. A larger job starts a new segment.
     pub(super) batch: usize,
-    /// How much room jobs must leave in the last segment for begun attempts and outcomes. These leave a quarter of it
-    /// for the cleaning.
+    /// The space that new jobs must leave preallocated in the last segment, for attempts and
+    /// outcomes. These in turn leave a quarter of it for compaction.
     pub(super) room: u64,
-    /// How much of the disk jobs must leave free: see [`reserve`](super::reserve).
+    /// The disk space that new jobs must leave free. See [`reserve`](super::reserve).
     pub(super) reserve: u64,
 }
 
@@ -43,7 +46,8 @@ impl Sizes {
         reserve: 0,
     };
 
-    /// The sizes for a disk of `total` bytes. A small disk has small segments, so that its reserve holds eight of them.
+    /// Returns the sizes for a disk of `total` bytes. A small disk has small segments, so that its
+    /// reserve holds eight of them.
     pub(super) fn on_disk_of(total: u64) -> Self {
         let reserve = Reserve::on_disk_of(total);
         let segment = (reserve / 8).clamp(256 << 10, Self::NORMAL.segment);
@@ -52,44 +56,47 @@ impl Sizes {
     }
 }
 
-/// How far the oldest segment is copied.
+/// The progress of compaction in the oldest segment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cleaning {
     segment: u32,
     at: u64,
-    /// Jobs were copied, and are not synced yet.
+    /// Jobs have been copied, but not fsynced yet.
     pub(super) is_unsynced: bool,
-    /// The disk is nearly full: what no job needs must go, even if far more must be copied for that.
+    /// The disk is nearly full, so garbage must be reclaimed even if far more live data must be
+    /// copied for that.
     pub(super) is_urgent: bool,
-    /// The next job, if it is so large that others would have to wait for its copy.
+    /// The next job to copy, if it is too large to be copied while the log is locked.
     large: Option<u128>,
 }
 
-/// What must come next.
+/// The next compaction action for the caller.
 #[derive(Debug, PartialEq)]
 pub(super) enum Next {
-    /// Nothing: the log is as small as it should be.
+    /// Nothing to do: the log is small enough.
     Rest,
-    /// Another step.
+    /// Take another step.
     Step,
-    /// Jobs were copied: sync the log, and call [`Log::copies_are_synced`].
+    /// Jobs were copied. Fsync the log, and call [`Log::copies_are_synced`].
     Sync,
-    /// A new segment.
+    /// Start a new segment.
     Rotate,
-    /// A new segment, which begins with a copy of this large job. Call [`Log::has_moved`].
+    /// Start a new segment with a copy of this large job, and call [`Log::has_moved`].
     Move(u128),
-    /// Remove the file of this segment, flush the names, and call [`Log::removed`].
+    /// Remove this segment's file, fsync the directory, and call [`Log::removed`].
     Remove(u32),
 }
 
 impl Log {
-    /// Whether the last segment is long enough, so that a new one should begin.
+    /// Returns whether the last segment is full, so that a new one should be started.
     pub(super) fn is_tail_full(&self) -> bool {
         self.tail.len >= self.sizes.segment
     }
 
-    /// Takes a short step towards a smaller log, if it is too large. `is_idle`: nothing else is written. `can_rotate`
-    /// is false if the disk has no room for a new segment: then the last one takes more than it should.
+    /// Takes one short compaction step if the log is too large.
+    ///
+    /// `is_idle` means that nothing else is being written. `can_rotate` is false if the disk has no
+    /// space for a new segment. The last segment may then grow beyond its normal size.
     pub(super) fn clean(&mut self, is_idle: bool, can_rotate: bool) -> Result<Next, StoreError> {
         let oldest = self.segments.oldest().filter(|_| self.failure.is_none());
         let Some((number, oldest)) = oldest else { return Ok(Next::Rest) };
@@ -123,13 +130,14 @@ impl Log {
         self.cleaning.is_unsynced = false;
     }
 
-    /// Notes that the file of the oldest segment is gone.
+    /// Records that the file of the oldest segment has been removed.
     pub(super) fn removed(&mut self, segment: u32) {
         self.segments.remove(segment);
         self.open_files.retain(|(number, _)| *number != segment);
     }
 
-    /// Copies the next unfinished jobs of a segment to the end of the log, as they are now.
+    /// Copies the next unfinished jobs of a segment to the end of the log, with their current
+    /// state.
     fn copy_step(&mut self, segment: u32, len: u64) -> Result<(), StoreError> {
         let path = self.path(segment);
         let file = self.file(segment).map_err(StoreError::io(&path))?;
@@ -167,7 +175,7 @@ impl Log {
         if !records.is_empty() {
             let mut written = self.tail.write_with_room(&records, self.sizes.room);
             if written.as_ref().is_err_and(is_full) {
-                // This lets go of a whole segment.
+                // Using the preallocated space is worthwhile, because it frees a whole segment.
                 written = self.tail.write_copies(&records);
             }
             let start = written.map_err(|error| {
@@ -184,8 +192,8 @@ impl Log {
         Ok(())
     }
 
-    /// Appends a job to `records` with its current state, if it is unfinished and this is its record. Returns its
-    /// place, with the offset in `records`.
+    /// Appends a job to `records` with its current state, if it is unfinished and `old` is its
+    /// current record. Returns the new location, with an offset relative to `records`.
     fn copy(
         &mut self,
         old: &JobRecord<'_>,
@@ -208,13 +216,13 @@ impl Log {
         Some((id, push::append(records, self.tail.segment, copy)))
     }
 
-    /// Whether this is where the record of an unfinished job is.
+    /// Returns whether the current record of an unfinished job is at this position.
     fn is_at(&self, id: u128, segment: u32, at: u64) -> bool {
         let place = self.index.get(id).map(|job| job.place);
         place.is_some_and(|place| place.segment == segment && u64::from(place.offset) == at)
     }
 
-    /// Notes the new place of a job, whose batch begins at `start`.
+    /// Records the new location of a job, whose batch begins at the offset `start`.
     pub(super) fn relocate(&mut self, id: u128, start: u64, place: Place) {
         let start = u32::try_from(start).expect("the size of segments is limited");
         let place = Place { offset: start + place.offset, ..place };

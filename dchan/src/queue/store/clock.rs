@@ -2,10 +2,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
-/// The longest delay: longer ones are cut to it, as not every clock can count further.
+/// Longer delays are clamped to this value, because `Instant` can overflow on some platforms.
 const LONGEST_DELAY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// The time on both clocks. The one on the wall is only written to the disk: it can jump.
+/// A reading of the monotonic clock and the wall clock. The wall clock can jump, so it is only used
+/// for times on disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Now {
     pub(super) instant: Instant,
@@ -21,27 +22,27 @@ impl Now {
     }
 }
 
-/// A delay that has begun.
+/// A running delay.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delay {
     pub(super) due: Instant,
-    /// When it began by the clock on the wall, in milliseconds since 1970.
+    /// The wall-clock time at which the delay began, in milliseconds since 1970.
     pub(super) since: u64,
-    /// In milliseconds.
+    /// The length of the delay, in milliseconds.
     pub(super) len: u64,
 }
 
 impl Delay {
-    /// `None` if there is nothing to wait for.
+    /// Starts a delay. Returns `None` if `len` is zero.
     pub(super) fn new(len: Duration, now: Now) -> Option<Self> {
         let len = len.min(LONGEST_DELAY);
-        // Rounded up: the file has milliseconds, and a job must not be early.
+        // The log stores milliseconds. Rounding up ensures that a job is never early.
         let millis = millis(len + Duration::from_nanos(999_999));
         (!len.is_zero()).then(|| Self { due: now.instant + len, since: now.wall, len: millis })
     }
 
-    /// What is left of a delay that began in an earlier process. The clock on the wall may have jumped since: that
-    /// makes no job wait for longer than the delay. `None` if it is over.
+    /// Resumes a delay that began in an earlier process. Returns `None` if it has ended. The
+    /// remaining time is at most `len`, even if the wall clock has jumped.
     pub(super) fn resume(since: u64, len: u64, now: Now) -> Option<Self> {
         let len = len.min(millis(LONGEST_DELAY));
         let left = len.saturating_sub(now.wall.saturating_sub(since));

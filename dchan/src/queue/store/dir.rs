@@ -1,4 +1,4 @@
-//! The directory of a store: who uses it, and which format it has.
+//! The directory of a store: creation, locking, format version and deletion.
 
 use std::{fs, io, path::Path, sync::Arc};
 
@@ -18,15 +18,16 @@ use super::{
 };
 
 const FORMAT: u32 = 1;
-/// Holds the version of the directory's format.
+/// The file that holds the format version.
 pub(super) const FORMAT_FILE: &str = "format";
-/// The note in the lock file while the watermark is complete. A release that knows no watermark removes old segments without
-/// writing that down, but it also erases this note.
+/// The note in the lock file that marks the watermark as up to date. A release without watermarks
+/// removes old segments without updating the watermark, but it also erases this note.
 const KEEPS_WATERMARK: &[u8] = b"keeps the watermark\n";
-/// The prefix of directories that are being deleted. No queue has such a name, as `%` is followed by hexadecimal digits there.
+/// The prefix of directories that are being deleted. It cannot collide with a queue's directory,
+/// where `%` is always followed by hexadecimal digits.
 const TRASH: &str = "%trash-";
 
-/// Makes the directory if there is none, and locks it.
+/// Creates the directory if necessary, and locks it.
 pub(super) fn create_and_lock(dir: &Path) -> Result<DirLock, StoreError> {
     if !dir.is_dir() {
         let space = dir.ancestors().find_map(disk::space);
@@ -39,38 +40,39 @@ pub(super) fn create_and_lock(dir: &Path) -> Result<DirLock, StoreError> {
     lock(dir)
 }
 
-/// Reads the log in a locked directory, or begins one.
+/// Replays the log in a locked directory, or creates a new log.
 pub(super) fn load(dir: &Path, lock: &DirLock) -> Result<(Log, Watermark), StoreError> {
     check_format(dir)?;
     let (disk, sizes) = real_disk(dir);
     let is_kept = is_watermark_kept(dir, lock)?;
     let (log, mut watermark) = replay::open(dir, disk, sizes, is_kept, Now::read())?;
     let noted = || if is_kept { Ok(()) } else { lock.set_note(KEEPS_WATERMARK) };
-    // A full disk must not keep workers from the jobs.
+    // A full disk must not prevent workers from draining the queue.
     if let Err(error) = watermark.flush().and_then(|()| noted()) {
         warn!(%error, ?dir, "cannot write the watermark of a queue: the loss of one of its files may not be detected");
     }
     Ok((log, watermark))
 }
 
-/// The files in a directory, and the sizes that suit its disk.
+/// Returns the [`RealDisk`] for a directory, and the sizes that suit its file system.
 pub(super) fn real_disk(dir: &Path) -> (Arc<RealDisk>, Sizes) {
     let sizes = disk::space(dir).map_or(Sizes::NORMAL, |space| Sizes::on_disk_of(space.total));
     (Arc::new(RealDisk { dir: dir.into(), floor: Reserve::floor(sizes.reserve) }), sizes)
 }
 
-/// Whether all processes have kept the watermark up to date since it was written.
+/// Returns whether every process that used the directory has kept the watermark up to date.
 pub(super) fn is_watermark_kept(dir: &Path, lock: &DirLock) -> Result<bool, StoreError> {
     Ok(lock.note().map_err(StoreError::io(dir))? == KEEPS_WATERMARK)
 }
 
-/// Deletes the directory of a store that nobody uses. The rename is the moment at which the queue ceases to exist.
+/// Deletes the directory of a store that is not in use. The rename is the atomic step that deletes
+/// the queue.
 pub(super) fn delete(dir: &Path) -> Result<(), StoreError> {
     let Some(parent) = dir.parent() else { return Ok(()) };
     if !dir.try_exists().map_err(StoreError::io(dir))? {
         return Ok(());
     }
-    // Not every system renames a directory that has an open file.
+    // Some systems cannot rename a directory that contains an open file.
     drop(lock(dir)?);
     let trash = parent.join(format!("{TRASH}{:016x}", fastrand::u64(..)));
     fs::rename(dir, trash).and_then(|()| sync_dir(parent)).map_err(StoreError::io(dir))?;
@@ -118,7 +120,7 @@ pub(super) fn write_format(dir: &Path) -> Result<(), StoreError> {
     written.map_err(StoreError::io(&dir.join(FORMAT_FILE)))
 }
 
-/// Makes sure that this version can read the directory. A new one gets the current format.
+/// Checks that this version can read the directory. A new directory gets the current format.
 fn check_format(dir: &Path) -> Result<(), StoreError> {
     let path = dir.join(FORMAT_FILE);
     let text = match fs::read(&path) {

@@ -1,4 +1,4 @@
-//! The few file operations that the store needs, so that tests can put a faulty disk in their place.
+//! The file system operations of the store, behind traits so that tests can inject disk faults.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -14,21 +14,22 @@ use dchan_core::internal::files::replace;
 pub(in crate::queue) use dchan_core::internal::files::sync_dir;
 use parking_lot::Mutex;
 
-/// A file may always grow to this length, in bytes: the cleaning must be able to begin a segment.
+/// A file may always grow to this length in bytes, so that compaction can start a new segment.
 const FIRST_BLOCK: u64 = 4096;
 
-/// A directory.
+/// The operations on a store's directory.
 pub(super) trait Disk: Send + Sync {
-    /// The names of the files.
+    /// Lists the file names.
     fn names(&self) -> io::Result<Vec<String>>;
-    /// Opens a file to read and write it.
+    /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// Does the same, and makes an empty file if there is none.
+    /// Like `open`, but creates an empty file if it does not exist.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Flushes the names: until then, a loss of power may undo that a file was made or removed.
+    /// Fsyncs the directory. Until then, a power failure can undo the creation or removal of a
+    /// file.
     fn sync_names(&self) -> io::Result<()>;
-    /// The free space in bytes. `None` if the system does not tell.
+    /// Returns the free space in bytes, or `None` if it is unknown.
     fn free(&self) -> Option<u64>;
 }
 
@@ -36,10 +37,10 @@ pub(super) trait DiskFile: Send + Sync {
     fn len(&self) -> io::Result<u64>;
     /// Fills the whole buffer.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Writes all bytes. After an error, any part of them may be there.
+    /// Writes all bytes. After an error, any part of them may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Flushes content and length.
+    /// Fsyncs the content and the length.
     fn sync(&self) -> io::Result<()>;
     /// Closes the descriptor until the file is used again. The file must not be removed in between.
     fn release(&self);
@@ -48,20 +49,20 @@ pub(super) trait DiskFile: Send + Sync {
 /// A directory of the file system.
 pub(super) struct RealDisk {
     pub(super) dir: PathBuf,
-    /// A write that would leave fewer free bytes fails as on a full disk.
+    /// A write that would leave fewer free bytes than this fails with `StorageFull`.
     pub(super) floor: u64,
 }
 
 struct RealFile {
     path: PathBuf,
     floor: u64,
-    /// The length, as far as this process has changed it.
+    /// The length of the file, as tracked by this process.
     len: AtomicU64,
-    /// `None` while it is released.
+    /// `None` while the descriptor is released.
     file: Mutex<Option<Arc<File>>>,
 }
 
-/// The size of a file system and what an ordinary user may still take of it, in bytes.
+/// The total size of a file system, and the space available to unprivileged users, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Space {
     pub(super) total: u64,
@@ -150,7 +151,7 @@ impl DiskFile for RealFile {
     }
 }
 
-/// The space of the file system that has this path. `None` if it does not tell.
+/// Returns the space of the file system that contains this path, or `None` if it is unknown.
 #[cfg(unix)]
 pub(super) fn space(path: &Path) -> Option<Space> {
     let found = rustix::fs::statvfs(path).ok()?;
@@ -164,7 +165,7 @@ pub(super) fn space(_: &Path) -> Option<Space> {
     None
 }
 
-/// Writes a small file in one step: a crash leaves what was there before, or all of these bytes.
+/// Atomically replaces a small file: a crash leaves either the old or the new content.
 pub(in crate::queue) fn write_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     replace(&dir.join(name), bytes)
 }

@@ -4,8 +4,8 @@ use std::{
     sync::Arc,
 };
 
-/// Why a store cannot be opened, or cannot do what was asked. One error may be the answer to many pushes that were
-/// written together, so it can be cloned.
+/// An error of the store. It is `Clone` because one error can be the result of all pushes in a
+/// group commit.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum StoreError {
@@ -27,26 +27,28 @@ pub(crate) enum StoreError {
          a newer one. The file is not damaged: leave it where it is"
     )]
     NewerRecord { path: PathBuf },
-    /// A file does not hold what was written to it.
+    /// A file is corrupted or missing.
     #[error(
         "{path} is damaged: {reason}. Keep the files: `dchan salvage {}` rebuilds the queue with all jobs that can \
          be read",
         path.parent().unwrap_or(path).display()
     )]
     Damaged { path: PathBuf, reason: String },
-    /// The disk, or the quota of the user, is full, or only the reserve is left. Jobs that are stored go on.
+    /// The disk or the user's quota is full, or only the reserve is left. Stored jobs are still
+    /// delivered.
     #[error("the disk of {path} is full: make room, then push the job again ({cause})")]
     Full { path: PathBuf, cause: Arc<io::Error> },
     /// A file could not be read or written.
     #[error("cannot read or write {path}: {cause}{}", advice(cause))]
     Io { path: PathBuf, cause: Arc<io::Error> },
-    /// A sync has failed earlier. What the operating system still had to write may be lost, and it does not say what.
+    /// An earlier fsync has failed. Unwritten data may be lost, and the operating system does not
+    /// report which.
     #[error(
         "the queue directory {path} takes no more jobs, as the disk failed to store some: {cause}. Make sure that \
          it is healthy, then restart this process"
     )]
     Failed { path: PathBuf, cause: Arc<io::Error> },
-    /// The thread that writes jobs could not be started.
+    /// The writer thread could not be started.
     #[error("cannot start a thread that writes the queue: {cause}")]
     NoThread { cause: Arc<io::Error> },
     /// The job is too large.
@@ -58,7 +60,8 @@ pub(crate) enum StoreError {
 }
 
 impl StoreError {
-    /// Turns the error of an operation on that file or directory into [`StoreError::Full`] or [`StoreError::Io`].
+    /// Returns a function that converts an I/O error on `path` to [`StoreError::Full`] or
+    /// [`StoreError::Io`].
     pub(super) fn io(path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_owned();
         move |source| match is_full(&source) {
@@ -67,7 +70,7 @@ impl StoreError {
         }
     }
 
-    /// The error for a push that would take from the reserve, which has so many bytes.
+    /// Returns the error for a push that would use the reserve of `reserve` bytes.
     pub(super) fn only_reserve_left(dir: &Path, reserve: u64) -> Self {
         let mib = reserve as f64 / f64::from(1 << 20);
         let reason =
@@ -75,19 +78,19 @@ impl StoreError {
         Self::io(dir)(io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 
-    /// The error for a file that does not hold what was written to it. `reason` says what is wrong with the file.
+    /// Returns the error for a corrupted or missing file. `reason` describes the damage.
     pub(super) fn damaged(path: &Path, reason: impl Into<String>) -> Self {
         Self::Damaged { path: path.into(), reason: reason.into() }
     }
 }
 
-/// Whether an operation failed because there is no room for more bytes.
+/// Returns whether an operation failed for lack of disk space.
 pub(super) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
-/// Whether a file was not opened because the process or the system has too many open ones.
+/// Returns whether the process or the system has run out of file descriptors.
 pub(super) fn is_out_of_files(error: &io::Error) -> bool {
     #[cfg(unix)]
     let codes =
@@ -98,7 +101,7 @@ pub(super) fn is_out_of_files(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
-/// Whether the device could not read or write.
+/// Returns whether this is an I/O error of the device.
 pub(super) fn is_device_error(error: &io::Error) -> bool {
     #[cfg(unix)]
     let code = rustix::io::Errno::IO.raw_os_error();
@@ -108,7 +111,7 @@ pub(super) fn is_device_error(error: &io::Error) -> bool {
     error.raw_os_error() == Some(code)
 }
 
-/// What helps against an error, as a sentence to append. Empty if the system's reason is all that is known.
+/// Returns a remedy to append to the error message, or an empty string if none is known.
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         _ if is_out_of_files(error) => {

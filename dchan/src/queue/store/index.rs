@@ -1,4 +1,4 @@
-//! What is kept in memory of each unfinished job: where its record is, and what state it is in.
+//! The in-memory index of the log: the location and state of each unfinished job.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, hash_map::RandomState},
@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use super::clock::Delay;
 
-/// The unfinished jobs. One that waits, and never had a delay or a unique key, takes about 85 bytes.
+/// The index of unfinished jobs. A waiting job that never had a delay or a unique key takes about
+/// 85 bytes.
 #[derive(Default)]
 pub(super) struct Index {
     slots: Vec<Job>,
@@ -20,29 +21,30 @@ pub(super) struct Index {
     /// The slot of each id.
     ids: HashTable<u32>,
     hasher: IdHasher,
-    /// The jobs in each [`Status`]: the slots by the numbers of the jobs, so in the order of their pushing.
+    /// For each [`Status`], the slots by sequence number, which is push order.
     by_status: [BTreeMap<u64, u32>; Status::COUNT],
-    /// Those that have failed, in the order in which they did.
+    /// The slots of the failed jobs, in the order of their failure.
     failures: BTreeMap<u64, u32>,
     next_failure: u64,
-    /// The jobs that are delayed.
+    /// The slots of the delayed jobs, by due time.
     due: BTreeSet<(Instant, u32)>,
-    /// What only some jobs have, by their slots.
+    /// The optional fields of jobs, by slot.
     details: HashMap<u32, Box<Details>>,
     unique: HashMap<Arc<str>, u32>,
-    /// The numbers of those that ran when the last process ended, and had no outcome since.
+    /// The sequence numbers of the jobs that were running when the previous process ended, and have
+    /// had no outcome since.
     interrupted: BTreeSet<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Job {
-    /// Not a `u128`, which would make this struct larger.
+    /// The alignment of a `u128` would make this struct larger.
     pub(super) id: [u8; 16],
     pub(super) number: u64,
     pub(super) place: Place,
     /// In seconds since 1970.
     pub(super) pushed_at: u32,
-    /// Includes the one that runs.
+    /// The number of started attempts, including a running one.
     pub(super) attempts: u32,
     pub(super) status: Status,
 }
@@ -53,7 +55,8 @@ impl Job {
     }
 }
 
-/// Hashes ids faster than the standard library. With random keys, so that nobody can push ids that collide.
+/// A hasher for ids that is faster than the standard library's. Its keys are random, to resist
+/// deliberate collisions.
 struct IdHasher([u64; 2]);
 
 impl Default for IdHasher {
@@ -71,7 +74,7 @@ impl IdHasher {
     }
 }
 
-/// Where the record of a job is.
+/// The location of a job's record in the log.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Place {
     pub(super) segment: u32,
@@ -81,7 +84,7 @@ pub(super) struct Place {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {
-    /// Written, but not synced: no worker may get it yet.
+    /// Written, but not fsynced yet, so no worker may get the job.
     Unsynced,
     Waiting,
     Delayed,
@@ -98,9 +101,9 @@ pub(super) struct Details {
     pub(super) unique: Option<Arc<str>>,
     /// Why the last attempt failed.
     pub(super) reason: Option<Box<str>>,
-    /// The current delay, or the one that a job will have once it is synced.
+    /// The current delay, or the delay that applies once the job is fsynced.
     pub(super) delay: Option<Delay>,
-    /// Its place among the failed jobs.
+    /// The job's key in [`Index::failures`].
     pub(super) failure: Option<u64>,
 }
 
@@ -112,7 +115,7 @@ impl Details {
 }
 
 impl Index {
-    /// Adds a job. Its id and its unique key must not be there yet.
+    /// Adds a job. Its id and its unique key must not be in the index yet.
     pub(super) fn insert(&mut self, job: Job, details: Details) {
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -148,7 +151,7 @@ impl Index {
         }
         self.free.push(slot);
         if self.ids.is_empty() && self.slots.len() > 1000 {
-            // Gives back the memory that many jobs took.
+            // This releases the memory of a large backlog.
             *self = Self::default();
         }
         Some(job)
@@ -158,25 +161,25 @@ impl Index {
         self.slot(id).map(|slot| &self.slots[slot as usize])
     }
 
-    /// What only some jobs have.
+    /// Returns the optional fields of a job.
     pub(super) fn details(&self, id: u128) -> Option<&Details> {
         self.slot(id).and_then(|slot| self.details.get(&slot)).map(|details| &**details)
     }
 
-    /// The job that has this unique key.
+    /// Returns the id of the job that has this unique key.
     pub(super) fn holder(&self, unique: &str) -> Option<u128> {
         let slot = *self.unique.get(unique)?;
         Some(self.slots[slot as usize].id())
     }
 
-    /// Notes that the record of a job is now elsewhere. Returns the place before.
+    /// Sets the location of a job's record, and returns the previous location.
     pub(super) fn relocate(&mut self, id: u128, place: Place) -> Option<Place> {
         let slot = self.slot(id)?;
         Some(std::mem::replace(&mut self.slots[slot as usize].place, place))
     }
 
-    /// Gives a job the state that an event has brought: `change` may set its status and attempts, its reason and delay.
-    /// Returns whether there is such a job.
+    /// Updates a job: `change` may set its status, attempts, reason and delay. Returns whether the
+    /// job exists.
     pub(super) fn update(&mut self, id: u128, change: impl FnOnce(&mut Job, &mut Details)) -> bool {
         let Some(slot) = self.slot(id) else { return false };
         self.leave(slot);
@@ -189,7 +192,7 @@ impl Index {
         true
     }
 
-    /// Lets jobs wait whose delay is over. Returns whether there were any.
+    /// Moves jobs whose delay has ended to the waiting state. Returns whether there were any.
     pub(super) fn promote_due(&mut self, now: Instant) -> bool {
         let mut any = false;
         while let Some(&(due, slot)) = self.due.first()
@@ -204,19 +207,20 @@ impl Index {
         any
     }
 
-    /// When the next delay is over.
+    /// Returns when the next delay ends.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.due.first().map(|(due, _)| *due)
     }
 
-    /// The jobs in that state whose numbers are larger, in the order of their pushing.
+    /// Iterates over the jobs in `status` whose sequence numbers are greater than `number`, in push
+    /// order.
     pub(super) fn after(&self, status: Status, number: Option<u64>) -> impl Iterator<Item = &Job> {
         let from = number.map_or(0, |number| number.saturating_add(1));
         let slots = self.by_status[status as usize].range(from..);
         slots.map(|(_, slot)| &self.slots[*slot as usize])
     }
 
-    /// The failed jobs. Those that failed last come first.
+    /// Iterates over the failed jobs, most recent failure first.
     pub(super) fn last_failed(&self) -> impl Iterator<Item = (&Job, &Details)> {
         self.failures
             .values()
@@ -224,7 +228,7 @@ impl Index {
             .filter_map(|slot| Some((&self.slots[*slot as usize], &**self.details.get(slot)?)))
     }
 
-    /// The jobs that were pushed at that time or later, in seconds since 1970, in the order of their pushing.
+    /// Returns the jobs that were pushed at or after `time` (seconds since 1970), in push order.
     pub(super) fn pushed_since(&self, time: u32) -> Vec<(u128, u32)> {
         let mut found = Vec::<&Job>::new();
         for slots in &self.by_status {
@@ -244,7 +248,7 @@ impl Index {
         self.by_status[status as usize].len()
     }
 
-    /// Notes that the jobs which are running do so in a process that has ended.
+    /// Marks all running jobs as interrupted by the end of the previous process.
     pub(super) fn interrupt_running(&mut self) {
         self.interrupted = self.by_status[Status::Running as usize].keys().copied().collect();
     }
@@ -261,7 +265,7 @@ impl Index {
         self.ids.find(self.hasher.hash(id), is_it).copied()
     }
 
-    /// Enters a job in the lists of its state.
+    /// Adds a job to the lists for its state.
     fn enter(&mut self, slot: u32) {
         let job = &self.slots[slot as usize];
         self.by_status[job.status as usize].insert(job.number, slot);
@@ -275,7 +279,7 @@ impl Index {
         }
     }
 
-    /// Removes a job from the lists of its state.
+    /// Removes a job from the lists for its state.
     fn leave(&mut self, slot: u32) {
         let job = &self.slots[slot as usize];
         self.by_status[job.status as usize].remove(&job.number);

@@ -1,6 +1,7 @@
-//! The log: it writes what happens to jobs, and keeps the index in memory beside it.
+//! The write-ahead log: appends a record for each change to a job, and updates the in-memory index.
 //!
-//! It knows no threads and no clock: its callers lock it, sync its files and tell it the time.
+//! The log has no threads and reads no clock. Its callers lock it, trigger its fsyncs and pass in
+//! the time.
 
 use std::{collections::VecDeque, io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -21,9 +22,9 @@ use super::{
     watermark::Synced,
 };
 
-/// The most files that are kept open for reading.
+/// The maximum number of segment files that are kept open for reading.
 const OPEN_FILES: usize = 8;
-/// The longest reason of a failure that is kept, in bytes.
+/// The maximum stored length of a failure reason, in bytes.
 pub(super) const LONGEST_REASON: usize = 4096;
 
 pub(super) struct Log {
@@ -35,17 +36,17 @@ pub(super) struct Log {
     pub(super) next_number: u64,
     /// The jobs that were pushed shortly before the store was opened. They may be done.
     pub(super) last_pushed: Vec<(u128, u32)>,
-    /// Why the log takes no more jobs.
+    /// The error that prevents the log from accepting more jobs.
     pub(super) failure: Option<StoreError>,
     /// The first damage that was found after the store was opened.
     pub(super) damage: Option<StoreError>,
     pub(super) sizes: Sizes,
     pub(super) cleaning: Cleaning,
-    /// The last files that were read.
+    /// The most recently opened segment files.
     pub(super) open_files: VecDeque<(u32, Arc<dyn DiskFile>)>,
 }
 
-/// An attempt that has begun, and where its job can be read.
+/// A started attempt, with a reader for its job.
 pub(super) struct Attempt {
     pub(super) id: u128,
     pub(super) number: u32,
@@ -53,7 +54,8 @@ pub(super) struct Attempt {
 }
 
 impl Log {
-    /// Begins the next attempt of the oldest job that waits, and writes that. `None` if no job waits.
+    /// Starts and records the next attempt of the oldest waiting job. Returns `None` if no job is
+    /// waiting.
     pub(super) fn begin_next(&mut self) -> Result<Option<Attempt>, StoreError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -63,7 +65,7 @@ impl Log {
         };
         let reader = self.reader(job.place).inspect_err(|error| {
             if matches!(error, StoreError::Damaged { .. }) {
-                // Otherwise it would hold up all jobs behind it.
+                // Otherwise this job would block all jobs behind it.
                 self.fail(job.id(), &error.to_string());
             }
         })?;
@@ -84,7 +86,8 @@ impl Log {
         self.append(&records);
     }
 
-    /// Lets a job wait for its next attempt. If `counts` is false, the last attempt is not counted.
+    /// Schedules the next attempt of a job after the delay `len`. If `counts` is false, the last
+    /// attempt is not counted.
     pub(super) fn retry_after(
         &mut self,
         id: u128,
@@ -108,7 +111,7 @@ impl Log {
         });
     }
 
-    /// Keeps a job without another attempt.
+    /// Marks a job as permanently failed.
     pub(super) fn fail(&mut self, id: u128, reason: &str) {
         let Some(job) = self.index.get(id).filter(|job| job.status != Status::Unsynced) else {
             return;
@@ -121,7 +124,7 @@ impl Log {
         });
     }
 
-    /// Flushes the last segment. After an error, the log takes no more jobs.
+    /// Fsyncs the last segment. After an error, the log accepts no more jobs.
     pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -131,14 +134,16 @@ impl Log {
         Ok(())
     }
 
-    /// Closes the log: after a failed sync, the operating system does not say which bytes are on the disk.
+    /// Puts the log into the failed state. After a failed fsync, it is unknown which bytes are on
+    /// disk.
     pub(super) fn fail_sync(&mut self, error: io::Error) -> StoreError {
         error!(%error, path = ?self.dir, "the disk failed to store jobs: the queue takes no more");
         let failure = StoreError::Failed { path: self.dir.clone(), cause: Arc::new(error) };
         self.failure.insert(failure).clone()
     }
 
-    /// Like [`fail_sync`](Self::fail_sync), for a sync that may have to open its file first: if that has failed, nothing is lost.
+    /// Like [`fail_sync`](Self::fail_sync), for an fsync that may have to open its file first. If
+    /// no file descriptor was available, no data is lost, and the log stays usable.
     pub(super) fn fail_open_or_sync(&mut self, error: io::Error) -> StoreError {
         if is_out_of_files(&error) {
             StoreError::io(&self.dir)(error)
@@ -147,21 +152,24 @@ impl Log {
         }
     }
 
-    /// Remembers an error if it is the first damage.
+    /// Stores the error if it is the first corruption that was found.
     pub(super) fn note_damage(&mut self, error: &StoreError) {
         if matches!(error, StoreError::Damaged { .. }) {
             self.damage.get_or_insert_with(|| error.clone());
         }
     }
 
-    /// What will be on the disk after a sync that begins now.
+    /// Returns the position up to which an fsync that starts now makes the log durable.
     pub(super) fn end(&self) -> Synced {
         let Tail { segment, salt, len, .. } = self.tail;
         Synced { segment, salt, len, jobs: self.index.len() }
     }
 
-    /// Closes the files of an idle log. The last segment stays open while a job runs, as its outcome must not depend on a free
-    /// descriptor, and while a reader has it, which may outlast the file.
+    /// Closes the files of an idle log.
+    ///
+    /// The last segment stays open while a job is running, so that writing the outcome needs no
+    /// free descriptor. It also stays open while a reader uses it, because the file may be removed
+    /// before the reader is done.
     pub(super) fn release_files(&mut self) {
         self.open_files.clear();
         if self.index.count(Status::Running) == 0 && Arc::strong_count(&self.tail.file) == 1 {
@@ -169,7 +177,7 @@ impl Log {
         }
     }
 
-    /// Writes the outcomes that the disk did not take earlier.
+    /// Writes the outcomes whose earlier write has failed.
     pub(super) fn write_owed(&mut self) -> Result<(), StoreError> {
         if self.tail.owes() {
             let written = self.tail.write_with_room(&[], self.sizes.room / 4);
@@ -179,10 +187,10 @@ impl Log {
         Ok(())
     }
 
-    /// Writes how much is on the disk, if that is news.
+    /// Appends a [`Record::Synced`] if more has been fsynced since the last one.
     pub(super) fn write_mark(&mut self) {
         let mut mark = Vec::new();
-        // A full disk need not take it: the next one says the same.
+        // A failure on a full disk is harmless, because the next such record supersedes this one.
         if self.tail.append_mark(&mut mark)
             && self.tail.write_with_room(&mark, self.sizes.room).is_ok()
         {
@@ -191,13 +199,13 @@ impl Log {
         }
     }
 
-    /// Writes nothing any more: the directory is unlocked next.
+    /// Stops all writes, before the directory is unlocked.
     pub(super) fn close(&mut self) {
         self.failure = Some(StoreError::Closed { path: self.dir.clone() });
         self.release_files();
     }
 
-    /// Where a job can be read.
+    /// Returns a reader for the job at this location.
     pub(super) fn reader(&mut self, place: Place) -> Result<Reader, StoreError> {
         let path = self.path(place.segment);
         let file = self.file(place.segment).map_err(|error| match error.kind() {
@@ -209,7 +217,7 @@ impl Log {
         Ok(Reader { path, file, schemas, place })
     }
 
-    /// The file of a segment.
+    /// Returns the file of a segment, and opens it if necessary.
     pub(super) fn file(&mut self, segment: u32) -> io::Result<Arc<dyn DiskFile>> {
         if segment == self.tail.segment {
             return Ok(self.tail.file.clone());
@@ -227,14 +235,15 @@ impl Log {
         segments::path(&self.dir, segment)
     }
 
-    /// Removes a job from the index, and from the segment that its record is in.
+    /// Removes a job from the index, and from the live data of its segment.
     pub(super) fn remove(&mut self, id: u128) -> Option<Job> {
         let job = self.index.remove(id)?;
         self.segments.leave(job.place);
         Some(job)
     }
 
-    /// The number of a schema in the last segment. Appends a record if it is new there.
+    /// Returns the number of a schema in the last segment. Appends a schema record if it is new
+    /// there.
     pub(super) fn schema(&mut self, schema: &Bytes, records: &mut Vec<u8>) -> u32 {
         if let Some(number) = self.tail.schemas.get(schema) {
             return *number;
@@ -245,13 +254,13 @@ impl Log {
         number
     }
 
-    /// Forgets the schemas of the last segment but the first ones, as they could not be written.
+    /// Forgets all but the first `kept` schemas of the last segment, after their write has failed.
     pub(super) fn forget_schemas(&mut self, kept: usize) {
         Arc::make_mut(&mut self.segments.entry(self.tail.segment).schemas).truncate(kept);
         self.tail.schemas.retain(|_, number| (*number as usize) < kept);
     }
 
-    /// Appends records now, or once the disk takes them.
+    /// Appends records. If the write fails, they are buffered and written later.
     pub(super) fn append(&mut self, records: &[Record<'_>]) {
         if matches!(self.failure, Some(StoreError::Closed { .. })) {
             return;
@@ -260,13 +269,14 @@ impl Log {
         for record in records {
             record::append(&mut bytes, record);
         }
-        // The rest is for the cleaning, which makes room.
+        // The last quarter of the preallocated space is left for compaction, which frees disk
+        // space.
         self.tail.write_or_owe(&bytes, self.sizes.room / 4);
         self.segments.entry(self.tail.segment).len = self.tail.len;
     }
 }
 
-/// The state of a job that does not run.
+/// Returns the state of a job that is not running and has this delay.
 pub(super) fn status_after(delay: Option<Delay>) -> Status {
     if delay.is_some() { Status::Delayed } else { Status::Waiting }
 }
@@ -278,7 +288,7 @@ pub(super) fn stored_delay(delay: Option<Delay>, wall: u64) -> StoredDelay {
     })
 }
 
-/// Whole seconds of a time in milliseconds.
+/// Converts milliseconds to whole seconds.
 pub(super) fn seconds(millis: u64) -> u32 {
     u32::try_from(millis / 1000).unwrap_or(u32::MAX)
 }
@@ -287,7 +297,7 @@ pub(super) fn some_reason(reason: &str) -> Option<Box<str>> {
     (!reason.is_empty()).then(|| reason.into())
 }
 
-/// The beginning of a reason, as long as it may be.
+/// Truncates a reason to the maximum length, at a character boundary.
 fn shorten(reason: &str) -> &str {
     let is_end = |at: &usize| reason.is_char_boundary(*at);
     &reason[..(0..=reason.len().min(LONGEST_REASON)).rev().find(is_end).unwrap_or_default()]

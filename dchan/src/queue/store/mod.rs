@@ -1,15 +1,17 @@
-//! The jobs of a queue, on disk.
+//! The storage engine of a queue: a segmented write-ahead log with group commit and compaction.
 //!
-//! All that happens to jobs is appended to a log of segments: files of some 16 MiB, see [`record`] and [`rotate`].
-//! Memory holds where each unfinished job is and what state it is in, see [`index`], but not its content. One thread
-//! writes jobs, see [`writer`]; begun attempts and outcomes are written by their callers, without a sync. Old segments
-//! are removed, see [`clean`]. A start reads all segments, see [`replay`], and compares them with the
-//! [`watermark`]. Pushes leave a [`reserve`] on the disk.
+//! Every change to a job is appended as a [`record`] to the log, which consists of segment files of
+//! about 16 MiB (see [`rotate`]). An in-memory [`index`] holds the location and state of each
+//! unfinished job, but not its content. One [`writer`] thread appends new jobs and fsyncs them in
+//! batches. The starts and outcomes of attempts are written by their callers, without an fsync.
+//! Compaction ([`clean`]) removes old segments. Opening a store [replays](replay) all segments, and
+//! checks them against the [`watermark`]. Pushes leave a [`reserve`] of disk space free.
 //!
-//! - A job is on the disk before a worker can get it.
-//! - An attempt is in the file before the worker gets the job, so that it is counted even if the job ends the process.
-//! - An outcome is in the file when its call returns, and on the disk a second later at most. After a loss of power in
-//!   that second, the job runs again.
+//! - A job is fsynced before a worker can get it.
+//! - An attempt is written before the worker gets the job, so it is counted even if the job crashes
+//!   the process.
+//! - An outcome is written before its call returns, and is fsynced within a second. After a power
+//!   failure in that second, the job runs again.
 
 mod changes;
 mod clean;
@@ -47,19 +49,20 @@ pub(crate) use self::{
     types::{Begun, Counts, JobInfo, NewJob, Preview, Pushed, State},
 };
 
-/// The largest job, in bytes: its body, schema and unique key.
+/// The maximum size of a job in bytes, including its schema and unique key.
 const LARGEST_JOB: usize = 1 << 30;
-/// How long a job waits that could not be read.
+/// How long a job is delayed after an I/O error while reading it.
 const UNREADABLE_FOR: Duration = Duration::from_secs(1);
 
-/// The jobs of a queue in a directory, which is locked until [`close`](Self::close) returns or the store is dropped.
+/// The write-ahead log of one queue. Its directory is locked until [`close`](Self::close) returns
+/// or the store is dropped.
 pub(crate) struct Store {
     shared: Arc<Shared>,
 }
 
 impl Store {
-    /// Opens the queue in a directory, or makes it if there is none. Blocks: it reads all files of the queue, some
-    /// 100 MB for a million small jobs.
+    /// Opens or creates the store in a directory. Blocks while it reads all segments, which take
+    /// about 100 MB for a million small jobs.
     pub(crate) fn open(dir: &Path) -> Result<Self, StoreError> {
         let lock = dir::create_and_lock(dir)?;
         let (log, watermark) = dir::load(dir, &lock)?;
@@ -68,26 +71,28 @@ impl Store {
         Ok(Self { shared })
     }
 
-    /// Deletes the directory of a closed queue with all its jobs. A crash leaves the whole queue or none. Blocks. A directory
-    /// that does not exist is no error, and one that is damaged is deleted like any other.
+    /// Atomically deletes the directory of a closed store with all its jobs, even if it is damaged.
+    /// A missing directory is not an error. Blocks.
     pub(crate) fn delete(dir: &Path) -> Result<(), StoreError> {
         dir::delete(dir)
     }
 
-    /// Removes the files that a crash during a [`delete`](Self::delete) has left in `parent`, the directory of all queues. Blocks.
+    /// Removes the files that a crash during [`delete`](Self::delete) has left in `parent`, the
+    /// directory of all queues. Blocks.
     pub(crate) fn finish_deletions(parent: &Path) -> Result<(), StoreError> {
         dir::empty_trash(parent).map_err(StoreError::io(parent))
     }
 
-    /// Stores a job. It is on the disk when this returns, and workers can have it.
+    /// Stores a job. When this returns, the job is fsynced and available to workers.
     ///
-    /// If this is cancelled, the job may be stored or not. To push it again with the same id is safe.
+    /// If the future is dropped, the job may or may not be stored. It is safe to push it again with
+    /// the same id.
     pub(crate) async fn push(&self, job: NewJob) -> Result<Pushed, StoreError> {
         self.submit(job).await
     }
 
-    /// Like [`push`](Self::push), but the job takes its place in the order during this call. It is stored even if the future
-    /// is dropped.
+    /// Like [`push`](Self::push), but the job's position in the order is fixed during this call.
+    /// The job is stored even if the future is dropped.
     pub(crate) fn submit(
         &self,
         job: NewJob,
@@ -100,8 +105,8 @@ impl Store {
         async move { answer?.await.unwrap_or_else(|_| Err(shared.closed())) }
     }
 
-    /// Begins the next attempt of the oldest job that is ready. `None` if there is none. After an error, wait a moment
-    /// before the next call.
+    /// Starts the next attempt of the oldest ready job. Returns `None` if no job is ready. After an
+    /// error, wait briefly before the next call.
     pub(crate) fn begin_next(&self) -> Result<Option<Begun>, StoreError> {
         let attempt = {
             let mut log = self.shared.log.lock();
@@ -130,22 +135,23 @@ impl Store {
         self.shared.sync_soon();
     }
 
-    /// Makes a job ready again after a delay. `reason`: why the last attempt failed; its first 4 KiB are kept. If
-    /// `counts` is false, that attempt is not counted.
+    /// Makes a job ready again after a delay. `reason` is why the last attempt failed, and is
+    /// truncated to 4 KiB. If `counts` is false, that attempt is not counted.
     pub(crate) fn retry_after(&self, id: u128, delay: Duration, reason: &str, counts: bool) {
         self.shared.log.lock().retry_after(id, delay, reason, counts, Now::read());
         self.shared.sync_soon();
-        // The waiting task must learn of the new delay too.
+        // The task in `changed` must wake up to see the new delay.
         self.shared.ready.notify_one();
     }
 
-    /// Keeps a job that failed, without another attempt until [`retry_after`](Self::retry_after).
+    /// Marks a job as failed. It gets no further attempt until [`retry_after`](Self::retry_after)
+    /// is called.
     pub(crate) fn fail(&self, id: u128, reason: &str) {
         self.shared.log.lock().fail(id, reason);
         self.shared.sync_soon();
     }
 
-    /// Reads an unfinished job. `None` if there is none with this id.
+    /// Reads an unfinished job. Returns `None` if there is no job with this id.
     pub(crate) fn read(&self, id: u128) -> Result<Option<Begun>, StoreError> {
         let (attempts, reader) = {
             let mut log = self.shared.log.lock();
@@ -155,8 +161,9 @@ impl Store {
         Ok(Some(Begun::new(id, attempts, self.after_reading(reader.read())?)))
     }
 
-    /// Reads the first `most` bytes of the body of an unfinished job, and at most a few KiB more. The checksum of a job that is
-    /// not read in full is not verified. `None` if there is no job with this id.
+    /// Reads the first `most` bytes of an unfinished job's body, with at most a few KiB of extra
+    /// I/O. The checksum is only verified if the whole record is read. Returns `None` if there is
+    /// no job with this id.
     pub(crate) fn preview(&self, id: u128, most: usize) -> Result<Option<Preview>, StoreError> {
         let (key_len, reader) = {
             let mut log = self.shared.log.lock();
@@ -167,15 +174,16 @@ impl Store {
         self.after_reading(reader.preview(key_len, most)).map(Some)
     }
 
-    /// The state of an unfinished job. `None` if there is none with this id, or if its push has not been answered yet.
+    /// Returns the state of an unfinished job, or `None` if there is no such job or it is not
+    /// fsynced yet.
     pub(crate) fn state(&self, id: u128) -> Option<State> {
         let mut log = self.shared.log.lock();
         self.promote_due(&mut log, Instant::now());
         log.index.get(id)?.status.state()
     }
 
-    /// Up to `most` jobs in a state, in the order of their pushing. `after`: the [`JobInfo::number`] of the last one on
-    /// the page before, which may be finished by now.
+    /// Lists up to `most` jobs in a state, in push order. `after` is the [`JobInfo::number`] of the
+    /// last job on the previous page, which may have finished since.
     pub(crate) fn list(&self, state: State, after: Option<u64>, most: usize) -> Vec<JobInfo> {
         let now = Instant::now();
         let mut log = self.shared.log.lock();
@@ -184,7 +192,7 @@ impl Store {
         jobs.map(|job| JobInfo::new(state, job, log.index.details(job.id()), now)).collect()
     }
 
-    /// Up to `most` failed jobs. Those that failed last come first.
+    /// Lists up to `most` failed jobs, most recent failure first.
     pub(crate) fn last_failed(&self, most: usize) -> Vec<JobInfo> {
         let (now, log) = (Instant::now(), self.shared.log.lock());
         let jobs = log.index.last_failed().take(most);
@@ -203,8 +211,8 @@ impl Store {
         }
     }
 
-    /// What is wrong with the files of this open store: a failed sync, or the first damage that was found. Both last until it
-    /// is closed.
+    /// Returns the fault of this open store: a failed fsync, or the first corruption that was
+    /// found. A fault lasts until the store is closed.
     pub(crate) fn fault(&self) -> Option<StoreError> {
         let log = self.shared.log.lock();
         let failure =
@@ -212,14 +220,15 @@ impl Store {
         failure.or(log.damage.as_ref()).cloned()
     }
 
-    /// When the next delay is over. [`changed`](Self::changed) resolves then.
+    /// Returns when the next delay ends. [`changed`](Self::changed) resolves at that time.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         let mut log = self.shared.log.lock();
         self.promote_due(&mut log, Instant::now());
         log.index.next_due()
     }
 
-    /// Waits until a job has become ready since the last call, or may have. Cancel-safe. For one task at a time.
+    /// Waits until a job may have become ready since the last call. Only one task may wait at a
+    /// time. Cancel-safe.
     pub(crate) async fn changed(&self) {
         loop {
             let ready = self.shared.ready.notified();
@@ -234,14 +243,16 @@ impl Store {
         }
     }
 
-    /// The jobs that ran when the last process ended, and had no outcome since. [`begin_next`](Self::begin_next) does
-    /// not give them out before [`retry_after`](Self::retry_after).
+    /// Returns the jobs that were running when the previous process ended, and have had no outcome
+    /// since. [`begin_next`](Self::begin_next) skips them until [`retry_after`](Self::retry_after)
+    /// is called.
     pub(crate) fn interrupted(&self) -> Vec<u128> {
         self.shared.log.lock().index.interrupted()
     }
 
-    /// Writes and syncs all that it was given, then unlocks the directory. Later pushes fail, and later outcomes are
-    /// lost: such jobs are [`interrupted`](Self::interrupted) at the next start.
+    /// Writes and fsyncs all pending records, and then unlocks the directory. Later pushes fail.
+    /// Later outcomes are lost, so their jobs are [`interrupted`](Self::interrupted) at the next
+    /// start.
     pub(crate) async fn close(&self) {
         self.shared.close();
         let mut has_ended = self.shared.has_ended.subscribe();
@@ -249,13 +260,13 @@ impl Store {
         let _ = has_ended.wait_for(|ended| *ended).await;
     }
 
-    /// Notes damage, and sees to it that the file which was read is closed again.
+    /// Records any corruption that a read has found, and schedules the file to be closed again.
     fn after_reading<T>(&self, read: Result<T, StoreError>) -> Result<T, StoreError> {
         self.shared.release_files_soon();
         read.inspect_err(|error| self.shared.log.lock().note_damage(error))
     }
 
-    /// Lets jobs wait whose delay is over.
+    /// Moves jobs whose delay has ended to the waiting state.
     fn promote_due(&self, log: &mut log::Log, now: Instant) {
         if log.index.promote_due(now) {
             self.shared.ready.notify_one();
@@ -264,7 +275,7 @@ impl Store {
 }
 
 impl Drop for Store {
-    /// Waits until the thread has synced, so that the directory can be opened again.
+    /// Blocks until the writer thread has fsynced, so that the directory can be opened again.
     fn drop(&mut self) {
         self.shared.close();
         self.shared.wait_until_closed();

@@ -1,4 +1,4 @@
-//! How jobs are added to the log.
+//! Appending new jobs to the log.
 
 use std::{io, sync::Arc};
 
@@ -12,7 +12,8 @@ use super::{
 };
 
 impl Log {
-    /// Writes jobs. No worker gets them before [`confirm`](Self::confirm). After an error none of them are there.
+    /// Writes a batch of jobs. No worker gets them before [`confirm`](Self::confirm) is called.
+    /// After an error, none of them are stored.
     pub(super) fn write_jobs(&mut self, jobs: &[(NewJob, Now)]) -> Result<Vec<Pushed>, StoreError> {
         let (mut records, mut new, mut answers) = (Vec::new(), Vec::new(), Vec::new());
         let is_marked = self.tail.append_mark(&mut records);
@@ -52,7 +53,8 @@ impl Log {
         }
     }
 
-    /// The unfinished job that has the id or the unique key of this one. An error if the log takes no jobs.
+    /// Returns the id of an unfinished job that has the same id or unique key as `job`. Fails if
+    /// the log accepts no more jobs.
     pub(super) fn known(&self, job: &NewJob) -> Result<Option<u128>, StoreError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -61,7 +63,7 @@ impl Log {
         Ok(self.index.get(job.id).map(|_| job.id).or_else(holder))
     }
 
-    /// The number of the next job.
+    /// Allocates the next sequence number.
     pub(super) fn take_number(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number - 1
@@ -75,7 +77,7 @@ impl Log {
         self.segments.enter(place);
     }
 
-    /// Lets workers have jobs that are on the disk now.
+    /// Makes jobs available to workers after they have been fsynced.
     pub(super) fn confirm(&mut self, ids: impl IntoIterator<Item = u128>) {
         for id in ids {
             if self.index.get(id).is_some_and(|job| job.status == Status::Unsynced) {
@@ -100,7 +102,7 @@ impl Log {
         );
     }
 
-    /// Notes where the record of a job is, now that its batch has begun at `start`.
+    /// Records the final location of a job, whose batch was written at the offset `start`.
     fn place(&mut self, id: u128, start: u64) {
         let job = self.index.get(id).expect("it was added above");
         let start = u32::try_from(start).expect("the size of segments is limited");
@@ -110,8 +112,9 @@ impl Log {
     }
 }
 
-/// Writes a job to a segment that has just begun, and is not used yet: so no other task has to wait for that. `record`
-/// is the only one there, so its schema has the number 0. Leaves so much room for others.
+/// Writes a job to a new segment that is not in use yet, so that no other task waits for the write.
+/// The job is the first in the segment, so its schema has the number 0. Preallocates `room` bytes
+/// after it.
 pub(super) fn write_large(
     next: &mut Tail,
     schema: &[u8],
@@ -126,7 +129,7 @@ pub(super) fn write_large(
     Ok(Place { offset: start + place.offset, ..place })
 }
 
-/// The record of a new job.
+/// Builds the record of a new job.
 pub(super) fn new_record(job: &NewJob, now: Now, number: u64, schema: u32) -> JobRecord<'_> {
     JobRecord {
         id: job.id.to_le_bytes(),
@@ -141,7 +144,7 @@ pub(super) fn new_record(job: &NewJob, now: Now, number: u64, schema: u32) -> Jo
     }
 }
 
-/// Appends the record of a job. Returns its place, with the offset in `records`.
+/// Appends the record of a job. Returns its location, with an offset relative to `records`.
 pub(super) fn append(records: &mut Vec<u8>, segment: u32, record: JobRecord<'_>) -> Place {
     let start = records.len();
     record::append(records, &Record::Job(record));

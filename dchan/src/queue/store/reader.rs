@@ -10,10 +10,11 @@ use super::{
     record::{self, JobRecord, Record},
 };
 
-/// The most bytes of a job's record before its body, without its unique key.
+/// The maximum size of a job's record before its body, excluding the unique key.
 const LONGEST_HEADER: usize = 128 + LONGEST_REASON;
 
-/// Reads the content of one job. It stays readable when the segment is removed in the meantime.
+/// Reads the content of one job. The job stays readable even if its segment is removed in the
+/// meantime.
 pub(super) struct Reader {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
@@ -22,7 +23,7 @@ pub(super) struct Reader {
     pub(super) place: Place,
 }
 
-/// What a job is about.
+/// The schema and the body of a job.
 pub(super) struct Content {
     pub(super) schema: Bytes,
     pub(super) body: Bytes,
@@ -47,7 +48,7 @@ impl Reader {
         Ok(Preview { schema, len, start: Bytes::copy_from_slice(&body[..most.min(body.len())]) })
     }
 
-    /// The bytes of the record.
+    /// Reads the raw bytes of the record.
     pub(super) fn read_record(&self) -> Result<Vec<u8>, StoreError> {
         self.read_start(self.place.len as usize)
     }
@@ -61,7 +62,7 @@ impl Reader {
         }
     }
 
-    /// The schema of the job, and its record, from the bytes of that.
+    /// Verifies and parses the bytes of the record. Returns the job's schema and its record.
     pub(super) fn parse<'a>(&self, bytes: &'a [u8]) -> Result<(Bytes, JobRecord<'a>), StoreError> {
         let Some(Record::Job(job)) = record::content(bytes).and_then(record::parse) else {
             return Err(self.damaged());

@@ -1,50 +1,54 @@
-//! The records of a segment.
+//! The record format of the write-ahead log.
 //!
-//! A record is its length (4 bytes, little endian), the CRC-32 of its content (the same), and the content: a [`Record`]
-//! as postcard encodes it, which begins with the kind. The length is never 0: the last segment may end with zeros.
+//! A record consists of the length of its content, the CRC-32 of its content (4 bytes each, little
+//! endian), and the content. The content is a [`Record`] encoded with postcard, which begins with
+//! the variant's index. The length is never 0, because the last segment may end with zeros.
 //!
-//! Each record tells all that it changes, not the difference. After a loss of power some of the latest may be missing:
-//! those that are left still give a state that each job was in.
+//! Each record holds absolute values, not differences. If a power failure loses some of the latest
+//! records, the remaining records therefore still give a state that each job has been in.
 
 use serde::{Deserialize, Serialize};
 
-/// The bytes of a record before its content.
+/// The length of a record's header, in bytes.
 pub(super) const HEAD: usize = 8;
 
-/// New kinds are added at the end, and the old ones never change: directories outlive the program that wrote them.
+/// One entry of the log. New variants are added at the end, and existing variants never change,
+/// because a directory outlives the program that wrote it.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Record<'a> {
     /// The first record of each segment. The salt is random.
     Segment { salt: [u8; 8] },
-    /// The length and the CRC-32 of the whole segment before; 0 and 0 if there was none. A segment without it is not in
-    /// use yet. The second record, or the one after a large job.
+    /// The length and CRC-32 of the whole previous segment, or 0 and 0 if there is none. This is
+    /// the second record, or follows a large job. A segment without it is not in use yet.
     Previous { len: u64, checksum: u32 },
-    /// The first `len` bytes of this segment are on the disk. So if they do not hold what they should, that is damage,
-    /// and not the end of a write that a crash has cut off. With the salt of the segment, or a job that holds such a
-    /// record could pretend damage.
+    /// The first `len` bytes of this segment are fsynced. An invalid record within them is
+    /// therefore corruption, and not a torn write. The segment's salt prevents a job whose body
+    /// contains such a record from faking corruption.
     Synced { salt: [u8; 8], len: u64 },
-    /// Describes the bodies of jobs. The jobs of this segment refer to it by its number among its schemas, from 0.
+    /// The schema of job bodies. Jobs refer to it by its index among the schemas of this segment,
+    /// starting at 0.
     Schema(#[serde(with = "serde_bytes")] &'a [u8]),
-    /// A job was pushed, or was moved here from an older segment.
+    /// A job was pushed, or was copied here by compaction.
     #[serde(borrow)]
     Job(JobRecord<'a>),
     /// An attempt began. `attempts` includes it.
     Begun { id: [u8; 16], attempts: u32 },
-    /// Done or discarded.
+    /// A job is done or was discarded.
     Finished { id: [u8; 16] },
     /// An attempt ended, and the next one may begin after the delay.
     Retry { id: [u8; 16], attempts: u32, delay: StoredDelay, reason: &'a str },
-    /// An attempt ended, and there is no next one before a user asks for it.
+    /// An attempt ended, and the job is not retried until a user requests it.
     Failed { id: [u8; 16], attempts: u32, reason: &'a str },
-    /// The CRC-32 of the segment up to here. Written after a failed write, until the next sync: a loss of power may
-    /// leave some of the failed write where others were written in its place, and keep what follows these.
+    /// The CRC-32 of the segment up to this record. It precedes each write between a failed write
+    /// and the next fsync. A power failure could otherwise leave part of the failed write in place
+    /// of the records that overwrote it, and still keep later records.
     Follows { checksum: u32 },
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct JobRecord<'a> {
     pub(super) id: [u8; 16],
-    /// Jobs are in the order of these numbers.
+    /// The sequence number, which defines the order of the jobs.
     pub(super) number: u64,
     /// In milliseconds since 1970.
     pub(super) pushed_at: u64,
@@ -52,7 +56,7 @@ pub(super) struct JobRecord<'a> {
     pub(super) attempts: u32,
     pub(super) unique: Option<&'a str>,
     pub(super) reason: Option<&'a str>,
-    /// The number of its schema in this segment.
+    /// The index of the job's schema in this segment.
     pub(super) schema: u32,
     #[serde(with = "serde_bytes")]
     pub(super) body: &'a [u8],
@@ -60,17 +64,17 @@ pub(super) struct JobRecord<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum StoredState {
-    /// With a delay of 0 if the job was ready at once.
+    /// The delay is 0 if the job was ready immediately.
     Waiting(StoredDelay),
     Running,
     Failed,
 }
 
-/// A delay and when it began, in milliseconds since 1970.
+/// A delay. `since` is its start, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct StoredDelay {
     pub(super) since: u64,
-    /// In milliseconds.
+    /// The length of the delay, in milliseconds.
     pub(super) len: u64,
 }
 
@@ -88,12 +92,12 @@ pub(super) fn append(out: &mut Vec<u8>, record: &Record<'_>) {
     *out = bytes;
 }
 
-/// The length of the content of a record, which begins with these bytes: at least [`HEAD`].
+/// Returns the content length from a record's header. `head` must have at least [`HEAD`] bytes.
 pub(super) fn content_len(head: &[u8]) -> usize {
     head.first_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize)
 }
 
-/// The content of a record. `None` if it is cut off or damaged.
+/// Returns the content of a record, or `None` if the record is truncated or corrupted.
 pub(super) fn content(record: &[u8]) -> Option<&[u8]> {
     let (len, rest) = record.split_first_chunk::<4>()?;
     let (checksum, content) = rest.split_first_chunk::<4>()?;
@@ -101,17 +105,17 @@ pub(super) fn content(record: &[u8]) -> Option<&[u8]> {
     (is_whole && crc32fast::hash(content) == u32::from_le_bytes(*checksum)).then_some(content)
 }
 
-/// The id of the job whose record begins with these bytes. `None` if it is another record.
+/// Returns the job id from the first bytes of a record, or `None` if it is not a job record.
 pub(super) fn job_id(start: &[u8]) -> Option<u128> {
     let (kind, rest) = start.get(HEAD..)?.split_first()?;
-    // A job has its id first, and this kind.
+    // `Record::Job` has the index 4, and its first field is the id.
     (*kind == 4).then(|| rest.first_chunk().map(|id| u128::from_le_bytes(*id)))?
 }
 
-/// The number of the schema, the length of the body and the first bytes of the body of the job whose record begins with these
-/// bytes. `None` if they end before the body begins.
+/// Parses the first bytes of a job record. Returns the schema index, the length of the body and the
+/// start of the body, or `None` if the bytes end before the body begins.
 pub(super) fn job_start(start: &[u8]) -> Option<(u32, usize, &[u8])> {
-    // The kind, and the fields of a `JobRecord` before its schema.
+    // The variant index, and the fields of a `JobRecord` before its schema.
     type Skipped<'a> =
         (u32, [u8; 16], u64, u64, StoredState, u32, Option<&'a str>, Option<&'a str>);
     let (_, rest) = postcard::take_from_bytes::<Skipped<'_>>(start.get(HEAD..)?).ok()?;
@@ -119,7 +123,7 @@ pub(super) fn job_start(start: &[u8]) -> Option<(u32, usize, &[u8])> {
     Some((schema, len, body))
 }
 
-/// Parses the content of a record. `None` if it has a kind that this version does not know.
+/// Parses the content of a record. Returns `None` for a variant that this version does not know.
 pub(super) fn parse(content: &[u8]) -> Option<Record<'_>> {
     postcard::from_bytes(content).ok()
 }

@@ -1,4 +1,5 @@
-//! Reads the segments when a store is opened, and refuses them if anything is missing that was on the disk.
+//! Crash recovery: replays the write-ahead log when a store is opened, and refuses to open it if
+//! fsynced data is missing.
 
 use std::{collections::VecDeque, io, path::Path, sync::Arc};
 
@@ -20,22 +21,22 @@ use super::{
 
 type Result<T> = std::result::Result<T, StoreError>;
 
-/// How long a push may be repeated whose answer was lost, in milliseconds. [`Push`](crate::Push) does so for 10 s, and then
-/// its caller.
+/// How long a push whose answer was lost may be retried, in milliseconds. [`Push`](crate::Push)
+/// retries for 10 s, and its caller may retry after that.
 const REPEATED_FOR: u64 = 600_000;
 /// The length of the first record of a segment, in bytes.
 const LEN_OF_FIRST: u64 = 17;
 
-/// What the segments say, as far as they are read.
+/// The state that has been rebuilt from the segments so far.
 struct Replay<'a> {
     dir: &'a Path,
     index: Index,
     segments: Segments,
     next_number: u64,
     now: Now,
-    /// The jobs that were pushed lately, and are done.
+    /// The recently pushed jobs that are done.
     last_done: Vec<(u128, u32)>,
-    /// What the watermark says is on the disk.
+    /// The fsynced position according to the watermark.
     synced: Option<Synced>,
 }
 
@@ -46,21 +47,24 @@ struct End {
     checksum: u32,
 }
 
-/// What was read of a segment.
+/// The result of reading one segment.
 struct Read {
     end: End,
     checksum: crc32fast::Hasher,
-    /// Whether that is the whole file.
+    /// Whether the whole file was valid.
     is_whole: bool,
     salt: Option<[u8; 8]>,
-    /// Whether it says how the segment before ends.
+    /// Whether the segment has a [`Record::Previous`].
     has_previous: bool,
-    /// Where the last record ends that says how much is on the disk.
+    /// The offset at which the last [`Record::Synced`] ends.
     marked: u64,
 }
 
-/// Reads the log in a directory, or begins one. `dir` is for the text of errors. `is_kept`: no process has used the directory
-/// without keeping its watermark. The caller flushes the new watermark.
+/// Replays the log in a directory, or creates a new log. The caller must fsync the returned
+/// watermark.
+///
+/// `dir` is only used in error messages. `is_kept` means that every process that used the directory
+/// has kept the watermark up to date.
 pub(super) fn open(
     dir: &Path,
     disk: Arc<dyn Disk>,
@@ -107,9 +111,11 @@ pub(super) fn open(
     Ok((log, Watermark::new(disk, mark)))
 }
 
-/// The numbers of the segments, of which none may be missing, and how much of them must be readable.
+/// Returns the segment numbers and the position up to which the log must be readable. Fails if a
+/// segment is missing.
 fn find_segments(dir: &Path, disk: &dyn Disk, is_kept: bool) -> Result<(Vec<u32>, Option<Synced>)> {
-    // First, as the last process may have removed files without that: a loss of power could bring back any of them.
+    // The previous process may have removed files without an fsync of the directory. A power
+    // failure could bring any of them back, so the directory is fsynced first.
     let names = disk.sync_names().and_then(|()| disk.names()).map_err(StoreError::io(dir))?;
     let mut numbers = segments::numbers(&names);
     let missing = |number| Err(StoreError::damaged(&segments::path(dir, number), "it is missing"));
@@ -132,8 +138,8 @@ fn find_segments(dir: &Path, disk: &dyn Disk, is_kept: bool) -> Result<(Vec<u32>
     Ok((numbers, synced))
 }
 
-/// Removes the last segments if they do not follow the ones before yet: these may have been written to since they
-/// began.
+/// Removes trailing segments whose rotation did not complete. The segment before them may have been
+/// written to since they were created.
 fn remove_unbegun(
     dir: &Path,
     disk: &dyn Disk,
@@ -155,7 +161,7 @@ fn remove_unbegun(
     Ok(())
 }
 
-/// Whether a segment follows the one before, or would if it were not damaged.
+/// Returns whether a segment is linked to the previous one, or would be if it were not damaged.
 fn has_begun(file: &dyn DiskFile) -> io::Result<bool> {
     let mut scan = Scan::new(file, 0, CHUNK)?;
     let mut salt = None;
@@ -168,12 +174,13 @@ fn has_begun(file: &dyn DiskFile) -> io::Result<bool> {
     }
     match salt {
         Some(salt) => Ok(scan::last_mark(file, scan.at(), salt)? > 0),
-        // It is on the disk before anything follows.
+        // The first record is fsynced before anything else is written.
         None => Ok(file.len()? > LEN_OF_FIRST),
     }
 }
 
-/// Makes sure that the segment which the watermark names has all that was on the disk. `len` bytes of it can be read.
+/// Checks that the segment named by the watermark still has all fsynced data. `len` bytes of it are
+/// readable.
 fn check_synced(path: &Path, synced: Synced, salt: Option<[u8; 8]>, len: u64) -> Result<()> {
     if len < synced.len {
         let reason = format!("{} bytes were on the disk, and only {len} can be read", synced.len);
@@ -186,7 +193,7 @@ fn check_synced(path: &Path, synced: Synced, salt: Option<[u8; 8]>, len: u64) ->
 }
 
 impl Replay<'_> {
-    /// Reads the last segment, cuts off what a crash has left at its end, and makes sure that the rest is on the disk.
+    /// Replays the last segment, truncates a torn write at its end, and fsyncs the rest.
     fn tail(&mut self, number: u32, previous: Option<End>, disk: &dyn Disk) -> Result<Tail> {
         let path = segments::path(self.dir, number);
         let file = disk.create(&file_name(number)).map_err(StoreError::io(&path))?;
@@ -203,7 +210,7 @@ impl Replay<'_> {
             let mut tail = Tail::new(number, file);
             (tail.len, tail.checksum, tail.salt, tail.marked) =
                 (end, read.checksum, salt, read.marked);
-            // The room for outcomes stays, as the disk may be full.
+            // The preallocated space for outcomes is kept, because the disk may be full.
             let trimmed = if is_zero { tail.keep_room(file_len) } else { tail.trim() };
             trimmed.and_then(|()| scan::rewrite(&*tail.file)).map(|()| tail)
         } else {
@@ -224,7 +231,8 @@ impl Replay<'_> {
         Ok(tail)
     }
 
-    /// Makes sure that the rest of the last segment was cut off by a crash: nothing in it was on the disk before.
+    /// Checks that the unreadable end of the last segment is a torn write: none of it had been
+    /// fsynced.
     fn check_torn(&self, path: &Path, file: &dyn DiskFile, read: &Read) -> Result<()> {
         let at = read.end.len;
         let synced = match read.salt {
@@ -238,7 +246,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Reads the records of a segment, up to the first one that is cut off or damaged.
+    /// Replays the records of a segment, up to the first truncated or corrupted record.
     fn segment(&mut self, number: u32, previous: Option<End>, file: &dyn DiskFile) -> Result<Read> {
         let path = segments::path(self.dir, number);
         let failed = || StoreError::io(&path);
@@ -271,7 +279,7 @@ impl Replay<'_> {
                     };
                     self.job(&job, Place { segment: number, offset, len });
                 }
-                // Another write was here before.
+                // The preceding bytes are left over from a failed write.
                 Record::Follows { checksum: found } if found != checksum.clone().finalize() => {
                     break;
                 }
@@ -288,7 +296,7 @@ impl Replay<'_> {
         Ok(Read { end, checksum, is_whole: len == file_len, salt, has_previous, marked })
     }
 
-    /// Adds a job, or moves one that is known: the cleaning has copied it.
+    /// Adds a job, or relocates a known job that compaction has copied.
     fn job(&mut self, record: &JobRecord<'_>, place: Place) {
         self.next_number = self.next_number.max(record.number + 1);
         if let Some(old) = self.index.remove(u128::from_le_bytes(record.id)) {
@@ -317,7 +325,8 @@ impl Replay<'_> {
         self.segments.enter(place);
     }
 
-    /// Repeats what happened to a job. It may be finished, and its record removed: then there is nothing to do.
+    /// Replays a change to a job. There is nothing to do if the job is finished and its record has
+    /// been removed.
     fn change(&mut self, record: &Record<'_>) {
         let (id, status, attempts, reason, delay) = match *record {
             Record::Begun { id, attempts } => (id, Status::Running, attempts, None, None),
@@ -331,7 +340,8 @@ impl Replay<'_> {
             Record::Finished { id } => {
                 if let Some(job) = self.index.remove(u128::from_le_bytes(id)) {
                     self.segments.leave(job.place);
-                    // Without an attempt, it was withdrawn: to push it again must add it.
+                    // A job without an attempt may have been withdrawn, so pushing it again must
+                    // add it.
                     if job.attempts > 0 && job.pushed_at >= self.repeated_since() {
                         self.last_done.push((job.id(), job.pushed_at));
                     }
@@ -348,7 +358,7 @@ impl Replay<'_> {
         });
     }
 
-    /// Pushes of jobs from that time on may still be repeated, in seconds since 1970.
+    /// Returns the time of the oldest push that may still be retried, in seconds since 1970.
     fn repeated_since(&self) -> u32 {
         seconds(self.now.wall.saturating_sub(REPEATED_FOR))
     }

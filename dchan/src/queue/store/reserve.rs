@@ -1,10 +1,11 @@
-//! The free space that a store leaves on its disk, which it shares with Raft and with other stores.
+//! The disk space that a store leaves free, because it shares the disk with Raft and with other
+//! stores.
 //!
-//! | free space | what happens |
+//! | free space | behaviour |
 //! |---|---|
 //! | less than the reserve | pushes are refused |
-//! | less than half of it | the cleaning reclaims all it can, whatever that costs |
-//! | less than an eighth | segments do not grow: outcomes wait in memory, and the rest is left to Raft |
+//! | less than half of it | compaction reclaims as much as possible, at any cost |
+//! | less than an eighth | segments do not grow: outcomes stay in memory, and Raft gets the rest |
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,8 +14,8 @@ use tokio::time::Instant;
 
 use super::disk::Disk;
 
-/// With so many bytes beyond the reserve, the file system is not asked again for [`PLENTY_LASTS`]: on a network file system
-/// each question is a round trip.
+/// With this many free bytes beyond the reserve, the result is cached for [`PLENTY_LASTS`]. On a
+/// network file system, each query costs a round trip.
 const PLENTY: u64 = 1 << 30;
 const PLENTY_LASTS: Duration = Duration::from_millis(100);
 
@@ -30,27 +31,27 @@ impl Reserve {
         Self { disk, bytes, plenty_until: Mutex::new(None) }
     }
 
-    /// The size of the reserve on a disk of `total` bytes.
+    /// Returns the size of the reserve on a disk of `total` bytes.
     pub(super) fn on_disk_of(total: u64) -> u64 {
         (total / 4).min(128 << 20)
     }
 
-    /// The part of a reserve that no segment may take.
+    /// Returns the part of a reserve that segments may never use.
     pub(super) fn floor(reserve: u64) -> u64 {
         reserve / 8
     }
 
-    /// Whether the reserve stays free if jobs of so many bytes are added.
+    /// Returns whether the reserve stays free after `bytes` of jobs are added.
     pub(super) fn admits(&self, bytes: usize) -> bool {
         self.has_free(self.bytes + bytes as u64)
     }
 
-    /// Whether half of the reserve is used up.
+    /// Returns whether half of the reserve is used up.
     pub(super) fn is_low(&self) -> bool {
         !self.has_free(self.bytes / 2)
     }
 
-    /// `true` if the free space is unknown.
+    /// Returns whether at least `bytes` are free. Returns `true` if the free space is unknown.
     fn has_free(&self, bytes: u64) -> bool {
         let (now, mut plenty_until) = (Instant::now(), self.plenty_until.lock());
         if self.bytes == 0 || plenty_until.is_some_and(|until| now < until) {

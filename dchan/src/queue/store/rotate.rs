@@ -1,5 +1,7 @@
-//! How the next segment begins. A large job is written there before others use it: they would have to wait for too
-//! long.
+//! Segment rotation.
+//!
+//! A large job is written to the new segment before that segment comes into use, so that the long
+//! write does not block other users of the log.
 
 use std::io;
 
@@ -18,7 +20,7 @@ use super::{
     writer::Shared,
 };
 
-/// What a new segment begins with.
+/// The initial content of a new segment.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum First {
     Nothing,
@@ -28,7 +30,7 @@ pub(super) enum First {
 }
 
 impl Shared {
-    /// Writes a job to a new segment before others use that: they would have to wait for too long.
+    /// Writes a large job to a new segment, without holding the log's lock during the write.
     pub(super) fn write_large(&self, job: &NewJob, now: Now) -> Result<Pushed, StoreError> {
         let number = {
             let mut log = self.log.lock();
@@ -47,7 +49,8 @@ impl Shared {
         Ok(Pushed::New)
     }
 
-    /// Copies a large job to a new segment before others use that.
+    /// Copies a large job to a new segment for compaction, without holding the log's lock during
+    /// the write.
     pub(super) fn move_large(&self, id: u128) -> Result<(), StoreError> {
         let reader = {
             let mut log = self.log.lock();
@@ -65,8 +68,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Begins the next segment, with what `write` adds: `first` says what that is. The log can be used meanwhile, but
-    /// for one short sync.
+    /// Starts the next segment. `write` adds its initial content, which `first` describes. The log
+    /// stays usable meanwhile, except during one short fsync.
     pub(super) fn rotate<T>(
         &self,
         first: First,
@@ -88,13 +91,13 @@ impl Shared {
         let written = write(&mut next).map_err(StoreError::io(&path)).and_then(|written| {
             let synced = next.file.sync();
             synced.map_err(|error| self.log.lock().fail_sync(error))?;
-            // So that little is left for the sync that others must wait for.
+            // This leaves little data for the fsync that runs under the lock.
             self.sync()?;
             self.log.lock().rotate(next, first)?;
             Ok(written)
         });
         if written.is_err() {
-            // It may be large. If this fails, the next start removes it.
+            // The file may be large. If the removal fails, the next start removes it.
             let _ = disk.remove(&file_name(number));
         }
         written
@@ -102,13 +105,16 @@ impl Shared {
 }
 
 impl Log {
-    /// Goes on with the next segment, which has begun with that, and whose first record is on the disk.
+    /// Switches to the segment `next`, whose first record is fsynced. `first` describes its initial
+    /// content.
     pub(super) fn rotate(&mut self, mut next: Tail, first: First) -> Result<(), StoreError> {
         if first == First::NewJob {
-            // What is owed may be the end of an earlier job with the same id, and would follow the new one.
+            // A buffered record may finish an earlier job with the same id, so it must not follow
+            // the new job.
             self.write_owed()?;
         }
-        // The new segment says how this one ends. After a loss of power, that must be true.
+        // The new segment records the length and checksum of this one, which must still hold after
+        // a power failure.
         self.tail.trim().map_err(StoreError::io(&self.path(self.tail.segment)))?;
         self.sync()?;
         let failed = StoreError::io(&self.path(next.segment));
@@ -116,7 +122,8 @@ impl Log {
             self.write_state(&mut next, id).map_err(StoreError::io(&self.path(next.segment)))?;
         }
         if let Err(error) = next.follow(&mut self.tail) {
-            // The disk may have taken it all the same, and this segment goes on: so the next one must not come back.
+            // The record may have reached the disk anyway. Writing continues in the current
+            // segment, so the next segment must not reappear after a crash.
             let removed = self.disk.remove(&file_name(next.segment));
             let removed = removed.and_then(|()| self.disk.sync_names());
             removed.map_err(|error| self.fail_sync(error))?;
@@ -127,7 +134,7 @@ impl Log {
         Ok(())
     }
 
-    /// Notes that a large job has a copy at this place, in what is now the last segment.
+    /// Records that a large job was copied to this location, in what is now the last segment.
     pub(super) fn has_moved(&mut self, id: u128, schema: &Bytes, place: Place) {
         let (number, shared) = self.segments.add_schema(place.segment, schema);
         self.tail.schemas.insert(shared, number);
@@ -135,7 +142,7 @@ impl Log {
         self.cleaning.is_unsynced = true;
     }
 
-    /// Writes the state of a job behind a copy of it.
+    /// Writes the current state of a job after its copy.
     fn write_state(&self, next: &mut Tail, id: u128) -> io::Result<()> {
         let id_bytes = id.to_le_bytes();
         let Some(job) = self.index.get(id) else {
@@ -155,7 +162,8 @@ impl Log {
         Ok(())
     }
 
-    /// Gives back the room for outcomes if the unfinished jobs would fit in there. Returns whether it did.
+    /// Frees the space that is preallocated for outcomes, if all unfinished jobs would fit into it.
+    /// Returns whether it did.
     pub(super) fn give_back_room(&mut self) -> bool {
         self.segments.live() < self.sizes.room && self.tail.trim().is_ok()
     }

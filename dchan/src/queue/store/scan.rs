@@ -5,27 +5,28 @@ use super::{
     record::{self, HEAD, Record},
 };
 
-/// How much is read at once, in bytes, by those who read a whole file.
+/// The size of each read when a whole file is scanned, in bytes.
 pub(super) const CHUNK: usize = 1 << 20;
 
-/// Reads the records of a segment, one after the other. Worst case memory: the largest record, and a chunk.
+/// Reads the records of a segment sequentially. Worst case memory: the largest record plus one
+/// chunk.
 pub(super) struct Scan<'a> {
     file: &'a dyn DiskFile,
     file_len: u64,
-    /// How much is read at once, in bytes.
+    /// The size of each read, in bytes.
     chunk: usize,
-    /// Where the next record begins in the file.
+    /// The file offset of the next record.
     at: u64,
     buffer: Vec<u8>,
-    /// What was read and not returned yet.
+    /// The part of the buffer that has not been returned yet.
     unread: Range<usize>,
 }
 
 /// A record that matches its checksum.
 pub(super) struct Found<'a> {
-    /// Where it begins in the file.
+    /// The file offset of the record.
     pub(super) at: u64,
-    /// With its head.
+    /// The whole record, including its header.
     pub(super) bytes: &'a [u8],
     pub(super) content: &'a [u8],
 }
@@ -36,12 +37,13 @@ impl<'a> Scan<'a> {
         Ok(Self { file, file_len, chunk, at, buffer: Vec::new(), unread: 0..0 })
     }
 
-    /// Where the next record begins in the file.
+    /// Returns the file offset of the next record.
     pub(super) fn at(&self) -> u64 {
         self.at
     }
 
-    /// The first bytes of the next record, if it has more than `most`, and its length. It need not match its checksum.
+    /// Returns the first bytes and the length of the next record, if it is longer than `most`. The
+    /// checksum is not verified.
     pub(super) fn peek_larger(&mut self, most: usize) -> io::Result<Option<(&[u8], u64)>> {
         const PEEKED: usize = 64;
         if !self.read(PEEKED)? {
@@ -52,14 +54,15 @@ impl<'a> Scan<'a> {
         Ok((len > most.max(PEEKED)).then_some((start, len as u64)))
     }
 
-    /// Goes on after so many bytes.
+    /// Skips `len` bytes.
     pub(super) fn skip(&mut self, len: u64) {
         self.at += len;
         let skipped = usize::try_from(len).unwrap_or(usize::MAX).min(self.unread.len());
         self.unread.start += skipped;
     }
 
-    /// The next record. `None` at the end of the file, and if the next record is cut off or damaged.
+    /// Returns the next record, or `None` at the end of the file or at a truncated or corrupted
+    /// record.
     pub(super) fn next(&mut self) -> io::Result<Option<Found<'_>>> {
         if !self.read(HEAD)? {
             return Ok(None);
@@ -77,7 +80,7 @@ impl<'a> Scan<'a> {
         Ok(Some(Found { at, bytes, content }))
     }
 
-    /// Makes sure that so many unread bytes are in the buffer. Returns whether the file has them.
+    /// Fills the buffer with at least `len` unread bytes. Returns `false` if the file is too short.
     fn read(&mut self, len: usize) -> io::Result<bool> {
         if self.unread.len() >= len {
             return Ok(true);
@@ -99,8 +102,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Searches damaged or cut off records for the last one that says how much of the segment was on the disk. Returns that
-/// length; 0 if there is none.
+/// Searches the unreadable end of a segment for the last [`Record::Synced`]. Returns its fsynced
+/// length, or 0 if there is none.
 pub(super) fn last_mark(file: &dyn DiskFile, from: u64, salt: [u8; 8]) -> io::Result<u64> {
     let mut example = Vec::new();
     record::append(&mut example, &Record::Synced { salt, len: u64::MAX });
@@ -126,7 +129,7 @@ pub(super) fn last_mark(file: &dyn DiskFile, from: u64, salt: [u8; 8]) -> io::Re
     Ok(last)
 }
 
-/// Whether a file has only zeros from there on.
+/// Returns whether a file contains only zeros from the offset `from` on.
 pub(super) fn is_zero(file: &dyn DiskFile, from: u64) -> io::Result<bool> {
     let (len, mut at) = (file.len()?, from);
     let mut buffer = vec![0; CHUNK];
@@ -141,8 +144,9 @@ pub(super) fn is_zero(file: &dyn DiskFile, from: u64) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Writes a file once more, with its zeros and its length. After a failed sync, the operating system may show what is
-/// not on the disk, and would not write it again.
+/// Rewrites a file in place, including its trailing zeros and its length. After a failed fsync, the
+/// page cache can hold data that is not on disk, and that the operating system would not write
+/// again.
 pub(super) fn rewrite(file: &dyn DiskFile) -> io::Result<()> {
     let (len, mut buffer, mut at) = (file.len()?, vec![0; CHUNK], 0);
     while at < len {
@@ -151,7 +155,7 @@ pub(super) fn rewrite(file: &dyn DiskFile) -> io::Result<()> {
         file.write_at(&buffer[..size], at)?;
         at += size as u64;
     }
-    // The length is only written if it changes.
+    // The file system only writes the length if it changes.
     file.set_len(len + 1)?;
     file.set_len(len)
 }

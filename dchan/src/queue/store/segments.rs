@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::index::Place;
 
-/// The files of the log, by their numbers. All that is written goes to the last one.
+/// The segments of the log, by number. All writes go to the last segment.
 #[derive(Default)]
 pub(super) struct Segments {
     by_number: BTreeMap<u32, Segment>,
@@ -17,15 +17,15 @@ pub(super) struct Segments {
 #[derive(Default)]
 pub(super) struct Segment {
     pub(super) len: u64,
-    /// The unfinished jobs whose records are here.
+    /// The number of unfinished jobs whose records are in this segment.
     pub(super) jobs: usize,
-    /// The bytes of these records.
+    /// The total size of these records, in bytes.
     pub(super) live: u64,
     pub(super) schemas: Arc<Vec<Bytes>>,
 }
 
 impl Segments {
-    /// Adds a segment if it is new.
+    /// Returns a segment, and adds it if it is new.
     pub(super) fn entry(&mut self, segment: u32) -> &mut Segment {
         self.by_number.entry(segment).or_default()
     }
@@ -38,36 +38,37 @@ impl Segments {
         self.by_number.first_key_value().map(|(number, segment)| (*number, segment))
     }
 
-    /// The size of all files.
+    /// Returns the total size of all segments.
     pub(super) fn len(&self) -> u64 {
         self.by_number.values().map(|segment| segment.len).sum()
     }
 
-    /// The size of the records of all unfinished jobs.
+    /// Returns the total size of the records of all unfinished jobs.
     pub(super) fn live(&self) -> u64 {
         self.by_number.values().map(|segment| segment.live).sum()
     }
 
-    /// Notes that the job whose record is at this place is unfinished.
+    /// Counts the record at this location as live data.
     pub(super) fn enter(&mut self, place: Place) {
         let segment = self.entry(place.segment);
         segment.jobs += 1;
         segment.live += u64::from(place.len);
     }
 
-    /// Notes that the record at this place is no longer needed.
+    /// Stops counting the record at this location as live data.
     pub(super) fn leave(&mut self, place: Place) {
         let segment = self.entry(place.segment);
         segment.jobs -= 1;
         segment.live -= u64::from(place.len);
     }
 
-    /// Adds a schema to a segment in memory. Returns its number there, and the bytes, which all segments share.
+    /// Adds a schema to a segment in memory. Returns its index there, and its bytes, which all
+    /// segments share.
     pub(super) fn add_schema(&mut self, segment: u32, schema: &[u8]) -> (u32, Bytes) {
         let known =
             |segment: &Segment| segment.schemas.iter().find(|known| *known == schema).cloned();
         let shared = self.by_number.values().rev().find_map(known);
-        // A copy, as the bytes may be a part of a large message.
+        // The bytes are copied, because they may be a slice of a large message.
         let shared = shared.unwrap_or_else(|| Bytes::copy_from_slice(schema));
         let schemas = Arc::make_mut(&mut self.entry(segment).schemas);
         schemas.push(shared.clone());
@@ -84,13 +85,13 @@ pub(super) fn file_name(segment: u32) -> String {
     format!("{segment:010}.log")
 }
 
-/// The number of the segment that has this file. `None` for other files.
+/// Parses the segment number from a file name. Returns `None` for other files.
 pub(super) fn number(file_name: &str) -> Option<u32> {
     let number = file_name.strip_suffix(".log")?.parse().ok()?;
     (self::file_name(number) == file_name).then_some(number)
 }
 
-/// The numbers of the segments among these files, in ascending order.
+/// Returns the numbers of the segments among these files, in ascending order.
 pub(super) fn numbers(file_names: &[String]) -> Vec<u32> {
     let mut numbers: Vec<u32> = file_names.iter().filter_map(|name| number(name)).collect();
     numbers.sort_unstable();

@@ -10,35 +10,35 @@ use super::{
 
 /// The last segment, to which all records are appended.
 ///
-/// The file goes on with zeros after the last record. Jobs leave room there, so that a full disk, which takes no more
-/// of them, still takes what happens to those that it has.
+/// Space after the last record is preallocated with zeros. A full disk that accepts no more jobs
+/// can therefore still record the attempts and outcomes of the existing jobs.
 pub(super) struct Tail {
     pub(super) segment: u32,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) len: u64,
-    /// Of the whole segment.
+    /// The running checksum of the whole segment.
     pub(super) checksum: crc32fast::Hasher,
-    /// Random, and in the first record.
+    /// The random salt from the segment's first record.
     pub(super) salt: [u8; 8],
-    /// How much is on the disk.
+    /// The fsynced length.
     synced: u64,
     /// The length when the last [`Record::Synced`] was written.
     pub(super) marked: u64,
-    /// The numbers of the schemas that this segment has.
+    /// The index of each schema in this segment.
     pub(super) schemas: HashMap<Bytes, u32>,
-    /// Records that the disk did not take. They are written before all others.
+    /// Buffered records whose write has failed. They are written before all other records.
     owed: Vec<u8>,
-    /// Up to where the file has zeros after the last record.
+    /// The end of the preallocated space.
     end: u64,
-    /// A write failed half-way: there may be something else than zeros.
+    /// A write has failed part-way, so the preallocated space may contain bytes other than zeros.
     is_torn: bool,
-    /// How many writes have failed, and how many of them before the last sync.
+    /// The number of failed writes. `synced_failures` is its value at the last fsync.
     pub(super) failed_writes: u64,
     synced_failures: u64,
 }
 
 impl Tail {
-    /// A segment of which nothing is known yet.
+    /// Wraps a segment file whose content has not been read yet.
     pub(super) fn new(segment: u32, file: Arc<dyn DiskFile>) -> Self {
         Self {
             segment,
@@ -57,9 +57,9 @@ impl Tail {
         }
     }
 
-    /// Begins a segment: writes its first record, and nothing of the one before.
+    /// Starts a segment by writing its first record. It is not linked to the previous segment yet.
     pub(super) fn begin(segment: u32, file: Arc<dyn DiskFile>) -> io::Result<Self> {
-        // What a failed attempt to begin it has left.
+        // This removes anything that an earlier failed attempt has left.
         file.set_len(0)?;
         let mut tail = Self::new(segment, file);
         tail.salt = fastrand::u64(..).to_le_bytes();
@@ -67,7 +67,8 @@ impl Tail {
         Ok(tail)
     }
 
-    /// Lets this segment follow another one, whose records are on the disk. Takes over what that one owes.
+    /// Links this segment to the previous one, which must be fsynced, and takes over its buffered
+    /// records.
     pub(super) fn follow(&mut self, previous: &mut Self) -> io::Result<()> {
         let checksum = previous.checksum.clone().finalize();
         self.append(&Record::Previous { len: previous.len, checksum })?;
@@ -75,7 +76,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Appends a record that says how much is on the disk, if that is news. Returns whether it is.
+    /// Appends a [`Record::Synced`] to `records` if more has been fsynced since the last one.
+    /// Returns whether it did.
     pub(super) fn append_mark(&self, records: &mut Vec<u8>) -> bool {
         let is_news = self.synced > self.marked;
         if is_news {
@@ -91,12 +93,14 @@ impl Tail {
         self.write(&bytes).map(drop)
     }
 
-    /// Appends records after all that are owed. Returns where they begin. After an error none of them are there.
+    /// Appends records after all buffered ones, and returns their offset. After an error, none of
+    /// them are stored.
     pub(super) fn write(&mut self, records: &[u8]) -> io::Result<u64> {
         self.write_with_room(records, 0)
     }
 
-    /// Does the same, and leaves so much room for other records. Without that room, it fails.
+    /// Like [`write`](Self::write), but keeps `room` bytes preallocated after the records, and
+    /// fails if it cannot.
     pub(super) fn write_with_room(&mut self, records: &[u8], room: u64) -> io::Result<u64> {
         if !self.owed.is_empty() {
             let owed = std::mem::take(&mut self.owed);
@@ -108,31 +112,33 @@ impl Tail {
         self.write_now(records, room)
     }
 
-    /// Notes that a sync has succeeded. `len` and `failed_writes` are from before it.
+    /// Records a successful fsync. `len` and `failed_writes` are the values from before the fsync.
     pub(super) fn note_synced(&mut self, len: u64, failed_writes: u64) {
         (self.synced, self.synced_failures) = (len, failed_writes);
     }
 
-    /// Notes that the file has zeros after the last record, up to this length.
+    /// Records that the file is preallocated with zeros up to `end`.
     pub(super) fn keep_room(&mut self, end: u64) -> io::Result<()> {
         self.end = end;
         Ok(())
     }
 
-    /// Appends copies of jobs before the records that are owed, into the room itself. What is owed may be about these
-    /// jobs: the copies have the state that it leads to, so that it changes nothing when it follows.
+    /// Appends compacted jobs into the preallocated space, ahead of the buffered records. Buffered
+    /// records may concern these jobs. The copies already have the resulting state, so these
+    /// records change nothing when they follow.
     pub(super) fn write_copies(&mut self, records: &[u8]) -> io::Result<u64> {
         self.write_now(records, 0)
     }
 
-    /// Removes the room after the last record.
+    /// Truncates the preallocated space after the last record.
     pub(super) fn trim(&mut self) -> io::Result<()> {
         self.file.set_len(self.len)?;
         (self.end, self.is_torn) = (self.len, false);
         Ok(())
     }
 
-    /// Appends records now or, if the disk does not take them, before the next ones. Leaves so much room for others.
+    /// Appends records, keeping `room` bytes preallocated. If the write fails, buffers them until
+    /// the next write.
     pub(super) fn write_or_owe(&mut self, records: &[u8], room: u64) {
         if let Err(error) = self.write_with_room(records, room) {
             if self.owed.is_empty() {
@@ -142,7 +148,7 @@ impl Tail {
         }
     }
 
-    /// Whether there are records that the disk did not take.
+    /// Returns whether there are buffered records.
     pub(super) fn owes(&self) -> bool {
         !self.owed.is_empty()
     }
@@ -166,7 +172,7 @@ impl Tail {
         let mut written = self.file.write_at(records, start);
         let mut end = self.end.max(len);
         if written.is_ok() && end < len + room {
-            // Twice as much, so that not every write needs this.
+            // Preallocating twice the minimum avoids doing this on every write.
             let zeros = vec![0; usize::try_from(len + 2 * room - end).unwrap_or_default()];
             written = self.file.write_at(&zeros, end);
             end = len + 2 * room;
@@ -174,7 +180,7 @@ impl Tail {
         if let Err(error) = written {
             self.is_torn = true;
             self.failed_writes += 1;
-            // If this fails, the next write tries it again.
+            // If this fails, the next write retries it.
             let _ = self.mend_torn();
             return Err(error);
         }
@@ -183,7 +189,8 @@ impl Tail {
         Ok(start)
     }
 
-    /// Replaces what a failed write has left by zeros: a later, shorter one would leave the end of it behind itself.
+    /// Overwrites the remains of a failed write with zeros. A later, shorter write would otherwise
+    /// be followed by them.
     fn mend_torn(&mut self) -> io::Result<()> {
         if self.is_torn {
             self.file.set_len(self.end)?;

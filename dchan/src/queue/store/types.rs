@@ -13,21 +13,22 @@ use super::{
 /// A job to store.
 #[derive(Clone, Debug)]
 pub(crate) struct NewJob {
-    /// Random. A push with the id of an unfinished job is a repeated one.
+    /// A push with the id of an unfinished job is deduplicated.
     pub(crate) id: u128,
-    /// Describes `body`. A queue has few different ones: each is stored once in a segment, and kept once in memory.
+    /// The schema of `body`. A queue has few distinct schemas. Each is stored once per segment, and
+    /// once in memory.
     pub(crate) schema: Bytes,
     pub(crate) body: Bytes,
-    /// Zero: it is ready at once.
+    /// Zero if the job is ready immediately.
     pub(crate) delay: Duration,
-    /// No other job with this key is stored before this one is done or discarded.
+    /// No other job with this key is stored until this job is done or discarded.
     pub(crate) unique: Option<Box<str>>,
-    /// The attempts that were made before it came here.
+    /// The number of attempts that the job had before it entered this store.
     pub(crate) attempts: u32,
 }
 
 impl NewJob {
-    /// The bytes of the body, the schema and the unique key.
+    /// Returns the total size of the body, the schema and the unique key.
     pub(super) fn len(&self) -> usize {
         self.body.len() + self.schema.len() + self.unique.as_ref().map_or(0, |key| key.len())
     }
@@ -36,15 +37,16 @@ impl NewJob {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pushed {
     New,
-    /// The id of the unfinished job that has the same id, or the same unique key.
+    /// The push was deduplicated against this unfinished job, which has the same id or unique key.
     Known(u128),
 }
 
-/// A job for a worker.
+/// A job with its content, as read for an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Begun {
     pub(crate) id: u128,
-    /// 1 for the first. 0 if a job is read before its first attempt.
+    /// The number of the attempt, starting at 1. It is 0 if the job is read before its first
+    /// attempt.
     pub(crate) attempt: u32,
     pub(crate) schema: Bytes,
     pub(crate) body: Bytes,
@@ -67,7 +69,7 @@ pub(crate) struct Preview {
 }
 
 impl Status {
-    /// `None` for a job that is not on the disk yet.
+    /// Returns the public state, or `None` for a job that is not fsynced yet.
     pub(super) fn state(self) -> Option<State> {
         match self {
             Self::Unsynced => None,
@@ -99,18 +101,18 @@ pub(crate) struct Counts {
     pub(crate) failed: usize,
 }
 
-/// What is known of a job without reading it.
+/// The metadata of a job, which is available without reading from disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JobInfo {
     pub(crate) id: u128,
-    /// Jobs are listed in the order of these numbers, which stay.
+    /// The sequence number, which never changes. Jobs are listed in this order.
     pub(crate) number: u64,
     pub(crate) state: State,
-    /// Includes the one that runs.
+    /// The number of started attempts, including a running one.
     pub(crate) attempts: u32,
-    /// In whole seconds.
+    /// The time of the push, in whole seconds.
     pub(crate) pushed_at: SystemTime,
-    /// Zero unless it is delayed.
+    /// The remaining delay. Zero unless the job is delayed.
     pub(crate) due_in: Duration,
     /// Why the last attempt failed.
     pub(crate) reason: Option<Box<str>>,

@@ -1,11 +1,13 @@
-//! Which segments must exist, and how much of the last one, in a small file beside them.
+//! The watermark: a small file that records which segments must exist, and the fsynced length of
+//! the last one.
 //!
-//! The segments vouch for each other, but nothing in them shows that the oldest or the last one is gone, or that the end is
-//! cut off. The watermark is written after each sync and before the pushes are answered, without a sync of its own: the file
-//! outlives the process, and after a power failure it has an older value, which detects less but is still true. Only a new
-//! oldest segment must be on the disk before the old one is removed.
+//! The segments are chained by checksums, but this cannot detect a missing first or last segment,
+//! or a truncated end. The watermark is written after each fsync and before the pushes are
+//! answered, without an fsync of its own. It survives a process crash. After a power failure it may
+//! have an older value, which detects less but is still correct. It is only required to be durable
+//! before the oldest segment is removed.
 //!
-//! The segments do not depend on the watermark, so one that is missing or damaged is written again.
+//! The segments do not depend on the watermark, so a missing or damaged watermark is recreated.
 
 use std::{io, sync::Arc};
 
@@ -19,29 +21,31 @@ use super::{
 
 /// The name of the file.
 pub(super) const FILE: &str = "watermark";
-/// The length of the file without its CRC-32, in bytes. It never changes, so that a full disk takes every write.
+/// The length of the file without its CRC-32, in bytes. It is fixed, so that writes succeed on a
+/// full disk.
 const LEN: usize = 60;
 
-/// What the file says.
+/// The content of the watermark file.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Mark {
-    /// No segment from this one on was removed. A release that knows no watermark does not keep this true.
+    /// The oldest segment that must exist. A release without watermarks does not update this.
     pub(super) oldest: u32,
     pub(super) synced: Synced,
 }
 
-/// How far the log is on the disk.
+/// The position up to which the log is fsynced.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Synced {
     pub(super) segment: u32,
     pub(super) salt: [u8; 8],
     pub(super) len: u64,
-    /// The number of unfinished jobs at that point, from which salvage tells how many are lost.
+    /// The number of unfinished jobs at that position. Salvage uses it to estimate how many jobs
+    /// are lost.
     pub(super) jobs: usize,
 }
 
 impl Mark {
-    /// Reads the file. `None` if it is missing or damaged.
+    /// Reads the file. Returns `None` if it is missing or damaged.
     pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<Self>> {
         let mut bytes = [0; LEN + 4];
         match disk.open(FILE).and_then(|file| file.read_at(&mut bytes, 0)) {
@@ -66,7 +70,7 @@ impl Mark {
     }
 }
 
-/// Writes the file.
+/// The writer of the watermark file.
 pub(super) struct Watermark {
     disk: Arc<dyn Disk>,
     /// `None` while the store is idle.
@@ -77,12 +81,13 @@ pub(super) struct Watermark {
 }
 
 impl Watermark {
-    /// Writes nothing yet.
+    /// Creates the writer, without writing the file yet.
     pub(super) fn new(disk: Arc<dyn Disk>, mark: Mark) -> Self {
         Self { disk, file: None, mark, is_behind: false }
     }
 
-    /// Notes how far the log is on the disk. A failure is only logged, as the jobs are stored all the same.
+    /// Writes the new fsynced position. A failure is only logged, because the jobs are stored
+    /// anyway.
     pub(super) fn advance(&mut self, synced: Synced) {
         self.mark.synced = synced;
         let written = self.write();
@@ -92,11 +97,12 @@ impl Watermark {
         self.is_behind = written.is_err();
     }
 
-    /// Allows the removal of the segments before this one.
+    /// Durably records the oldest required segment, so that earlier segments can be removed.
     pub(super) fn set_oldest(&mut self, oldest: u32) -> io::Result<()> {
         self.mark.oldest = oldest;
         match self.flush() {
-            // A full copy-on-write file system overwrites nothing, and only the removal makes room there.
+            // A full copy-on-write file system cannot overwrite data. Only removing the segment
+            // frees space there, so the watermark is deleted instead.
             Err(error) if is_full(&error) => {
                 self.release_file();
                 match self.disk.remove(FILE) {
@@ -108,7 +114,7 @@ impl Watermark {
         }
     }
 
-    /// Writes the file and syncs it.
+    /// Writes and fsyncs the file.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.write()?.sync()
     }

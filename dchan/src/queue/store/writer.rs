@@ -1,5 +1,8 @@
-//! The thread that writes jobs. It takes all that wait, writes them with one call, and syncs once for all of them (group
-//! commit). It is started when there is work, and ends when the store has been idle for a while.
+//! Group commit: the writer thread takes all pending jobs, appends them with one write, and fsyncs
+//! once for the batch.
+//!
+//! The thread also runs compaction. It starts on demand, and exits when the store has been idle for
+//! a while.
 
 use std::{
     io,
@@ -30,24 +33,25 @@ use super::{
     watermark::{self, Watermark},
 };
 
-/// How long outcomes may wait for a sync.
+/// How long outcomes may wait for an fsync.
 const SYNC_AFTER: Duration = Duration::from_secs(1);
 /// How long the thread waits for work before it closes the files and ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the writer thread shares with the callers of the store. The lock of `inbox` is never held together with that of
-/// `log`.
+/// The state that the writer thread shares with the users of the store. `inbox` and `log` are never
+/// locked at the same time.
 pub(super) struct Shared {
     pub(super) log: Mutex<Log>,
     pub(super) sizes: Sizes,
     watermark: Mutex<Watermark>,
     reserve: Reserve,
     inbox: Mutex<Inbox>,
-    /// Wakes the writer thread or, once that has closed the store, whoever drops the store.
+    /// Wakes the writer thread or, after that has closed the store, the thread that drops the
+    /// store.
     woken: Condvar,
-    /// Begins or outcomes were written since the last sync.
+    /// Attempts or outcomes have been written since the last fsync.
     is_unsynced: AtomicBool,
-    /// A job has become ready.
+    /// Notified when a job has become ready.
     pub(super) ready: Notify,
     /// Whether the store is closed, and the directory is unlocked.
     pub(super) has_ended: watch::Sender<bool>,
@@ -56,7 +60,7 @@ pub(super) struct Shared {
 #[derive(Default)]
 struct Inbox {
     pushes: Vec<Push>,
-    /// The writer thread waits for so many.
+    /// The number of pushes that the writer thread is waiting for.
     wanted: usize,
     is_closing: bool,
     /// Held until the store is closed. No thread is started without it.
@@ -64,7 +68,7 @@ struct Inbox {
     has_thread: bool,
 }
 
-/// What the last batch was like.
+/// The size and duration of the last batch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Last {
     pushes: usize,
@@ -78,7 +82,8 @@ pub(super) struct Push {
 }
 
 impl Shared {
-    /// Without a `lock`, the caller must do the work of the thread.
+    /// Creates the shared state. Without a `lock`, no thread is started, and the caller must do the
+    /// thread's work.
     pub(super) fn new(log: Log, watermark: Watermark, lock: Option<DirLock>) -> Self {
         Self {
             sizes: log.sizes,
@@ -93,7 +98,7 @@ impl Shared {
         }
     }
 
-    /// Hands a job to the writer thread. The receiver gets the answer once the job is on the disk.
+    /// Submits a job to the writer thread. The receiver gets the result once the job is fsynced.
     pub(super) fn push(
         self: &Arc<Self>,
         job: NewJob,
@@ -113,33 +118,33 @@ impl Shared {
         Ok(answer)
     }
 
-    /// The error for a push to a store that is closed.
+    /// Returns the error for a push to a closed store.
     pub(super) fn closed(&self) -> StoreError {
         StoreError::Closed { path: self.log.lock().dir.clone() }
     }
 
-    /// Has the writer thread sync what was written, with the next jobs or within [`SYNC_AFTER`].
+    /// Schedules an fsync, either with the next batch of jobs or within [`SYNC_AFTER`].
     pub(super) fn sync_soon(self: &Arc<Self>) {
         if !self.is_unsynced.swap(true, Ordering::AcqRel) {
-            // With the lock, as the thread may be about to sleep or to end.
+            // The lock prevents a lost wakeup, because the thread may be about to sleep or exit.
             let mut inbox = self.inbox.lock();
             if let Err(error) = self.ensure_thread(&mut inbox) {
                 warn!(%error, "the outcomes of jobs are not synced yet");
-                // So that the next call tries again.
+                // Resetting the flag makes the next call try again.
                 self.is_unsynced.store(false, Ordering::Release);
             }
             self.woken.notify_one();
         }
     }
 
-    /// Has the writer thread close the files that a reader has opened, once the store is idle.
+    /// Makes the writer thread close the files that readers have opened, once the store is idle.
     pub(super) fn release_files_soon(self: &Arc<Self>) {
         if let Err(error) = self.ensure_thread(&mut self.inbox.lock()) {
             debug!(%error, "the files of the queue stay open");
         }
     }
 
-    /// Has the writer thread write all that it was given, and unlock the directory.
+    /// Makes the writer thread write all pending jobs and then unlock the directory.
     pub(super) fn close(self: &Arc<Self>) {
         let mut inbox = self.inbox.lock();
         inbox.is_closing = true;
@@ -195,7 +200,8 @@ impl Shared {
         end.closes = false;
     }
 
-    /// Waits for something to do. Returns `false` if nothing came: then the thread counts as ended, and must do no more.
+    /// Waits for work. Returns `false` after the idle timeout. The thread then counts as exited,
+    /// and must do nothing more.
     fn wait_for_work(&self) -> bool {
         let is_idle = |inbox: &mut Inbox| {
             inbox.pushes.is_empty()
@@ -211,7 +217,8 @@ impl Shared {
         inbox.has_thread
     }
 
-    /// Writes and syncs jobs, and cleans a little. Without jobs: syncs outcomes, and cleans all.
+    /// Writes and fsyncs one batch, and does a proportional amount of compaction. With an empty
+    /// batch, fsyncs the outcomes and compacts fully.
     pub(super) fn turn(&self, pushes: Vec<Push>) {
         if pushes.is_empty() {
             self.sync_all();
@@ -233,7 +240,8 @@ impl Shared {
         }
     }
 
-    /// Waits for jobs. Returns without any when it is time to sync and clean, and when the store is closed.
+    /// Waits for the next batch. The batch is empty if it is time to fsync and compact, or if the
+    /// store is closed. The flag is true for the final batch.
     pub(super) fn next_batch(&self, last: Last) -> (Vec<Push>, bool) {
         let mut inbox = self.inbox.lock();
         let expected = inbox.pushes.len() + last.pushes;
@@ -243,8 +251,9 @@ impl Shared {
             }
         }
         if inbox.pushes.len() < expected && !inbox.pushes.is_empty() && !inbox.is_closing {
-            // The tasks that have just got their answers may push again at once. Without them, two halves would take
-            // turns, and each wait for the sync of the other.
+            // The tasks that have just been answered may push again immediately, so the batch waits
+            // briefly for them. Otherwise two groups of tasks would alternate, each waiting for the
+            // other's fsync.
             inbox.wanted = expected;
             self.woken.wait_for(&mut inbox, last.took / 8);
             inbox.wanted = 0;
@@ -269,7 +278,7 @@ impl Shared {
                 self.log.lock().confirm(new.map(|((job, _), _)| job.id));
                 self.ready.notify_one();
                 for (reply, answer) in replies.into_iter().zip(answers) {
-                    // The caller may have stopped waiting: the job is stored all the same.
+                    // The caller may have stopped waiting. The job is stored anyway.
                     let _ = reply.send(Ok(answer));
                 }
             }
@@ -281,9 +290,11 @@ impl Shared {
         }
     }
 
-    /// Answers pushes for which the disk has no room. A repeated push is answered as always: its job is stored.
+    /// Rejects pushes because the disk is full. A duplicate push still succeeds, because its job is
+    /// already stored.
     fn refuse(&self, pushes: Vec<Push>) {
-        // Outcomes rely on the sync of the next batch, and refused pushes may follow each other without a pause.
+        // Outcomes normally share the fsync of the next batch, which never comes while pushes are
+        // refused continuously.
         if self.is_unsynced.load(Ordering::Acquire) {
             self.sync_all();
         }
@@ -310,9 +321,9 @@ impl Shared {
         Ok(answers)
     }
 
-    /// Flushes all that is written. The log can be used meanwhile.
+    /// Fsyncs everything that has been written. The log is not locked during the fsync.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
-        // First, as what is written from now on may miss this sync.
+        // The flag is cleared first, because later writes may miss this fsync.
         self.is_unsynced.store(false, Ordering::Release);
         let (file, end, failed_writes) = {
             let mut log = self.log.lock();
@@ -334,7 +345,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Flushes all that is written, and notes that in the log.
+    /// Fsyncs everything that has been written, and records the fsynced length in the log.
     fn sync_all(&self) {
         match self.sync() {
             Ok(()) => self.log.lock().write_mark(),
@@ -342,7 +353,7 @@ impl Shared {
         }
     }
 
-    /// Cleans as much as keeps up with that many written bytes.
+    /// Compacts enough to keep up with a write of `bytes`.
     fn clean_beside(&self, bytes: usize) -> Result<(), StoreError> {
         for _ in 0..=2 * bytes as u64 / self.sizes.step {
             if self.clean_step(false)? == Next::Rest {
@@ -352,20 +363,20 @@ impl Shared {
         Ok(())
     }
 
-    /// Cleans until the log is small enough, or something is pushed.
+    /// Compacts until the log is small enough, or until a push arrives.
     fn clean_idle(&self) -> Result<(), StoreError> {
         while !self.has_pushes() && self.clean_step(true)? != Next::Rest {}
         Ok(())
     }
 
-    /// Whether jobs wait for the writer thread.
+    /// Returns whether pushes are waiting for the writer thread.
     pub(super) fn has_pushes(&self) -> bool {
         !self.inbox.lock().pushes.is_empty()
     }
 
-    /// Takes one step of cleaning. Returns which.
+    /// Takes one compaction step, and returns which action it took.
     fn clean_step(&self, is_idle: bool) -> Result<Next, StoreError> {
-        // Urgent cleaning may copy the whole queue, which must not delay a shutdown.
+        // Urgent compaction may copy the whole queue, which must not delay a shutdown.
         let is_urgent = self.reserve.is_low() && !self.inbox.lock().is_closing;
         let next = {
             let mut log = self.log.lock();
@@ -410,7 +421,8 @@ impl Shared {
     }
 }
 
-/// Closes the store when the writer thread ends, even by a panic, unless it ends because the store is idle.
+/// A guard that closes the store when the writer thread exits or panics, unless it exits because
+/// the store is idle.
 struct End<'a> {
     shared: &'a Shared,
     closes: bool,
@@ -428,9 +440,10 @@ impl Drop for End<'_> {
         self.shared.watermark.lock().release_file();
         let mut inbox = self.shared.inbox.lock();
         inbox.is_closing = true;
-        // Whoever waits for them gets an error.
+        // Dropping the pushes gives their callers an error.
         inbox.pushes.clear();
-        // First, as whoever waits for the end may open the directory again.
+        // The directory is unlocked first, because a task that waits for the close may reopen it
+        // immediately.
         inbox.lock = None;
         self.shared.has_ended.send_replace(true);
         self.shared.woken.notify_all();

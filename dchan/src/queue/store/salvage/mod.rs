@@ -1,4 +1,5 @@
-//! Rebuilds queues whose files are damaged, with all jobs that can be read. `dchan salvage` does the same.
+//! Recovers corrupted queues by rebuilding them from all readable jobs. This is the library form of
+//! `dchan salvage`.
 //!
 //! ```no_run
 //! # fn example() -> Result<(), dchan::salvage::SalvageError> {
@@ -25,44 +26,46 @@ use dchan_core::internal::files::{DirLock, LOCK, create_dir, sync_dir};
 use self::rebuild::{Rebuild, Tally};
 use super::{StoreError, dir, error::is_device_error, segments, watermark};
 
-/// The directories in a data directory: of queues, of copies by their home, and of the files that were set aside.
+/// The subdirectories of a data directory: for queues, for copies (by home), and for the original
+/// files of salvaged queues.
 const QUEUES: &str = "queues";
 const COPIES: &str = "queue-copies";
 const DAMAGED: &str = "damaged";
-/// The file by which nodes with copies recognise a store.
+/// The file that ties a store to the copies of its jobs on other nodes.
 const STORE_ID: &str = "id";
 
-/// What became of a damaged queue.
+/// The result of salvaging a damaged queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Salvaged {
-    /// The first damage that was found.
+    /// A description of the first damage that was found.
     pub damage: String,
-    /// The number of unfinished jobs that the queue has now.
+    /// The number of unfinished jobs in the rebuilt queue.
     pub jobs: usize,
-    /// How many of these are kept as failed jobs, because the description of their type was lost and had to be guessed.
+    /// How many of these jobs are marked as failed, because their schema was lost and had to be
+    /// guessed.
     pub guessed: usize,
-    /// How many unfinished jobs are known to be lost. If bytes were unreadable or files missing, more may be lost, and jobs whose
-    /// outcomes were stored there run again.
+    /// The number of unfinished jobs that are known to be lost. If bytes were unreadable or files
+    /// were missing, more jobs may be lost, and jobs whose outcomes were stored there run again.
     pub lost: usize,
-    /// How many bytes could not be read, or were cut off the last segment.
+    /// The number of bytes that were unreadable, or were truncated from the last segment.
     pub unreadable_bytes: u64,
-    /// How many segments were missing or empty.
+    /// The number of segments that were missing or empty.
     pub missing_files: usize,
-    /// The directory that has the files as they were.
+    /// The directory that holds the original, damaged files.
     pub set_aside: PathBuf,
 }
 
-/// Why a queue was not salvaged.
+/// The error returned when a queue cannot be salvaged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SalvageError {
-    /// The path is not what the function takes.
+    /// The path is neither a data directory nor the directory of a queue.
     #[error(
         "{path} is neither a data directory nor the directory of a queue in its `queues` or `queue-copies`"
     )]
     NotAQueue {
-        /// The path.
+        /// The path that was given.
         path: PathBuf,
     },
     /// A node has the queue open.
@@ -70,29 +73,34 @@ pub enum SalvageError {
     InUse {
         /// The directory of the queue.
         path: PathBuf,
-        /// The id of the process, or `unknown`.
+        /// The id of the process that has the queue open, or `unknown`.
         holder: String,
     },
-    /// This process runs as root, and the node could not use the files that it would write.
+    /// This process runs as root, but the queue belongs to another user. The node could not open
+    /// files that root writes.
     #[error(
         "{path} belongs to user {owner}: run this as that user, or the node cannot open the new files"
     )]
     OtherOwner {
         /// The directory of the queue.
         path: PathBuf,
-        /// The id of the user.
+        /// The user id of the directory's owner.
         owner: u32,
     },
-    /// The files cannot be read or written, or a newer version of dchan has written them. The text says which.
+    /// The files cannot be read or written, or were written by a newer version of dchan. The
+    /// message gives the reason.
     #[error("{0}")]
     Files(String),
 }
 
-/// The directories of all queues and all stores of copies in a data directory. For the directory of one of them, that one.
+/// Lists the directories of all queues and all stores of copies in a data directory.
+///
+/// If `path` is itself the directory of a queue or of copies, the list contains only that path.
 ///
 /// # Errors
 ///
-/// Fails if the path is neither, or cannot be listed.
+/// Fails if the path is neither a data directory nor the directory of a queue, or if it cannot be
+/// listed.
 pub fn queue_dirs(path: impl AsRef<Path>) -> Result<Vec<PathBuf>, SalvageError> {
     let path = path.as_ref();
     if !is_data_dir(path) {
@@ -105,15 +113,18 @@ pub fn queue_dirs(path: impl AsRef<Path>) -> Result<Vec<PathBuf>, SalvageError> 
     Ok(dirs)
 }
 
-/// Rebuilds the queue in a directory if it is damaged. Returns `None` if it is not.
+/// Rebuilds the queue in a directory if it is damaged. Returns `None` if the queue is intact.
 ///
-/// Each readable job keeps its id, place in the order, state, attempts, delay and unique key. The files as they were are set
-/// aside in `damaged` in the data directory. The queue must not be open, but its node may run. This blocks, reads all files of
-/// the queue three times, and needs room on the disk for a copy of the unfinished jobs.
+/// Each readable job keeps its id, order, state, attempts, delay and unique key. The original files
+/// are kept under `damaged` in the data directory. The queue must not be open, but its node may be
+/// running.
+///
+/// This function blocks. It reads all files of the queue three times, and needs disk space for a
+/// copy of the unfinished jobs.
 ///
 /// # Errors
 ///
-/// See [`SalvageError`]. After an error or a crash no further job is lost, and the call can be repeated.
+/// See [`SalvageError`]. An error or a crash loses no further jobs, and the call can be repeated.
 pub fn queue(dir: impl AsRef<Path>) -> Result<Option<Salvaged>, SalvageError> {
     let dir = dir.as_ref();
     let location = Location::of(dir)?;
@@ -140,7 +151,7 @@ pub fn queue(dir: impl AsRef<Path>) -> Result<Option<Salvaged>, SalvageError> {
         remove_id(dir).map_err(StoreError::io(dir))
     })?;
     dir::write_format(dir)?;
-    // The rebuilt log has no watermark yet, which is no reason for a warning.
+    // The rebuilt log has no watermark yet. Clearing the note avoids a warning about that.
     lock.set_note(&[]).map_err(StoreError::io(dir))?;
     dir::load(dir, &lock)?;
     let Tally { jobs, guessed, lost, unreadable_bytes, missing_files } = tally;
@@ -160,17 +171,17 @@ impl From<StoreError> for SalvageError {
     }
 }
 
-/// Where a store is in its data directory.
+/// The location of a store in its data directory.
 struct Location {
     data_dir: PathBuf,
-    /// The path from there.
+    /// The path of the store, relative to the data directory.
     within: PathBuf,
     has_copies: bool,
 }
 
 impl Location {
     fn of(dir: &Path) -> Result<Self, SalvageError> {
-        // As it is written first, since `queues` may be a symbolic link.
+        // The path is first tried as given, because `queues` may be a symbolic link.
         let spellings = [std::path::absolute(dir), dir.canonicalize()];
         let found = spellings.iter().flatten().find_map(|dir| Self::by_names(dir));
         found
@@ -188,7 +199,7 @@ impl Location {
         Some(Self { data_dir: data_dir.into(), within, has_copies: top.ends_with(COPIES) })
     }
 
-    /// A directory for the files that are set aside, such as `damaged/1/queues/mails`.
+    /// Returns an unused directory for the original files, such as `damaged/1/queues/mails`.
     fn unused_dir(&self) -> PathBuf {
         let dir =
             |number: u64| self.data_dir.join(DAMAGED).join(number.to_string()).join(&self.within);
@@ -204,7 +215,8 @@ fn is_data_dir(path: &Path) -> bool {
     path.join(QUEUES).is_dir() || path.join(COPIES).is_dir() || path.join("identity").is_file()
 }
 
-/// The directories in a directory, without those of deleted queues. None if it does not exist.
+/// Lists the subdirectories of a directory, except those of deleted queues. The list is empty if
+/// the directory does not exist.
 fn subdirs(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let mut dirs = match entries(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -221,7 +233,8 @@ fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Whether a directory has any file of a store. One without, such as `lost+found`, is left alone.
+/// Returns whether a directory contains any file of a store. Other directories, such as
+/// `lost+found`, are skipped.
 fn has_store(dir: &Path) -> Result<bool, StoreError> {
     let paths = entries(dir).map_err(StoreError::io(dir))?;
     let mut names = paths.iter().filter_map(|path| path.file_name()?.to_str());
@@ -245,7 +258,8 @@ fn check_owner(_: &Path) -> Result<(), SalvageError> {
     Ok(())
 }
 
-/// Gives the files of a store a second name in another directory, or copies them there if the file system cannot do that.
+/// Hard-links the files of a store into another directory, or copies them if the file system has no
+/// hard links.
 fn link_files(dir: &Path, to: &Path) -> io::Result<()> {
     create_dir(to)?;
     for path in entries(dir)? {
@@ -262,7 +276,8 @@ fn link_files(dir: &Path, to: &Path) -> io::Result<()> {
     sync_dir(to)
 }
 
-/// Makes the store a new one for other nodes. They must not take a job that it has lost for done, and delete its copy.
+/// Removes the store's history, so that it counts as a new store. Otherwise a lost job would be
+/// taken for finished, and its copy would be deleted.
 fn remove_id(dir: &Path) -> io::Result<()> {
     match fs::remove_file(dir.join(STORE_ID)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -270,7 +285,8 @@ fn remove_id(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Locks the directory of a queue. Waits a second for that, as a running keeper tries from time to time to open the queue.
+/// Locks the directory of a queue. Retries for a second, because a running keeper periodically
+/// tries to open the queue.
 fn lock_patiently(dir: &Path) -> Result<DirLock, StoreError> {
     for _ in 0..20 {
         match dir::lock(dir) {

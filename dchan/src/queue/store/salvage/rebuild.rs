@@ -1,8 +1,9 @@
-//! Replaces the segments of a damaged store by new ones with the jobs that can be read.
+//! Replaces the segments of a damaged store with new segments that contain the readable jobs.
 //!
-//! The new segments are numbered behind a gap, so no release opens the directory before the last old segment is gone. The old
-//! ones are removed when the new ones are on the disk, and oldest first, as the cleaning does it. So the segments tell the same
-//! jobs at every moment, and a rebuild that was interrupted is simply repeated.
+//! The new segments are numbered after a gap, so no release opens the directory before the last old
+//! segment is gone. The old segments are removed after the new ones are fsynced, oldest first, as
+//! in compaction. The segments therefore describe the same jobs at every moment, and an interrupted
+//! rebuild can simply be repeated.
 
 use std::{collections::HashMap, io, path::Path};
 
@@ -23,24 +24,25 @@ use crate::queue::store::{
     watermark::{self, Mark},
 };
 
-/// The reason of a job whose schema is a guess.
+/// The failure reason of a job whose schema was guessed.
 const GUESSED: &str = "salvage has guessed the type of this job, as its description was lost: check the content, then retry it";
-/// What a device fails to read as a whole, in bytes.
+/// The unit in which a device fails to read, in bytes.
 const BLOCK: usize = 4096;
 
-/// A store that is to be rebuilt.
+/// The parameters for rebuilding one store.
 pub(in crate::queue::store) struct Rebuild<'a> {
-    /// For the text of errors.
+    /// Only used in error messages.
     pub(in crate::queue::store) dir: &'a Path,
     pub(in crate::queue::store) disk: &'a dyn Disk,
     pub(in crate::queue::store) sizes: Sizes,
-    /// No process has used the directory without keeping its watermark.
+    /// Every process that used the directory has kept the watermark up to date.
     pub(in crate::queue::store) is_watermark_kept: bool,
-    /// Whether a job whose schema is lost is kept as a failed one. In a store of copies, failed means taken over.
+    /// Whether a job whose schema is lost is kept as a failed job. This is false for a store of
+    /// copies, where the failed state means "taken over".
     pub(in crate::queue::store) may_guess: bool,
 }
 
-/// What a rebuild has found: see [`Salvaged`](super::Salvaged).
+/// The counts of a rebuild. See [`Salvaged`](super::Salvaged).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(in crate::queue::store) struct Tally {
     pub(in crate::queue::store) jobs: usize,
@@ -50,14 +52,14 @@ pub(in crate::queue::store) struct Tally {
     pub(in crate::queue::store) missing_files: usize,
 }
 
-/// The new segments.
+/// The writer of the new segments.
 struct Output<'a> {
     disk: &'a dyn Disk,
     sizes: Sizes,
     tail: Tail,
-    /// The numbers of the schemas in the last one.
+    /// The index of each schema in the last segment.
     schemas: HashMap<Bytes, u32>,
-    /// Records for the last one that are not written yet.
+    /// Records for the last segment that have not been written yet.
     pending: Vec<u8>,
 }
 
@@ -81,7 +83,8 @@ impl Rebuild<'_> {
             .checked_add(2)
             .ok_or_else(|| failed()(io::Error::other("no segment number is left")))?;
         if let Err(error) = self.copy_jobs(&old, first, &survey, &mut tally) {
-            // They would only take room. If they stay, the next rebuild removes them.
+            // The partial output only wastes space. If its removal fails, the next rebuild removes
+            // it.
             let _ = (first..u32::MAX).try_for_each(|number| self.disk.remove(&file_name(number)));
             return Err(failed()(error));
         }
@@ -115,7 +118,8 @@ impl Rebuild<'_> {
         ))
     }
 
-    /// Writes the jobs that the survey has found to new segments, from the number `first` on, and syncs them.
+    /// Writes the jobs that the survey has found to new segments, numbered from `first`, and fsyncs
+    /// them.
     fn copy_jobs(
         &self,
         old: &[u32],
@@ -163,7 +167,7 @@ impl Rebuild<'_> {
         output.sync()
     }
 
-    /// A whole segment, with zeros for the blocks that the device cannot read.
+    /// Reads a whole segment, with zeros in place of the blocks that the device cannot read.
     fn read(&self, segment: u32) -> io::Result<Vec<u8>> {
         let file = self.disk.open(&file_name(segment))?;
         let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];

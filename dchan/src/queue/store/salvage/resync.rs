@@ -1,26 +1,28 @@
-//! Reads the records of a damaged segment: repairs a flipped bit, and finds the next record behind anything worse.
+//! Reads the records of a damaged segment. Repairs single-bit errors with the CRC, and
+//! resynchronizes at the next record after worse damage.
 
 use std::borrow::Cow;
 
 use crate::queue::store::record::{self, HEAD, Record};
 
-/// The longest content in which a flipped bit is searched, in bytes. CRC-32 tells one flipped bit from two up to 11 KiB; the
-/// time of the search, and the chance that worse damage passes for one bit, grow with the length.
+/// The longest content that is searched for a flipped bit, in bytes. CRC-32 distinguishes one
+/// flipped bit from two in up to 11 KiB. Both the search time and the chance of mistaking worse
+/// damage for one bit grow with the length.
 const MAX_REPAIRED_LEN: usize = 4096;
 
 /// A part of a segment.
 pub(super) enum Piece<'a> {
-    /// The content of a record, which matches its checksum, and where the record begins.
+    /// The offset of a record, and its content, which matches its checksum.
     Record { at: usize, content: Cow<'a, [u8]> },
-    /// Bytes that are no record.
+    /// Bytes that do not form a valid record.
     Unreadable(&'a [u8]),
 }
 
-/// The pieces of a segment, up to the zeros at its end.
+/// An iterator over the pieces of a segment, up to its trailing zeros.
 pub(super) struct Pieces<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// Where the zeros at the end begin.
+    /// The offset of the trailing zeros.
     end: usize,
 }
 
@@ -30,13 +32,13 @@ impl<'a> Pieces<'a> {
         Self { bytes, at: 0, end }
     }
 
-    /// Where the next piece begins.
+    /// Returns the offset of the next piece.
     pub(super) fn at(&self) -> usize {
         self.at
     }
 
-    /// Where the first record behind a damaged one begins. The body of a job may itself contain records, so the length of the
-    /// damaged record is followed if anything confirms it.
+    /// Returns the offset of the first record after a damaged one. A job's body may itself contain
+    /// records, so the damaged record's length field is trusted if anything confirms it.
     fn next_record(&self) -> usize {
         let rest = &self.bytes[self.at..];
         let len = HEAD + record::content_len(rest);
@@ -52,7 +54,8 @@ impl<'a> Pieces<'a> {
 
     fn is_record_at(&self, at: usize) -> bool {
         let Some(framed) = self.bytes.get(at..).and_then(framed) else { return false };
-        // Parsing comes first: it rejects random bytes without reading as many as they state.
+        // Parsing comes before the checksum, because it rejects random bytes without reading their
+        // whole claimed length.
         let parsed = postcard::take_from_bytes::<Record<'_>>(&framed[HEAD..]);
         parsed.is_ok_and(|(_, rest)| rest.is_empty()) && record::content(framed).is_some()
     }
@@ -74,7 +77,7 @@ impl<'a> Iterator for Pieces<'a> {
     }
 }
 
-/// The record at the beginning of `bytes`, by the length that it states.
+/// Returns the record at the start of `bytes`, according to its length field.
 fn framed(bytes: &[u8]) -> Option<&[u8]> {
     let len = record::content_len(bytes);
     bytes.get(..HEAD.checked_add(len)?).filter(|_| len > 0)
@@ -84,7 +87,7 @@ fn checksum(record: &[u8]) -> Option<u32> {
     Some(u32::from_le_bytes(*record.get(4..)?.first_chunk()?))
 }
 
-/// The content of a record of which only the length is damaged.
+/// Recovers the content of a record in which only the length field is damaged.
 fn with_wrong_length(bytes: &[u8]) -> Option<&[u8]> {
     let rest = bytes.get(HEAD..)?;
     let (_, behind) = postcard::take_from_bytes::<Record<'_>>(rest).ok()?;
@@ -92,7 +95,7 @@ fn with_wrong_length(bytes: &[u8]) -> Option<&[u8]> {
     (crc32fast::hash(content) == checksum(bytes)?).then_some(content)
 }
 
-/// The content of a record that has one flipped bit, in its content or in its checksum.
+/// Recovers the content of a record that has one flipped bit in its content or its checksum.
 fn repair(bytes: &[u8]) -> Option<Vec<u8>> {
     let (content, expected) = (&framed(bytes)?[HEAD..], checksum(bytes)?);
     if content.len() > MAX_REPAIRED_LEN {

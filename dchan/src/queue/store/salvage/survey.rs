@@ -1,4 +1,4 @@
-//! The first pass of a salvage: which jobs are unfinished, as far as the segments can be read.
+//! The first pass of a salvage: finds the unfinished jobs in the readable parts of the segments.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -14,17 +14,19 @@ use crate::queue::store::{
     watermark::Synced,
 };
 
-/// What the segments say, as far as they are read.
+/// The state that has been recovered from the segments so far.
 #[derive(Default)]
 pub(super) struct Survey {
     pub(super) jobs: HashMap<u128, Found>,
-    /// The job that had each unique key last, and its number.
+    /// For each unique key, the id and sequence number of the last job that had it.
     holders: HashMap<Box<str>, (u128, u64)>,
     /// The schemas of each segment, by their numbers.
     schemas: BTreeMap<u32, BTreeMap<u32, Bytes>>,
-    /// Jobs of which there is a trace, but neither their record nor their end.
+    /// Jobs that the log mentions, but for which neither a job record nor a `Finished` record was
+    /// read.
     traces: HashSet<u128>,
-    /// What the watermark says, and how many jobs were finished after that point.
+    /// The fsynced position from the watermark. `finished_since` counts the jobs that finished
+    /// after it.
     synced: Option<Synced>,
     finished_since: usize,
     pub(super) unreadable_bytes: u64,
@@ -42,15 +44,17 @@ pub(super) struct Found {
     pub(super) schema: Option<Bytes>,
 }
 
-/// Numbers the schemas of a segment. Counting them is not enough once one may be lost: then the job that follows a schema tells
-/// its number, as a schema is written together with the first job that has it.
+/// Assigns indexes to the schemas of a segment.
+///
+/// Counting does not work once a schema may have been lost. The index then comes from the job that
+/// follows the schema, because a schema is written together with the first job that uses it.
 #[derive(Default)]
 struct Numbering {
     known: BTreeMap<u32, Bytes>,
-    /// The lowest number that the next schema can have.
+    /// The lowest index that the next schema can have.
     next: u32,
     has_gap: bool,
-    /// The record before this one, if it is a schema without a number.
+    /// The previous record, if it is a schema whose index is not known yet.
     unnumbered: Option<Bytes>,
 }
 
@@ -97,7 +101,7 @@ impl Survey {
         Ok(is_first)
     }
 
-    /// The fewest jobs whose records are lost.
+    /// Returns a lower bound for the number of jobs whose records are lost.
     pub(super) fn lost(&self) -> usize {
         let expected =
             self.synced.map_or(0, |synced| synced.jobs.saturating_sub(self.finished_since));
@@ -105,7 +109,8 @@ impl Survey {
         expected.saturating_sub(self.jobs.len()).max(traced)
     }
 
-    /// The likeliest schema for one that is lost: that with the same number in the nearest segment, or else any.
+    /// Guesses a lost schema: the schema with the same index in the nearest segment, or otherwise
+    /// any schema.
     pub(super) fn guess_schema(&self, segment: u32, number: u32) -> Option<Bytes> {
         let all = self.schemas.iter().flat_map(|(other, schemas)| {
             schemas
@@ -118,7 +123,8 @@ impl Survey {
     /// Adds a job, or replaces it by its copy.
     fn add(&mut self, job: &JobRecord<'_>, place: (u32, usize), schema: Option<Bytes>) {
         let (id, number) = (u128::from_le_bytes(job.id), job.number);
-        // A key is free only when its holder is finished, whether that record can be read or not.
+        // A key is only reused after its previous job has finished, even if that `Finished` record
+        // is unreadable.
         if let Some((holder, held)) =
             job.unique.and_then(|key| self.holders.insert(key.into(), (id, number)))
             && holder != id
@@ -137,7 +143,7 @@ impl Survey {
         self.traces.remove(&id);
     }
 
-    /// Repeats what happened to a job. `place`: the segment and the offset of the record.
+    /// Replays a change to a job. `place` is the segment and the offset of the record.
     fn change(&mut self, record: &Record<'_>, place: (u32, u64)) {
         let (id, state, attempts, reason) = match *record {
             Record::Begun { id, attempts } => (id, StoredState::Running, attempts, None),
@@ -178,7 +184,8 @@ impl Numbering {
         }
     }
 
-    /// The schema with the number that a job names. `unnumbered`: the schema right before the job.
+    /// Returns the schema with the index that a job refers to. `unnumbered` is the schema directly
+    /// before the job.
     fn of_job(&mut self, number: u32, unnumbered: Option<Bytes>) -> Option<Bytes> {
         if number >= self.next {
             self.known.extend(unnumbered.map(|schema| (number, schema)));
