@@ -10,14 +10,14 @@ use super::{
     excerpt::excerpt,
     info::{JobState, QueueJob},
     keeper::{FOR_ALL, QUEUES_TAG},
-    service::{Answer, OPERATIONS, Patience, QueueChange, QueueStatus, Request, ask, ask_only},
+    service::{Answer, OPERATIONS, QueueChange, QueueStatus, Request, Timeouts, ask, ask_only},
 };
 
 /// The timeouts of queries. After a start, a node only answers once it has opened all its queues.
-const QUESTION: Patience =
-    Patience { silence: Duration::from_secs(5), total: Duration::from_secs(60) };
+const QUERY_TIMEOUTS: Timeouts =
+    Timeouts { silence: Duration::from_secs(5), total: Duration::from_secs(60) };
 /// The timeouts of requests whose duration depends on the number or size of the jobs.
-const WORK: Patience = Patience { total: Duration::from_secs(3600), ..QUESTION };
+const BULK_TIMEOUTS: Timeouts = Timeouts { total: Duration::from_secs(3600), ..QUERY_TIMEOUTS };
 
 /// A handle to inspect and change the queues on one node, which can be this node. Returned by
 /// [`Node::queues_at`](crate::Node::queues_at).
@@ -87,7 +87,7 @@ impl QueueAt {
     ///
     /// See [`QueueError`].
     pub async fn try_status(&self) -> Result<Vec<QueueStatus>, QueueError> {
-        match self.ask(|| Request::Status, QUESTION).await? {
+        match self.ask(|| Request::Status, QUERY_TIMEOUTS).await? {
             None => Ok(Vec::new()),
             Some(Answer::Status(queues)) => Ok(queues),
             Some(_) => Err(QueueError::Unsupported),
@@ -109,7 +109,7 @@ impl QueueAt {
     ) -> Result<Vec<QueueJob>, QueueError> {
         let after = after.map(|job| job.number);
         let request = || Request::Jobs { queue: queue.clone(), state, after, most };
-        match self.ask(request, QUESTION).await? {
+        match self.ask(request, QUERY_TIMEOUTS).await? {
             None => Ok(Vec::new()),
             Some(Answer::Jobs(jobs)) => Ok(jobs),
             Some(_) => Err(QueueError::Unsupported),
@@ -126,7 +126,7 @@ impl QueueAt {
         queue: &Namespace,
         job: JobId,
     ) -> Result<Option<StoredMessage>, QueueError> {
-        match self.ask(|| Request::Read { queue: queue.clone(), job }, WORK).await? {
+        match self.ask(|| Request::Read { queue: queue.clone(), job }, BULK_TIMEOUTS).await? {
             None | Some(Answer::Read(None)) => Ok(None),
             Some(Answer::Read(Some((schema, value)))) => Ok(Some(StoredMessage { schema, value })),
             Some(_) => Err(QueueError::Unsupported),
@@ -146,7 +146,8 @@ impl QueueAt {
         queue: &Namespace,
         job: JobId,
     ) -> Result<Option<String>, QueueError> {
-        match self.ask_current(Request::Excerpt { queue: queue.clone(), job }, QUESTION).await {
+        match self.ask_current(Request::Excerpt { queue: queue.clone(), job }, QUERY_TIMEOUTS).await
+        {
             Ok(Answer::Excerpt(text)) => Ok(text),
             Ok(_) | Err(QueueError::Unsupported) => {
                 Ok(self.try_read(queue, job).await?.as_ref().map(excerpt))
@@ -166,7 +167,7 @@ impl QueueAt {
         change: QueueChange,
     ) -> Result<usize, QueueError> {
         let request = || Request::Change { queue: queue.clone(), change: change.clone() };
-        match self.ask(request, WORK).await? {
+        match self.ask(request, BULK_TIMEOUTS).await? {
             None => Ok(0),
             Some(Answer::Changed(jobs)) => Ok(jobs),
             Some(_) => Err(QueueError::Unsupported),
@@ -181,7 +182,7 @@ impl QueueAt {
     /// Returns [`QueueError::Refused`] if workers have jobs of the queue, if the node's own program
     /// has opened the queue, or if the queue is damaged.
     pub async fn delete(&self, queue: &Namespace) -> Result<usize, QueueError> {
-        match self.ask_current(Request::Delete { queue: queue.clone() }, WORK).await {
+        match self.ask_current(Request::Delete { queue: queue.clone() }, BULK_TIMEOUTS).await {
             Ok(Answer::Changed(jobs)) => Ok(jobs),
             Ok(_) | Err(QueueError::Unsupported) => {
                 let has_it = self.try_status().await?.iter().any(|status| status.name == *queue);
@@ -238,9 +239,9 @@ impl QueueAt {
     async fn ask(
         &self,
         request: impl Fn() -> Request,
-        patience: Patience,
+        timeouts: Timeouts,
     ) -> Result<Option<Answer>, QueueError> {
-        match ask(&self.node, self.at, OPERATIONS, request, patience).await {
+        match ask(&self.node, self.at, OPERATIONS, request, timeouts).await {
             Err(CallError::NoServer { .. }) if self.may_lack_service() => Ok(None),
             answer => checked(answer).map(Some),
         }
@@ -250,9 +251,9 @@ impl QueueAt {
     async fn ask_current(
         &self,
         request: Request,
-        patience: Patience,
+        timeouts: Timeouts,
     ) -> Result<Answer, QueueError> {
-        match ask_only(&self.node, self.at, OPERATIONS, request, patience).await {
+        match ask_only(&self.node, self.at, OPERATIONS, request, timeouts).await {
             Err(CallError::NoServer { .. }) => Err(QueueError::Unsupported),
             answer => checked(answer),
         }

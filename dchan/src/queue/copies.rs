@@ -23,9 +23,9 @@ use super::{
     claims::Claims,
     history::{CopyMark, History},
     home::{Home, Unstored},
-    keeper::{FOR_ALL, PAUSE, PUSH_TIMEOUT, QUEUES_TAG, SILENCE_TIMEOUT, mix, time_limit},
+    keeper::{FOR_ALL, PUSH_TIMEOUT, QUEUES_TAG, RETRY_DELAY, SILENCE_TIMEOUT, mix, time_limit},
     push::{PushOutcome, Refusal},
-    service::{Answer, BETWEEN_KEEPERS, CopyRequest, Patience, Pushed, Request, ask},
+    service::{Answer, BETWEEN_KEEPERS, CopyRequest, Pushed, Request, Timeouts, ask},
 };
 
 /// The minimum delay of a job that is *awaiting its copies*.
@@ -33,10 +33,10 @@ use super::{
 /// The disk format has no such state. Instead, the job is stored with this delay, and gets its own
 /// delay once the holders have it. If the home crashes in between, the job becomes ready when this
 /// delay ends.
-const HELD: Duration = Duration::from_secs(60);
+const AWAITING_COPIES_DELAY: Duration = Duration::from_secs(60);
 /// The maximum number of copies that share the link to a holder. A keeper handles this many pushes
 /// concurrently.
-const SHARING: u64 = 64;
+const MAX_CONCURRENT_COPIES: u64 = 64;
 
 /// The home's state for the copies of one queue.
 pub(super) struct Copies {
@@ -85,8 +85,9 @@ impl Copies {
         count: usize,
     ) -> Result<usize, Refusal> {
         let deadline = Instant::now() + PUSH_TIMEOUT;
-        let patience = Patience { silence: SILENCE_TIMEOUT, total: time_limit(size * SHARING) };
-        let (mut trouble, mut out_of_reach) = ("no other node keeps queues".to_owned(), Vec::new());
+        let timeouts =
+            Timeouts { silence: SILENCE_TIMEOUT, total: time_limit(size * MAX_CONCURRENT_COPIES) };
+        let (mut problem, mut out_of_reach) = ("no other node keeps queues".to_owned(), Vec::new());
         while Instant::now() < deadline {
             let mut holders = self.others();
             // A keeper that has not answered may still have stored the job. It is notified when the
@@ -104,7 +105,7 @@ impl Copies {
                 Request::Copy(CopyRequest { home, holders, job: job.clone(), mark: Some(mark) })
             };
             let asked =
-                holders.iter().map(|to| ask(&self.node, *to, BETWEEN_KEEPERS, request, patience));
+                holders.iter().map(|to| ask(&self.node, *to, BETWEEN_KEEPERS, request, timeouts));
             let before = out_of_reach.len();
             for (answer, to) in join_all(asked).await.into_iter().zip(&holders) {
                 let why = match answer {
@@ -115,15 +116,22 @@ impl Copies {
                     Err(error) => error.to_string(),
                 };
                 debug!(queue = %job.queue(), peer = %to, why, "no copy yet");
-                trouble = format!("node {to} did not take it: {why}");
+                problem = format!("node {to} did not take it: {why}");
                 out_of_reach.push(*to);
             }
             if out_of_reach.len() == before && !holders.is_empty() {
                 return Ok(holders.len());
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
-        Err(Refusal::NoKeeper(format!("the job has no copy: {trouble}")))
+        Err(Refusal::NoKeeper(format!("the job has no copy: {problem}")))
+    }
+}
+
+impl Unstored {
+    /// Returns this job as it is stored while it awaits its copies.
+    fn awaiting_copies(&self) -> Self {
+        Self { delay: self.delay.max(AWAITING_COPIES_DELAY), ..self.clone() }
     }
 }
 
@@ -138,15 +146,14 @@ impl Home {
         // Without the lock, this push could be deduplicated against another push that then fails
         // and withdraws its job.
         let _claim = self.copies.claims.claim(job.id, job.unique.clone()).await;
-        let held = Unstored { delay: job.delay.max(HELD), ..job.clone() };
-        let outcome = self.store_job(held).await?;
+        let outcome = self.store_job(job.awaiting_copies()).await?;
         if let PushOutcome::Known { id, .. } = outcome {
             self.copy_again(id, &job, count).await?;
             return Ok(self.known(id));
         }
         match self.copy(&job, count).await {
             Ok(()) => {
-                self.release(&job);
+                self.end_wait_for_copies(&job);
                 Ok(outcome)
             }
             Err(refusal) => {
@@ -184,19 +191,19 @@ impl Home {
     /// awaiting its copies. Its own push may have ended before the holders had it. The job stays in
     /// the queue after an error, because it may have been acknowledged.
     async fn copy_again(&self, id: JobId, pushed: &Unstored, count: usize) -> Result<(), Refusal> {
-        if !self.store.is_held(id.0) {
+        if !self.may_be_awaiting_copies(id) {
             return Ok(());
         }
         let (Some(info), Some((headers, message))) = (self.store.info(id.0), self.read(id)?) else {
             return Ok(());
         };
-        let is_repeat = id == pushed.id && info.due_in <= HELD;
+        let is_repeat = id == pushed.id && info.due_in <= AWAITING_COPIES_DELAY;
         let delay = if is_repeat { pushed.delay } else { info.due_in };
         let job = Unstored { id, headers, message, delay, unique: info.unique };
         let copied = self.copy(&job, count).await;
         copied.map_err(|refusal| Refusal::Unconfirmed(format!("{refusal}; it is in the queue")))?;
         if is_repeat {
-            self.release(&job);
+            self.end_wait_for_copies(&job);
         }
         Ok(())
     }
@@ -219,9 +226,15 @@ impl Home {
         Ok(())
     }
 
+    /// Returns whether a job may be awaiting its copies. The store cannot distinguish such a job
+    /// from one that was pushed with a delay.
+    fn may_be_awaiting_copies(&self, id: JobId) -> bool {
+        self.store.is_in_initial_delay(id.0)
+    }
+
     /// Ends a job's wait for its copies by giving the job its own delay.
-    fn release(&self, job: &Unstored) {
-        if job.delay < HELD {
+    fn end_wait_for_copies(&self, job: &Unstored) {
+        if job.delay < AWAITING_COPIES_DELAY {
             self.store.set_delay(job.id.0, job.delay);
         }
     }

@@ -10,14 +10,15 @@ use super::{
 use crate::json::JsonWriter;
 
 /// The number of characters in an excerpt.
-const TEXT: usize = 80;
+const EXCERPT_CHARS: usize = 80;
 /// The number of bytes of a job that are read for an excerpt, in addition to its headers.
-const READ: usize = 16 * 1024;
+const EXCERPT_READ_BYTES: usize = 16 * 1024;
 
 impl Home {
     /// Returns the [`excerpt`] of a job. Reads only the start of the job.
     pub(super) fn excerpt(&self, job: JobId) -> Result<Option<String>, StoreError> {
-        let Some(preview) = self.store.preview(job.0, READ + 2 * Headers::MAX)? else {
+        let Some(preview) = self.store.preview(job.0, EXCERPT_READ_BYTES + 2 * Headers::MAX)?
+        else {
             return Ok(None);
         };
         let mut start = &preview.start[..];
@@ -38,7 +39,7 @@ impl Home {
 pub(super) fn excerpt(message: &StoredMessage) -> String {
     let Ok(Shown(text)) = message.read() else { return String::new() };
     let mut chars = text.char_indices();
-    match chars.nth(TEXT) {
+    match chars.nth(EXCERPT_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
     }
@@ -50,10 +51,11 @@ struct Shown(String);
 impl<'de> Deserialize<'de> for Shown {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let (mut json, mut bytes) = (String::new(), None);
-        let written =
-            from.deserialize_byte_buf(JsonWriter::new(&mut json, TEXT * 8).with_bytes(&mut bytes));
+        let written = from.deserialize_byte_buf(
+            JsonWriter::new(&mut json, EXCERPT_CHARS * 8).with_bytes(&mut bytes),
+        );
         if let Some(bytes) = bytes {
-            let most = bytes.len().min(TEXT * 8);
+            let most = bytes.len().min(EXCERPT_CHARS * 8);
             return Ok(Self(String::from_utf8_lossy(&bytes[..most]).into()));
         }
         // A long value ends with an error, but its start has been written by then.

@@ -15,7 +15,7 @@ use tracing::error;
 use super::service::QueueStatus;
 
 /// The minimum time between attempts to open a queue.
-const REOPEN_AFTER: Duration = Duration::from_secs(2);
+const MIN_REOPEN_DELAY: Duration = Duration::from_secs(2);
 /// The time between attempts is at least this multiple of the duration of the last attempt.
 const REOPEN_FACTOR: u32 = 100;
 
@@ -49,7 +49,7 @@ impl Faults {
         reason: String,
         took: Duration,
     ) {
-        let next_attempt = Instant::now() + REOPEN_AFTER.max(took * REOPEN_FACTOR);
+        let next_attempt = Instant::now() + MIN_REOPEN_DELAY.max(took * REOPEN_FACTOR);
         let mut closed = Closed { reason, dir, modified: None, next_attempt };
         closed.modified = closed.modified_now();
         if closed.dir.exists() {

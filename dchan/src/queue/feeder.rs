@@ -10,7 +10,9 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{JobId, JobOutcome, JobState, LentJob, Node, QueueSender, QueuedJob};
+use dchan_core::{
+    JobId, JobOutcome, JobState as StateAtWorker, LentJob, Node, QueueSender, QueuedJob,
+};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tracing::{error, info, warn};
 
@@ -20,16 +22,16 @@ use super::{
 };
 
 /// The maximum number of jobs that are delivered before the feeder records outcomes again.
-const AT_ONCE: usize = 64;
+const MAX_DELIVERY_BATCH: usize = 64;
 /// How long the feeder waits after a disk error.
-const DISK_PAUSE: Duration = Duration::from_secs(1);
+const DISK_ERROR_DELAY: Duration = Duration::from_secs(1);
 /// How often recovery asks the workers about the jobs that the previous process delivered.
-const ASK_PERIOD: Duration = Duration::from_secs(1);
+const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
 /// How often the feeder recalls jobs from the router. A job that one worker cannot decode waits
 /// there for another worker.
 const RECALL_PERIOD: Duration = Duration::from_secs(1);
 /// The failure reason of an attempt whose worker was lost.
-const WORKER_GONE: &str = "the process that had it is gone";
+const WORKER_GONE_REASON: &str = "the process that had it is gone";
 
 /// The task that delivers the jobs of a queue to workers until the node stops.
 pub(super) struct Feeder {
@@ -63,7 +65,7 @@ impl Feeder {
         while !home.is_deleted() {
             self.begin_some();
             let (feeds, not_before) = (self.feeds(), self.not_before);
-            let place = async {
+            let slot = async {
                 if let Some(time) = not_before {
                     sleep_until(time).await;
                 }
@@ -74,8 +76,8 @@ impl Feeder {
                 _ = recalls.tick(), if !self.running.is_empty() => sender.recall(),
                 () = sender.outcomes(&mut outcomes) => self.settle(&mut outcomes),
                 () = home.changed.notified() => sender.recall(),
-                place = place, if feeds => match place {
-                    Some(_place) if self.feeds() => self.begin_next(),
+                slot = slot, if feeds => match slot {
+                    Some(_slot) if self.feeds() => self.begin_next(),
                     Some(_) => {}
                     None => break,
                 },
@@ -99,7 +101,7 @@ impl Feeder {
     /// Delivers jobs while workers have free slots, up to one batch, so that outcomes are not
     /// delayed for long.
     fn begin_some(&mut self) {
-        for _ in 0..AT_ONCE {
+        for _ in 0..MAX_DELIVERY_BATCH {
             if !self.feeds() || self.not_before.is_some() || !self.sender.has_room_now() {
                 return;
             }
@@ -135,7 +137,7 @@ impl Feeder {
         if let Some(held) = self.home.log.pass("disk") {
             error!(queue = %self.home.name, %error, suppressed = held.lines(), "cannot give out a job");
         }
-        self.not_before = Some(Instant::now() + DISK_PAUSE);
+        self.not_before = Some(Instant::now() + DISK_ERROR_DELAY);
     }
 
     /// Records the outcomes of jobs in the store.
@@ -210,9 +212,9 @@ impl Home {
     /// Records an attempt whose worker was lost. The job is redelivered without backoff.
     fn on_worker_gone(&self, id: JobId, attempt: u32) {
         if attempt >= self.settings().most() {
-            self.fail(id, attempt, WORKER_GONE, "job has failed: it stays in the queue");
+            self.fail(id, attempt, WORKER_GONE_REASON, "job has failed: it stays in the queue");
         } else {
-            self.store.retry_after(id.0, Duration::ZERO, WORKER_GONE, true);
+            self.store.retry_after(id.0, Duration::ZERO, WORKER_GONE_REASON, true);
         }
     }
 
@@ -241,12 +243,12 @@ impl Home {
             let on_found = |job: JobId, state| match state {
                 // Recorded immediately, because the worker may exit before all other nodes have
                 // answered.
-                JobState::Over(JobOutcome::Done) if open.remove(&job).is_some() => {
+                StateAtWorker::Over(JobOutcome::Done) if open.remove(&job).is_some() => {
                     self.on_done(&[job.0]);
                 }
-                JobState::Over(JobOutcome::Done) => {}
-                JobState::Over(outcome) => _ = failed.insert(job, outcome),
-                JobState::InHand => _ = in_hand.insert(job),
+                StateAtWorker::Over(JobOutcome::Done) => {}
+                StateAtWorker::Over(outcome) => _ = failed.insert(job, outcome),
+                StateAtWorker::InHand => _ = in_hand.insert(job),
             };
             if node.find_queued_jobs(&mut processes, Some(&self.name), &asked, on_found).await {
                 open.retain(|id, _| {
@@ -262,7 +264,7 @@ impl Home {
                     is_in_hand
                 });
             }
-            sleep(ASK_PERIOD).await;
+            sleep(RECOVERY_PERIOD).await;
         }
     }
 }

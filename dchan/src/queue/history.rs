@@ -23,7 +23,7 @@ use tracing::warn;
 use super::store::write_file;
 
 /// The file that holds the [`Runs`], encoded with postcard. A salvage removes it.
-const FILE: &str = "id";
+const RUNS_FILE: &str = "id";
 /// The number of runs that are remembered. Jobs with copies from older runs count as missing, and
 /// run again.
 const MAX_RUNS: usize = 1000;
@@ -63,7 +63,7 @@ impl History {
     /// Reads the history of a store that was just opened, and ends its last run. A new store
     /// descends from a deleted store with the same name. Blocks.
     pub(super) fn open(dir: &Path, next_number: u64) -> Self {
-        let stored = Runs::read(&dir.join(FILE));
+        let stored = Runs::read(&dir.join(RUNS_FILE));
         let mut has_changed = stored.is_none() && next_number == 0;
         let mut runs = (stored.or_else(|| Runs::of_deleted(dir)))
             .unwrap_or(Runs { is_inherited: next_number > 0, runs: Vec::new() });
@@ -117,7 +117,7 @@ impl History {
 impl Runs {
     /// Reads the runs from the tombstone of the queue that was last deleted from this directory.
     pub(super) fn of_deleted(dir: &Path) -> Option<Self> {
-        Self::read(&tombstone_of(dir)?.join(FILE))
+        Self::read(&tombstone_of(dir)?.join(RUNS_FILE))
     }
 
     /// Returns whether the store has ever contained the job of a copy. Release 0.3 neither creates
@@ -134,7 +134,7 @@ impl Runs {
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
-        write_file(dir, FILE, &postcard::to_allocvec(self).map_err(io::Error::other)?)
+        write_file(dir, RUNS_FILE, &postcard::to_allocvec(self).map_err(io::Error::other)?)
     }
 }
 

@@ -26,15 +26,15 @@ use super::{
     seen::Seen,
     service::QueueStatus,
     setbacks::Setbacks,
-    store::{NewJob, Pushed, Store, StoreError, sync_dir, write_file},
+    store::{Insertion, NewJob, Store, StoreError, sync_dir, write_file},
 };
 
 /// The file that exists while the queue is paused.
-const PAUSED: &str = "paused";
+const PAUSED_FILE: &str = "paused";
 /// The content of that file for a cluster-wide pause. For a local pause, the file is empty.
-const EVERYWHERE: &[u8] = b"everywhere\n";
+const PAUSED_EVERYWHERE: &[u8] = b"everywhere\n";
 /// The file with the queue's settings. It holds a [`StoredMessage`], so that the type can evolve.
-const SETTINGS: &str = "settings";
+const SETTINGS_FILE: &str = "settings";
 
 /// A queue on this node's disk. Its [feeder](super::feeder) delivers the jobs to workers.
 pub(crate) struct Home {
@@ -174,8 +174,8 @@ impl Home {
         let pushed = self.store.push(new).await;
         self.seen.on_pushed(&pushed);
         Ok(match pushed? {
-            Pushed::New => PushOutcome::Added(id),
-            Pushed::Known(known) => self.known(JobId(known)),
+            Insertion::New => PushOutcome::Added(id),
+            Insertion::Known(known) => self.known(JobId(known)),
         })
     }
 
@@ -275,9 +275,9 @@ impl Home {
             // This compares with the file rather than with memory, because an earlier write may
             // have failed.
             pause if pause == read_pause(&self.dir) => Ok(()),
-            Some(Pause::Here) => write_file(&self.dir, PAUSED, &[]),
-            Some(Pause::Everywhere) => write_file(&self.dir, PAUSED, EVERYWHERE),
-            None => remove(&self.dir, PAUSED),
+            Some(Pause::Here) => write_file(&self.dir, PAUSED_FILE, &[]),
+            Some(Pause::Everywhere) => write_file(&self.dir, PAUSED_FILE, PAUSED_EVERYWHERE),
+            None => remove(&self.dir, PAUSED_FILE),
         }
     }
 
@@ -337,15 +337,15 @@ fn time_since(second: u32) -> Duration {
 }
 
 fn read_pause(dir: &Path) -> Option<Pause> {
-    match fs::read(dir.join(PAUSED)) {
+    match fs::read(dir.join(PAUSED_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Ok(content) if content == EVERYWHERE => Some(Pause::Everywhere),
+        Ok(content) if content == PAUSED_EVERYWHERE => Some(Pause::Everywhere),
         _ => Some(Pause::Here),
     }
 }
 
 pub(super) fn read_settings(dir: &Path) -> io::Result<Settings> {
-    let bytes = match fs::read(dir.join(SETTINGS)) {
+    let bytes = match fs::read(dir.join(SETTINGS_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Settings::default()),
         bytes => bytes?,
     };
@@ -357,7 +357,7 @@ pub(super) fn read_settings(dir: &Path) -> io::Result<Settings> {
 pub(super) fn write_settings(dir: &Path, settings: &Settings) -> io::Result<()> {
     let StoredMessage { schema, value } = StoredMessage::new(settings).map_err(io::Error::other)?;
     let bytes = postcard::to_allocvec(&(&schema[..], &value[..])).map_err(io::Error::other)?;
-    write_file(dir, SETTINGS, &bytes)
+    write_file(dir, SETTINGS_FILE, &bytes)
 }
 
 fn remove(dir: &Path, name: &str) -> io::Result<()> {

@@ -38,12 +38,12 @@ pub(super) const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a keeper may be silent before a request to it fails.
 pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between rounds of attempts.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a push waits for a keeper that may have stored the job, before it fails over to another
 /// keeper.
-const FAILOVER_AFTER: Duration = Duration::from_secs(5);
+const FAILOVER_DELAY: Duration = Duration::from_secs(5);
 /// How long a keeper is ranked last after it has failed a push.
-const AVOIDED_FOR: Duration = Duration::from_secs(5);
+const AVOID_DURATION: Duration = Duration::from_secs(5);
 
 /// The client with which a node without a disk pushes the jobs of one queue to keepers.
 pub(crate) struct Keepers {
@@ -59,7 +59,7 @@ pub(crate) struct Keepers {
 
 /// The failover state of one push.
 #[derive(Default)]
-struct Search {
+struct Failover {
     /// The last keeper that may have stored the job without answering, and the time of its first
     /// such failure.
     unanswered: Option<(NodeId, Instant)>,
@@ -85,32 +85,32 @@ impl Keepers {
     pub(super) async fn push(&self, job: Unstored) -> Result<PushOutcome, Refusal> {
         let _under_way = UnderWay::begin(&self.bytes_under_way, job.size());
         let began = Instant::now();
-        let (mut deadline, mut search) = (began + PUSH_TIMEOUT, Search::default());
+        let (mut deadline, mut failover) = (began + PUSH_TIMEOUT, Failover::default());
         while Instant::now() < deadline {
             let keepers = self.ranked(&job);
-            if !keepers.is_empty() && keepers.iter().all(|node| search.refusing.contains(node)) {
+            if !keepers.is_empty() && keepers.iter().all(|node| failover.refusing.contains(node)) {
                 break;
             }
-            let Some(keeper) = search.next(&keepers) else {
-                sleep(PAUSE).await;
+            let Some(keeper) = failover.next(&keepers) else {
+                sleep(RETRY_DELAY).await;
                 continue;
             };
             let (asked, within) = (Instant::now(), time_limit(self.bytes_under_way.load(Relaxed)));
-            let age = search.unanswered.map_or(Duration::ZERO, |_| asked - began);
+            let age = failover.unanswered.map_or(Duration::ZERO, |_| asked - began);
             match self.ask(keeper, &job, age, within).await {
                 Ok(Ok(outcome)) => {
-                    self.on_stored(&job, keeper, &search);
+                    self.on_stored(&job, keeper, &failover);
                     return Ok(outcome);
                 }
-                Ok(Err(Refusal::Disk(reason))) => search.on_refused(keeper, &reason),
-                Ok(Err(refusal)) => return Err(search.end(refusal)),
+                Ok(Err(Refusal::Disk(reason))) => failover.on_refused(keeper, &reason),
+                Ok(Err(refusal)) => return Err(failover.end(refusal)),
                 Err(CallError::NodeStopped { may_have_run }) => {
-                    search.on_failed(keeper, may_have_run, "this node has stopped".into());
+                    failover.on_failed(keeper, may_have_run, "this node has stopped".into());
                     break;
                 }
                 Err(error) => {
                     let reason = format!("node {keeper} did not take the job: {error}");
-                    search.on_failed(keeper, error.may_have_run(), reason);
+                    failover.on_failed(keeper, error.may_have_run(), reason);
                 }
             }
             self.on_failure(keeper);
@@ -119,8 +119,8 @@ impl Keepers {
             }
         }
         let no_keeper = "no node keeps queues: start one with a data directory and `keep_queues`";
-        let error = search.last_error.take();
-        Err(search.end(error.unwrap_or_else(|| Refusal::NoKeeper(no_keeper.into()))))
+        let error = failover.last_error.take();
+        Err(failover.end(error.unwrap_or_else(|| Refusal::NoKeeper(no_keeper.into()))))
     }
 
     /// Warns that `method` has no effect on a node without a disk.
@@ -139,7 +139,7 @@ impl Keepers {
             return keepers.into_iter().max_by_key(|node| mix(seed ^ node.0)).into_iter().collect();
         }
         let failures = self.failures.lock();
-        let is_avoided = |node| failures.get(&node).is_some_and(|at| at.elapsed() < AVOIDED_FOR);
+        let is_avoided = |node| failures.get(&node).is_some_and(|at| at.elapsed() < AVOID_DURATION);
         keepers.sort_by_key(|node| (is_avoided(*node), Reverse(mix(job.id.0 as u64 ^ node.0))));
         keepers
     }
@@ -168,8 +168,8 @@ impl Keepers {
         })
     }
 
-    fn on_stored(&self, job: &Unstored, keeper: NodeId, search: &Search) {
-        if let Some((first, _)) = search.unanswered.filter(|(first, _)| *first != keeper)
+    fn on_stored(&self, job: &Unstored, keeper: NodeId, failover: &Failover) {
+        if let Some((first, _)) = failover.unanswered.filter(|(first, _)| *first != keeper)
             && let Some(held) = self.log.pass("failover")
         {
             warn!(queue = %self.name, job = %job.id, peer = %first, suppressed = held.lines(), "a keeper has not confirmed a job, and another one has stored it: the job may run twice");
@@ -178,18 +178,18 @@ impl Keepers {
 
     fn on_failure(&self, keeper: NodeId) {
         let mut failures = self.failures.lock();
-        failures.retain(|_, at| at.elapsed() < AVOIDED_FOR);
+        failures.retain(|_, at| at.elapsed() < AVOID_DURATION);
         failures.insert(keeper, Instant::now());
     }
 }
 
-impl Search {
+impl Failover {
     /// Returns the keeper to try next, or `None` at the end of a round. The caller then waits
     /// before the next round.
     fn next(&mut self, ranked: &[NodeId]) -> Option<NodeId> {
         let mut usable = ranked.iter().copied().filter(|node| !self.refusing.contains(node));
         // Only this keeper can deduplicate the job by its id, so it is the only one tried for now.
-        let awaited = self.unanswered.filter(|(_, since)| since.elapsed() < FAILOVER_AFTER);
+        let awaited = self.unanswered.filter(|(_, since)| since.elapsed() < FAILOVER_DELAY);
         let awaited = awaited.and_then(|(first, _)| usable.clone().find(|node| *node == first));
         let next = usable.find(|node| {
             awaited.is_none_or(|first| first == *node) && !self.out_of_reach.contains(node)

@@ -21,15 +21,17 @@ use super::{
     home::{Unstored, split_headers, with_headers},
     open::{dir_of, name_of},
     push::Refusal,
-    queues::{MOST_QUEUES, entries},
+    queues::{MAX_QUEUES, entries},
     service::{Answer, CopyRequest, Forget, Pushed},
     store::{self, JobInfo, NewJob, State, Store},
 };
 
+/// The state of a copy whose job was taken over. No worker gets a copy, so it never fails otherwise.
+pub(super) const TAKEN_OVER: State = State::Failed;
 /// The failure reason that is stored with a copy whose job was taken over.
-pub(super) const TAKEN: &str = "taken over";
+const TAKEN_OVER_REASON: &str = "taken over";
 /// The number of jobs that are listed in one page.
-pub(super) const PAGE: usize = 1000;
+pub(super) const PAGE_SIZE: usize = 1000;
 
 /// Open stores, by queue and home.
 type Stores = BTreeMap<(Namespace, NodeId), Arc<Store>>;
@@ -40,12 +42,12 @@ pub(super) struct KeptCopies {
     pub(super) stores: Arc<Mutex<Stores>>,
     /// The first holder takes over a job when its home has been gone for this long, the second
     /// holder after twice this time, and so on.
-    pub(super) patience: Duration,
+    pub(super) takeover_delay: Duration,
 }
 
 impl KeptCopies {
-    pub(super) fn new(data_dir: &Path, patience: Duration) -> Self {
-        Self { dir: data_dir.join("queue-copies"), stores: Arc::default(), patience }
+    pub(super) fn new(data_dir: &Path, takeover_delay: Duration) -> Self {
+        Self { dir: data_dir.join("queue-copies"), stores: Arc::default(), takeover_delay }
     }
 
     async fn store(&self, queue: &Namespace, home: NodeId) -> Result<Arc<Store>, Refusal> {
@@ -53,8 +55,8 @@ impl KeptCopies {
         if let Some(store) = stores.get(&(queue.clone(), home)) {
             return Ok(store.clone());
         }
-        if stores.len() >= MOST_QUEUES {
-            return Err(Refusal::Disk(format!("it has copies of {MOST_QUEUES} queues already")));
+        if stores.len() >= MAX_QUEUES {
+            return Err(Refusal::Disk(format!("it has copies of {MAX_QUEUES} queues already")));
         }
         let too_long = || Refusal::Disk("the name of the queue is too long".into());
         let dir = self.dir_of(queue, home).ok_or_else(too_long)?;
@@ -105,7 +107,7 @@ impl KeptCopies {
         let unique = Label { mark, unique }.to_key(id);
         let (schema, body) = (message.schema, body.into());
         match store.push(NewJob { id: id.0, schema, body, delay, unique, attempts: 0 }).await? {
-            store::Pushed::Known(other) if other != id.0 => {
+            store::Insertion::Known(other) if other != id.0 => {
                 Err(Refusal::Disk(format!("the copy of job {} is in the way", JobId(other))))
             }
             _ => Ok(id),
@@ -118,14 +120,14 @@ impl KeptCopies {
         if let Some(store) = self.find(queue, home).await {
             // A copy can move to a later state in this list during the call, so this order misses
             // none.
-            for state in [State::Delayed, State::Waiting, State::Failed] {
-                let page = store.list(state, after, PAGE);
-                if page.len() == PAGE {
+            for state in [State::Delayed, State::Waiting, TAKEN_OVER] {
+                let page = store.list(state, after, PAGE_SIZE);
+                if page.len() == PAGE_SIZE {
                     let last = page.last().map(|job| job.number);
                     next = next.min(last).or(last);
                 }
                 let ids = page.iter().map(|job| JobId(job.id));
-                if state == State::Failed {
+                if state == TAKEN_OVER {
                     taken.extend(ids);
                 } else {
                     kept.extend(ids);
@@ -147,7 +149,7 @@ impl KeptCopies {
         let Forget { queue, home, jobs, is_taken_over, as_of } = forget;
         let Some(store) = self.find(&queue, home).await else { return 0 };
         if is_taken_over {
-            jobs.iter().for_each(|job| store.fail(job.0, TAKEN));
+            mark_taken_over(&store, &jobs);
             return jobs.len();
         }
         let is_later = |at: usize, job: &JobId| {
@@ -193,12 +195,17 @@ impl KeptCopies {
     }
 }
 
+/// Moves the copies of these jobs to the state [`TAKEN_OVER`].
+pub(super) fn mark_taken_over(store: &Store, jobs: &[JobId]) {
+    jobs.iter().for_each(|job| store.fail(job.0, TAKEN_OVER_REASON));
+}
+
 /// Removes the copies of jobs that were deleted with their queue. `runs` comes from the queue's
 /// tombstone.
 pub(super) fn drop_deleted(store: &Store, runs: &Runs) {
     for state in [State::Delayed, State::Waiting] {
         let mut last = None;
-        while let page = store.list(state, last, PAGE)
+        while let page = store.list(state, last, PAGE_SIZE)
             && let Some(end) = page.last()
         {
             last = Some(end.number);

@@ -83,7 +83,7 @@ use self::{
 /// # Ok(()) }
 /// ```
 pub struct Queue<T> {
-    place: Place,
+    backend: Backend,
     /// Keeps the node running.
     node: Node,
     queues: Arc<Queues>,
@@ -92,14 +92,14 @@ pub struct Queue<T> {
 
 /// Where the jobs of a queue are stored.
 #[derive(Clone)]
-enum Place {
+enum Backend {
     /// On the disk of this node.
     Here(Arc<Home>),
     /// On the disks of keepers.
     Elsewhere(Arc<Keepers>),
 }
 
-impl Place {
+impl Backend {
     /// Returns the name of the queue.
     fn name(&self) -> &Namespace {
         match self {
@@ -112,7 +112,7 @@ impl Place {
 impl<T> Clone for Queue<T> {
     fn clone(&self) -> Self {
         Self {
-            place: self.place.clone(),
+            backend: self.backend.clone(),
             node: self.node.clone(),
             queues: self.queues.clone(),
             message: PhantomData,
@@ -127,14 +127,14 @@ impl<T> fmt::Debug for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    fn new(place: Place, node: Node, queues: Arc<Queues>) -> Self {
-        Self { place, node, queues, message: PhantomData }
+    fn new(backend: Backend, node: Node, queues: Arc<Queues>) -> Self {
+        Self { backend, node, queues, message: PhantomData }
     }
 
     /// Returns the name of the queue, which is also the name of the channel whose workers get its
     /// jobs.
     pub fn name(&self) -> &Namespace {
-        self.place.name()
+        self.backend.name()
     }
 }
 
@@ -155,7 +155,7 @@ impl<T: Serialize + Send + 'static> Queue<T> {
     #[doc(alias = "enqueue")]
     #[doc(alias = "publish")]
     pub fn push(&self, job: T) -> Push<T> {
-        Push::new(self.place.clone(), job)
+        Push::new(self.backend.clone(), job)
     }
 }
 
@@ -227,9 +227,9 @@ impl<T> Queue<T> {
     /// Returns the queue on this node's disk. If the node has no disk, logs a warning that names
     /// `method`.
     fn home(&self, method: &'static str) -> Option<&Arc<Home>> {
-        match &self.place {
-            Place::Here(home) => Some(home),
-            Place::Elsewhere(keepers) => {
+        match &self.backend {
+            Backend::Here(home) => Some(home),
+            Backend::Elsewhere(keepers) => {
                 keepers.warn_of(method);
                 None
             }

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use super::{Queue, queues::Queues, store::StoreError};
 
 /// The maximum number of attempts of a job. The attempt count is sent to workers in 4 bits.
-const MOST_ATTEMPTS: u32 = 15;
+const MAX_ATTEMPTS: u32 = 15;
 
 /// The longest directory name that common file systems allow, in bytes.
-const LONGEST_DIR: usize = 255;
+const MAX_DIR_NAME_LEN: usize = 255;
 
 /// The default first and longest backoff delay. With these, 15 attempts outlast an outage of 50
 /// minutes.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+const DEFAULT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
 /// The settings of a queue. A field is `None` if no program has set it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,13 +49,13 @@ impl Settings {
 
     /// Returns the maximum number of attempts of a job.
     pub(super) fn most(&self) -> u32 {
-        self.most.unwrap_or(MOST_ATTEMPTS)
+        self.most.unwrap_or(MAX_ATTEMPTS)
     }
 
     /// Returns the delay after `attempts` failed attempts: exponential backoff with up to 25%
     /// jitter, so that jobs which failed together are not retried together.
     pub(super) fn pause_after(&self, attempts: u32) -> Duration {
-        let (first, longest) = self.pauses.unwrap_or(PAUSES);
+        let (first, longest) = self.pauses.unwrap_or(DEFAULT_BACKOFF);
         let pause = first.saturating_mul(1 << attempts.saturating_sub(1).min(30)).min(longest);
         pause.mul_f64(1.0 + fastrand::f64() / 4.0)
     }
@@ -158,7 +158,7 @@ impl<T> OpenQueue<T> {
     /// A job that has used all its attempts stays in the queue as a
     /// [failed](super::JobState::Failed) job, so the queue is its own dead-letter queue.
     pub fn attempts(mut self, attempts: u8) -> Self {
-        self.settings.most = Some(u32::from(attempts).clamp(1, MOST_ATTEMPTS));
+        self.settings.most = Some(u32::from(attempts).clamp(1, MAX_ATTEMPTS));
         self
     }
 
@@ -183,8 +183,8 @@ impl<T: 'static> IntoFuture for OpenQueue<T> {
         let Self { node, queues, name, settings, .. } = self;
         Box::pin(async move {
             let name = Namespace::new(&name)?;
-            let place = queues.open(name, settings).await?;
-            Ok(Queue::new(place, node, queues))
+            let backend = queues.open(name, settings).await?;
+            Ok(Queue::new(backend, node, queues))
         })
     }
 }
@@ -200,7 +200,7 @@ pub(super) fn dir_of(name: &Namespace) -> Option<String> {
             _ => dir.push_str(&format!("%{byte:02X}")),
         }
     }
-    (dir.len() <= LONGEST_DIR).then_some(dir)
+    (dir.len() <= MAX_DIR_NAME_LEN).then_some(dir)
 }
 
 /// Decodes a directory name from [`dir_of`] to the name of its queue.

@@ -5,13 +5,13 @@ use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
 use dchan_core::{Headers, HeadersError, JobId, StoredMessage, begin_pushing};
 use serde::{Deserialize, Serialize};
 
-use super::{JobState, Place, home::Unstored, store::StoreError};
+use super::{Backend, JobState, home::Unstored, store::StoreError};
 
 /// A builder for one push, returned by [`Queue::push`](super::Queue::push). Await it to add the
 /// job.
 #[must_use = "a job is added when this is awaited"]
 pub struct Push<T> {
-    place: Place,
+    backend: Backend,
     job: T,
     /// `None` selects a random id.
     id: Option<JobId>,
@@ -152,9 +152,9 @@ impl<T> fmt::Debug for Push<T> {
 }
 
 impl<T> Push<T> {
-    pub(super) fn new(place: Place, job: T) -> Self {
+    pub(super) fn new(backend: Backend, job: T) -> Self {
         Self {
-            place,
+            backend,
             job,
             id: None,
             headers: Headers::default(),
@@ -230,18 +230,18 @@ impl<T: Serialize + Send + 'static> Push<T> {
     ///
     /// If the future is dropped, the job may or may not have been added.
     pub async fn with_outcome(self) -> Result<PushOutcome, PushError<T>> {
-        let Self { place, job, id, mut headers, delay, unique } = self;
+        let Self { backend, job, id, mut headers, delay, unique } = self;
         let (is_random, id) = (id.is_none(), id.unwrap_or_else(|| JobId(fastrand::u128(..))));
         headers.check().map_err(PushError::Headers)?;
         let message = match StoredMessage::new(&job) {
             Ok(message) => message,
             Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
         };
-        let span = begin_pushing(place.name(), id, &mut headers);
+        let span = begin_pushing(backend.name(), id, &mut headers);
         let unstored = Unstored { id, headers, message, delay, unique };
-        let pushed = match place {
-            Place::Here(home) => home.push(unstored).await,
-            Place::Elsewhere(keepers) => keepers.push(unstored).await,
+        let pushed = match backend {
+            Backend::Here(home) => home.push(unstored).await,
+            Backend::Elsewhere(keepers) => keepers.push(unstored).await,
         };
         span.end(pushed.as_ref().err().map(Refusal::kind));
         // A job with this random id can only come from this push, even if a late retry finds it as

@@ -22,7 +22,7 @@ use tokio::{
 use tracing::{debug, error, info, warn};
 
 use super::{
-    Place, answer,
+    Backend, answer,
     at::nodes_with_queues,
     faults::Faults,
     feeder::Feeder,
@@ -32,20 +32,20 @@ use super::{
     kept_copies::KeptCopies,
     open::{OpenQueueError, Settings, dir_of, name_of},
     recent::RecentPushes,
-    service::{Answer, BETWEEN_KEEPERS, Patience, QueueStatus, Request, ask_only},
+    service::{Answer, BETWEEN_KEEPERS, QueueStatus, Request, Timeouts, ask_only},
     store::Store,
 };
 
 /// The maximum number of queues on a node. Each queue has open files, and any node can cause one to
 /// be created.
-pub(super) const MOST_QUEUES: usize = 1000;
+pub(super) const MAX_QUEUES: usize = 1000;
 /// How often the fault metrics are updated.
 const FAULT_PERIOD: Duration = Duration::from_secs(1);
 /// Copies that failed to open are retried after this many fault periods.
-const COPIES_PERIODS: u32 = 30;
+const REOPEN_COPIES_PERIODS: u32 = 30;
 /// How long a new queue waits for other nodes to report whether it is paused.
-const PAUSE_PATIENCE: Patience =
-    Patience { silence: Duration::from_secs(1), total: Duration::from_secs(2) };
+const PAUSE_QUERY_TIMEOUTS: Timeouts =
+    Timeouts { silence: Duration::from_secs(1), total: Duration::from_secs(2) };
 
 /// The queues of a node. Each queue is opened once, and shared by all its users.
 pub(crate) struct Queues {
@@ -72,7 +72,7 @@ pub(crate) struct Queues {
 impl Queues {
     /// Creates the registry. Call it in the node's runtime. `takeover_delay` is how long a home may
     /// be gone before this node takes over its jobs.
-    pub(crate) fn new(node: &Node, data_dir: Option<&Path>, patience: Duration) -> Arc<Self> {
+    pub(crate) fn new(node: &Node, data_dir: Option<&Path>, takeover_delay: Duration) -> Arc<Self> {
         Arc::new(Self {
             node: node.that_lets_stop(),
             dir: data_dir.map(|dir| dir.join("queues")),
@@ -80,7 +80,7 @@ impl Queues {
             open: Mutex::default(),
             faults: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
-            copies: data_dir.map(|dir| KeptCopies::new(dir, patience)),
+            copies: data_dir.map(|dir| KeptCopies::new(dir, takeover_delay)),
             recent: Arc::default(),
             is_starting: watch::Sender::new(false),
             is_watching_faults: false.into(),
@@ -95,9 +95,13 @@ impl Queues {
         self: &Arc<Self>,
         name: Namespace,
         settings: Settings,
-    ) -> Result<Place, OpenQueueError> {
+    ) -> Result<Backend, OpenQueueError> {
         if self.dir.is_none() {
-            return Ok(Place::Elsewhere(Arc::new(Keepers::new(self.node.clone(), name, settings))));
+            return Ok(Backend::Elsewhere(Arc::new(Keepers::new(
+                self.node.clone(),
+                name,
+                settings,
+            ))));
         }
         loop {
             let home = self.open_here(name.clone(), settings.clone()).await?;
@@ -105,7 +109,7 @@ impl Queues {
             // This waits for any deletion that started before the flag was set.
             self.opened().await;
             if !home.is_deleted() {
-                return Ok(Place::Here(home));
+                return Ok(Backend::Here(home));
             }
         }
     }
@@ -179,8 +183,8 @@ impl Queues {
         dir: PathBuf,
         settings: Settings,
     ) -> Result<Arc<Home>, OpenQueueError> {
-        if self.open.lock().len() >= MOST_QUEUES {
-            return Err(OpenQueueError::TooMany { most: MOST_QUEUES });
+        if self.open.lock().len() >= MAX_QUEUES {
+            return Err(OpenQueueError::TooMany { most: MAX_QUEUES });
         }
         let sender = self.node.queue_lender(name.as_str())?;
         let is_paused = !dir.exists() && self.is_paused_elsewhere(name).await;
@@ -214,7 +218,7 @@ impl Queues {
             at,
             BETWEEN_KEEPERS,
             Request::Status,
-            PAUSE_PATIENCE,
+            PAUSE_QUERY_TIMEOUTS,
         )
         .await
         {
@@ -297,7 +301,7 @@ impl Queues {
         }
         let this = self.clone();
         self.runtime.spawn(async move {
-            for period in (0..COPIES_PERIODS).rev().cycle() {
+            for period in (0..REOPEN_COPIES_PERIODS).rev().cycle() {
                 tokio::select! {
                     () = this.node.closing() => return,
                     () = sleep(FAULT_PERIOD) => {}

@@ -26,17 +26,17 @@ use super::{
 };
 
 /// How long a job id is remembered to deduplicate retries of its push, unless there are more than
-/// [`MAX_OLDER`] ids.
-const REMEMBERED: Duration = Duration::from_secs(600);
+/// [`MAX_RETAINED_IDS`] ids.
+const ID_RETENTION: Duration = Duration::from_secs(600);
 /// Above this number of ids, only the ids of the last [`PUSH_TIMEOUT`] are remembered. A later
 /// retry adds its job again.
-const MAX_OLDER: usize = 128 * 1024;
+const MAX_RETAINED_IDS: usize = 128 * 1024;
 /// The maximum number of pushes in progress. While the disk hangs, the pushes of callers that time
 /// out accumulate.
 const MAX_UNDER_WAY: usize = 1024;
 /// The allowed difference between the age of a stored job and the age of its push. The store keeps
 /// whole seconds, and requests have latency.
-const TOLERANCE: Duration = Duration::from_secs(2);
+const AGE_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// A queue, and the id of a job in it.
 type Key = (Namespace, JobId);
@@ -121,7 +121,7 @@ impl RecentPushes {
         let recent = self.0.lock();
         let stored = recent.stored.get(&(queue.clone(), id))?;
         let before_push = stored.at.elapsed().saturating_sub(age);
-        if !age.is_zero() && before_push <= TOLERANCE {
+        if !age.is_zero() && before_push <= AGE_TOLERANCE {
             return Some(PushOutcome::Added(id));
         }
         let is_known = before_push < PUSH_TIMEOUT && !stored.is_discarded;
@@ -171,7 +171,8 @@ impl Recent {
         self.stored.insert(key.clone(), Stored { at, is_discarded: false });
         self.order.push_back((key, at));
         while let Some((oldest, at)) = self.order.front() {
-            let kept_for = if self.order.len() > MAX_OLDER { PUSH_TIMEOUT } else { REMEMBERED };
+            let kept_for =
+                if self.order.len() > MAX_RETAINED_IDS { PUSH_TIMEOUT } else { ID_RETENTION };
             if at.elapsed() < kept_for {
                 break;
             }
@@ -232,12 +233,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_number_of_pushes_makes_it_forget_the_last_ten_seconds() {
         let (recent, mails) = (RecentPushes::default(), name("mails"));
-        (0..MAX_OLDER as u128 + 100).for_each(|id| recent.add(&mails, JobId(id)));
+        (0..MAX_RETAINED_IDS as u128 + 100).for_each(|id| recent.add(&mails, JobId(id)));
         assert_eq!(recent.find(&mails, JobId(7), Duration::ZERO), KNOWN);
         advance(PUSH_TIMEOUT).await;
         recent.add(&mails, JobId(0));
-        assert_eq!(recent.0.lock().stored.len(), MAX_OLDER);
-        advance(REMEMBERED).await;
+        assert_eq!(recent.0.lock().stored.len(), MAX_RETAINED_IDS);
+        advance(ID_RETENTION).await;
         recent.add(&mails, JobId(7));
         assert_eq!(recent.0.lock().stored.len(), 1);
     }

@@ -19,20 +19,20 @@ use super::{
     history::CopyMark,
     home::{Home, Unstored},
     keeper::{PUSH_TIMEOUT, SILENCE_TIMEOUT},
-    kept_copies::PAGE,
+    kept_copies::PAGE_SIZE,
     push::PushOutcome,
-    service::{Answer, BETWEEN_KEEPERS, Forget, Patience, Request, ask, ask_only},
+    service::{Answer, BETWEEN_KEEPERS, Forget, Request, Timeouts, ask, ask_only},
 };
 
 /// How long the ids of finished jobs are batched before the holders are notified.
-const COLLECT_FOR: Duration = Duration::from_millis(50);
+const NOTIFY_DELAY: Duration = Duration::from_millis(50);
 /// How often the home checks the list of keepers, and whether it is cut off from the cluster.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// The number of jobs that are restored concurrently.
-const FETCHED_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_FETCHES: usize = 16;
 /// The timeouts of requests about copies.
-pub(super) const PATIENCE: Patience =
-    Patience { silence: SILENCE_TIMEOUT, total: Duration::from_secs(600) };
+pub(super) const COPIES_TIMEOUTS: Timeouts =
+    Timeouts { silence: SILENCE_TIMEOUT, total: Duration::from_secs(600) };
 
 impl Home {
     /// Keeps the holders' copies up to date until the node stops.
@@ -76,7 +76,7 @@ impl Home {
                 self.set_may_feed(true);
             }
             if timeout(CHECK_PERIOD, copies.has_more.notified()).await.is_ok() {
-                sleep(COLLECT_FOR).await;
+                sleep(NOTIFY_DELAY).await;
                 let over = std::mem::take(&mut *copies.over.lock());
                 let told =
                     agreed.iter().map(async |node| (*node, self.tell_over(*node, &over).await));
@@ -100,7 +100,7 @@ impl Home {
         let (me, mut after) = (&self.copies.node, None);
         loop {
             let request = || Request::Copies { queue: self.name.clone(), home: me.id(), after };
-            let answer = ask(me, node, BETWEEN_KEEPERS, request, PATIENCE).await?;
+            let answer = ask(me, node, BETWEEN_KEEPERS, request, COPIES_TIMEOUTS).await?;
             // Any other answer comes from an earlier release.
             let Answer::Copies { kept, taken, next, marks } = answer else { return Ok(()) };
             let as_of = self.next_mark();
@@ -128,7 +128,7 @@ impl Home {
     /// new copies.
     async fn fetch_all(&self, node: NodeId, jobs: Vec<JobId>) -> Vec<JobId> {
         let fetches = stream::iter(jobs).map(|job| self.fetch(node, job));
-        let results: Vec<_> = fetches.buffered(FETCHED_AT_ONCE).collect().await;
+        let results: Vec<_> = fetches.buffered(MAX_CONCURRENT_FETCHES).collect().await;
         let back: Vec<JobId> = results.iter().flatten().flatten().copied().collect();
         if !back.is_empty() {
             warn!(queue = %self.name, peer = %node, jobs = back.len(), "the queue lacked jobs of which another node has copies: they are back, and some may run twice");
@@ -144,7 +144,7 @@ impl Home {
     async fn fetch(&self, node: NodeId, job: JobId) -> Result<Option<JobId>, String> {
         let me = &self.copies.node;
         let request = Request::ReadCopy { queue: self.name.clone(), home: me.id(), job };
-        let copy = match ask_only(me, node, BETWEEN_KEEPERS, request, PATIENCE).await {
+        let copy = match ask_only(me, node, BETWEEN_KEEPERS, request, COPIES_TIMEOUTS).await {
             Ok(Answer::Copy(Some(copy))) => copy.into_unstored(),
             Ok(Answer::Copy(None)) => return Ok(None),
             Ok(Answer::Refused(reason)) => return Err(reason),
@@ -164,12 +164,12 @@ impl Home {
     /// marks.
     async fn tell_over(&self, node: NodeId, jobs: &[(JobId, CopyMark)]) -> Result<(), CallError> {
         let me = &self.copies.node;
-        for part in jobs.chunks(10 * PAGE) {
+        for part in jobs.chunks(10 * PAGE_SIZE) {
             let request = || {
                 let (queue, (jobs, as_of)) = (self.name.clone(), part.iter().copied().unzip());
                 Request::Forget(Forget { queue, home: me.id(), jobs, is_taken_over: false, as_of })
             };
-            ask(me, node, BETWEEN_KEEPERS, request, PATIENCE).await?;
+            ask(me, node, BETWEEN_KEEPERS, request, COPIES_TIMEOUTS).await?;
         }
         Ok(())
     }

@@ -11,17 +11,18 @@ use parking_lot::Mutex;
 
 use super::{
     home::Home,
-    store::{JobInfo, Pushed, State, StoreError},
+    store::{Insertion, JobInfo, State, StoreError},
 };
 use crate::overview::report::{FailedJob, FailedReport, QueueReport, SeenQueue};
 
 /// The maximum number of jobs that are scanned for failure reasons.
-const MOST_FAILED: usize = 10_000;
-/// The number of failure reasons that are shown, and the number of jobs for each reason.
-const REASONS: usize = 10;
-const JOBS: usize = 20;
+const MAX_SCANNED_JOBS: usize = 10_000;
+/// How many failure reasons are shown.
+const MAX_SHOWN_REASONS: usize = 10;
+/// How many jobs are shown for each reason.
+const MAX_SHOWN_PER_REASON: usize = 20;
 /// How many running jobs are shown.
-const RUNNING: usize = 100;
+const MAX_SHOWN_RUNNING: usize = 100;
 
 /// The counters of a queue since it was opened, and a cache of the excerpts in the last report.
 #[derive(Default)]
@@ -35,13 +36,13 @@ pub(super) struct Seen {
 
 impl Seen {
     /// Records the result of a push.
-    pub(super) fn on_pushed(&self, pushed: &Result<Pushed, StoreError>) {
+    pub(super) fn on_pushed(&self, pushed: &Result<Insertion, StoreError>) {
         let refusal = match pushed {
-            Ok(Pushed::New) => {
+            Ok(Insertion::New) => {
                 self.pushed.fetch_add(1, Relaxed);
                 None
             }
-            Ok(Pushed::Known(_)) => None,
+            Ok(Insertion::Known(_)) => None,
             // This is a problem of the job, not of the queue.
             Err(StoreError::TooLarge { .. }) => return,
             Err(error) => Some(error.to_string()),
@@ -79,10 +80,10 @@ impl Home {
         report.oldest = self.store.list(State::Waiting, None, 1).first().map(age);
         report.unreadable = self.setbacks.lock().unreadable();
         report.refusal.clone_from(&self.seen.refusal.lock());
-        let running = self.store.list(State::Running, None, RUNNING);
+        let running = self.store.list(State::Running, None, MAX_SHOWN_RUNNING);
         report.running = running.iter().map(|job| (JobId(job.id), texts.of(job.id))).collect();
-        report.failed = by_reason(self.store.last_failed(MOST_FAILED), &mut texts);
-        let delayed = self.store.list(State::Delayed, None, MOST_FAILED);
+        report.failed = by_reason(self.store.last_failed(MAX_SCANNED_JOBS), &mut texts);
+        let delayed = self.store.list(State::Delayed, None, MAX_SCANNED_JOBS);
         report.retried = most_frequent(&delayed);
         *self.seen.texts.lock() = texts.now;
     }
@@ -116,14 +117,14 @@ fn by_reason(failed: Vec<JobInfo>, texts: &mut Texts<'_>) -> Vec<FailedReport> {
         let reason = job.reason.take().unwrap_or_default();
         *counts.entry(reason.clone()).or_default() += 1;
         let jobs = reasons.entry(reason).or_default();
-        if jobs.len() < JOBS {
+        if jobs.len() < MAX_SHOWN_PER_REASON {
             jobs.push(job);
         }
     }
     let mut reasons: Vec<_> =
         reasons.into_iter().map(|(reason, jobs)| (counts[&reason], reason, jobs)).collect();
     reasons.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
-    reasons.truncate(REASONS);
+    reasons.truncate(MAX_SHOWN_REASONS);
     let job = |texts: &mut Texts<'_>, job: &JobInfo| FailedJob {
         id: JobId(job.id),
         text: texts.of(job.id),

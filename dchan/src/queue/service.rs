@@ -229,7 +229,7 @@ impl Pushed {
 
 /// The timeouts of a request.
 #[derive(Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct Timeouts {
     /// How long the node may be silent.
     pub(super) silence: Duration,
     /// How long the request may take while the node answers heartbeats.
@@ -243,10 +243,10 @@ pub(super) async fn ask(
     at: NodeId,
     service: u8,
     request: impl Fn() -> Request,
-    patience: Patience,
+    timeouts: Timeouts,
 ) -> Result<Answer, CallError> {
-    match ask_only(node, at, service, request(), patience).await {
-        Err(CallError::NoServer { .. }) => ask_only(node, at, QUEUES, request(), patience).await,
+    match ask_only(node, at, service, request(), timeouts).await {
+        Err(CallError::NoServer { .. }) => ask_only(node, at, QUEUES, request(), timeouts).await,
         answer => answer,
     }
 }
@@ -257,7 +257,7 @@ pub(super) async fn ask_only(
     at: NodeId,
     service: u8,
     request: Request,
-    Patience { silence, total }: Patience,
+    Timeouts { silence, total }: Timeouts,
 ) -> Result<Answer, CallError> {
     node.ask_live_node(at, service, request, silence, total).await
 }

@@ -6,22 +6,22 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{Boot, JobId, JobOutcome, JobState as Found, Namespace, NodeId};
+use dchan_core::{Boot, JobId, JobOutcome, JobState as StateAtWorker, Namespace, NodeId};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::{
-    kept_copies::{Orphan, PAGE, TAKEN, drop_deleted, read_copy},
+    kept_copies::{Orphan, PAGE_SIZE, TAKEN_OVER, drop_deleted, mark_taken_over, read_copy},
     open::{OpenQueueError, Settings},
     queues::Queues,
-    reconcile::PATIENCE,
+    reconcile::COPIES_TIMEOUTS,
     service::{Answer, BETWEEN_KEEPERS, Forget, OPERATIONS, Request, ask, ask_only},
     store::{State, Store},
 };
 
 /// How long a holder remembers a takeover, so that a returning home can learn of it.
-const REMEMBERED: Duration = Duration::from_secs(7 * 24 * 3600);
+const TAKEOVER_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl Queues {
     /// Watches the homes of this node's copies until the node stops, and takes over the jobs of
@@ -34,7 +34,7 @@ impl Queues {
         while !self.is_stopping() {
             tokio::select! {
                 () = self.node().closing() => return,
-                () = sleep(copies.patience / 8) => {}
+                () = sleep(copies.takeover_delay / 8) => {}
             }
             copies.remove_empty().await;
             let view = self.node().view().borrow().clone();
@@ -57,13 +57,13 @@ impl Queues {
                     continue;
                 }
                 let away = gone_since.entry(home).or_insert_with(Instant::now).elapsed();
-                if away >= copies.patience
+                if away >= copies.takeover_delay
                     && let Err(error) = self.take_over(&queue, home, &store, away).await
                 {
                     warn!(%queue, %home, %error, "cannot take over jobs yet");
                 }
-                if away > REMEMBERED {
-                    let taken = store.list(State::Failed, None, PAGE);
+                if away > TAKEOVER_RETENTION {
+                    let taken = store.list(TAKEN_OVER, None, PAGE_SIZE);
                     store.finish(&taken.iter().map(|job| job.id).collect::<Vec<_>>());
                 }
             }
@@ -79,7 +79,7 @@ impl Queues {
             let Some(copy) = kept.find_map(|copy| read_copy(store, &copy)) else { break };
             let (queue, holder, copies) = (queue.clone(), self.node().id(), copy.holders.len());
             let request = Request::Reconcile { queue, holder, copies, has_dropped_deleted };
-            match ask_only(self.node(), home, OPERATIONS, request, PATIENCE).await {
+            match ask_only(self.node(), home, OPERATIONS, request, COPIES_TIMEOUTS).await {
                 Ok(Answer::Deleted(runs)) => drop_deleted(store, &runs),
                 answer => return matches!(answer, Ok(Answer::Changed(_))),
             }
@@ -99,7 +99,7 @@ impl Queues {
         for state in [State::Waiting, State::Delayed] {
             let mut last = None;
             loop {
-                let page = store.list(state, last, PAGE);
+                let page = store.list(state, last, PAGE_SIZE);
                 let Some(end) = page.last() else { break };
                 last = Some(end.number);
                 let orphans: Vec<Orphan> = page
@@ -109,7 +109,7 @@ impl Queues {
                         let turn =
                             orphan.holders.iter().position(|holder| *holder == self.node().id());
                         let turns = turn.unwrap_or(orphan.holders.len()) as u32 + 1;
-                        (away >= self.copies()?.patience * turns).then_some(orphan)
+                        (away >= self.copies()?.takeover_delay * turns).then_some(orphan)
                     })
                     .collect();
                 self.adopt(queue, home, store, orphans).await?;
@@ -137,9 +137,9 @@ impl Queues {
         let (mut processes, mut done, mut in_hand) =
             (self.node().processes(), BTreeSet::new(), BTreeSet::new());
         let on_found = |job, state| match state {
-            Found::Over(JobOutcome::Done) => _ = done.insert(job),
-            Found::InHand => _ = in_hand.insert(job),
-            Found::Over(_) => {}
+            StateAtWorker::Over(JobOutcome::Done) => _ = done.insert(job),
+            StateAtWorker::InHand => _ = in_hand.insert(job),
+            StateAtWorker::Over(_) => {}
         };
         let have_all =
             self.node().find_queued_jobs(&mut processes, Some(queue), &ids, on_found).await;
@@ -170,7 +170,7 @@ impl Queues {
                 Err(refusal) => warn!(%queue, %home, %refusal, "cannot take over a job yet"),
             }
         }
-        over.iter().for_each(|job| store.fail(job.0, TAKEN));
+        mark_taken_over(store, &over);
         if moved > 0 {
             info!(%queue, %home, jobs = moved, "took over jobs of a node that is gone");
         }
@@ -180,7 +180,7 @@ impl Queues {
                 Request::Forget(Forget { queue, home, jobs, is_taken_over: true, as_of })
             };
             // A holder that misses this notification asks when its own turn comes.
-            let _late = ask(self.node(), holder, BETWEEN_KEEPERS, request, PATIENCE).await;
+            let _late = ask(self.node(), holder, BETWEEN_KEEPERS, request, COPIES_TIMEOUTS).await;
         }
         Ok(())
     }
@@ -198,7 +198,7 @@ impl Queues {
             loop {
                 let request = || Request::Copies { queue: queue.clone(), home, after };
                 let Ok(Answer::Copies { taken, next, .. }) =
-                    ask(self.node(), *holder, BETWEEN_KEEPERS, request, PATIENCE).await
+                    ask(self.node(), *holder, BETWEEN_KEEPERS, request, COPIES_TIMEOUTS).await
                 else {
                     break;
                 };

@@ -14,7 +14,7 @@ use super::{
 };
 
 /// The number of jobs that a bulk change handles before it releases the lock.
-const BATCH: usize = 1000;
+const BULK_BATCH_SIZE: usize = 1000;
 
 impl Store {
     /// Returns the number of started attempts of a job, or `None` if there is no such job.
@@ -29,14 +29,14 @@ impl Store {
     }
 
     /// Returns whether a job is still in its initial delay: it is delayed, and has had no attempt.
-    pub(crate) fn is_held(&self, id: u128) -> bool {
-        self.shared.log.lock().is_held(id)
+    pub(crate) fn is_in_initial_delay(&self, id: u128) -> bool {
+        self.shared.log.lock().is_in_initial_delay(id)
     }
 
     /// Replaces the delay of a job that is still in its initial delay.
     pub(crate) fn set_delay(&self, id: u128, delay: Duration) {
         let mut log = self.shared.log.lock();
-        if log.is_held(id) {
+        if log.is_in_initial_delay(id) {
             log.retry_after(id, delay, "", true, Now::read());
         }
         drop(log);
@@ -47,13 +47,13 @@ impl Store {
     /// Removes a job that is still in its initial delay. Returns `false` if there is no such job.
     pub(crate) fn withdraw(&self, id: u128) -> bool {
         let mut log = self.shared.log.lock();
-        let is_held = log.is_held(id);
-        if is_held {
+        let is_in_initial_delay = log.is_in_initial_delay(id);
+        if is_in_initial_delay {
             log.finish(&[id]);
         }
         drop(log);
         self.shared.sync_soon();
-        is_held
+        is_in_initial_delay
     }
 
     /// Makes a delayed or failed job ready, and resets its attempt count. Returns `false` if there
@@ -109,7 +109,7 @@ impl Store {
             let mut log = self.shared.log.lock();
             self.promote_due(&mut log, Instant::now());
             let jobs = log.index.after(state.into(), last).take_while(|job| job.number < end);
-            let jobs = jobs.take(BATCH).inspect(|job| last = Some(job.number));
+            let jobs = jobs.take(BULK_BATCH_SIZE).inspect(|job| last = Some(job.number));
             let ids: Vec<u128> = jobs.map(|job| job.id()).collect();
             if ids.is_empty() {
                 return;
@@ -127,7 +127,7 @@ impl Log {
     }
 
     /// Returns whether a job is delayed and has had no attempt.
-    fn is_held(&self, id: u128) -> bool {
+    fn is_in_initial_delay(&self, id: u128) -> bool {
         let job = self.index.get(id);
         job.is_some_and(|job| job.status == Status::Delayed && job.attempts == 0)
     }

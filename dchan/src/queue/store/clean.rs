@@ -7,7 +7,7 @@
 use super::{
     StoreError,
     error::is_full,
-    index::{Details, Job, Place, Status},
+    index::{Details, Job, RecordLocation, Status},
     log::{Log, stored_delay},
     push,
     record::{self, JobRecord, Record, StoredDelay, StoredState},
@@ -183,8 +183,8 @@ impl Log {
                 StoreError::io(&self.path(self.tail.segment))(error)
             })?;
             self.segments.entry(self.tail.segment).len = self.tail.len;
-            for (id, place) in moved {
-                self.relocate(id, start, place);
+            for (id, location) in moved {
+                self.relocate(id, start, location);
             }
             self.cleaning.is_unsynced = true;
         }
@@ -200,7 +200,7 @@ impl Log {
         segment: u32,
         at: u64,
         records: &mut Vec<u8>,
-    ) -> Option<(u128, Place)> {
+    ) -> Option<(u128, RecordLocation)> {
         let id = u128::from_le_bytes(old.id);
         let job = *self.index.get(id).filter(|_| self.is_at(id, segment, at))?;
         let schema = self.segments.entry(segment).schemas.get(old.schema as usize).cloned()?;
@@ -218,17 +218,18 @@ impl Log {
 
     /// Returns whether the current record of an unfinished job is at this position.
     fn is_at(&self, id: u128, segment: u32, at: u64) -> bool {
-        let place = self.index.get(id).map(|job| job.place);
-        place.is_some_and(|place| place.segment == segment && u64::from(place.offset) == at)
+        let location = self.index.get(id).map(|job| job.location);
+        location
+            .is_some_and(|location| location.segment == segment && u64::from(location.offset) == at)
     }
 
     /// Records the new location of a job, whose batch begins at the offset `start`.
-    pub(super) fn relocate(&mut self, id: u128, start: u64, place: Place) {
+    pub(super) fn relocate(&mut self, id: u128, start: u64, location: RecordLocation) {
         let start = u32::try_from(start).expect("the size of segments is limited");
-        let place = Place { offset: start + place.offset, ..place };
-        if let Some(old) = self.index.relocate(id, place) {
+        let location = RecordLocation { offset: start + location.offset, ..location };
+        if let Some(old) = self.index.relocate(id, location) {
             self.segments.leave(old);
-            self.segments.enter(place);
+            self.segments.enter(location);
         }
     }
 }

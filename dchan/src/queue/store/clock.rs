@@ -3,7 +3,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
 /// Longer delays are clamped to this value, because `Instant` can overflow on some platforms.
-const LONGEST_DELAY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_DELAY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// A reading of the monotonic clock and the wall clock. The wall clock can jump, so it is only used
 /// for times on disk.
@@ -35,7 +35,7 @@ pub(super) struct Delay {
 impl Delay {
     /// Starts a delay. Returns `None` if `len` is zero.
     pub(super) fn new(len: Duration, now: Now) -> Option<Self> {
-        let len = len.min(LONGEST_DELAY);
+        let len = len.min(MAX_DELAY);
         // The log stores milliseconds. Rounding up ensures that a job is never early.
         let millis = millis(len + Duration::from_nanos(999_999));
         (!len.is_zero()).then(|| Self { due: now.instant + len, since: now.wall, len: millis })
@@ -44,7 +44,7 @@ impl Delay {
     /// Resumes a delay that began in an earlier process. Returns `None` if it has ended. The
     /// remaining time is at most `len`, even if the wall clock has jumped.
     pub(super) fn resume(since: u64, len: u64, now: Now) -> Option<Self> {
-        let len = len.min(millis(LONGEST_DELAY));
+        let len = len.min(millis(MAX_DELAY));
         let left = len.saturating_sub(now.wall.saturating_sub(since));
         let due = now.instant + Duration::from_millis(left);
         (left > 0).then_some(Self { due, since, len })

@@ -17,15 +17,15 @@ use super::{
     watermark::Watermark,
 };
 
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// The file that holds the format version.
 pub(super) const FORMAT_FILE: &str = "format";
 /// The note in the lock file that marks the watermark as up to date. A release without watermarks
 /// removes old segments without updating the watermark, but it also erases this note.
-const KEEPS_WATERMARK: &[u8] = b"keeps the watermark\n";
+const KEEPS_WATERMARK_NOTE: &[u8] = b"keeps the watermark\n";
 /// The prefix of directories that are being deleted. It cannot collide with a queue's directory,
 /// where `%` is always followed by hexadecimal digits.
-const TRASH: &str = "%trash-";
+const TRASH_PREFIX: &str = "%trash-";
 
 /// Creates the directory if necessary, and locks it.
 pub(super) fn create_and_lock(dir: &Path) -> Result<DirLock, StoreError> {
@@ -46,7 +46,7 @@ pub(super) fn load(dir: &Path, lock: &DirLock) -> Result<(Log, Watermark), Store
     let (disk, sizes) = real_disk(dir);
     let is_kept = is_watermark_kept(dir, lock)?;
     let (log, mut watermark) = replay::open(dir, disk, sizes, is_kept, Now::read())?;
-    let noted = || if is_kept { Ok(()) } else { lock.set_note(KEEPS_WATERMARK) };
+    let noted = || if is_kept { Ok(()) } else { lock.set_note(KEEPS_WATERMARK_NOTE) };
     // A full disk must not prevent workers from draining the queue.
     if let Err(error) = watermark.flush().and_then(|()| noted()) {
         warn!(%error, ?dir, "cannot write the watermark of a queue: the loss of one of its files may not be detected");
@@ -62,7 +62,7 @@ pub(super) fn real_disk(dir: &Path) -> (Arc<RealDisk>, Sizes) {
 
 /// Returns whether every process that used the directory has kept the watermark up to date.
 pub(super) fn is_watermark_kept(dir: &Path, lock: &DirLock) -> Result<bool, StoreError> {
-    Ok(lock.note().map_err(StoreError::io(dir))? == KEEPS_WATERMARK)
+    Ok(lock.note().map_err(StoreError::io(dir))? == KEEPS_WATERMARK_NOTE)
 }
 
 /// Deletes the directory of a store that is not in use. The rename is the atomic step that deletes
@@ -74,7 +74,7 @@ pub(super) fn delete(dir: &Path) -> Result<(), StoreError> {
     }
     // Some systems cannot rename a directory that contains an open file.
     drop(lock(dir)?);
-    let trash = parent.join(format!("{TRASH}{:016x}", fastrand::u64(..)));
+    let trash = parent.join(format!("{TRASH_PREFIX}{:016x}", fastrand::u64(..)));
     fs::rename(dir, trash).and_then(|()| sync_dir(parent)).map_err(StoreError::io(dir))?;
     if let Err(error) = empty_trash(parent) {
         warn!(%error, path = ?parent, "the files of a deleted queue stay until the next start");
@@ -103,7 +103,7 @@ pub(super) fn empty_trash(parent: &Path) -> io::Result<()> {
 
 /// Whether this is the directory of a deleted store.
 pub(super) fn is_trash(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TRASH))
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TRASH_PREFIX))
 }
 
 /// Locks a directory. Fails at once if it is locked already.
@@ -116,7 +116,7 @@ pub(super) fn lock(dir: &Path) -> Result<DirLock, StoreError> {
 
 /// Writes the file with the version of the format.
 pub(super) fn write_format(dir: &Path) -> Result<(), StoreError> {
-    let written = write_file(dir, FORMAT_FILE, FORMAT.to_string().as_bytes());
+    let written = write_file(dir, FORMAT_FILE, FORMAT_VERSION.to_string().as_bytes());
     written.map_err(StoreError::io(&dir.join(FORMAT_FILE)))
 }
 
@@ -134,10 +134,10 @@ fn check_format(dir: &Path) -> Result<(), StoreError> {
         Err(error) => return Err(StoreError::io(&path)(error)),
     };
     match text.trim().parse::<u32>() {
-        Ok(found) if found > FORMAT => {
-            Err(StoreError::Newer { path: dir.into(), found, known: FORMAT })
+        Ok(found) if found > FORMAT_VERSION => {
+            Err(StoreError::Newer { path: dir.into(), found, known: FORMAT_VERSION })
         }
-        Ok(FORMAT) => Ok(()),
+        Ok(FORMAT_VERSION) => Ok(()),
         _ => {
             let found: String = text.chars().take(60).collect();
             let reason = format!("expected a version number, found {found:?}");

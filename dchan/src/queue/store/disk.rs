@@ -15,7 +15,7 @@ pub(in crate::queue) use dchan_core::internal::files::sync_dir;
 use parking_lot::Mutex;
 
 /// A file may always grow to this length in bytes, so that compaction can start a new segment.
-const FIRST_BLOCK: u64 = 4096;
+const ALWAYS_ALLOWED_LEN: u64 = 4096;
 
 /// The operations on a store's directory.
 pub(super) trait Disk: Send + Sync {
@@ -127,7 +127,7 @@ impl DiskFile for RealFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
-        let growth = end.saturating_sub(self.len.load(Relaxed).max(FIRST_BLOCK));
+        let growth = end.saturating_sub(self.len.load(Relaxed).max(ALWAYS_ALLOWED_LEN));
         if growth > 0 && space(&self.path).is_some_and(|space| space.free < self.floor + growth) {
             return Err(io::ErrorKind::StorageFull.into());
         }

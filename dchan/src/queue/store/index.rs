@@ -41,7 +41,7 @@ pub(super) struct Job {
     /// The alignment of a `u128` would make this struct larger.
     pub(super) id: [u8; 16],
     pub(super) number: u64,
-    pub(super) place: Place,
+    pub(super) location: RecordLocation,
     /// In seconds since 1970.
     pub(super) pushed_at: u32,
     /// The number of started attempts, including a running one.
@@ -76,7 +76,7 @@ impl IdHasher {
 
 /// The location of a job's record in the log.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Place {
+pub(super) struct RecordLocation {
     pub(super) segment: u32,
     pub(super) offset: u32,
     pub(super) len: u32,
@@ -173,9 +173,13 @@ impl Index {
     }
 
     /// Sets the location of a job's record, and returns the previous location.
-    pub(super) fn relocate(&mut self, id: u128, place: Place) -> Option<Place> {
+    pub(super) fn relocate(
+        &mut self,
+        id: u128,
+        location: RecordLocation,
+    ) -> Option<RecordLocation> {
         let slot = self.slot(id)?;
-        Some(std::mem::replace(&mut self.slots[slot as usize].place, place))
+        Some(std::mem::replace(&mut self.slots[slot as usize].location, location))
     }
 
     /// Updates a job: `change` may set its status, attempts, reason and delay. Returns whether the

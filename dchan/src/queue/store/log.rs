@@ -14,7 +14,7 @@ use super::{
     clock::{Delay, Now},
     disk::{Disk, DiskFile},
     error::is_out_of_files,
-    index::{Index, Job, Place, Status},
+    index::{Index, Job, RecordLocation, Status},
     reader::Reader,
     record::{self, Record, StoredDelay},
     segments::{self, Segments, file_name},
@@ -23,9 +23,9 @@ use super::{
 };
 
 /// The maximum number of segment files that are kept open for reading.
-const OPEN_FILES: usize = 8;
+const MAX_OPEN_FILES: usize = 8;
 /// The maximum stored length of a failure reason, in bytes.
-pub(super) const LONGEST_REASON: usize = 4096;
+pub(super) const MAX_REASON_LEN: usize = 4096;
 
 pub(super) struct Log {
     pub(super) dir: PathBuf,
@@ -63,7 +63,7 @@ impl Log {
         let Some(job) = self.index.after(Status::Waiting, None).next().copied() else {
             return Ok(None);
         };
-        let reader = self.reader(job.place).inspect_err(|error| {
+        let reader = self.reader(job.location).inspect_err(|error| {
             if matches!(error, StoreError::Damaged { .. }) {
                 // Otherwise this job would block all jobs behind it.
                 self.fail(job.id(), &error.to_string());
@@ -206,15 +206,15 @@ impl Log {
     }
 
     /// Returns a reader for the job at this location.
-    pub(super) fn reader(&mut self, place: Place) -> Result<Reader, StoreError> {
-        let path = self.path(place.segment);
-        let file = self.file(place.segment).map_err(|error| match error.kind() {
+    pub(super) fn reader(&mut self, location: RecordLocation) -> Result<Reader, StoreError> {
+        let path = self.path(location.segment);
+        let file = self.file(location.segment).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => StoreError::damaged(&path, "it is missing"),
             _ => StoreError::io(&path)(error),
         });
         let file = file.inspect_err(|error| self.note_damage(error))?;
-        let schemas = self.segments.entry(place.segment).schemas.clone();
-        Ok(Reader { path, file, schemas, place })
+        let schemas = self.segments.entry(location.segment).schemas.clone();
+        Ok(Reader { path, file, schemas, location })
     }
 
     /// Returns the file of a segment, and opens it if necessary.
@@ -226,7 +226,7 @@ impl Log {
             return Ok(file.clone());
         }
         let file = self.disk.open(&file_name(segment))?;
-        self.open_files.truncate(OPEN_FILES - 1);
+        self.open_files.truncate(MAX_OPEN_FILES - 1);
         self.open_files.push_front((segment, file.clone()));
         Ok(file)
     }
@@ -238,7 +238,7 @@ impl Log {
     /// Removes a job from the index, and from the live data of its segment.
     pub(super) fn remove(&mut self, id: u128) -> Option<Job> {
         let job = self.index.remove(id)?;
-        self.segments.leave(job.place);
+        self.segments.leave(job.location);
         Some(job)
     }
 
@@ -300,5 +300,5 @@ pub(super) fn some_reason(reason: &str) -> Option<Box<str>> {
 /// Truncates a reason to the maximum length, at a character boundary.
 fn shorten(reason: &str) -> &str {
     let is_end = |at: &usize| reason.is_char_boundary(*at);
-    &reason[..(0..=reason.len().min(LONGEST_REASON)).rev().find(is_end).unwrap_or_default()]
+    &reason[..(0..=reason.len().min(MAX_REASON_LEN)).rev().find(is_end).unwrap_or_default()]
 }

@@ -46,13 +46,13 @@ pub(in crate::queue) use self::disk::{sync_dir, write_file};
 use self::{clock::Now, index::Status, log::Attempt, writer::Shared};
 pub(crate) use self::{
     error::StoreError,
-    types::{Begun, Counts, JobInfo, NewJob, Preview, Pushed, State},
+    types::{Begun, Counts, Insertion, JobInfo, NewJob, Preview, State},
 };
 
 /// The maximum size of a job in bytes, including its schema and unique key.
-const LARGEST_JOB: usize = 1 << 30;
+const MAX_JOB_LEN: usize = 1 << 30;
 /// How long a job is delayed after an I/O error while reading it.
-const UNREADABLE_FOR: Duration = Duration::from_secs(1);
+const READ_ERROR_DELAY: Duration = Duration::from_secs(1);
 
 /// The write-ahead log of one queue. Its directory is locked until [`close`](Self::close) returns
 /// or the store is dropped.
@@ -87,7 +87,7 @@ impl Store {
     ///
     /// If the future is dropped, the job may or may not be stored. It is safe to push it again with
     /// the same id.
-    pub(crate) async fn push(&self, job: NewJob) -> Result<Pushed, StoreError> {
+    pub(crate) async fn push(&self, job: NewJob) -> Result<Insertion, StoreError> {
         self.submit(job).await
     }
 
@@ -96,10 +96,10 @@ impl Store {
     pub(crate) fn submit(
         &self,
         job: NewJob,
-    ) -> impl Future<Output = Result<Pushed, StoreError>> + Send + use<> {
+    ) -> impl Future<Output = Result<Insertion, StoreError>> + Send + use<> {
         let (len, shared) = (job.len(), self.shared.clone());
-        let answer = match len > LARGEST_JOB {
-            true => Err(StoreError::TooLarge { len, most: LARGEST_JOB }),
+        let answer = match len > MAX_JOB_LEN {
+            true => Err(StoreError::TooLarge { len, most: MAX_JOB_LEN }),
             false => shared.push(job, Now::read()),
         };
         async move { answer?.await.unwrap_or_else(|_| Err(shared.closed())) }
@@ -122,7 +122,7 @@ impl Store {
                 self.shared.log.lock().note_damage(&error);
                 match error {
                     StoreError::Damaged { .. } => self.fail(id, &error.to_string()),
-                    _ => self.retry_after(id, UNREADABLE_FOR, &error.to_string(), false),
+                    _ => self.retry_after(id, READ_ERROR_DELAY, &error.to_string(), false),
                 }
                 Err(error)
             }
@@ -156,7 +156,7 @@ impl Store {
         let (attempts, reader) = {
             let mut log = self.shared.log.lock();
             let Some(job) = log.index.get(id).copied() else { return Ok(None) };
-            (job.attempts, log.reader(job.place)?)
+            (job.attempts, log.reader(job.location)?)
         };
         Ok(Some(Begun::new(id, attempts, self.after_reading(reader.read())?)))
     }
@@ -167,9 +167,9 @@ impl Store {
     pub(crate) fn preview(&self, id: u128, most: usize) -> Result<Option<Preview>, StoreError> {
         let (key_len, reader) = {
             let mut log = self.shared.log.lock();
-            let Some(place) = log.index.get(id).map(|job| job.place) else { return Ok(None) };
+            let Some(location) = log.index.get(id).map(|job| job.location) else { return Ok(None) };
             let key = log.index.details(id).and_then(|details| details.unique.as_deref());
-            (key.map_or(0, str::len), log.reader(place)?)
+            (key.map_or(0, str::len), log.reader(location)?)
         };
         self.after_reading(reader.preview(key_len, most)).map(Some)
     }

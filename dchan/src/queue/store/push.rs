@@ -3,9 +3,9 @@
 use std::{io, sync::Arc};
 
 use super::{
-    NewJob, Pushed, StoreError,
+    Insertion, NewJob, StoreError,
     clock::{Delay, Now},
-    index::{Details, Job, Place, Status},
+    index::{Details, Job, RecordLocation, Status},
     log::{Log, seconds, status_after, stored_delay},
     record::{self, JobRecord, Record, StoredState},
     tail::Tail,
@@ -14,23 +14,26 @@ use super::{
 impl Log {
     /// Writes a batch of jobs. No worker gets them before [`confirm`](Self::confirm) is called.
     /// After an error, none of them are stored.
-    pub(super) fn write_jobs(&mut self, jobs: &[(NewJob, Now)]) -> Result<Vec<Pushed>, StoreError> {
+    pub(super) fn write_jobs(
+        &mut self,
+        jobs: &[(NewJob, Now)],
+    ) -> Result<Vec<Insertion>, StoreError> {
         let (mut records, mut new, mut answers) = (Vec::new(), Vec::new(), Vec::new());
         let is_marked = self.tail.append_mark(&mut records);
         let mark_len = records.len() as u64;
         let schemas = self.tail.schemas.len();
         for (job, now) in jobs {
             if let Some(known) = self.known(job)? {
-                answers.push(Pushed::Known(known));
+                answers.push(Insertion::Known(known));
                 continue;
             }
             let schema = self.schema(&job.schema, &mut records);
             let number = self.take_number();
             let record = new_record(job, *now, number, schema);
-            let place = append(&mut records, self.tail.segment, record);
-            self.insert_unsynced(job, *now, number, place);
+            let location = append(&mut records, self.tail.segment, record);
+            self.insert_unsynced(job, *now, number, location);
             new.push(job.id);
-            answers.push(Pushed::New);
+            answers.push(Insertion::New);
         }
         match self.tail.write_with_room(&records, self.sizes.room) {
             Ok(start) => {
@@ -38,7 +41,7 @@ impl Log {
                     self.tail.marked = start + mark_len;
                 }
                 for id in new {
-                    self.place(id, start);
+                    self.set_location(id, start);
                 }
                 self.segments.entry(self.tail.segment).len = self.tail.len;
                 Ok(answers)
@@ -70,11 +73,17 @@ impl Log {
     }
 
     /// Adds a job that [`write_large`] has written to what is now the last segment.
-    pub(super) fn add_large(&mut self, job: &NewJob, now: Now, number: u64, place: Place) {
-        let (schema, shared) = self.segments.add_schema(place.segment, &job.schema);
+    pub(super) fn add_large(
+        &mut self,
+        job: &NewJob,
+        now: Now,
+        number: u64,
+        location: RecordLocation,
+    ) {
+        let (schema, shared) = self.segments.add_schema(location.segment, &job.schema);
         self.tail.schemas.insert(shared, schema);
-        self.insert_unsynced(job, now, number, place);
-        self.segments.enter(place);
+        self.insert_unsynced(job, now, number, location);
+        self.segments.enter(location);
     }
 
     /// Makes jobs available to workers after they have been fsynced.
@@ -86,11 +95,11 @@ impl Log {
         }
     }
 
-    fn insert_unsynced(&mut self, job: &NewJob, now: Now, number: u64, place: Place) {
+    fn insert_unsynced(&mut self, job: &NewJob, now: Now, number: u64, location: RecordLocation) {
         let new = Job {
             id: job.id.to_le_bytes(),
             number,
-            place,
+            location,
             pushed_at: seconds(now.wall),
             attempts: job.attempts,
             status: Status::Unsynced,
@@ -103,12 +112,12 @@ impl Log {
     }
 
     /// Records the final location of a job, whose batch was written at the offset `start`.
-    fn place(&mut self, id: u128, start: u64) {
+    fn set_location(&mut self, id: u128, start: u64) {
         let job = self.index.get(id).expect("it was added above");
         let start = u32::try_from(start).expect("the size of segments is limited");
-        let place = Place { offset: start + job.place.offset, ..job.place };
-        self.index.relocate(id, place);
-        self.segments.enter(place);
+        let location = RecordLocation { offset: start + job.location.offset, ..job.location };
+        self.index.relocate(id, location);
+        self.segments.enter(location);
     }
 }
 
@@ -120,13 +129,13 @@ pub(super) fn write_large(
     schema: &[u8],
     record: JobRecord<'_>,
     room: u64,
-) -> io::Result<Place> {
+) -> io::Result<RecordLocation> {
     let mut records = Vec::with_capacity(record.body.len() + schema.len() + 8192);
     record::append(&mut records, &Record::Schema(schema));
-    let place = append(&mut records, next.segment, JobRecord { schema: 0, ..record });
+    let location = append(&mut records, next.segment, JobRecord { schema: 0, ..record });
     let start = next.write_with_room(&records, room)?;
     let start = u32::try_from(start).expect("the segment has just begun");
-    Ok(Place { offset: start + place.offset, ..place })
+    Ok(RecordLocation { offset: start + location.offset, ..location })
 }
 
 /// Builds the record of a new job.
@@ -145,9 +154,9 @@ pub(super) fn new_record(job: &NewJob, now: Now, number: u64, schema: u32) -> Jo
 }
 
 /// Appends the record of a job. Returns its location, with an offset relative to `records`.
-pub(super) fn append(records: &mut Vec<u8>, segment: u32, record: JobRecord<'_>) -> Place {
+pub(super) fn append(records: &mut Vec<u8>, segment: u32, record: JobRecord<'_>) -> RecordLocation {
     let start = records.len();
     record::append(records, &Record::Job(record));
     let size = |bytes| u32::try_from(bytes).expect("the size of jobs is limited");
-    Place { segment, offset: size(start), len: size(records.len() - start) }
+    RecordLocation { segment, offset: size(start), len: size(records.len() - start) }
 }

@@ -5,13 +5,13 @@ use bytes::Bytes;
 use super::{
     Preview, StoreError,
     disk::DiskFile,
-    index::Place,
-    log::LONGEST_REASON,
+    index::RecordLocation,
+    log::MAX_REASON_LEN,
     record::{self, JobRecord, Record},
 };
 
 /// The maximum size of a job's record before its body, excluding the unique key.
-const LONGEST_HEADER: usize = 128 + LONGEST_REASON;
+const MAX_JOB_PREFIX_LEN: usize = 128 + MAX_REASON_LEN;
 
 /// Reads the content of one job. The job stays readable even if its segment is removed in the
 /// meantime.
@@ -20,7 +20,7 @@ pub(super) struct Reader {
     pub(super) file: Arc<dyn DiskFile>,
     /// The schemas of the segment.
     pub(super) schemas: Arc<Vec<Bytes>>,
-    pub(super) place: Place,
+    pub(super) location: RecordLocation,
 }
 
 /// The schema and the body of a job.
@@ -38,9 +38,9 @@ impl Reader {
 
     /// Reads up to `most` bytes of the body of a job whose unique key has `key_len` bytes.
     pub(super) fn preview(self, key_len: usize, most: usize) -> Result<Preview, StoreError> {
-        let wanted = most.saturating_add(LONGEST_HEADER + key_len);
-        let bytes = self.read_start(wanted.min(self.place.len as usize))?;
-        if bytes.len() == self.place.len as usize {
+        let wanted = most.saturating_add(MAX_JOB_PREFIX_LEN + key_len);
+        let bytes = self.read_start(wanted.min(self.location.len as usize))?;
+        if bytes.len() == self.location.len as usize {
             self.parse(&bytes)?;
         }
         let (schema, len, body) = record::job_start(&bytes).ok_or_else(|| self.damaged())?;
@@ -50,12 +50,12 @@ impl Reader {
 
     /// Reads the raw bytes of the record.
     pub(super) fn read_record(&self) -> Result<Vec<u8>, StoreError> {
-        self.read_start(self.place.len as usize)
+        self.read_start(self.location.len as usize)
     }
 
     fn read_start(&self, len: usize) -> Result<Vec<u8>, StoreError> {
         let mut bytes = vec![0; len];
-        match self.file.read_at(&mut bytes, self.place.offset.into()) {
+        match self.file.read_at(&mut bytes, self.location.offset.into()) {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(self.damaged()),
             Err(error) => Err(StoreError::io(&self.path)(error)),
@@ -73,7 +73,8 @@ impl Reader {
     }
 
     fn damaged(&self) -> StoreError {
-        let reason = format!("the job at byte {} does not match its checksum", self.place.offset);
+        let reason =
+            format!("the job at byte {} does not match its checksum", self.location.offset);
         StoreError::damaged(&self.path, reason)
     }
 }

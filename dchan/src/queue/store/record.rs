@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The length of a record's header, in bytes.
-pub(super) const HEAD: usize = 8;
+pub(super) const HEADER_LEN: usize = 8;
 
 /// One entry of the log. New variants are added at the end, and existing variants never change,
 /// because a directory outlives the program that wrote it.
@@ -81,18 +81,18 @@ pub(super) struct StoredDelay {
 /// Appends a record.
 pub(super) fn append(out: &mut Vec<u8>, record: &Record<'_>) {
     let start = out.len();
-    out.extend_from_slice(&[0; HEAD]);
+    out.extend_from_slice(&[0; HEADER_LEN]);
     let mut bytes =
         postcard::to_extend(record, std::mem::take(out)).expect("memory takes any record");
-    let content = &bytes[start + HEAD..];
+    let content = &bytes[start + HEADER_LEN..];
     let len = u32::try_from(content.len()).expect("the size of jobs is limited");
     let checksum = crc32fast::hash(content);
     bytes[start..start + 4].copy_from_slice(&len.to_le_bytes());
-    bytes[start + 4..start + HEAD].copy_from_slice(&checksum.to_le_bytes());
+    bytes[start + 4..start + HEADER_LEN].copy_from_slice(&checksum.to_le_bytes());
     *out = bytes;
 }
 
-/// Returns the content length from a record's header. `head` must have at least [`HEAD`] bytes.
+/// Returns the content length from a record's header. `head` must have at least [`HEADER_LEN`] bytes.
 pub(super) fn content_len(head: &[u8]) -> usize {
     head.first_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize)
 }
@@ -107,7 +107,7 @@ pub(super) fn content(record: &[u8]) -> Option<&[u8]> {
 
 /// Returns the job id from the first bytes of a record, or `None` if it is not a job record.
 pub(super) fn job_id(start: &[u8]) -> Option<u128> {
-    let (kind, rest) = start.get(HEAD..)?.split_first()?;
+    let (kind, rest) = start.get(HEADER_LEN..)?.split_first()?;
     // `Record::Job` has the index 4, and its first field is the id.
     (*kind == 4).then(|| rest.first_chunk().map(|id| u128::from_le_bytes(*id)))?
 }
@@ -118,7 +118,7 @@ pub(super) fn job_start(start: &[u8]) -> Option<(u32, usize, &[u8])> {
     // The variant index, and the fields of a `JobRecord` before its schema.
     type Skipped<'a> =
         (u32, [u8; 16], u64, u64, StoredState, u32, Option<&'a str>, Option<&'a str>);
-    let (_, rest) = postcard::take_from_bytes::<Skipped<'_>>(start.get(HEAD..)?).ok()?;
+    let (_, rest) = postcard::take_from_bytes::<Skipped<'_>>(start.get(HEADER_LEN..)?).ok()?;
     let ((schema, len), body) = postcard::take_from_bytes::<(u32, usize)>(rest).ok()?;
     Some((schema, len, body))
 }

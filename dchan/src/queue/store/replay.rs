@@ -10,10 +10,10 @@ use super::{
     clean::{Cleaning, Sizes},
     clock::{Delay, Now},
     disk::{Disk, DiskFile},
-    index::{Details, Index, Job, Place, Status},
+    index::{Details, Index, Job, RecordLocation, Status},
     log::{Log, seconds, some_reason, status_after},
     record::{self, JobRecord, Record, StoredDelay, StoredState},
-    scan::{self, CHUNK, Scan},
+    scan::{self, CHUNK_SIZE, Scan},
     segments::{self, Segments, file_name},
     tail::Tail,
     watermark::{self, Mark, Synced, Watermark},
@@ -23,9 +23,9 @@ type Result<T> = std::result::Result<T, StoreError>;
 
 /// How long a push whose answer was lost may be retried, in milliseconds. [`Push`](crate::Push)
 /// retries for 10 s, and its caller may retry after that.
-const REPEATED_FOR: u64 = 600_000;
+const PUSH_RETRY_WINDOW_MS: u64 = 600_000;
 /// The length of the first record of a segment, in bytes.
-const LEN_OF_FIRST: u64 = 17;
+const FIRST_RECORD_LEN: u64 = 17;
 
 /// The state that has been rebuilt from the segments so far.
 struct Replay<'a> {
@@ -163,7 +163,7 @@ fn remove_unbegun(
 
 /// Returns whether a segment is linked to the previous one, or would be if it were not damaged.
 fn has_begun(file: &dyn DiskFile) -> io::Result<bool> {
-    let mut scan = Scan::new(file, 0, CHUNK)?;
+    let mut scan = Scan::new(file, 0, CHUNK_SIZE)?;
     let mut salt = None;
     while let Some(found) = scan.next()? {
         match record::parse(found.content) {
@@ -175,7 +175,7 @@ fn has_begun(file: &dyn DiskFile) -> io::Result<bool> {
     match salt {
         Some(salt) => Ok(scan::last_mark(file, scan.at(), salt)? > 0),
         // The first record is fsynced before anything else is written.
-        None => Ok(file.len()? > LEN_OF_FIRST),
+        None => Ok(file.len()? > FIRST_RECORD_LEN),
     }
 }
 
@@ -237,7 +237,7 @@ impl Replay<'_> {
         let at = read.end.len;
         let synced = match read.salt {
             Some(salt) => scan::last_mark(file, at, salt).map_err(StoreError::io(path))?,
-            None => file.len().map_err(StoreError::io(path))?.saturating_sub(LEN_OF_FIRST),
+            None => file.len().map_err(StoreError::io(path))?.saturating_sub(FIRST_RECORD_LEN),
         };
         if synced > at {
             let reason = format!("the record at byte {at} does not match its checksum");
@@ -250,7 +250,7 @@ impl Replay<'_> {
     fn segment(&mut self, number: u32, previous: Option<End>, file: &dyn DiskFile) -> Result<Read> {
         let path = segments::path(self.dir, number);
         let failed = || StoreError::io(&path);
-        let mut scan = Scan::new(file, 0, CHUNK).map_err(failed())?;
+        let mut scan = Scan::new(file, 0, CHUNK_SIZE).map_err(failed())?;
         let mut checksum = crc32fast::Hasher::new();
         let (mut salt, mut has_previous, mut marked, mut len) = (None, false, 0, 0);
         let file_len = file.len().map_err(failed())?;
@@ -277,7 +277,7 @@ impl Replay<'_> {
                     else {
                         return Err(StoreError::damaged(&path, "it is too long"));
                     };
-                    self.job(&job, Place { segment: number, offset, len });
+                    self.job(&job, RecordLocation { segment: number, offset, len });
                 }
                 // The preceding bytes are left over from a failed write.
                 Record::Follows { checksum: found } if found != checksum.clone().finalize() => {
@@ -297,10 +297,10 @@ impl Replay<'_> {
     }
 
     /// Adds a job, or relocates a known job that compaction has copied.
-    fn job(&mut self, record: &JobRecord<'_>, place: Place) {
+    fn job(&mut self, record: &JobRecord<'_>, location: RecordLocation) {
         self.next_number = self.next_number.max(record.number + 1);
         if let Some(old) = self.index.remove(u128::from_le_bytes(record.id)) {
-            self.segments.leave(old.place);
+            self.segments.leave(old.location);
         }
         let delay = match record.state {
             StoredState::Waiting(delay) => self.resume(delay),
@@ -314,7 +314,7 @@ impl Replay<'_> {
         let job = Job {
             id: record.id,
             number: record.number,
-            place,
+            location,
             pushed_at: seconds(record.pushed_at),
             attempts: record.attempts,
             status,
@@ -322,7 +322,7 @@ impl Replay<'_> {
         let unique = record.unique.map(Arc::from);
         let reason = record.reason.and_then(some_reason);
         self.index.insert(job, Details { unique, reason, delay, ..Details::default() });
-        self.segments.enter(place);
+        self.segments.enter(location);
     }
 
     /// Replays a change to a job. There is nothing to do if the job is finished and its record has
@@ -339,7 +339,7 @@ impl Replay<'_> {
             }
             Record::Finished { id } => {
                 if let Some(job) = self.index.remove(u128::from_le_bytes(id)) {
-                    self.segments.leave(job.place);
+                    self.segments.leave(job.location);
                     // A job without an attempt may have been withdrawn, so pushing it again must
                     // add it.
                     if job.attempts > 0 && job.pushed_at >= self.repeated_since() {
@@ -360,7 +360,7 @@ impl Replay<'_> {
 
     /// Returns the time of the oldest push that may still be retried, in seconds since 1970.
     fn repeated_since(&self) -> u32 {
-        seconds(self.now.wall.saturating_sub(REPEATED_FOR))
+        seconds(self.now.wall.saturating_sub(PUSH_RETRY_WINDOW_MS))
     }
 
     fn resume(&self, delay: StoredDelay) -> Option<Delay> {

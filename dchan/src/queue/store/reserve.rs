@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use super::disk::Disk;
 
-/// With this many free bytes beyond the reserve, the result is cached for [`PLENTY_LASTS`]. On a
+/// With this many free bytes beyond the reserve, the result is cached for [`PLENTY_CACHE_DURATION`]. On a
 /// network file system, each query costs a round trip.
-const PLENTY: u64 = 1 << 30;
-const PLENTY_LASTS: Duration = Duration::from_millis(100);
+const PLENTY_BYTES: u64 = 1 << 30;
+const PLENTY_CACHE_DURATION: Duration = Duration::from_millis(100);
 
 /// Compares the free space of a disk with the reserve.
 pub(super) struct Reserve {
@@ -58,7 +58,7 @@ impl Reserve {
             return true;
         }
         let Some(free) = self.disk.free() else { return true };
-        *plenty_until = (free >= bytes + PLENTY).then(|| now + PLENTY_LASTS);
+        *plenty_until = (free >= bytes + PLENTY_BYTES).then(|| now + PLENTY_CACHE_DURATION);
         free >= bytes
     }
 }

@@ -8,10 +8,10 @@ use std::io;
 use bytes::Bytes;
 
 use super::{
-    NewJob, Pushed, StoreError,
+    Insertion, NewJob, StoreError,
     clock::Now,
     error::is_full,
-    index::{Place, Status},
+    index::{RecordLocation, Status},
     log::{Log, stored_delay},
     push,
     record::Record,
@@ -31,11 +31,11 @@ pub(super) enum First {
 
 impl Shared {
     /// Writes a large job to a new segment, without holding the log's lock during the write.
-    pub(super) fn write_large(&self, job: &NewJob, now: Now) -> Result<Pushed, StoreError> {
+    pub(super) fn write_large(&self, job: &NewJob, now: Now) -> Result<Insertion, StoreError> {
         let number = {
             let mut log = self.log.lock();
             if let Some(known) = log.known(job)? {
-                return Ok(Pushed::Known(known));
+                return Ok(Insertion::Known(known));
             }
             log.take_number()
         };
@@ -43,10 +43,10 @@ impl Shared {
             let record = push::new_record(job, now, number, 0);
             push::write_large(next, &job.schema, record, self.sizes.room)
         };
-        let place = self.rotate(First::NewJob, write)?;
-        self.log.lock().add_large(job, now, number, place);
+        let location = self.rotate(First::NewJob, write)?;
+        self.log.lock().add_large(job, now, number, location);
         self.sync()?;
-        Ok(Pushed::New)
+        Ok(Insertion::New)
     }
 
     /// Copies a large job to a new segment for compaction, without holding the log's lock during
@@ -54,8 +54,8 @@ impl Shared {
     pub(super) fn move_large(&self, id: u128) -> Result<(), StoreError> {
         let reader = {
             let mut log = self.log.lock();
-            let Some(place) = log.index.get(id).map(|job| job.place) else { return Ok(()) };
-            log.reader(place)?
+            let Some(location) = log.index.get(id).map(|job| job.location) else { return Ok(()) };
+            log.reader(location)?
         };
         let bytes = reader.read_record()?;
         let (schema, _) = reader.parse(&bytes)?;
@@ -63,8 +63,8 @@ impl Shared {
             let (_, record) = reader.parse(&bytes).map_err(io::Error::other)?;
             push::write_large(next, &schema, record, self.sizes.room)
         };
-        let place = self.rotate(First::Copy(id), write)?;
-        self.log.lock().has_moved(id, &schema, place);
+        let location = self.rotate(First::Copy(id), write)?;
+        self.log.lock().has_moved(id, &schema, location);
         Ok(())
     }
 
@@ -135,10 +135,10 @@ impl Log {
     }
 
     /// Records that a large job was copied to this location, in what is now the last segment.
-    pub(super) fn has_moved(&mut self, id: u128, schema: &Bytes, place: Place) {
-        let (number, shared) = self.segments.add_schema(place.segment, schema);
+    pub(super) fn has_moved(&mut self, id: u128, schema: &Bytes, location: RecordLocation) {
+        let (number, shared) = self.segments.add_schema(location.segment, schema);
         self.tail.schemas.insert(shared, number);
-        self.relocate(id, 0, place);
+        self.relocate(id, 0, location);
         self.cleaning.is_unsynced = true;
     }
 

@@ -2,11 +2,11 @@ use std::{io, ops::Range};
 
 use super::{
     disk::DiskFile,
-    record::{self, HEAD, Record},
+    record::{self, HEADER_LEN, Record},
 };
 
 /// The size of each read when a whole file is scanned, in bytes.
-pub(super) const CHUNK: usize = 1 << 20;
+pub(super) const CHUNK_SIZE: usize = 1 << 20;
 
 /// Reads the records of a segment sequentially. Worst case memory: the largest record plus one
 /// chunk.
@@ -45,13 +45,13 @@ impl<'a> Scan<'a> {
     /// Returns the first bytes and the length of the next record, if it is longer than `most`. The
     /// checksum is not verified.
     pub(super) fn peek_larger(&mut self, most: usize) -> io::Result<Option<(&[u8], u64)>> {
-        const PEEKED: usize = 64;
-        if !self.read(PEEKED)? {
+        const PEEK_LEN: usize = 64;
+        if !self.read(PEEK_LEN)? {
             return Ok(None);
         }
-        let start = &self.buffer[self.unread.start..][..PEEKED];
-        let len = HEAD + record::content_len(start);
-        Ok((len > most.max(PEEKED)).then_some((start, len as u64)))
+        let start = &self.buffer[self.unread.start..][..PEEK_LEN];
+        let len = HEADER_LEN + record::content_len(start);
+        Ok((len > most.max(PEEK_LEN)).then_some((start, len as u64)))
     }
 
     /// Skips `len` bytes.
@@ -64,10 +64,10 @@ impl<'a> Scan<'a> {
     /// Returns the next record, or `None` at the end of the file or at a truncated or corrupted
     /// record.
     pub(super) fn next(&mut self) -> io::Result<Option<Found<'_>>> {
-        if !self.read(HEAD)? {
+        if !self.read(HEADER_LEN)? {
             return Ok(None);
         }
-        let len = HEAD + record::content_len(&self.buffer[self.unread.clone()]);
+        let len = HEADER_LEN + record::content_len(&self.buffer[self.unread.clone()]);
         if !self.read(len)? {
             return Ok(None);
         }
@@ -108,16 +108,16 @@ pub(super) fn last_mark(file: &dyn DiskFile, from: u64, salt: [u8; 8]) -> io::Re
     let mut example = Vec::new();
     record::append(&mut example, &Record::Synced { salt, len: u64::MAX });
     let longest = example.len();
-    let start = &example[HEAD..HEAD + 1 + salt.len()];
+    let start = &example[HEADER_LEN..HEADER_LEN + 1 + salt.len()];
     let (len, mut last, mut at) = (file.len()?, 0, from);
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_SIZE];
     while at < len {
-        let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK);
+        let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_SIZE);
         let bytes = &mut buffer[..size];
         file.read_at(bytes, at)?;
         for (found, _) in bytes.windows(start.len()).enumerate().filter(|(_, w)| *w == start) {
-            let record = &bytes[found.saturating_sub(HEAD)..];
-            let end = (HEAD + record::content_len(record)).min(record.len());
+            let record = &bytes[found.saturating_sub(HEADER_LEN)..];
+            let end = (HEADER_LEN + record::content_len(record)).min(record.len());
             let content = record::content(&record[..end]);
             if let Some(Record::Synced { len, .. }) = content.and_then(record::parse) {
                 last = last.max(len);
@@ -132,9 +132,9 @@ pub(super) fn last_mark(file: &dyn DiskFile, from: u64, salt: [u8; 8]) -> io::Re
 /// Returns whether a file contains only zeros from the offset `from` on.
 pub(super) fn is_zero(file: &dyn DiskFile, from: u64) -> io::Result<bool> {
     let (len, mut at) = (file.len()?, from);
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; CHUNK_SIZE];
     while at < len {
-        let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK);
+        let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_SIZE);
         file.read_at(&mut buffer[..size], at)?;
         if buffer[..size].iter().any(|byte| *byte != 0) {
             return Ok(false);
@@ -148,9 +148,9 @@ pub(super) fn is_zero(file: &dyn DiskFile, from: u64) -> io::Result<bool> {
 /// page cache can hold data that is not on disk, and that the operating system would not write
 /// again.
 pub(super) fn rewrite(file: &dyn DiskFile) -> io::Result<()> {
-    let (len, mut buffer, mut at) = (file.len()?, vec![0; CHUNK], 0);
+    let (len, mut buffer, mut at) = (file.len()?, vec![0; CHUNK_SIZE], 0);
     while at < len {
-        let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK);
+        let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_SIZE);
         file.read_at(&mut buffer[..size], at)?;
         file.write_at(&buffer[..size], at)?;
         at += size as u64;

@@ -6,7 +6,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::index::Place;
+use super::index::RecordLocation;
 
 /// The segments of the log, by number. All writes go to the last segment.
 #[derive(Default)]
@@ -49,17 +49,17 @@ impl Segments {
     }
 
     /// Counts the record at this location as live data.
-    pub(super) fn enter(&mut self, place: Place) {
-        let segment = self.entry(place.segment);
+    pub(super) fn enter(&mut self, location: RecordLocation) {
+        let segment = self.entry(location.segment);
         segment.jobs += 1;
-        segment.live += u64::from(place.len);
+        segment.live += u64::from(location.len);
     }
 
     /// Stops counting the record at this location as live data.
-    pub(super) fn leave(&mut self, place: Place) {
-        let segment = self.entry(place.segment);
+    pub(super) fn leave(&mut self, location: RecordLocation) {
+        let segment = self.entry(location.segment);
         segment.jobs -= 1;
-        segment.live -= u64::from(place.len);
+        segment.live -= u64::from(location.len);
     }
 
     /// Adds a schema to a segment in memory. Returns its index there, and its bytes, which all

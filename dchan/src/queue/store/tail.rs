@@ -154,7 +154,7 @@ impl Tail {
     }
 
     fn write_now(&mut self, records: &[u8], room: u64) -> io::Result<u64> {
-        self.mend_torn()?;
+        self.repair_torn()?;
         if self.failed_writes > self.synced_failures && !records.is_empty() {
             let mut first = Vec::new();
             let checksum = self.checksum.clone().finalize();
@@ -181,7 +181,7 @@ impl Tail {
             self.is_torn = true;
             self.failed_writes += 1;
             // If this fails, the next write retries it.
-            let _ = self.mend_torn();
+            let _ = self.repair_torn();
             return Err(error);
         }
         self.checksum.update(records);
@@ -191,7 +191,7 @@ impl Tail {
 
     /// Overwrites the remains of a failed write with zeros. A later, shorter write would otherwise
     /// be followed by them.
-    fn mend_torn(&mut self) -> io::Result<()> {
+    fn repair_torn(&mut self) -> io::Result<()> {
         if self.is_torn {
             self.file.set_len(self.end)?;
             let mut at = self.len;

@@ -35,7 +35,7 @@ impl NewJob {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pushed {
+pub(crate) enum Insertion {
     New,
     /// The push was deduplicated against this unfinished job, which has the same id or unique key.
     Known(u128),

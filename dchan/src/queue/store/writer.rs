@@ -23,7 +23,7 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{
-    NewJob, Pushed, StoreError,
+    Insertion, NewJob, StoreError,
     clean::{Next, Sizes},
     clock::Now,
     log::Log,
@@ -34,7 +34,7 @@ use super::{
 };
 
 /// How long outcomes may wait for an fsync.
-const SYNC_AFTER: Duration = Duration::from_secs(1);
+const MAX_SYNC_DELAY: Duration = Duration::from_secs(1);
 /// How long the thread waits for work before it closes the files and ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -78,7 +78,7 @@ pub(super) struct Last {
 /// A push that waits for the writer thread.
 pub(super) struct Push {
     job: (NewJob, Now),
-    reply: oneshot::Sender<Result<Pushed, StoreError>>,
+    reply: oneshot::Sender<Result<Insertion, StoreError>>,
 }
 
 impl Shared {
@@ -103,7 +103,7 @@ impl Shared {
         self: &Arc<Self>,
         job: NewJob,
         now: Now,
-    ) -> Result<oneshot::Receiver<Result<Pushed, StoreError>>, StoreError> {
+    ) -> Result<oneshot::Receiver<Result<Insertion, StoreError>>, StoreError> {
         let (reply, answer) = oneshot::channel();
         let mut inbox = self.inbox.lock();
         if inbox.is_closing {
@@ -123,7 +123,7 @@ impl Shared {
         StoreError::Closed { path: self.log.lock().dir.clone() }
     }
 
-    /// Schedules an fsync, either with the next batch of jobs or within [`SYNC_AFTER`].
+    /// Schedules an fsync, either with the next batch of jobs or within [`MAX_SYNC_DELAY`].
     pub(super) fn sync_soon(self: &Arc<Self>) {
         if !self.is_unsynced.swap(true, Ordering::AcqRel) {
             // The lock prevents a lost wakeup, because the thread may be about to sleep or exit.
@@ -246,7 +246,7 @@ impl Shared {
         let mut inbox = self.inbox.lock();
         let expected = inbox.pushes.len() + last.pushes;
         while inbox.pushes.is_empty() && !inbox.is_closing {
-            if self.woken.wait_for(&mut inbox, SYNC_AFTER).timed_out() {
+            if self.woken.wait_for(&mut inbox, MAX_SYNC_DELAY).timed_out() {
                 break;
             }
         }
@@ -274,7 +274,8 @@ impl Shared {
             pushes.into_iter().map(|push| (push.job, push.reply)).unzip();
         match self.write_and_sync(&jobs) {
             Ok(answers) => {
-                let new = jobs.iter().zip(&answers).filter(|(_, answer)| **answer == Pushed::New);
+                let new =
+                    jobs.iter().zip(&answers).filter(|(_, answer)| **answer == Insertion::New);
                 self.log.lock().confirm(new.map(|((job, _), _)| job.id));
                 self.ready.notify_one();
                 for (reply, answer) in replies.into_iter().zip(answers) {
@@ -303,11 +304,11 @@ impl Shared {
         for Push { job: (job, _), reply } in pushes {
             let known = log.known(&job).and_then(|known| known.ok_or_else(|| full.clone()));
             // The caller may have stopped waiting.
-            let _ = reply.send(known.map(Pushed::Known));
+            let _ = reply.send(known.map(Insertion::Known));
         }
     }
 
-    fn write_and_sync(&self, jobs: &[(NewJob, Now)]) -> Result<Vec<Pushed>, StoreError> {
+    fn write_and_sync(&self, jobs: &[(NewJob, Now)]) -> Result<Vec<Insertion>, StoreError> {
         if let [(job, now)] = jobs
             && job.len() > self.sizes.batch
         {

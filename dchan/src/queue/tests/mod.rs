@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{
     home::Unstored,
-    keeper::{FOR_ALL, Keepers, PAUSE, QUEUES_TAG},
+    keeper::{FOR_ALL, Keepers, QUEUES_TAG, RETRY_DELAY},
     open::Settings,
     push::{PushOutcome, Refusal},
     service::{Answer, Pushed, QUEUES, Request},
@@ -98,9 +98,9 @@ impl Nodes {
 async fn a_job_that_a_killed_node_may_have_stored_waits_for_its_restart() {
     let nodes = Nodes::new();
     let Interrupted { first, mut got, pushing, _keepers } = nodes.push_and_kill().await;
-    sleep(PAUSE).await;
+    sleep(RETRY_DELAY).await;
     let restarted = nodes.keeper(first.0, 2).await;
-    sleep(PAUSE * 10).await;
+    sleep(RETRY_DELAY * 10).await;
     restarted.serve_nodes(QUEUES, async |_: Request| Answer::Pushed(Ok(JobId(7)))).unwrap();
     assert_eq!(pushing.await.unwrap(), Ok(PushOutcome::Added(JobId(7))));
     assert!(got.try_recv().is_err(), "another node was asked");

@@ -28,11 +28,11 @@ use super::{StoreError, dir, error::is_device_error, segments, watermark};
 
 /// The subdirectories of a data directory: for queues, for copies (by home), and for the original
 /// files of salvaged queues.
-const QUEUES: &str = "queues";
-const COPIES: &str = "queue-copies";
-const DAMAGED: &str = "damaged";
+const QUEUES_DIR: &str = "queues";
+const COPIES_DIR: &str = "queue-copies";
+const DAMAGED_DIR: &str = "damaged";
 /// The file that ties a store to the copies of its jobs on other nodes.
-const STORE_ID: &str = "id";
+const STORE_ID_FILE: &str = "id";
 
 /// The result of salvaging a damaged queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,8 +106,8 @@ pub fn queue_dirs(path: impl AsRef<Path>) -> Result<Vec<PathBuf>, SalvageError> 
     if !is_data_dir(path) {
         return Location::of(path).map(|_| vec![path.into()]);
     }
-    let mut dirs = subdirs(&path.join(QUEUES))?;
-    for home in subdirs(&path.join(COPIES))? {
+    let mut dirs = subdirs(&path.join(QUEUES_DIR))?;
+    for home in subdirs(&path.join(COPIES_DIR))? {
         dirs.extend(subdirs(&home)?);
     }
     Ok(dirs)
@@ -193,16 +193,17 @@ impl Location {
         dir.file_name()?;
         let above =
             |levels, name| dir.ancestors().nth(levels).filter(|above| above.ends_with(name));
-        let top = above(1, QUEUES).or_else(|| above(2, COPIES))?;
+        let top = above(1, QUEUES_DIR).or_else(|| above(2, COPIES_DIR))?;
         let data_dir = top.parent()?;
         let within = dir.strip_prefix(data_dir).ok()?.into();
-        Some(Self { data_dir: data_dir.into(), within, has_copies: top.ends_with(COPIES) })
+        Some(Self { data_dir: data_dir.into(), within, has_copies: top.ends_with(COPIES_DIR) })
     }
 
     /// Returns an unused directory for the original files, such as `damaged/1/queues/mails`.
     fn unused_dir(&self) -> PathBuf {
-        let dir =
-            |number: u64| self.data_dir.join(DAMAGED).join(number.to_string()).join(&self.within);
+        let dir = |number: u64| {
+            self.data_dir.join(DAMAGED_DIR).join(number.to_string()).join(&self.within)
+        };
         let mut number = 1;
         while dir(number).exists() {
             number += 1;
@@ -212,7 +213,9 @@ impl Location {
 }
 
 fn is_data_dir(path: &Path) -> bool {
-    path.join(QUEUES).is_dir() || path.join(COPIES).is_dir() || path.join("identity").is_file()
+    path.join(QUEUES_DIR).is_dir()
+        || path.join(COPIES_DIR).is_dir()
+        || path.join("identity").is_file()
 }
 
 /// Lists the subdirectories of a directory, except those of deleted queues. The list is empty if
@@ -279,7 +282,7 @@ fn link_files(dir: &Path, to: &Path) -> io::Result<()> {
 /// Removes the store's history, so that it counts as a new store. Otherwise a lost job would be
 /// taken for finished, and its copy would be deleted.
 fn remove_id(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(dir.join(STORE_ID)) {
+    match fs::remove_file(dir.join(STORE_ID_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => sync_dir(dir),
     }

@@ -25,9 +25,9 @@ use crate::queue::store::{
 };
 
 /// The failure reason of a job whose schema was guessed.
-const GUESSED: &str = "salvage has guessed the type of this job, as its description was lost: check the content, then retry it";
+const GUESSED_REASON: &str = "salvage has guessed the type of this job, as its description was lost: check the content, then retry it";
 /// The unit in which a device fails to read, in bytes.
-const BLOCK: usize = 4096;
+const BLOCK_SIZE: usize = 4096;
 
 /// The parameters for rebuilding one store.
 pub(in crate::queue::store) struct Rebuild<'a> {
@@ -134,7 +134,7 @@ impl Rebuild<'_> {
                 let Piece::Record { at, content } = piece else { continue };
                 let Some(Record::Job(job)) = record::parse(&content) else { continue };
                 let found = survey.jobs.get(&u128::from_le_bytes(job.id));
-                let Some(found) = found.filter(|found| found.place == (segment, at)) else {
+                let Some(found) = found.filter(|found| found.location == (segment, at)) else {
                     continue;
                 };
                 copied += 1;
@@ -152,7 +152,11 @@ impl Rebuild<'_> {
                 {
                     output.add(
                         &schema,
-                        JobRecord { state: StoredState::Failed, reason: Some(GUESSED), ..job },
+                        JobRecord {
+                            state: StoredState::Failed,
+                            reason: Some(GUESSED_REASON),
+                            ..job
+                        },
                     )?;
                     tally.jobs += 1;
                     tally.guessed += 1;
@@ -172,7 +176,7 @@ impl Rebuild<'_> {
         let file = self.disk.open(&file_name(segment))?;
         let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
         if file.read_at(&mut bytes, 0).is_err() {
-            for (block, offset) in bytes.chunks_mut(BLOCK).zip((0..).step_by(BLOCK)) {
+            for (block, offset) in bytes.chunks_mut(BLOCK_SIZE).zip((0..).step_by(BLOCK_SIZE)) {
                 match file.read_at(block, offset) {
                     Err(error) if is_device_error(&error) => block.fill(0),
                     read => read?,

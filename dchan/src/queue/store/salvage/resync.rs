@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use crate::queue::store::record::{self, HEAD, Record};
+use crate::queue::store::record::{self, HEADER_LEN, Record};
 
 /// The longest content that is searched for a flipped bit, in bytes. CRC-32 distinguishes one
 /// flipped bit from two in up to 11 KiB. Both the search time and the chance of mistaking worse
@@ -41,12 +41,12 @@ impl<'a> Pieces<'a> {
     /// records, so the damaged record's length field is trusted if anything confirms it.
     fn next_record(&self) -> usize {
         let rest = &self.bytes[self.at..];
-        let len = HEAD + record::content_len(rest);
+        let len = HEADER_LEN + record::content_len(rest);
         let stated = self.at.saturating_add(len);
         let is_confirmed = record::job_start(rest).is_some_and(|(_, body_len, body)| {
             len.checked_sub(body_len) == Some(rest.len() - body.len())
         });
-        if is_confirmed || (len > HEAD && self.is_record_at(stated)) {
+        if is_confirmed || (len > HEADER_LEN && self.is_record_at(stated)) {
             return stated.min(self.bytes.len());
         }
         (self.at + 1..self.end).find(|at| self.is_record_at(*at)).unwrap_or(self.end)
@@ -56,7 +56,7 @@ impl<'a> Pieces<'a> {
         let Some(framed) = self.bytes.get(at..).and_then(framed) else { return false };
         // Parsing comes before the checksum, because it rejects random bytes without reading their
         // whole claimed length.
-        let parsed = postcard::take_from_bytes::<Record<'_>>(&framed[HEAD..]);
+        let parsed = postcard::take_from_bytes::<Record<'_>>(&framed[HEADER_LEN..]);
         parsed.is_ok_and(|(_, rest)| rest.is_empty()) && record::content(framed).is_some()
     }
 }
@@ -69,7 +69,7 @@ impl<'a> Iterator for Pieces<'a> {
         let rest = self.bytes.get(at..).filter(|_| at < self.end)?;
         let intact = framed(rest).and_then(record::content).or_else(|| with_wrong_length(rest));
         if let Some(content) = intact.map(Cow::Borrowed).or_else(|| repair(rest).map(Cow::Owned)) {
-            self.at += HEAD + content.len();
+            self.at += HEADER_LEN + content.len();
             return Some(Piece::Record { at, content });
         }
         self.at = self.next_record();
@@ -80,7 +80,7 @@ impl<'a> Iterator for Pieces<'a> {
 /// Returns the record at the start of `bytes`, according to its length field.
 fn framed(bytes: &[u8]) -> Option<&[u8]> {
     let len = record::content_len(bytes);
-    bytes.get(..HEAD.checked_add(len)?).filter(|_| len > 0)
+    bytes.get(..HEADER_LEN.checked_add(len)?).filter(|_| len > 0)
 }
 
 fn checksum(record: &[u8]) -> Option<u32> {
@@ -89,7 +89,7 @@ fn checksum(record: &[u8]) -> Option<u32> {
 
 /// Recovers the content of a record in which only the length field is damaged.
 fn with_wrong_length(bytes: &[u8]) -> Option<&[u8]> {
-    let rest = bytes.get(HEAD..)?;
+    let rest = bytes.get(HEADER_LEN..)?;
     let (_, behind) = postcard::take_from_bytes::<Record<'_>>(rest).ok()?;
     let content = &rest[..rest.len() - behind.len()];
     (crc32fast::hash(content) == checksum(bytes)?).then_some(content)
@@ -97,7 +97,7 @@ fn with_wrong_length(bytes: &[u8]) -> Option<&[u8]> {
 
 /// Recovers the content of a record that has one flipped bit in its content or its checksum.
 fn repair(bytes: &[u8]) -> Option<Vec<u8>> {
-    let (content, expected) = (&framed(bytes)?[HEAD..], checksum(bytes)?);
+    let (content, expected) = (&framed(bytes)?[HEADER_LEN..], checksum(bytes)?);
     if content.len() > MAX_REPAIRED_LEN {
         return None;
     }

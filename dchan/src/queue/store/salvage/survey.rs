@@ -35,7 +35,7 @@ pub(super) struct Survey {
 /// An unfinished job.
 pub(super) struct Found {
     /// The segment and the offset of its last readable record.
-    pub(super) place: (u32, usize),
+    pub(super) location: (u32, usize),
     number: u64,
     pub(super) state: StoredState,
     pub(super) attempts: u32,
@@ -121,7 +121,7 @@ impl Survey {
     }
 
     /// Adds a job, or replaces it by its copy.
-    fn add(&mut self, job: &JobRecord<'_>, place: (u32, usize), schema: Option<Bytes>) {
+    fn add(&mut self, job: &JobRecord<'_>, location: (u32, usize), schema: Option<Bytes>) {
         let (id, number) = (u128::from_le_bytes(job.id), job.number);
         // A key is only reused after its previous job has finished, even if that `Finished` record
         // is unreadable.
@@ -135,7 +135,7 @@ impl Survey {
         let original = self.jobs.remove(&id).filter(|original| original.number == number);
         let schema = schema.or_else(|| original?.schema);
         let (state, attempts, reason) = (job.state, job.attempts, job.reason.map(Box::from));
-        self.jobs.insert(id, Found { place, number, state, attempts, reason, schema });
+        self.jobs.insert(id, Found { location, number, state, attempts, reason, schema });
     }
 
     fn finish(&mut self, id: u128) {
@@ -143,8 +143,8 @@ impl Survey {
         self.traces.remove(&id);
     }
 
-    /// Replays a change to a job. `place` is the segment and the offset of the record.
-    fn change(&mut self, record: &Record<'_>, place: (u32, u64)) {
+    /// Replays a change to a job. `location` is the segment and the offset of the record.
+    fn change(&mut self, record: &Record<'_>, location: (u32, u64)) {
         let (id, state, attempts, reason) = match *record {
             Record::Begun { id, attempts } => (id, StoredState::Running, attempts, None),
             Record::Retry { id, attempts, delay, reason } => {
@@ -155,7 +155,7 @@ impl Survey {
             }
             Record::Finished { id } => {
                 let is_later =
-                    self.synced.is_some_and(|synced| place >= (synced.segment, synced.len));
+                    self.synced.is_some_and(|synced| location >= (synced.segment, synced.len));
                 self.finished_since += usize::from(is_later);
                 return self.finish(u128::from_le_bytes(id));
             }

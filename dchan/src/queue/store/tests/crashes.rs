@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::{
     disk::{FaultyDisk, open, write_all},
     job,
-    model::{JobState, Model},
+    model::{Model, ModelJob},
 };
 use crate::queue::store::{NewJob, State, Store, StoreError, clock::Now, segments::file_name};
 
@@ -148,7 +148,7 @@ impl World {
             (_, Some(id)) => {
                 let (delay, counts) = (self.random(0..2) * 3600, self.random(0..2) == 0);
                 self.store.retry_after(id, Duration::from_secs(delay), "", counts);
-                let retry = |job: &mut JobState| {
+                let retry = |job: &mut ModelJob| {
                     job.attempts -= u32::from(!counts && job.state == State::Running);
                     job.state = State::Waiting;
                 };
@@ -158,7 +158,7 @@ impl World {
         self.note_owed(before);
     }
 
-    fn change(&self, id: u128, change: impl Fn(&mut JobState), reason: &str) {
+    fn change(&self, id: u128, change: impl Fn(&mut ModelJob), reason: &str) {
         let mut model = self.model.lock();
         let mut state = model.now(id).unwrap().clone();
         change(&mut state);
@@ -262,13 +262,13 @@ impl World {
 }
 
 /// All jobs that a store has.
-fn found(store: &Store, model: &Model) -> HashMap<u128, JobState> {
+fn found(store: &Store, model: &Model) -> HashMap<u128, ModelJob> {
     let states = [State::Waiting, State::Delayed, State::Running, State::Failed];
     let jobs = states.into_iter().flat_map(|state| store.list(state, None, usize::MAX));
     jobs.map(|job| {
         model.check_content(&store.read(job.id).unwrap().unwrap());
         let state = if job.state == State::Delayed { State::Waiting } else { job.state };
-        (job.id, JobState { state, attempts: job.attempts, reason: job.reason })
+        (job.id, ModelJob { state, attempts: job.attempts, reason: job.reason })
     })
     .collect()
 }

@@ -7,7 +7,7 @@ use super::{
 use crate::queue::store::{clean::Sizes, clock::Now};
 
 /// Pushes a job without a thread.
-fn push(store: &Store, job: NewJob) -> Result<Pushed, StoreError> {
+fn push(store: &Store, job: NewJob) -> Result<Insertion, StoreError> {
     let mut answer = store.shared.push(job, Now::read()).unwrap();
     write_all(store);
     answer.try_recv().unwrap()
@@ -39,7 +39,7 @@ fn a_full_disk_takes_no_jobs_and_lets_go_of_old_ones() {
     }
     store.shared.turn(Vec::new());
     assert!(disk.len() < 10_000, "{} bytes are left", disk.len());
-    assert_eq!(push(&store, job(pushed, vec![1; 100])).unwrap(), Pushed::New);
+    assert_eq!(push(&store, job(pushed, vec![1; 100])).unwrap(), Insertion::New);
     drop(store);
     let counts = Counts { waiting: 1, failed: 1, ..Counts::default() };
     assert_eq!(disk::open(&disk).unwrap().counts(), counts);
@@ -106,7 +106,7 @@ fn pushes_leave_a_reserve_in_which_jobs_fail_and_are_drained() {
         "{error}"
     );
     assert!((30_000..32_200).contains(&(room - disk.len())), "{}", disk.len());
-    assert_eq!(push(&store, new(0)).unwrap(), Pushed::Known(0), "a repeated push is no new job");
+    assert_eq!(push(&store, new(0)).unwrap(), Insertion::Known(0), "a repeated push is no new job");
     // Their attempts take several times the reserve, and no job ends.
     for attempt in 0..2000 {
         let begun = store.begin_next().unwrap().unwrap();
@@ -118,7 +118,7 @@ fn pushes_leave_a_reserve_in_which_jobs_fail_and_are_drained() {
     }
     assert_eq!(store.discard_all(State::Waiting).len() as u128, pushed);
     store.shared.turn(Vec::new());
-    assert_eq!(push(&store, new(pushed)).unwrap(), Pushed::New);
+    assert_eq!(push(&store, new(pushed)).unwrap(), Insertion::New);
 }
 
 #[cfg(unix)]

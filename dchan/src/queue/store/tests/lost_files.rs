@@ -33,7 +33,7 @@ pub(super) fn push_all(store: &Store, jobs: impl IntoIterator<Item = NewJob>) {
     for job in jobs {
         let mut answer = store.shared.push(job, Now::read()).unwrap();
         write_all(store);
-        assert_eq!(answer.try_recv().unwrap().unwrap(), Pushed::New);
+        assert_eq!(answer.try_recv().unwrap().unwrap(), Insertion::New);
     }
 }
 
@@ -114,7 +114,7 @@ fn harm_each_file(is_stopped: bool) {
     store.discard_all(State::Waiting);
     store.shared.turn(Vec::new());
     push_all(&store, (0..70).map(|id| job(id, vec![1; 40])));
-    let place = |id| store.shared.log.lock().index.get(id).unwrap().place;
+    let place = |id| store.shared.log.lock().index.get(id).unwrap().location;
     let places: Vec<_> = (0..70).map(place).collect();
     assert!(places[0].segment > 1 && places[69].segment >= places[0].segment + 2, "{places:?}");
     let jobs = all_jobs(&store);

@@ -2,7 +2,7 @@ use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
 
-use super::{Counts, NewJob, Pushed, State, Store, StoreError};
+use super::{Counts, Insertion, NewJob, State, Store, StoreError};
 
 mod crashes;
 mod damage;

@@ -2,14 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::queue::store::{Begun, NewJob, Pushed, State};
+use crate::queue::store::{Begun, Insertion, NewJob, State};
 
 /// All that a test pushed and was told. Each change has a number, from 1.
 #[derive(Default)]
 pub(super) struct Model {
     changes: u64,
     /// The changes of each job, oldest first. `None`: it was finished.
-    jobs: HashMap<u128, Vec<(u64, Option<JobState>)>>,
+    jobs: HashMap<u128, Vec<(u64, Option<ModelJob>)>>,
     /// All jobs that were ever pushed, as they were pushed last.
     pushed: HashMap<u128, NewJob>,
     /// Pushes without an answer yet, and how many of them a worker has had already.
@@ -19,7 +19,7 @@ pub(super) struct Model {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct JobState {
+pub(super) struct ModelJob {
     /// Delayed jobs count as waiting.
     pub(super) state: State,
     pub(super) attempts: u32,
@@ -40,11 +40,11 @@ impl Model {
         ids
     }
 
-    pub(super) fn now(&self, id: u128) -> Option<&JobState> {
+    pub(super) fn now(&self, id: u128) -> Option<&ModelJob> {
         self.jobs.get(&id)?.last()?.1.as_ref()
     }
 
-    pub(super) fn change(&mut self, id: u128, state: Option<JobState>) {
+    pub(super) fn change(&mut self, id: u128, state: Option<ModelJob>) {
         self.changes += 1;
         self.jobs.entry(id).or_default().push((self.changes, state));
     }
@@ -56,13 +56,13 @@ impl Model {
     }
 
     /// The store has answered a push.
-    pub(super) fn answer(&mut self, job: &NewJob, answer: Pushed) {
+    pub(super) fn answer(&mut self, job: &NewJob, answer: Insertion) {
         match answer {
-            Pushed::New => match self.pending.get_mut(&job.id) {
+            Insertion::New => match self.pending.get_mut(&job.id) {
                 Some(begun) if *begun > 0 => *begun -= 1,
                 _ => self.store(job.id),
             },
-            Pushed::Known(id) => {
+            Insertion::Known(id) => {
                 let known = &self.pushed[&id];
                 assert!(id == job.id || known.unique.is_some() && known.unique == job.unique);
                 let was_there = self.pending.contains_key(&id) || self.jobs.contains_key(&id);
@@ -93,7 +93,7 @@ impl Model {
         assert_eq!(before.state, State::Waiting, "job {id}");
         assert_eq!(begun.attempt, before.attempts + 1, "job {id}");
         self.check_content(begun);
-        let running = JobState { state: State::Running, attempts: begun.attempt, ..before };
+        let running = ModelJob { state: State::Running, attempts: begun.attempt, ..before };
         self.change(id, Some(running));
     }
 
@@ -103,7 +103,7 @@ impl Model {
     }
 
     /// Compares what is there after a crash that may have undone the changes after `kept`, and goes on from there.
-    pub(super) fn restart(&mut self, kept: u64, found: HashMap<u128, JobState>) {
+    pub(super) fn restart(&mut self, kept: u64, found: HashMap<u128, ModelJob>) {
         let ids: HashSet<u128> = self.jobs.keys().chain(found.keys()).copied().collect();
         for id in ids {
             let state = found.get(&id).cloned();
@@ -131,7 +131,7 @@ impl Model {
         self.jobs.insert(id, vec![(0, Some(state))]);
     }
 
-    fn first_state(&self, id: u128) -> JobState {
-        JobState { state: State::Waiting, attempts: self.pushed[&id].attempts, reason: None }
+    fn first_state(&self, id: u128) -> ModelJob {
+        ModelJob { state: State::Waiting, attempts: self.pushed[&id].attempts, reason: None }
     }
 }

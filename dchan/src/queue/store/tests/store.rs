@@ -4,8 +4,8 @@ use super::*;
 async fn a_job_goes_from_its_push_to_its_end() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    assert_eq!(store.push(job(7, "body")).await.unwrap(), Pushed::New);
-    assert_eq!(store.push(job(7, "again")).await.unwrap(), Pushed::Known(7));
+    assert_eq!(store.push(job(7, "body")).await.unwrap(), Insertion::New);
+    assert_eq!(store.push(job(7, "again")).await.unwrap(), Insertion::Known(7));
     assert_eq!(store.counts(), Counts { waiting: 1, ..Counts::default() });
     let begun = store.begin_next().unwrap().unwrap();
     assert_eq!((begun.id, begun.attempt), (7, 1));
@@ -19,7 +19,7 @@ async fn a_job_goes_from_its_push_to_its_end() {
     assert_eq!(store.begin_next().unwrap().unwrap().attempt, 2);
     store.finish(&[7]);
     assert_eq!(store.counts(), Counts::default());
-    assert_eq!(store.push(job(7, "anew")).await.unwrap(), Pushed::New);
+    assert_eq!(store.push(job(7, "anew")).await.unwrap(), Insertion::New);
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn all_states_survive_a_restart() {
     assert_eq!(delayed.unique.as_deref(), Some("invoice 5"));
     assert!(delayed.due_in <= Duration::from_secs(60) && !delayed.due_in.is_zero());
     let same_key = NewJob { unique: Some("invoice 5".into()), ..job(6, "") };
-    assert_eq!(again.push(same_key).await.unwrap(), Pushed::Known(5));
+    assert_eq!(again.push(same_key).await.unwrap(), Insertion::Known(5));
 }
 
 #[tokio::test]
@@ -80,7 +80,7 @@ async fn a_large_job_has_a_file_of_its_own_until_it_is_done() {
     let body: Vec<u8> = (0..5_000_000_u32).map(|byte| (byte / 7) as u8).collect();
     store.push(job(1, "small")).await.unwrap();
     store.push(job(2, body.clone())).await.unwrap();
-    assert_eq!(store.push(job(2, body.clone())).await.unwrap(), Pushed::Known(2));
+    assert_eq!(store.push(job(2, body.clone())).await.unwrap(), Insertion::Known(2));
     store.push(job(3, "behind it")).await.unwrap();
     assert!(dir.path().join("0000000002.log").exists());
     drop(store);
@@ -105,7 +105,7 @@ async fn submitted_jobs_keep_their_order_and_change_in_bulk() {
     let submit = |id| store.submit(NewJob { delay: delay(id), ..job(id, "") });
     let answers: Vec<_> = (0..5010).map(submit).collect();
     for answer in answers.into_iter().rev() {
-        assert_eq!(answer.await.unwrap(), Pushed::New);
+        assert_eq!(answer.await.unwrap(), Insertion::New);
     }
     for id in 0..2501 {
         assert_eq!(store.begin_next().unwrap().unwrap().id, id);
@@ -132,7 +132,7 @@ async fn a_preview_reads_only_the_beginning_of_a_job() {
     store.push(job(1, "short")).await.unwrap();
     store.push(NewJob { unique, ..job(2, body.clone()) }).await.unwrap();
     // A read of the whole job fails from now on.
-    let place = store.shared.log.lock().index.get(2).unwrap().place;
+    let place = store.shared.log.lock().index.get(2).unwrap().location;
     let file = store.shared.log.lock().file(1).unwrap();
     file.write_at(b"damage", u64::from(place.offset + place.len) - 6).unwrap();
     assert!(store.read(2).is_err() && store.preview(2, usize::MAX).is_err());
