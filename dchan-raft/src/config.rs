@@ -6,49 +6,55 @@ use dchan_core::Addr;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RaftConfig {
-    /// The name of the cluster. From 1 to 255 bytes.
+    /// The name of the cluster, from 1 to 255 bytes long.
     pub cluster: String,
-    /// The addresses of the nodes that form the cluster and vote. The same list on every node; a node that is not in it
-    /// joins without a vote. From 1 to [`RaftConfig::MAX_FOUNDERS`].
+    /// The addresses of the founders: the nodes that bootstrap the cluster and vote in Raft. Use the same list on every
+    /// node. A node that is not in the list joins without a vote. The list has from 1 to [`RaftConfig::MAX_FOUNDERS`]
+    /// entries.
     pub founders: Vec<Addr>,
-    /// The seed of random numbers, for backoff and jitter. Each node should have another one. Random by default.
+    /// The seed of the random numbers used for backoff and jitter. It should differ between nodes. Random by default.
     pub seed: u64,
     /// Intervals and timeouts.
     pub times: Times,
-    /// Limits of sizes and numbers.
+    /// Limits on sizes and counts.
     pub limits: Limits,
-    /// Which thread writes to disk.
+    /// The thread that performs disk writes.
     pub writes: Writes,
 }
 
-/// Intervals and timeouts.
+/// The intervals and timeouts of Raft, which determine how long leader failover takes.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Times {
-    /// How often the leader sends heartbeats. Default 100 ms. It must be longer than a round trip.
+    /// The interval between the leader's heartbeats. Default 100 ms. It must exceed the round-trip time between
+    /// founders.
     pub heartbeat: Duration,
-    /// The shortest election timeout: how long a voter hears no leader before it stands for election. Default 300 ms.
-    /// At least twice [`heartbeat`](Times::heartbeat); more for distant nodes and slow disks.
+    /// The minimum election timeout: how long a voter waits without hearing from a leader before it starts an election.
+    /// Default 300 ms. It must be at least twice [`heartbeat`](Times::heartbeat). Raise it if the network or the disks
+    /// have a high latency.
     pub election_min: Duration,
-    /// The longest election timeout. Default 600 ms. Followers also grant no vote for this long after they last heard
-    /// the leader, so a failed leader is replaced after about twice this time.
+    /// The maximum election timeout. Default 600 ms. A follower also refuses to vote for this long after it last heard
+    /// from the leader, so leader failover takes about twice this time.
     pub election_max: Duration,
-    /// How long a request to another node may take before it is repeated. Default 2 s. Distant nodes need more.
+    /// The timeout after which a request to another node is retried. Default 2 s. Raise it if the round-trip time is
+    /// long.
     pub request: Duration,
-    /// How often a node renews its lease. Default 1 s; a quarter of
-    /// [`removal_after`](Times::removal_after) at most.
+    /// The interval at which a node renews its lease. Default 1 s. It must not exceed a quarter of
+    /// [`removal_after`](Times::removal_after). Nodes that do not run Raft renew almost half as often.
     pub lease: Duration,
-    /// How long a lease lasts: the leader removes a node from the membership view if it has not renewed its lease for
-    /// this long. Default 10 s. A shorter lease removes the receivers of failed nodes sooner, and more nodes that are
-    /// only slow.
+    /// The duration of a lease: the leader removes a node from the membership view if the node has not renewed its
+    /// lease for this long. Default 10 s. A shorter lease removes the receivers of failed nodes sooner, but is also
+    /// more likely to remove nodes that are merely slow.
     pub removal_after: Duration,
-    /// The longest pause between two attempts of an operation that is retried. Default 1 s.
+    /// The maximum delay between retries, which use exponential backoff with jitter. Default 1 s.
     pub backoff_max: Duration,
 }
 
 impl Times {
-    /// The times for founders between which a round trip takes up to `longest`. Up to 75 ms, the defaults. Beyond that,
-    /// heartbeats, elections and requests take longer in proportion, and so does the replacement of a leader that has failed.
+    /// Returns timeouts for founders whose round-trip time is at most `longest`.
+    ///
+    /// Up to 75 ms, these are the defaults. Above that, the heartbeat interval and the election and request timeouts
+    /// grow in proportion, and so does the time that leader failover takes.
     pub fn for_round_trip(longest: Duration) -> Self {
         let default = Self::default();
         let heartbeat = default.heartbeat.max(longest * 4 / 3);
@@ -76,30 +82,31 @@ impl Default for Times {
     }
 }
 
-/// Limits of sizes and numbers.
+/// Limits on sizes and counts, which bound the memory that Raft uses.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The length of the queue for calls of `apply`. Further calls wait for room in it. Default 1,024.
+    /// The maximum number of queued `apply` calls. Further calls wait until the queue has space. Default 1,024.
     pub waiting: usize,
-    /// The largest log entry, in bytes. Default 256 KiB. One call of `apply` must fit into one.
+    /// The maximum size of a log entry, in bytes. Default 256 KiB. The changes of one `apply` call must fit into one
+    /// entry.
     pub entry: usize,
-    /// After how many new entries the log is compacted into a snapshot. Default 2,000.
+    /// The number of new entries after which the log is compacted into a snapshot. Default 2,000.
     pub log_entries: u64,
-    /// The size of the log, in bytes, from which it is compacted however few its entries are. Default 16 MiB. The log
-    /// is also kept in memory: worst case about twice this, plus the entries that wait for a quorum.
+    /// The log size, in bytes, that triggers compaction regardless of the number of entries. Default 16 MiB. The log is
+    /// also kept in memory. Worst-case memory is about twice this size, plus the entries that are waiting for a quorum.
     pub log_bytes: usize,
-    /// How many entries stay in the log when it is compacted, so that a follower that is a little behind needs no
-    /// snapshot. Default 500.
+    /// The number of entries that compaction leaves in the log, so that a slightly lagging follower can catch up
+    /// without a snapshot. Default 500.
     pub kept_entries: u64,
-    /// The largest snapshot to accept, in bytes. Default 256 MiB, which is also the worst case memory of
-    /// a transfer.
+    /// The maximum size of a received snapshot, in bytes. Default 256 MiB. This is also the worst-case memory of a
+    /// snapshot transfer.
     pub snapshot: usize,
     /// The size of the chunks in which a snapshot is sent, in bytes. Default 512 KiB.
     pub snapshot_chunk: usize,
-    /// How many requests of the largest size are handled at a time, and more smaller ones. Default 256. Half of the room is
-    /// reserved for Raft's own requests.
-    /// Worst case memory = this many times [`Requests::MAX`](dchan_core::Requests::MAX).
+    /// The limit on requests from other nodes that are handled concurrently, counted in requests of the maximum size.
+    /// Default 256. Smaller requests count less, so more of them fit. Half of this capacity is reserved for Raft's own
+    /// RPCs. Worst-case memory is this number times [`Requests::MAX`](dchan_core::Requests::MAX).
     pub questions: usize,
 }
 
@@ -118,24 +125,24 @@ impl Default for Limits {
     }
 }
 
-/// Which thread writes to disk.
+/// Selects the thread that performs disk writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Writes {
-    /// A dedicated thread. Writes that arrive while it is busy are committed together.
+    /// A dedicated thread with group commit: writes that arrive while it is busy share one transaction and one fsync.
     #[default]
     Thread,
-    /// The thread of the task that writes, which blocks until the write is done. For tests in paused time: tokio
-    /// advances its clock while the other thread still writes.
+    /// The thread of the calling task, which blocks until the write has finished. Use this in tests with paused time,
+    /// because tokio would advance its clock while a dedicated thread is still writing.
     Inline,
 }
 
 impl RaftConfig {
-    /// The longest list of founders.
+    /// The maximum number of founders.
     pub const MAX_FOUNDERS: usize = 15;
 
-    /// The default settings for a cluster with this name and these founders. Nothing is checked before
-    /// [`RaftMembership::new`](crate::RaftMembership::new).
+    /// Returns the default settings for a cluster with this name and these founders. The settings are validated later,
+    /// by [`RaftMembership::new`](crate::RaftMembership::new).
     pub fn new(cluster: impl Into<String>, founders: impl IntoIterator<Item = Addr>) -> Self {
         Self {
             cluster: cluster.into(),
@@ -158,7 +165,7 @@ impl RaftConfig {
         Ok(self)
     }
 
-    /// The settings of openraft.
+    /// Converts the settings for openraft.
     pub(crate) fn for_openraft(&self) -> Result<openraft::Config, openraft::ConfigError> {
         let times = &self.times;
         openraft::Config {
@@ -173,11 +180,11 @@ impl RaftConfig {
             api_channel_size: Some(4096),
             notification_channel_size: Some(4096),
             enable_pre_vote: Some(true),
-            // The commit index may be lost with the last write, so a restarted leader learns only from an election
+            // A crash can lose the last write of the commit index, so a restarted leader must win an election to learn
             // which entries are committed.
             enable_leader_restore: Some(false),
-            // A follower whose disk lost entries, or whose directory was copied, gets the missing entries again. By
-            // default every leader would panic.
+            // If a follower's disk has lost entries, or its directory was copied, the leader sends the missing entries
+            // again. By default, every leader would panic instead.
             allow_log_reversion: Some(true),
             backoff: "50ms 100ms 200ms ...1s".into(),
             ..openraft::Config::default()
@@ -204,8 +211,8 @@ impl Times {
 }
 
 impl Limits {
-    /// Checks that each limit is in its range, which may depend on others: the log must have room for four of the
-    /// largest entries.
+    /// Checks that each limit is in its range, which may depend on others: the log must be able to hold four entries of
+    /// the maximum size.
     fn check(&self) -> Result<(), ConfigError> {
         check_range("limits.waiting", self.waiting, 1..=1 << 20)?;
         check_range("limits.entry", self.entry, 4 << 10..=1 << 20)?;
@@ -218,7 +225,7 @@ impl Limits {
     }
 }
 
-/// A setting is out of its range.
+/// The error for a setting that is out of range. Its message gives the setting, its value and the allowed range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} is {value}: expected {low} to {high}")]
 pub struct ConfigError {
@@ -228,7 +235,7 @@ pub struct ConfigError {
     high: u64,
 }
 
-/// An error unless the value is in the range.
+/// Returns an error if the value is out of range.
 fn check_range<T: Count>(
     field: &'static str,
     value: T,
@@ -242,7 +249,7 @@ fn check_range<T: Count>(
 }
 
 trait Count: Copy {
-    /// The setting as the type that [`ConfigError`] reports.
+    /// Converts the value to the type that [`ConfigError`] reports.
     fn count(self) -> u64;
 }
 
@@ -258,8 +265,8 @@ impl Count for usize {
     }
 }
 
-/// The duration in whole milliseconds. One that is too long becomes a number that is out of every range, and can be
-/// doubled.
+/// Converts a duration to whole milliseconds. On overflow, returns a number that is outside every allowed range but can
+/// still be doubled.
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX / 1024)
 }

@@ -1,18 +1,20 @@
-//! Membership for dchan by Raft: which nodes are in the cluster, and which receivers they have.
+//! Cluster membership for dchan, replicated with the Raft consensus algorithm.
 //!
-//! [`RaftMembership`] implements [`dchan_core::Membership`] over any transport: its messages are opaque bytes on
-//! [`dchan_core::Requests`].
+//! [`RaftMembership`] maintains the *view*: the list of the cluster's nodes and their receivers. It implements
+//! [`dchan_core::Membership`] over any transport, by sending its messages as opaque bytes through
+//! [`dchan_core::Requests`]. Channel messages do not go through Raft.
 //!
-//! - The founders form the cluster and vote. Any other node *watches*: a founder gives it the membership view, and tells it
-//!   of changes. It has no log and no vote, until [`change_founders`](dchan_core::Node::change_founders) gives it one.
-//! - What must outlive a process is in a [`DataDir`], which is locked while it is in use.
-//! - Every node renews a lease with the leader. A node whose lease expires is removed from the view.
+//! - *Founders* are the Raft voters. They bootstrap the cluster and replicate the log.
+//! - Every other node is a *watcher*: it fetches the view from a founder, which then pushes changes to it. A watcher
+//!   has no log and no vote, unless [`change_founders`](dchan_core::Node::change_founders) makes it a founder.
+//! - Every node renews a lease with the leader. The leader removes a node from the view when its lease expires.
+//! - Persistent state is stored in a [`DataDir`], which is locked while it is in use.
 //!
-//! In the log of your program, filter out the lines of openraft (`openraft=off`). It warns ten times a second of a
-//! founder that is down, and this crate logs what matters of it.
+//! Add `openraft=off` to your program's log filter. openraft logs ten warnings a second while a founder is down, and
+//! this crate logs the relevant events itself.
 
-// From the bottom up: config, telemetry, types, storage, network, state, leadership, leader_client, bootstrap, views,
-// membership.
+// The layers, from the bottom up: config, telemetry, types, storage, network, state, leadership, leader_client,
+// bootstrap, views, membership.
 mod bootstrap;
 mod config;
 mod leader_client;

@@ -1,4 +1,4 @@
-//! The gRPC call that carries a connection: `Link` of `proto/dchan.proto`.
+//! Starts and accepts the gRPC call that carries a connection: `Link` in `proto/dchan.proto`.
 
 use std::future::poll_fn;
 
@@ -14,14 +14,14 @@ use crate::{
     connection::Http2Connection, error, h2_future::H2Future, http2, rope::Rope, secure::Socket,
 };
 
-pub(crate) const PATH: &str = "/dchan.v1.Transport/Link";
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub(crate) const LINK_PATH: &str = "/dchan.v1.Transport/Link";
+const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Both directions of a call that the server has accepted.
 pub(crate) struct Call {
     pub(crate) outgoing: SendStream<Rope>,
     pub(crate) incoming: RecvStream,
-    /// What a server ends its stream with. `None` for a client.
+    /// The trailers with which a server ends its stream. `None` for a client.
     pub(crate) trailers: Option<HeaderMap>,
 }
 
@@ -35,14 +35,14 @@ pub(crate) async fn start_call(
     let connection = Http2Connection::new(H2Future::Client(connection));
     let request = Request::builder()
         .method(Method::POST)
-        .uri(format!("http://{to}{PATH}"))
+        .uri(format!("http://{to}{LINK_PATH}"))
         .header(TE, "trailers")
-        .header(CONTENT_TYPE, GRPC)
+        .header(CONTENT_TYPE, GRPC_CONTENT_TYPE)
         .body(())
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
     connection.run_until(poll_fn(|cx| requests.poll_ready(cx))).await.map_err(broken)?;
     let (response, outgoing) = requests.send_request(request, false).map_err(broken)?;
-    // Without a handle for requests, the connection ends with its last stream.
+    // Once the request handle is dropped, the connection closes with its last stream.
     drop(requests);
     let response = connection.run_until(response).await.map_err(broken)?;
     let (head, incoming) = response.into_parts();
@@ -76,7 +76,7 @@ pub(crate) async fn accept_call(
         }
         let outgoing = respond.send_response(response(StatusCode::OK), false).map_err(broken)?;
         let connection = Http2Connection::new(H2Future::Server(connection));
-        // The response leaves now: the client waits for it.
+        // Write the response now, because the client is waiting for it.
         connection.poll_if_woken();
         let mut trailers = HeaderMap::new();
         trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
@@ -85,17 +85,17 @@ pub(crate) async fn accept_call(
     }
 }
 
-/// The response to a request that is not a call of [`PATH`]. `None` if it is one.
+/// Returns the error response for a request that is not a call of [`LINK_PATH`], or `None` for a valid call.
 fn rejection(request: &Request<RecvStream>) -> Option<Response<()>> {
     if !is_grpc(request.headers()) {
         return Some(response(StatusCode::UNSUPPORTED_MEDIA_TYPE));
     }
-    if request.method() == Method::POST && request.uri().path() == PATH {
+    if request.method() == Method::POST && request.uri().path() == LINK_PATH {
         return None;
     }
     let mut response = response(StatusCode::OK);
-    let status = Status::unimplemented(format!("there is only {PATH}"));
-    // It fails only for texts that cannot be in a header.
+    let status = Status::unimplemented(format!("there is only {LINK_PATH}"));
+    // This fails only for text that is not allowed in a header.
     let _added = status.add_header(response.headers_mut());
     Some(response)
 }
@@ -103,11 +103,11 @@ fn rejection(request: &Request<RecvStream>) -> Option<Response<()>> {
 fn response(status: StatusCode) -> Response<()> {
     let mut response = Response::new(());
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    kind.is_some_and(|kind| kind.starts_with(GRPC.as_bytes()))
+    kind.is_some_and(|kind| kind.starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }

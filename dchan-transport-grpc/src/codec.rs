@@ -1,7 +1,8 @@
-//! Encodes and decodes gRPC messages: a prefix of five bytes, then `Frames` of `proto/dchan.proto` in protobuf.
+//! A zero-copy codec for gRPC messages: a five-byte prefix, followed by the protobuf message `Frames` of
+//! `proto/dchan.proto`.
 //!
-//! prost would copy payloads. Here an outgoing message refers to the buffers that lanes keep until the peer has
-//! acknowledged them, and the payloads of an incoming one are slices of what HTTP/2 has received.
+//! prost would copy the payloads. Here, an outgoing message references the buffers that lanes retain until the peer
+//! acknowledges them, and the payloads of an incoming message are slices of HTTP/2's receive buffers.
 
 use std::mem;
 
@@ -14,18 +15,18 @@ use prost::encoding::{
 
 use crate::{http2::MAX_FRAME_SIZE, rope::Rope};
 
-/// The largest message without its prefix, in bytes.
-const MAX_BYTES: usize = 512 * 1024;
-/// The most frames in a message: an empty frame takes two bytes on the wire, and many more in memory.
+/// The maximum size of a message without its prefix, in bytes.
+const MAX_MESSAGE_BYTES: usize = 512 * 1024;
+/// The maximum number of frames in a message. An empty frame takes two bytes on the wire, but many more in memory.
 pub(crate) const MAX_FRAMES: usize = 4096;
-/// The length of the prefix of a message: whether the message is compressed, and its length.
-const PREFIX: usize = 5;
-/// The most bytes of a message that has several frames: it fits into one DATA frame of HTTP/2.
-const TARGET_BYTES: usize = MAX_FRAME_SIZE as usize - PREFIX;
-/// A payload of fewer bytes than this is copied, as a buffer of its own costs more.
+/// The length of a message's prefix, which holds the compression flag and the message length.
+const PREFIX_LEN: usize = 5;
+/// The maximum size of a message with several frames, chosen so that it fits into one HTTP/2 DATA frame.
+const TARGET_MESSAGE_BYTES: usize = MAX_FRAME_SIZE as usize - PREFIX_LEN;
+/// Payloads smaller than this are copied, because a separate buffer would cost more.
 const COPY_BELOW: usize = 1024;
-/// If a message arrives in several pieces, then those of fewer bytes than this are copied into one: each piece keeps
-/// the whole buffer alive that it was read into, which may be as large as the largest piece.
+/// If a message arrives in several pieces, pieces smaller than this are copied into one buffer. Otherwise each would
+/// keep its whole read buffer alive, which can be as large as the largest piece.
 const MERGE_BELOW: usize = 64 * 1024;
 
 /// The peer sent bytes that are not a message.
@@ -36,11 +37,11 @@ pub(crate) struct Malformed(String);
 /// Takes frames off the front of the batch and encodes them as one message: at least one frame, unless the batch is
 /// empty.
 pub(crate) fn encode(batch: &mut FrameBatch) -> Rope {
-    let (mut count, mut len, mut copied) = (0, 0, PREFIX);
+    let (mut count, mut len, mut copied) = (0, 0, PREFIX_LEN);
     for frame in batch.iter().take(MAX_FRAMES) {
         let inside = encoded_len(frame);
         let field = 1 + encoded_len_varint(inside as u64) + inside;
-        if count > 0 && len + field > TARGET_BYTES {
+        if count > 0 && len + field > TARGET_MESSAGE_BYTES {
             break;
         }
         (count, len) = (count + 1, len + field);
@@ -128,14 +129,14 @@ impl Decoder {
         true
     }
 
-    /// Whether everything that has arrived is decoded: the stream may end here.
+    /// Returns whether all received bytes have been decoded, so that the stream may end here.
     pub(crate) fn is_empty(&self) -> bool {
         self.expected.is_none() && !self.arrived.has_remaining()
     }
 
     /// Adds the frames of the next message to `frames` and returns `true`, if the whole message has arrived.
     pub(crate) fn next(&mut self, frames: &mut FrameBatch) -> Result<bool, Malformed> {
-        if self.expected.is_none() && self.has_bytes(PREFIX) {
+        if self.expected.is_none() && self.has_bytes(PREFIX_LEN) {
             self.expected = Some(decode_prefix(&mut self.arrived)?);
         }
         let Some(len) = self.expected.filter(|len| self.has_bytes(*len)) else { return Ok(false) };
@@ -152,15 +153,17 @@ impl Decoder {
 
 /// Takes the prefix of a message, which must have arrived completely, and returns the length of what follows.
 fn decode_prefix(from: &mut impl Buf) -> Result<usize, Malformed> {
-    let mut prefix = [0; PREFIX];
+    let mut prefix = [0; PREFIX_LEN];
     from.copy_to_slice(&mut prefix);
     let [compressed, len @ ..] = prefix;
     let len = u32::from_be_bytes(len) as usize;
     if compressed != 0 {
         return Err(malformed("a message is compressed, though none may be"));
     }
-    if len > MAX_BYTES {
-        return Err(Malformed(format!("a message of {len} bytes: expected at most {MAX_BYTES}")));
+    if len > MAX_MESSAGE_BYTES {
+        return Err(Malformed(format!(
+            "a message of {len} bytes: expected at most {MAX_MESSAGE_BYTES}"
+        )));
     }
     Ok(len)
 }

@@ -1,4 +1,4 @@
-//! Messages are encoded and decoded, without a connection.
+//! Tests of message encoding and decoding, without a connection.
 
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ fn messages_are_those_of_the_published_protocol() {
     let pool = DescriptorPool::from_file_descriptor_set(files).unwrap();
     let link = pool.get_service_by_name("dchan.v1.Transport").unwrap().methods().next().unwrap();
     assert_eq!(
-        crate::call::PATH,
+        crate::call::LINK_PATH,
         format!("/{}/{}", link.parent_service().full_name(), link.name())
     );
     assert!(link.is_client_streaming() && link.is_server_streaming());
@@ -122,10 +122,10 @@ fn a_message_in_small_pieces_takes_no_more_than_its_bytes() {
     for len in [1, 9000] {
         let (mut decoder, mut batch) = (Decoder::default(), FrameBatch::new());
         decoder.push(vec![0].into());
-        decoder.push((MAX_BYTES as u32).to_be_bytes().to_vec().into());
+        decoder.push((MAX_MESSAGE_BYTES as u32).to_be_bytes().to_vec().into());
         // Each piece keeps alive what it was read into.
         let read: Arc<[u8]> = vec![0; len].into();
-        for _ in 1..MAX_BYTES / len {
+        for _ in 1..MAX_MESSAGE_BYTES / len {
             assert!(!decoder.next(&mut batch).unwrap());
             decoder.push(Bytes::from_owner(read.clone()));
         }

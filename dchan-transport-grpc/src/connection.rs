@@ -1,3 +1,5 @@
+//! An HTTP/2 connection that is polled inline by the tasks that use it, without a driver task.
+
 use std::{
     future::poll_fn,
     pin::pin,
@@ -17,13 +19,13 @@ use crate::{
     waiters::{Waiter, Waiters},
 };
 
-/// How long the last bytes of a connection that both sides have closed may take to leave.
+/// The timeout for writing the remaining bytes after both sides have closed the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An HTTP/2 connection that its sink and its stream share. Once both are dropped, the socket closes.
+/// An HTTP/2 connection that its sink and its stream share. The socket closes once both are dropped.
 ///
-/// It has no task of its own, which would be one more hop through the scheduler in each direction. The task that sends
-/// writes its bytes to the socket, and the task that receives reads from there: both by polling the connection.
+/// The connection has no driver task, which would add a scheduler hop in each direction. Instead, the sending task and
+/// the receiving task both poll the connection, and so write to and read from the socket themselves.
 pub(crate) struct Http2Connection<C: Http2Future = H2Future> {
     inline: Arc<InlinePolled<C, Waiters>>,
     send_closed: AtomicBool,
@@ -31,7 +33,7 @@ pub(crate) struct Http2Connection<C: Http2Future = H2Future> {
 }
 
 impl<C: Http2Future> Http2Connection<C> {
-    /// Must be called in the runtime that has the socket.
+    /// Must be called in the runtime that owns the socket.
     pub(crate) fn new(connection: C) -> Self {
         Self {
             inline: InlinePolled::new(connection, Waiters::new()),
@@ -40,8 +42,8 @@ impl<C: Http2Future> Http2Connection<C> {
         }
     }
 
-    /// Reads and writes what is possible, if the connection was woken since that was last done. Returns whether it was.
-    /// If another task is polling the connection, that one does it.
+    /// Polls the connection if it has been woken since the last poll, and returns whether it had been. If another task
+    /// is currently polling the connection, that task does the work instead.
     pub(crate) fn poll_if_woken(&self) -> bool {
         let was_woken = self.inline.has_event();
         if was_woken {
@@ -50,13 +52,13 @@ impl<C: Http2Future> Http2Connection<C> {
         was_woken
     }
 
-    /// Runs `act`, which gives the connection something to write, and then writes what is possible.
+    /// Runs `act`, which queues data on the connection, and then polls the connection to write it.
     pub(crate) fn poll_after<T>(&self, act: impl FnOnce() -> T) -> T {
         self.inline.poll_after(act)
     }
 
-    /// Waits until `poll` is ready, as the task that receives. Events of the connection wake that task, too: so `poll`
-    /// must [poll the connection](Self::poll_if_woken).
+    /// Waits on the receiving task until `poll` is ready. Connection events also wake this task, so `poll` must [poll
+    /// the connection](Self::poll_if_woken).
     pub(crate) async fn wait_to_receive<T>(
         &self,
         poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
@@ -64,8 +66,8 @@ impl<C: Http2Future> Http2Connection<C> {
         self.wait(&self.inline.scheduler().receiver, poll).await
     }
 
-    /// Waits until `poll` is ready, as the task that sends. Events of the connection wake that task, too: so `poll`
-    /// must [poll the connection](Self::poll_if_woken).
+    /// Waits on the sending task until `poll` is ready. Connection events also wake this task, so `poll` must [poll the
+    /// connection](Self::poll_if_woken).
     pub(crate) async fn wait_to_send<T>(&self, poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
         self.wait(&self.inline.scheduler().sender, poll).await
     }
@@ -80,7 +82,7 @@ impl<C: Http2Future> Http2Connection<C> {
         poll_fn(|cx| waiter.poll(cx, &mut poll)).await
     }
 
-    /// Polls the connection until `future` is ready, which waits for one of its streams, as the task that receives.
+    /// Drives the connection on the receiving task until `future`, which waits for one of its streams, is ready.
     pub(crate) async fn run_until<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         self.wait_to_receive(|cx| {

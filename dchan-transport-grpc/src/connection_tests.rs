@@ -1,4 +1,4 @@
-//! No event of a connection is missed, whichever task polls it.
+//! Tests that no wake-up of a connection is lost, regardless of which task polls it.
 
 use std::{pin::Pin, sync::atomic::AtomicU64};
 
@@ -61,8 +61,8 @@ impl Events {
     }
 }
 
-/// Runs a task that causes events, one that reads, and one that writes, waits and gives up. The next event comes when
-/// the reader has noticed the last one: a missed one stops them all.
+/// Runs three tasks: one causes events, one reads, and one writes, waits and is cancelled. Each event is caused only
+/// after the reader has seen the previous one, so a lost wake-up stalls all three.
 async fn notice_all(count: u64, rng: &mut fastrand::Rng) {
     let (events, poke) = (Arc::new(Events::default()), Arc::new(Notify::new()));
     let connection = Arc::new(Http2Connection::new(Counting(events.clone())));
@@ -83,7 +83,7 @@ async fn notice_all(count: u64, rng: &mut fastrand::Rng) {
             loop {
                 poke.notified().await;
                 connection.poll_after(|| events.connection.wake());
-                // The task gives up after some polls, and not by a clock, which would make up for a missed event.
+                // Cancel after a number of polls rather than on a timer, whose wake-up would hide a lost one.
                 let (mut polls, drives) = (rng.u32(1..4), rng.bool());
                 let wait = connection.wait_to_send(|_| {
                     if drives {

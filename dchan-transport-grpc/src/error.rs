@@ -8,9 +8,9 @@ use tonic::{Code, Status};
 /// The error of a connection whose call ended with `status`.
 pub(crate) fn status_error(operation: &'static str, peer: &Addr, status: Status) -> TransportError {
     let kind = match status.code() {
-        // tonic has these for messages that it cannot decode, or that are too long.
+        // tonic uses these codes for messages that are undecodable or too long.
         Code::InvalidArgument | Code::OutOfRange => ErrorKind::Protocol,
-        // Without a source, tonic could not read the bytes of a message. With one, the connection failed.
+        // An error without a source means that tonic could not parse a message. With a source, the connection failed.
         Code::Internal if status.source().is_none() => ErrorKind::Protocol,
         Code::DeadlineExceeded => ErrorKind::TimedOut,
         Code::Unimplemented | Code::PermissionDenied | Code::Unauthenticated => ErrorKind::Refused,
@@ -20,8 +20,8 @@ pub(crate) fn status_error(operation: &'static str, peer: &Addr, status: Status)
     TransportError::new(kind, operation, peer).because(status)
 }
 
-/// The kind of error for an answer that is not one of gRPC: `Refused`, unless it is one that a proxy gives for a server
-/// that is down, slow or busy.
+/// Returns the error kind for an HTTP response that is not gRPC. It is `Refused`, unless the status is one that a proxy
+/// returns for a server that is down, slow or overloaded.
 pub(crate) fn http_status_kind(status: StatusCode) -> ErrorKind {
     match status {
         StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unreachable,
@@ -44,9 +44,9 @@ pub(crate) fn http_error(
     TransportError::new(kind, operation, peer).because(error.to_string())
 }
 
-/// The error of a connection whose TLS handshake failed. If one side refused the other, its kind is `Refused`, which a
-/// node that starts takes for a wrong setting. But if `operation` is "dial" and the peer's certificate is not valid
-/// yet, it is `Unreachable`: the clock of this machine may not be set yet.
+/// Converts a failed TLS handshake into a transport error. If one side rejected the other, the kind is `Refused`, which
+/// a starting node treats as a configuration error. The exception is a dial that finds a certificate that is not valid
+/// yet. Its kind is `Unreachable`, because this machine's clock may not have been set yet.
 pub(crate) fn tls_error(operation: &'static str, peer: &Addr, error: io::Error) -> TransportError {
     let Some(why) = tls_refusal(&error) else { return TransportError::io(operation, peer, error) };
     let kind = match rustls_error(&error) {

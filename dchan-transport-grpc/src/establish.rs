@@ -4,7 +4,7 @@ use dchan_core::{Addr, Connection, Identity};
 
 use crate::{call::Call, connection::Http2Connection, sink::GrpcSink, stream::GrpcStream};
 
-/// Makes a connection of a call that was accepted. Dialler and listener do the same.
+/// Turns an accepted call into a connection. Used by both the dialler and the listener.
 pub(crate) fn establish(
     connection: Http2Connection,
     call: Call,

@@ -5,7 +5,7 @@ use std::{
 
 use crate::{rope::Rope, secure::Socket};
 
-/// A future that reads and writes what HTTP/2 has to, until the connection ends. Errors reach its streams.
+/// A future that drives the I/O of an HTTP/2 connection until it ends. Errors are reported through its streams.
 pub(crate) trait Http2Future: Future<Output = ()> + Send + Unpin + 'static {
     /// Makes the future end as soon as everything is written: no further stream will be opened.
     fn close_when_written(&mut self);
@@ -25,7 +25,7 @@ impl Future for H2Future {
             Self::Client(connection) => pin!(connection).poll(cx).map(|_error_for_streams| ()),
             Self::Server(connection) => loop {
                 match ready!(connection.poll_accept(cx)) {
-                    // A connection carries one call: dropping another one refuses it.
+                    // A connection carries only one call. Dropping a further call refuses it.
                     Some(Ok(_another)) => {}
                     Some(Err(_)) | None => return Poll::Ready(()),
                 }

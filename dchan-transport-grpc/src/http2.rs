@@ -1,27 +1,29 @@
-//! The settings of HTTP/2, on both sides.
+//! The HTTP/2 settings of both the dialler and the listener.
 //!
-//! Not a public interface: `dchan-benches` measures plain tonic with the same settings.
+//! Not part of the public API. The module is exported so that `dchan-benches` can measure plain tonic with the same
+//! settings.
 
 use h2::{client, server};
 
-/// How many bytes a peer may send on a stream before this side has read them. With a small window the peer often waits
-/// a round trip before it may send more.
+/// The flow control window of a stream, in bytes. With a small window, the peer would often have to wait a round trip
+/// before sending more.
 pub const STREAM_WINDOW: u32 = 4 << 20;
-/// How many bytes a peer may send on a connection before this side has read them.
+/// The flow control window of a connection, in bytes.
 pub const CONNECTION_WINDOW: u32 = 8 << 20;
-/// The largest DATA frame, in bytes: it has room for the 256 KiB that the writer of a connection sends at once, and
-/// their headers. The default of 16 KiB costs a third of the throughput.
+/// The maximum size of a DATA frame, in bytes. It holds the 256 KiB that a connection's writer sends at once, plus
+/// headers. The default of 16 KiB would reduce throughput by a third.
 pub const MAX_FRAME_SIZE: u32 = 272 * 1024;
-/// How many bytes HTTP/2 takes from a sender before they are written.
+/// The number of bytes that HTTP/2 buffers for a sender before they are written to the socket.
 pub const SEND_BUFFER: usize = MAX_FRAME_SIZE as usize;
-/// How many bytes of memory unread DATA frames may take beyond their payload: h2 counts 256 for each, less its payload.
-/// If a peer exceeds that, h2 takes it for an attacker and closes the connection. This is enough for a window full of
-/// the smallest messages that a lane sends alone, of 45 bytes.
+/// The memory that unread DATA frames may use in addition to their payload, in bytes. h2 charges each frame 256 bytes
+/// minus its payload, and closes the connection as an attack if a peer exceeds the budget. This value allows a full
+/// window of the smallest messages that a lane sends alone, which have 45 bytes.
 const DATA_FRAME_BUDGET: usize = 5 * STREAM_WINDOW as usize;
-/// How many bytes of headers a call may have.
-const MAX_HEADERS: u32 = 16 * 1024;
+/// The maximum size of a call's headers, in bytes.
+const MAX_HEADER_BYTES: u32 = 16 * 1024;
 
-/// Sets what both sides have in common. Their builders have the same methods, and no common type.
+/// Applies the settings that both sides share. This is a macro because the two builders have the same methods but no
+/// common trait.
 macro_rules! configure {
     ($builder:expr) => {
         $builder
@@ -30,7 +32,7 @@ macro_rules! configure {
             .max_frame_size(MAX_FRAME_SIZE)
             .max_send_buffer_size(SEND_BUFFER)
             .data_frame_budget(DATA_FRAME_BUDGET)
-            .max_header_list_size(MAX_HEADERS)
+            .max_header_list_size(MAX_HEADER_BYTES)
     };
 }
 

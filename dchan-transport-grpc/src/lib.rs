@@ -1,7 +1,10 @@
-//! gRPC transport for dchan: a pair of nodes shares one bidirectional stream, whose frames say which lane they belong
-//! to.
+//! The gRPC transport for dchan.
 //!
-//! `proto/dchan.proto` describes the protocol, so that peers can be written with any implementation of gRPC.
+//! Each pair of nodes shares one bidirectional gRPC stream over HTTP/2 and TCP, optionally with mutual TLS. All lanes
+//! are multiplexed on that stream, and every frame carries the id of its lane. A *lane* is the ordered, flow-controlled
+//! stream from one sending node to one receiver.
+//!
+//! `proto/dchan.proto` defines the protocol, so a peer can be written with any gRPC implementation.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), dchan_core::TransportError> {

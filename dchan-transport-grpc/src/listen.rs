@@ -59,8 +59,7 @@ impl Listener for GrpcListener {
 }
 
 impl GrpcListener {
-    /// Returns what was accepted. If the next connection may be accepted in spite of an error, waits a moment and
-    /// returns `None`.
+    /// Returns the accepted connection. After a transient error, sleeps briefly and returns `None`.
     async fn check_accepted<T>(
         &mut self,
         accepted: io::Result<(T, SocketAddr)>,

@@ -1,6 +1,7 @@
-//! Finds out why a peer refuses a connection.
+//! Captures the reason why a peer refuses a connection.
 //!
-//! h2 reduces an error of its socket to a few words. So the socket itself notes the reason, while HTTP/2 reads from it.
+//! h2 reduces a socket error to a short text. A wrapper around the socket therefore records the original reason while
+//! HTTP/2 reads from it.
 
 use std::{
     io, mem,
@@ -14,11 +15,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::error;
 
-/// How many bytes are read without a pause. HTTP/2 would read until its window is full, which is more than the
-/// processor's caches hold.
+/// The number of bytes to read before yielding. HTTP/2 would otherwise read until its window is full, which is more
+/// than the CPU caches hold.
 const READ_BUDGET: usize = 256 * 1024;
-/// The first byte of a peer that speaks TLS: the type of an alert record, or of a handshake record.
-const FIRST_OF_TLS: [u8; 2] = [21, 22];
+/// The possible first bytes from a peer that speaks TLS: the record types of an alert and of a handshake.
+const TLS_RECORD_TYPES: [u8; 2] = [21, 22];
 
 /// Why the peer refused the connection, if that is known.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +42,7 @@ pub(crate) struct RefusalDetector<S> {
     /// The connection has no TLS.
     is_plain: bool,
     has_read: bool,
-    /// How many bytes were read since the last pause.
+    /// The number of bytes read since the last yield.
     read: usize,
     reason: RefusalReason,
 }
@@ -56,10 +57,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RefusalDetector<S> {
         self.reason.clone()
     }
 
-    /// Returns the result of a write. If it failed as the peer has closed the connection, reads first what the peer
-    /// sent before.
+    /// Returns the result of a write. If the write failed because the peer closed the connection, first reads what the
+    /// peer sent before closing.
     ///
-    /// A peer that refuses says why, and closes. Then the next write fails, after which HTTP/2 reads nothing more.
+    /// A refusing peer sends its reason and then closes the connection. The next write fails, and HTTP/2 would then
+    /// stop reading without seeing the reason.
     fn check_written<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -69,7 +71,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RefusalDetector<S> {
         let Poll::Ready(Err(error)) = &written else { return written };
         let is_closed = matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset);
         if is_closed && !self.has_read {
-            // The runtime may not know yet that the socket can be read. It will, as the socket is closed.
+            // The runtime may not have noticed yet that the socket is readable. It will, because the socket is closed.
             ready!(Pin::new(self).poll_read(cx, &mut ReadBuf::new(&mut [0; 1024])))?;
         }
         written
@@ -97,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for RefusalDetector<S> {
             Err(error) => error::tls_refusal(error),
             Ok(()) if !mem::replace(&mut self.has_read, true) && self.is_plain => {
                 let is_tls =
-                    buffer.filled().get(before).is_some_and(|byte| FIRST_OF_TLS.contains(byte));
+                    buffer.filled().get(before).is_some_and(|byte| TLS_RECORD_TYPES.contains(byte));
                 is_tls.then(|| "the peer speaks TLS, and this node has no certificate".to_owned())
             }
             Ok(()) => None,
@@ -126,7 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for RefusalDetector<S> {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = match bytes {
-            // A plain write costs the system less than a vectored one.
+            // A plain write is cheaper in the kernel than a vectored one.
             [only] => Pin::new(&mut self.socket).poll_write(cx, only),
             _ => Pin::new(&mut self.socket).poll_write_vectored(cx, bytes),
         };

@@ -1,3 +1,5 @@
+//! A rope: a byte sequence that spans several buffers without copying them.
+
 use std::{collections::VecDeque, io::IoSlice};
 
 use bytes::{Buf, Bytes};
@@ -5,7 +7,7 @@ use bytes::{Buf, Bytes};
 /// A sequence of bytes in several buffers, which are not copied.
 #[derive(Debug, Default)]
 pub(crate) struct Rope {
-    /// The first piece. Most ropes have no other, and so no queue to allocate.
+    /// The first piece. Most ropes have only one, and so never allocate the queue.
     front: Bytes,
     rest: VecDeque<Bytes>,
     len: usize,

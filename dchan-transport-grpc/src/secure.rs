@@ -1,4 +1,4 @@
-//! Prepares a TCP socket for HTTP/2: with TLS, or without.
+//! Prepares a TCP socket for HTTP/2, with or without mutual TLS.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -19,23 +19,23 @@ use crate::{
     refusal::{RefusalDetector, RefusalReason},
 };
 
-/// How long a refused peer may take to close the connection, and how many bytes it may send until then.
+/// How long to wait for a refused peer to close the connection, and how many bytes to read from it in the meantime.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_DRAINED: u64 = 64 * 1024;
+const MAX_DRAINED_BYTES: u64 = 64 * 1024;
 /// The name of HTTP/2 in the TLS handshake (ALPN).
-const PROTOCOL: &[u8] = b"h2";
+const ALPN_PROTOCOL: &[u8] = b"h2";
 
 /// A socket that is ready for HTTP/2.
 pub(crate) struct ReadySocket {
     pub(crate) socket: Socket,
-    /// What the peer's certificate says. `None` without TLS.
+    /// The identity in the peer's certificate. `None` without TLS.
     pub(crate) identity: Option<Identity>,
     pub(crate) refusal: RefusalReason,
 }
 
 pub(crate) type Socket = Box<dyn Io>;
 
-/// What HTTP/2 needs of a socket.
+/// The traits that HTTP/2 requires of a socket.
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
@@ -48,7 +48,7 @@ pub(crate) async fn connect_tls(
 ) -> Result<ReadySocket, TransportError> {
     let name = ServerName::try_from(to.host().to_owned())
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
-    let connector = TlsConnector::from(Arc::new(tls.client(PROTOCOL)));
+    let connector = TlsConnector::from(Arc::new(tls.client(ALPN_PROTOCOL)));
     let socket = connector.connect(name, socket).await;
     let socket = socket.map_err(|error| error::tls_error("dial", to, error))?;
     let identity = socket.get_ref().1.peer_certificates().and_then(identity_of);
@@ -61,7 +61,7 @@ pub(crate) async fn accept_tls(
     peer: &Addr,
     tls: &Tls,
 ) -> Result<ReadySocket, TransportError> {
-    let accepting = TlsAcceptor::from(Arc::new(tls.server(PROTOCOL))).accept(socket);
+    let accepting = TlsAcceptor::from(Arc::new(tls.server(ALPN_PROTOCOL))).accept(socket);
     let socket = match accepting.into_fallible().await {
         Ok(socket) => socket,
         Err((error, socket)) => {
@@ -73,11 +73,11 @@ pub(crate) async fn accept_tls(
     Ok(ReadySocket::new(socket, identity, false))
 }
 
-/// Closes the connection to a refused peer, after the peer has: a socket that is closed with unread bytes is reset, and
-/// the peer may then not receive the alert that says why it is refused.
+/// Performs a lingering close: waits for a refused peer to close the connection first. Closing a socket with unread
+/// bytes resets the connection, and the peer might then miss the TLS alert with the reason.
 async fn drain_and_close(mut socket: TcpStream) -> io::Result<()> {
     socket.shutdown().await?;
-    let mut rest = (&mut socket).take(MAX_DRAINED);
+    let mut rest = (&mut socket).take(MAX_DRAINED_BYTES);
     tokio::io::copy(&mut rest, &mut tokio::io::sink()).await.map(|_read| ())
 }
 

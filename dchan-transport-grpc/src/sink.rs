@@ -15,14 +15,14 @@ use crate::{codec, connection::Http2Connection, error, http2::SEND_BUFFER, rope:
 pub(crate) struct GrpcSink {
     pub(crate) connection: Arc<Http2Connection>,
     pub(crate) outgoing: SendStream<Rope>,
-    /// What ends the stream: a server sends its status, a client nothing.
+    /// The trailers that end the stream. A server sends its status, and a client sends none.
     pub(crate) trailers: Option<HeaderMap>,
     pub(crate) peer: Addr,
 }
 
 impl GrpcSink {
-    /// Waits until HTTP/2 takes more data: it has less than [`SEND_BUFFER`] bytes to write, and the peer's window has
-    /// room.
+    /// Waits until HTTP/2 accepts more data: it has fewer than [`SEND_BUFFER`] bytes buffered, and the peer's flow
+    /// control window is open.
     async fn wait_for_capacity(&mut self) -> Result<(), h2::Error> {
         if self.outgoing.capacity() > 0 {
             return Ok(());
@@ -73,7 +73,7 @@ impl FrameSink for GrpcSink {
         sent.map_err(|error| self.error("send to", &error))
     }
 
-    /// Always: what HTTP/2 has taken is written by the tasks that poll the connection.
+    /// Always true, because the tasks that poll the connection write whatever HTTP/2 has accepted.
     fn is_flushed(&self) -> bool {
         true
     }

@@ -17,10 +17,10 @@ use crate::{
     error,
 };
 
-/// How many bytes of payload end a batch.
+/// The payload size at which a batch is complete, in bytes.
 const BATCH_BYTES: usize = 128 * 1024;
-/// How many received bytes are returned to the peer's window at once: a small part of the window, and more than most
-/// messages have.
+/// The number of received bytes that are released to the peer's flow control window at once. This is a small part of
+/// the window, but larger than most messages.
 const RELEASE_BYTES: usize = 64 * 1024;
 
 /// Receives frames from the messages of a call.
@@ -45,7 +45,8 @@ impl GrpcStream {
         let (connection, incoming) = (&self.connection, &mut self.incoming);
         let mut has_polled = false;
         let poll_data = |cx: &mut Context<'_>| {
-            // The first poll takes what HTTP/2 has already. Later ones follow a wake-up, so there was nothing.
+            // The first poll takes the data that HTTP/2 has buffered. A later poll follows a wake-up, so there was
+            // none.
             let is_woken = mem::replace(&mut has_polled, true);
             if is_woken {
                 connection.poll_if_woken();
@@ -90,7 +91,7 @@ impl GrpcStream {
         Ok(())
     }
 
-    /// Keeps bytes that were received, and opens the peer's window again from time to time.
+    /// Buffers received bytes, and periodically releases them to the peer's flow control window.
     fn on_bytes(&mut self, bytes: Bytes) -> Result<(), TransportError> {
         self.unreleased += bytes.len();
         self.decoder.push(bytes);

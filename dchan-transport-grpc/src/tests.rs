@@ -1,4 +1,4 @@
-//! The transport understands peers that only know `proto/dchan.proto`.
+//! Interoperability tests with peers that implement only `proto/dchan.proto`.
 
 use std::time::Duration;
 

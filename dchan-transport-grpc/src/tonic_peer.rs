@@ -1,4 +1,4 @@
-//! A peer made with tonic, of `proto/dchan.proto` and nothing else of this crate.
+//! A test peer that is built with tonic from `proto/dchan.proto` alone.
 
 use std::convert::Infallible;
 

@@ -3,12 +3,18 @@ use dchan_core::{Addr, Connection, ErrorKind, Listener, Transport, TransportErro
 
 use crate::{dial, listen};
 
-/// Carries frames over gRPC, one call for each pair of nodes.
+/// A transport that carries frames over gRPC, with one bidirectional streaming call for each pair of nodes.
 ///
-/// The worst case in memory is about 25 MiB a connection: a window of 4 MiB that the peer has filled and the node does
-/// not read, 20 MiB more that HTTP/2 takes if all of that is tiny messages, and a message that has not arrived
-/// completely. While the node reads, it is a small part of that. Outgoing frames are not copied: HTTP/2 refers to at
-/// most 512 KiB of what lanes keep anyway.
+/// # Memory
+///
+/// Worst-case memory is about 25 MiB per connection:
+///
+/// - 4 MiB if the peer fills the flow control window while the node is not reading;
+/// - 20 MiB of HTTP/2 overhead if all of that data consists of tiny messages;
+/// - one partly received message.
+///
+/// A node that keeps reading uses a small fraction of this. Outgoing frames are not copied: HTTP/2 references at most
+/// 512 KiB of buffers that the node retains anyway.
 #[derive(Clone, Debug, Default)]
 pub struct GrpcTransport {
     tls: Option<Tls>,
@@ -16,20 +22,20 @@ pub struct GrpcTransport {
 }
 
 impl GrpcTransport {
-    /// A transport without certificates: it listens at and dials loopback addresses only, in plain text.
+    /// Creates a transport without certificates. It sends plain text, and listens on and dials only loopback addresses.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Encrypts connections with TLS. Both sides must show a certificate of the same authority.
+    /// Enables mutual TLS. Both sides must present a certificate from the same certificate authority.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
         self
     }
 
-    /// Allows plain text on any address: any machine that can reach the node, or is on the way to it, can then read and
-    /// send everything. With certificates this has no effect.
+    /// Allows plain text on any address. Any machine that can reach the node, or is on the network path to it, can then
+    /// read and send everything. This has no effect if certificates are set.
     #[must_use]
     pub fn insecure(mut self) -> Self {
         self.insecure = true;
@@ -55,7 +61,7 @@ impl Transport for GrpcTransport {
 }
 
 impl GrpcTransport {
-    /// Refuses other addresses than loopback ones, unless there is TLS or they are allowed.
+    /// Refuses addresses other than loopback, unless TLS is enabled or the transport is insecure.
     fn check_allowed(&self, operation: &'static str, addr: &Addr) -> Result<(), TransportError> {
         if self.tls.is_some() || self.insecure || addr.is_loopback() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Which task polls an HTTP/2 connection after an event.
+//! Chooses the task that polls an HTTP/2 connection after an event.
 
 use std::{
     sync::{
@@ -15,23 +15,22 @@ use tokio::{runtime::Handle, time::sleep};
 
 use crate::h2_future::Http2Future;
 
-/// How soon a connection is polled after an event while no task waits for it.
+/// The delay before a fallback task polls the connection, if an event occurs while no task is waiting.
 pub(crate) const FALLBACK_DELAY: Duration = Duration::from_millis(5);
-/// How often a waiting task polls in a row, if it was woken meanwhile, before it lets other tasks run.
+/// The maximum number of consecutive polls by a task that keeps being woken, before it yields.
 const MAX_POLLS: usize = 4;
 
-/// The two tasks that use a connection. One that waits polls the connection after an event.
+/// The sending and the receiving task of a connection. After an event, a task that is waiting polls the connection.
 pub(crate) struct Waiters {
     pub(crate) sender: Arc<Waiter>,
     pub(crate) receiver: Arc<Waiter>,
-    /// A task was spawned that polls the connection soon, as neither of these waits.
+    /// Whether a fallback task has been spawned to poll the connection, because neither task was waiting.
     has_fallback: AtomicBool,
     pub(crate) runtime: Handle,
 }
 
 impl Waiters {
-    /// For a connection that its sending and its receiving task poll. Must be called in the runtime that has the
-    /// connection's socket: while neither of them waits, a task there polls the connection.
+    /// Must be called in the runtime that owns the connection's socket, because the fallback task is spawned there.
     pub(crate) fn new() -> Self {
         Self {
             sender: Arc::default(),
@@ -43,13 +42,13 @@ impl Waiters {
 }
 
 impl<C: Http2Future> Schedule<C> for Waiters {
-    /// Wakes a task that waits, so that it polls the connection. If none waits, spawns one that does so soon.
+    /// Wakes a waiting task so that it polls the connection. If no task is waiting, spawns a fallback task.
     fn schedule(connection: &Arc<InlinePolled<C, Self>>) {
         let Self { sender, receiver, has_fallback, runtime } = connection.scheduler();
         if let Some(waiter) = [sender, receiver].into_iter().find(|waiter| waiter.is_waiting()) {
             ArcWake::wake_by_ref(waiter);
         } else if !has_fallback.swap(true, SeqCst) {
-            // Both tasks are busy elsewhere, and mostly back before this delay is over.
+            // Both tasks are busy elsewhere, and usually return before this delay has passed.
             let connection = connection.clone();
             runtime.spawn(async move {
                 sleep(FALLBACK_DELAY).await;
@@ -62,9 +61,10 @@ impl<C: Http2Future> Schedule<C> for Waiters {
     }
 }
 
-/// A task while it waits for something that the connection brings about.
+/// The wake-up state of a task that waits for the connection.
 ///
-/// If it is woken while it polls, then it polls again: to be scheduled once more would wake another core.
+/// If the task is woken while it is polling, it polls again instead of being rescheduled, which would wake another
+/// core.
 #[derive(Default)]
 pub(crate) struct Waiter {
     task: AtomicWaker,
@@ -74,9 +74,9 @@ pub(crate) struct Waiter {
 
 /// The task does not wait for the connection.
 const ABSENT: u8 = 0;
-/// The task waits, and is woken by way of the scheduler.
+/// The task is waiting, and must be woken through the scheduler.
 const IDLE: u8 = 1;
-/// The task polls for what it waits for.
+/// The task is currently polling.
 const POLLING: u8 = 2;
 /// The task was woken while it was polling.
 const WOKEN: u8 = 3;
@@ -87,7 +87,8 @@ impl Waiter {
         self.state.load(SeqCst) != ABSENT
     }
 
-    /// The task waits for `connection` from its first [poll](Self::poll) on, until the value returned is dropped.
+    /// Marks the task as waiting for `connection`, from its first [poll](Self::poll) until the returned guard is
+    /// dropped.
     pub(crate) fn begin<'a, C: Http2Future>(
         &'a self,
         connection: &'a Arc<InlinePolled<C, Waiters>>,
@@ -130,14 +131,14 @@ impl ArcWake for Waiter {
     }
 }
 
-/// A task waits for a connection, until this is dropped.
+/// A guard that marks a task as waiting for a connection until it is dropped.
 pub(crate) struct Waiting<'a, C: Http2Future> {
     connection: &'a Arc<InlinePolled<C, Waiters>>,
     waiter: &'a Waiter,
 }
 
 impl<C: Http2Future> Drop for Waiting<'_, C> {
-    /// Ends the wait. If the task has not handled an event of the connection, another one will.
+    /// Ends the wait. If the task has left a connection event unhandled, hands it to another task.
     fn drop(&mut self) {
         self.waiter.state.store(ABSENT, SeqCst);
         // The task may have been woken for an event, and not have polled the connection.

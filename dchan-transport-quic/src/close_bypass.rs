@@ -1,8 +1,8 @@
-//! Congestion control that never holds back the packet that closes a connection.
+//! A wrapper around Cubic congestion control that never holds back the packet that closes a connection.
 //!
 //! quinn-proto up to 0.11.19 does not send CONNECTION_CLOSE while the congestion window is full, and a closed
-//! connection ignores the acknowledgements that would open it. The peer then only notices that the connection is silent
-//! ([quinn#2785](https://github.com/quinn-rs/quinn/issues/2785)). Once a release has the fix, this module can go.
+//! connection ignores the acknowledgements that would open the window. The peer then sees only silence
+//! ([quinn#2785](https://github.com/quinn-rs/quinn/issues/2785)). Remove this module once a release has the fix.
 
 use std::{
     any::Any,
@@ -19,7 +19,7 @@ use quinn::{
 };
 use quinn_proto::RttEstimator;
 
-/// Closes a connection, and lifts its congestion window for the packet that tells the peer.
+/// Closes a connection, and lifts its congestion window so that the closing packet is sent.
 pub(crate) fn close_connection(connection: &Connection, code: VarInt, reason: &[u8]) {
     if let Ok(control) = connection.congestion_state().into_any().downcast::<CloseBypass>() {
         control.closing.store(true, Relaxed);

@@ -31,8 +31,8 @@ impl QuicConnection {
         Arc::new(Self { quinn, peer, send_closed, receive_closed, socket })
     }
 
-    /// Notes that the peer has acknowledged everything that this side has sent, the end of each stream included. Before
-    /// this and [`mark_receive_closed`](Self::mark_receive_closed), dropping the connection aborts it.
+    /// Records that the peer has acknowledged all data from this side, including the end of each stream. Dropping the
+    /// connection aborts it unless both this and [`mark_receive_closed`](Self::mark_receive_closed) have been called.
     pub(crate) fn mark_send_closed(&self) {
         self.send_closed.store(true, Relaxed);
     }

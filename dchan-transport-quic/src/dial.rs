@@ -19,8 +19,9 @@ pub(crate) async fn dial(
     establish(connection, "dial", Some(first), identity).await
 }
 
-/// If the address is [allowed](Security::check_allowed), does the handshake with the first of the host's addresses that
-/// answers, and waits until the listener has accepted this node. Returns the listener's first stream, too.
+/// Checks that the address is [allowed](Security::check_allowed), performs the handshake with the first of the host's
+/// addresses that responds, and waits until the listener has accepted this node. Also returns the listener's first
+/// stream.
 pub(crate) async fn connect(
     to: &Addr,
     sockets: &Sockets,
@@ -51,7 +52,8 @@ async fn connect_to(
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
     let error = |error: ConnectionError| connection_error("dial", to, error);
     let connection = QuicConnection::new(connecting.await.map_err(error)?, to.clone(), socket);
-    // The dialler's handshake ends before the listener has checked its certificate. The listener opens a stream after.
+    // The dialler's handshake finishes before the listener has verified the client certificate. The listener opens a
+    // stream once it has.
     let first = connection.quinn.accept_uni().await.map_err(error)?;
     Ok((connection, first))
 }

@@ -8,7 +8,8 @@ pub(crate) const CODE_DONE: VarInt = VarInt::from_u32(0);
 /// The application error code of a connection that was closed before that.
 pub(crate) const CODE_ABORTED: VarInt = VarInt::from_u32(1);
 
-/// How rustls begins to say that a certificate is not valid yet. quinn only keeps the text of its errors.
+/// The beginning of the rustls message for a certificate that is not valid yet. quinn keeps only the text of these
+/// errors.
 const NOT_VALID_YET: &str = "certificate not valid yet";
 
 /// The error of a connection that was lost or not established.
@@ -35,7 +36,7 @@ pub(crate) fn connection_error(
     };
     let failure = TransportError::new(kind, operation, peer);
     match &error {
-        // The peer's reason for a TLS alert is only its number.
+        // The peer sends only the number of a TLS alert, without a reason.
         ConnectionError::ConnectionClosed(close) if is_crypto(close.error_code) => {
             let alert = u64::from(close.error_code) as u8;
             failure.because(format!("{} ({error})", explain(alert)))
@@ -61,8 +62,8 @@ pub(crate) fn write_error(
     }
 }
 
-/// Checks what waiting for the acknowledgement of a finished stream returned. If the peer has closed the connection
-/// with [`CODE_DONE`], it had read everything.
+/// Checks the result of waiting for the acknowledgement of a finished stream. A peer that closed the connection with
+/// [`CODE_DONE`] has read everything.
 pub(crate) fn check_acknowledged(
     operation: &'static str,
     peer: &Addr,

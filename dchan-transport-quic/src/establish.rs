@@ -11,10 +11,10 @@ use crate::{
     stream::QuicStream,
 };
 
-/// Makes a connection ready for frames, and tells the peer that this side has accepted it. Dialler and listener do the
-/// same.
+/// Prepares a connection for frames, and tells the peer that this side has accepted it. Used by both the dialler and
+/// the listener.
 ///
-/// `first`: the peer's first stream, if this side has accepted it already.
+/// `first` is the peer's first stream, if this side has already accepted it.
 pub(crate) async fn establish(
     connection: Arc<QuicConnection>,
     operation: &'static str,
@@ -24,7 +24,7 @@ pub(crate) async fn establish(
     let streams = open_initial_streams(&connection, operation)?;
     let (peer, stream) = (connection.peer.clone(), QuicStream::new(connection.clone(), first));
     let mut sink = QuicSink::new(connection, streams);
-    // An empty batch flushes: the first stream begins with the unit that the peer waits for.
+    // Sending an empty batch flushes the `Ready` unit, which the peer is waiting for.
     sink.send(&mut FrameBatch::new()).await?;
     let established = Connection::new(sink, stream, peer);
     Ok(match identity {
@@ -33,7 +33,7 @@ pub(crate) async fn establish(
     })
 }
 
-/// Opens the streams that this direction has from the beginning. A peer that keeps to the protocol allows them at once.
+/// Opens the initial streams of this direction. A peer that follows the protocol allows them immediately.
 fn open_initial_streams(
     connection: &QuicConnection,
     operation: &'static str,

@@ -1,7 +1,10 @@
-//! QUIC transport for dchan: a pair of nodes shares one connection, in which each lane has a stream of its own. So a
-//! lane that is blocked or has lost a packet does not hold up the others.
+//! The QUIC transport for dchan.
 //!
-//! `docs/wire.md` describes what the streams carry.
+//! Each pair of nodes shares one QUIC connection, in which every lane has its own stream. A *lane* is the ordered,
+//! flow-controlled stream from one sending node to one receiver. Separate streams avoid head-of-line blocking: a lane
+//! that is blocked or has lost a packet does not delay the others.
+//!
+//! `docs/wire.md` describes the data on the streams.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), dchan_core::TransportError> {

@@ -13,10 +13,10 @@ use crate::{
     socket::{ListeningSocket, Socket, Sockets},
 };
 
-/// How many handshakes may be under way before the next client must validate its address, which costs it a round trip
-/// (RFC 9000, section 8.1.2). So datagrams with forged addresses do not use up the limit of core, `limits.handshakes`,
-/// if that is higher.
-const MAX_UNVALIDATED: usize = 32;
+/// The number of concurrent handshakes above which a client must validate its address, which costs it a round trip (RFC
+/// 9000, section 8.1.2). This keeps datagrams with spoofed addresses from exhausting `limits.handshakes`, if that limit
+/// is higher.
+const MAX_UNVALIDATED_HANDSHAKES: usize = 32;
 
 /// Listens at a UDP address, if it is [allowed](Security::check_allowed).
 pub(crate) async fn listen(
@@ -56,7 +56,7 @@ struct QuicListener {
     listening: ListeningSocket,
     local: Addr,
     security: Security,
-    /// Each handshake that is under way has a clone: the references are their number.
+    /// Each handshake in progress holds a clone, so the reference count gives their number.
     handshakes: Arc<()>,
 }
 
@@ -90,10 +90,10 @@ impl Listener for QuicListener {
 }
 
 impl QuicListener {
-    /// Returns the incoming connection. If [`MAX_UNVALIDATED`] handshakes are under way and the client's address is not
-    /// validated, sends a Retry packet instead and returns `None`: the client comes again with a token.
+    /// Returns the incoming connection. If [`MAX_UNVALIDATED_HANDSHAKES`] handshakes are in progress and the client's
+    /// address is not validated, sends a Retry packet instead and returns `None`. The client then retries with a token.
     fn accept_or_retry(&self, incoming: quinn::Incoming) -> Option<quinn::Incoming> {
-        let must_validate = Arc::strong_count(&self.handshakes) > MAX_UNVALIDATED;
+        let must_validate = Arc::strong_count(&self.handshakes) > MAX_UNVALIDATED_HANDSHAKES;
         if !must_validate || incoming.remote_address_validated() {
             return Some(incoming);
         }

@@ -1,3 +1,5 @@
+//! Detects a closed UDP port from ICMP "port unreachable" messages, so that a dial fails quickly.
+
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -11,18 +13,19 @@ use tokio::{
 
 /// How long to wait for an answer before the port is probed again.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// The same at first. Linux reports a closed port once a second for each host that asks, in answer to whichever datagram
-/// comes first then. Those of broken connections come several times a second.
-const FIRST_INTERVAL: Duration = Duration::from_millis(20);
-/// How long the port is probed in the [`FIRST_INTERVAL`].
-const FIRST: Duration = Duration::from_millis(1500);
+/// The shorter probe interval that is used at first. Linux reports a closed port once a second to each host, in
+/// response to whichever datagram arrives first. The probes compete with the datagrams of broken connections, which
+/// arrive several times a second.
+const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(20);
+/// How long the port is probed at the [`FAST_PROBE_INTERVAL`].
+const FAST_PROBE_DURATION: Duration = Duration::from_millis(1500);
 
 /// Returns an error once the remote host reports that the UDP port is closed, or if this machine cannot send to the
-/// address. Otherwise this is pending.
+/// address. Otherwise the future stays pending.
 ///
-/// quinn is not told of such ICMP messages, ignores errors when it sends, and goes on dialling until it times out. So
-/// this sends empty datagrams, which QUIC ignores, from another socket. It sends one after another, as they can be
-/// lost, and the port can close later.
+/// quinn does not see these ICMP messages and ignores send errors, so it would keep dialling until its timeout. This
+/// function therefore sends empty datagrams, which QUIC ignores, from a separate socket. It sends them repeatedly,
+/// because they can be lost and the port can close later.
 pub(crate) async fn port_unreachable(at: SocketAddr) -> io::Error {
     let probing = async {
         let any: IpAddr = match at {
@@ -34,7 +37,11 @@ pub(crate) async fn port_unreachable(at: SocketAddr) -> io::Error {
         let began = Instant::now();
         loop {
             socket.send(&[]).await?;
-            let interval = if began.elapsed() < FIRST { FIRST_INTERVAL } else { PROBE_INTERVAL };
+            let interval = if began.elapsed() < FAST_PROBE_DURATION {
+                FAST_PROBE_INTERVAL
+            } else {
+                PROBE_INTERVAL
+            };
             if let Ok(answered) = timeout(interval, socket.recv(&mut [0])).await {
                 return answered;
             }
@@ -48,8 +55,8 @@ pub(crate) async fn port_unreachable(at: SocketAddr) -> io::Error {
     }
 }
 
-/// Whether a UDP socket reports with this error that the remote port is closed. On Windows it says that a connection
-/// was reset, though there is none.
+/// Returns whether this error means that the remote UDP port is closed. Windows reports that as a connection reset,
+/// although UDP has no connections.
 fn is_port_unreachable(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
 }

@@ -1,3 +1,5 @@
+//! The TLS configuration: mutual TLS with the node's certificates, or unauthenticated encryption with a generated one.
+
 use std::sync::{Arc, OnceLock};
 
 use dchan_core::{
@@ -13,18 +15,18 @@ use rustls::pki_types::CertificateDer;
 use crate::tuning;
 
 /// The application protocol in the TLS handshake (ALPN). Both sides must offer the same.
-const PROTOCOL: &[u8] = b"dchan-quic/1";
-/// How many clients may wait until the listener accepts them.
+const ALPN_PROTOCOL: &[u8] = b"dchan-quic/1";
+/// The maximum number of clients that can wait for the listener to accept them.
 const MAX_INCOMING: usize = 1024;
-/// How many bytes that such clients send are kept: of each, and of all together.
+/// The number of bytes that are buffered for waiting clients: for each client, and in total.
 const INCOMING_BUFFER: u64 = 16 << 10;
 const INCOMING_BUFFER_TOTAL: u64 = 4 << 20;
 
-/// The certificates of a transport, or how it does without.
+/// The transport's certificates, or its settings for running without them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
     tls: Option<Tls>,
-    /// Stands in for `tls`, as QUIC needs a certificate. Made when it is first needed.
+    /// A generated certificate that is used if `tls` is not set, because QUIC requires one. Created on first use.
     throw_away: Arc<OnceLock<ThrowAway>>,
     insecure: bool,
 }
@@ -46,8 +48,8 @@ impl Security {
         to: &Addr,
     ) -> Result<ClientConfig, TransportError> {
         let config = match &self.tls {
-            Some(tls) => tls.client(PROTOCOL),
-            None => self.throw_away(operation, to)?.client(PROTOCOL),
+            Some(tls) => tls.client(ALPN_PROTOCOL),
+            None => self.throw_away(operation, to)?.client(ALPN_PROTOCOL),
         };
         let config = QuicClientConfig::try_from(config).map_err(refused_error(operation, to))?;
         let mut config = ClientConfig::new(Arc::new(config));
@@ -55,15 +57,16 @@ impl Security {
         Ok(config)
     }
 
-    /// The configuration of a connection that this node accepts. Made for each, as certificates can be renewed.
+    /// Returns the configuration for an accepted connection. It is built for each connection, because certificates can
+    /// be rotated.
     pub(crate) fn server_config(
         &self,
         operation: &'static str,
         with: &Addr,
     ) -> Result<ServerConfig, TransportError> {
         let config = match &self.tls {
-            Some(tls) => tls.server(PROTOCOL),
-            None => self.throw_away(operation, with)?.server(PROTOCOL),
+            Some(tls) => tls.server(ALPN_PROTOCOL),
+            None => self.throw_away(operation, with)?.server(ALPN_PROTOCOL),
         };
         let config = QuicServerConfig::try_from(config).map_err(refused_error(operation, with))?;
         let mut config = ServerConfig::with_crypto(Arc::new(config));
@@ -75,7 +78,7 @@ impl Security {
         Ok(config)
     }
 
-    /// Refuses other addresses than loopback ones, unless there are certificates or the transport may do without.
+    /// Refuses addresses other than loopback, unless certificates are set or the transport is insecure.
     pub(crate) fn check_allowed(
         &self,
         operation: &'static str,
@@ -91,7 +94,7 @@ impl Security {
         ))
     }
 
-    /// What the peer's certificate says. `None` without certificates.
+    /// Returns the identity in the peer's certificate, or `None` without certificates.
     pub(crate) fn peer_identity(&self, connection: &quinn::Connection) -> Option<Identity> {
         self.tls.as_ref()?;
         let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;

@@ -1,3 +1,5 @@
+//! The sending side of a connection, which maps each lane to its own QUIC stream.
+
 use std::{
     collections::{HashMap, VecDeque},
     fmt,
@@ -19,13 +21,13 @@ use crate::{
     unit,
 };
 
-/// How many bytes may wait for blocked streams before the sink takes no frames for other lanes. Each blocked stream has
-/// the rest of one frame, and the overflow stream one of each new lane.
-const MAX_BLOCKED: usize = 8 << 20;
+/// The number of bytes that blocked streams may buffer before the sink stops accepting frames for other lanes. Each
+/// blocked stream buffers the rest of one frame, and the overflow stream buffers one frame for each new lane.
+const MAX_BLOCKED_BYTES: usize = 8 << 20;
 
-/// The streams that a direction has from the beginning.
+/// The streams that each direction opens when the connection is established.
 pub(crate) struct InitialStreams {
-    /// Carries the control lane, and the units that are about the direction itself.
+    /// Carries the control lane, and the `Ready` and `End` units.
     pub(crate) control: SendStream,
     /// Carries the lane of requests.
     pub(crate) requests: SendStream,
@@ -100,7 +102,8 @@ impl QuicSink {
             LaneId::REQUESTS => self.requests.is_drained(),
             lane => {
                 let stream = self.lanes.get(&lane).and_then(|id| self.streams.get(id));
-                self.blocked_bytes < MAX_BLOCKED && stream.is_none_or(StreamWriter::is_drained)
+                self.blocked_bytes < MAX_BLOCKED_BYTES
+                    && stream.is_none_or(StreamWriter::is_drained)
             }
         }
     }
@@ -183,8 +186,8 @@ impl QuicSink {
         Ok(())
     }
 
-    /// Writes to the streams of control and requests. If the send window is full, widens it for them alone: it is one
-    /// for all streams, and so messages could otherwise hold up heartbeats.
+    /// Writes to the control and request streams. If the send window is full, temporarily widens it for these two. All
+    /// streams share one send window, so messages could otherwise delay heartbeats.
     fn write_prioritized(&mut self, cx: &mut Context<'_>) -> Result<(), WriteError> {
         let quinn = &self.connection.quinn;
         for (stream, extra) in

@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{error::CODE_DONE, tuning, udp::RetryingSocket};
 
-/// How long to wait for an address that is in use: connections that have just been closed keep it for a moment.
+/// How long to retry an address that is in use, because recently closed connections keep it bound for a moment.
 const MAX_ADDR_WAIT: Duration = Duration::from_secs(1);
 
 /// A UDP socket and the connections that use it. Once no connection or listener refers to it, it is closed.
@@ -39,8 +39,8 @@ impl Socket {
         Ok(Arc::new(Self { endpoint, refuse_task: Mutex::new(None), runtime }))
     }
 
-    /// Whether the socket no longer works, as the system has closed it or its runtime has ended. Refuses a connection
-    /// that waits to be accepted, if there is one.
+    /// Returns whether the socket has stopped working, because the operating system closed it or its runtime has shut
+    /// down. As a side effect, refuses one pending incoming connection, if there is one.
     fn has_failed(&self) -> bool {
         matches!(self.endpoint.accept().now_or_never(), Some(None))
     }

@@ -1,3 +1,5 @@
+//! The receiving side of a connection, which merges the peer's QUIC streams into batches of frames.
+
 use std::{
     fmt,
     future::poll_fn,
@@ -20,16 +22,15 @@ use crate::{
     unit::{Malformed, Unit},
 };
 
-/// How many bytes of payload end a batch.
+/// The payload size at which a batch is complete, in bytes.
 const BATCH_BYTES: usize = 256 * 1024;
-/// The most frames that are added to a batch at once: an empty frame takes 12 bytes on the wire, and many more in
-/// memory.
+/// The maximum number of frames that are added to a batch at once. An empty frame takes 12 bytes on the wire, but many
+/// more in memory.
 pub(crate) const MAX_FRAMES: usize = 4096;
-/// How many bytes the incomplete frames of all streams may take in memory. A peer that exceeds this breaks the
-/// protocol.
-const MAX_PARTIAL: usize = 32 << 20;
+/// The maximum memory for the incomplete frames of all streams, in bytes. Exceeding it is a protocol violation.
+const MAX_PARTIAL_BYTES: usize = 32 << 20;
 /// If incomplete frames take more bytes than this, then each is moved into a buffer of its own size.
-const COMPACT_ABOVE: usize = MAX_PARTIAL / 2;
+const COMPACT_ABOVE: usize = MAX_PARTIAL_BYTES / 2;
 
 /// Receives the frames of all streams that the peer opens.
 pub(crate) struct QuicStream {
@@ -45,7 +46,7 @@ pub(crate) struct QuicStream {
     connection: Arc<QuicConnection>,
 }
 
-/// How many streams the peer's direction has had.
+/// Counts the streams that the peer has opened.
 #[derive(Debug, Default)]
 struct StreamCounts {
     accepted: u64,
@@ -116,8 +117,8 @@ impl QuicStream {
         }
     }
 
-    /// Adds frames to the batch until nothing more has arrived, or it has [`MAX_FRAMES`] or [`BATCH_BYTES`] more than
-    /// before. Keeps the first error.
+    /// Adds frames to the batch until no more data is available, or until it has added [`MAX_FRAMES`] frames or
+    /// [`BATCH_BYTES`] bytes. Stores the first error.
     fn fill_batch(&mut self, cx: &mut Context<'_>, batch: &mut FrameBatch) {
         let (most, enough) = (batch.len() + MAX_FRAMES, batch.bytes() + BATCH_BYTES);
         while batch.bytes() < enough && batch.len() < most {
@@ -144,8 +145,8 @@ impl QuicStream {
         }
     }
 
-    /// Handles the result of a read. `true`: there are bytes, and the stream goes into `leftover`, from which frames
-    /// are taken next. `false`: the stream has ended.
+    /// Handles the result of a read. `true` means that bytes arrived: the stream moves to `leftover`, from which frames
+    /// are taken next. `false` means that the stream has ended.
     fn on_read(
         &mut self,
         stream: StreamReader,
@@ -162,8 +163,8 @@ impl QuicStream {
         Ok(())
     }
 
-    /// Adds the frames that were read to the batch, up to `most` frames in it. Once there are no more, queues the
-    /// stream to be read again, or fails if the incomplete frames of all streams take more than [`MAX_PARTIAL`].
+    /// Moves decoded frames into the batch until it holds `most` frames. When the stream has no more, queues it to be
+    /// read again, or fails if the incomplete frames of all streams exceed [`MAX_PARTIAL_BYTES`].
     fn take_frames(
         &mut self,
         mut stream: StreamReader,
@@ -186,14 +187,14 @@ impl QuicStream {
             stream.shrink_to_fit();
             self.count_partial(&mut stream);
         }
-        if self.partial > MAX_PARTIAL {
+        if self.partial > MAX_PARTIAL_BYTES {
             return Err(Failure::Malformed(Malformed("too many frames are incomplete")));
         }
         self.streams.push(PendingRead::new(stream));
         Ok(())
     }
 
-    /// Updates `partial` by what a stream takes in memory now.
+    /// Updates `partial` with the stream's current memory use.
     fn count_partial(&mut self, stream: &mut StreamReader) {
         let (before, now) = stream.update_allocated();
         self.partial = self.partial - before + now;
@@ -211,8 +212,8 @@ impl QuicStream {
 }
 
 impl StreamCounts {
-    /// Whether all streams of the peer's direction have ended. `false` until the peer has sent their number, and for
-    /// ever if that is wrong.
+    /// Returns whether all of the peer's streams have ended. Returns `false` until the peer has sent their number, and
+    /// forever if that number is wrong.
     fn is_complete(&self) -> bool {
         self.total.is_some_and(|total| total == self.accepted && total == self.ended)
     }

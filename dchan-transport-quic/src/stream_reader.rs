@@ -9,14 +9,14 @@ use quinn::{ReadError, RecvStream};
 
 use crate::unit::{Decoder, Malformed, Unit};
 
-/// How many chunks are read at once. A chunk is what one packet has of the stream.
+/// The maximum number of chunks to read at once. A chunk is the stream data of one packet.
 const MAX_CHUNKS: usize = 48;
 
 /// Reads a QUIC stream, and decodes its units.
 #[derive(Debug)]
 pub(crate) struct StreamReader {
     stream: RecvStream,
-    /// The first stream of a direction has units that the others have not.
+    /// Whether this is the first stream of its direction, which alone may carry the `Ready` and `End` units.
     is_first: bool,
     decoder: Decoder,
     /// What [`update_allocated`](Self::update_allocated) last returned.
@@ -44,7 +44,7 @@ impl StreamReader {
         (before, self.allocated)
     }
 
-    /// Moves what has arrived of an incomplete unit into a buffer of just that size, so that the old one can be freed.
+    /// Moves an incomplete unit into a buffer of exactly its size, so that the old buffer can be freed.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.decoder.shrink_to_fit();
     }

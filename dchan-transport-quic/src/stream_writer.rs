@@ -10,15 +10,16 @@ use quinn::{SendStream, StoppedError, StreamId, VarInt, WriteError};
 
 use crate::unit::encode_frame;
 
-/// Writes to a QUIC stream, and keeps what QUIC has not taken yet.
+/// Writes to a QUIC stream, and buffers the data that QUIC has not accepted yet.
 #[derive(Debug)]
 pub(crate) struct StreamWriter {
     stream: SendStream,
     chunks: VecDeque<Bytes>,
     buffered: usize,
-    /// How many of these bytes the sink counts for blocked streams. 0 if the stream is not among them.
+    /// The number of buffered bytes that the sink has added to its total for blocked streams. 0 if this stream is not
+    /// blocked.
     counted: usize,
-    /// The stream ends behind the last chunk.
+    /// Whether to finish the stream after the last chunk.
     finish: bool,
 }
 
@@ -70,8 +71,8 @@ impl StreamWriter {
         self.finish && self.is_drained()
     }
 
-    /// Gives QUIC as much as it takes. Ready when it has taken everything; until then QUIC wakes the task when it takes
-    /// more.
+    /// Writes as much as QUIC accepts. Returns `Ready` when everything is written. Otherwise QUIC wakes the task when
+    /// it can accept more.
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), WriteError>> {
         while !self.chunks.is_empty() {
             let written = {

@@ -1,4 +1,5 @@
-//! What the suite for all transports does not ask: lanes of their own, the reserve, migration, bounds.
+//! Tests beyond the conformance suite: separate streams for lanes, the priority window, connection migration, and
+//! limits.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use tokio::{net::UdpSocket, time::timeout};
 
 use crate::{
     QuicTransport, dial::connect, establish::establish, security::Security, socket::Sockets,
-    stream::MAX_FRAMES, tuning, tuning::STREAMS, unit, unit::Decoder,
+    stream::MAX_FRAMES, tuning, tuning::MAX_STREAMS, unit, unit::Decoder,
 };
 
 /// How long a test waits for something that must happen.
@@ -265,7 +266,7 @@ async fn lanes_survive_a_change_of_the_peers_address() {
 #[tokio::test]
 async fn more_lanes_than_streams_can_be_used() {
     let (_transport, _listener, mut ours, mut theirs) = pair().await;
-    let lanes = 16..16 + 3 * u64::from(STREAMS);
+    let lanes = 16..16 + 3 * u64::from(MAX_STREAMS);
     let sending = async {
         for (nth, last) in [(0, false), (1, false), (2, true)] {
             let frames = lanes.clone().map(|lane| Frame { last, ..frame(lane, nth) });
@@ -296,7 +297,7 @@ async fn more_lanes_than_streams_can_be_used() {
 #[tokio::test]
 async fn a_blocked_stream_of_many_lanes_does_not_block_the_others() {
     let (_endpoint, _foreign, mut ours) = quinn_server().await;
-    let mut own = batch((16..16 + u64::from(STREAMS)).map(|lane| frame(lane, 10)));
+    let mut own = batch((16..16 + u64::from(MAX_STREAMS)).map(|lane| frame(lane, 10)));
     while !own.is_empty() {
         timeout(DEADLINE, ours.sink.send(&mut own)).await.unwrap().unwrap();
     }
@@ -326,7 +327,7 @@ async fn streams_and_incomplete_frames_are_limited() {
     while let Some(stream) = foreign.open_uni().now_or_never() {
         streams.push(stream.unwrap());
     }
-    assert_eq!(streams.len(), STREAMS as usize);
+    assert_eq!(streams.len(), MAX_STREAMS as usize);
     assert!(foreign.open_bi().now_or_never().is_none(), "no streams in both directions");
     // The beginning of a frame on all of them.
     let (header, _) = unit::encode_frame(frame(16, Frame::MAX));
@@ -374,7 +375,9 @@ async fn a_peer_learns_of_the_end_while_the_congestion_window_is_full() {
         drop(ours);
         let mut batch = FrameBatch::new();
         let ended = async { while theirs.stream.recv(&mut batch).await.is_ok() {} };
-        timeout(tuning::IDLE / 2, ended).await.expect("the end arrives before the idle timeout");
+        timeout(tuning::IDLE_TIMEOUT / 2, ended)
+            .await
+            .expect("the end arrives before the idle timeout");
     }
 }
 

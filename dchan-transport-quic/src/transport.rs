@@ -5,27 +5,31 @@ use dchan_core::{Addr, Connection, Listener, Transport, TransportError, tls::Tls
 
 use crate::{dial, listen, security::Security, socket::Sockets};
 
-/// Carries frames over QUIC, one connection for each pair of nodes.
+/// A transport that carries frames over QUIC, with one connection for each pair of nodes.
 ///
-/// Each side may open 1,024 streams at one time. Further lanes share one stream, and then wait for each other.
+/// Each side can have 1,024 streams open at a time. Further lanes share one overflow stream, on which they can block
+/// each other.
 ///
-/// The worst case in memory is about 60 MiB a connection: 12 MiB that the peer has sent and the node does not read, 32
-/// MiB of incomplete frames on all streams, and 16 MiB to be sent. While the node reads and the peer completes its
-/// frames, it is a small part of that.
+/// # Memory
 ///
-/// # Endings
+/// Worst-case memory is about 60 MiB per connection: 12 MiB of received data that the node has not read, 32 MiB of
+/// incomplete frames across all streams, and 16 MiB of outgoing data. If the node keeps reading and the peer completes
+/// its frames, a connection uses a small fraction of this.
 ///
-/// A closed connection drains (RFC 9000, section 10.2): its socket and its task stay for three more probe timeouts.
-/// That is less than a second, and up to 3 s if the connection was closed before a round trip was measured. A
-/// connection whose peer is silent is closed after 12 s.
+/// # Closing connections
+///
+/// A closed connection drains (RFC 9000, section 10.2): its socket and its task remain for three more probe timeouts.
+/// That takes less than a second, or up to 3 s if the connection was closed before its round-trip time was measured.
+/// The idle timeout closes a connection whose peer has been silent for 12 s.
 ///
 /// # Addresses
 ///
-/// The transport dials all peers from one socket for IPv4 and one for IPv6. Each is closed after its last connection.
+/// The transport dials all peers from one IPv4 socket and one IPv6 socket. Each socket is closed after its last
+/// connection.
 ///
-/// Accepted connections use the listener's socket, even after the listener is dropped. Then this transport can listen
-/// at the same address again at once, but other transports and processes only after those connections have ended. If an
-/// address is in use, the transport tries again for one second, as connections need a moment to end.
+/// Accepted connections keep using the listener's socket after the listener is dropped. This transport can listen on
+/// the same address again immediately, but other transports and processes can do so only after those connections have
+/// ended. If an address is in use, the transport retries for one second, to let closing connections finish.
 #[derive(Clone, Debug, Default)]
 pub struct QuicTransport {
     security: Security,
@@ -33,29 +37,29 @@ pub struct QuicTransport {
 }
 
 impl QuicTransport {
-    /// A transport without certificates: it listens at and dials loopback addresses only. QUIC always encrypts, here
-    /// with a generated key that proves nothing about the peer.
+    /// Creates a transport without certificates, which listens on and dials only loopback addresses. QUIC always
+    /// encrypts, so the transport uses a generated key, but peers are not authenticated.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets the certificates. Both sides must show one of the same authority.
+    /// Enables mutual TLS. Both sides must present a certificate from the same certificate authority.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.security.set_tls(tls);
         self
     }
 
-    /// Allows any address without certificates: any machine that can reach the node, or is on the way to it, can then
-    /// read and send everything. With certificates this has no effect.
+    /// Allows any address without certificates. Any machine that can reach the node, or is on the network path to it,
+    /// can then read and send everything. This has no effect if certificates are set.
     #[must_use]
     pub fn insecure(mut self) -> Self {
         self.security.set_insecure();
         self
     }
 
-    /// How many connections there are at this moment, dialled and accepted, including those that are being established
-    /// or closed. The system does not know, as many connections share a socket.
+    /// Returns the current number of dialled and accepted connections, including those that are being established or
+    /// closed. The operating system cannot report this number, because many connections share one socket.
     pub fn connections(&self) -> usize {
         self.sockets.connections()
     }

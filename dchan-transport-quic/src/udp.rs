@@ -20,7 +20,8 @@ use crate::tuning::MTU;
 /// The size that is requested for the socket's buffers, in bytes. The system may grant less.
 const BUFFER_SIZE: usize = 4 << 20;
 
-/// A UDP socket that survives temporary errors while it receives. For quinn each such error ends all its connections.
+/// A UDP socket that retries after transient receive errors. quinn would close all of its connections after any such
+/// error.
 #[derive(Debug)]
 pub(crate) struct RetryingSocket {
     socket: Arc<dyn AsyncUdpSocket>,
@@ -51,9 +52,9 @@ impl RetryingSocket {
 }
 
 impl AsyncUdpSocket for RetryingSocket {
-    /// How many packets the system may join into one datagram (GRO). quinn allocates 32 times as many packets of the
-    /// largest size: 13 MiB for the 64 that the system announces. But a joined datagram has at most 64 KiB, for which 2
-    /// MiB are enough.
+    /// Returns how many packets the kernel may coalesce into one datagram (generic receive offload, GRO). quinn
+    /// allocates buffers for 32 times that many packets of the maximum size, which is 13 MiB for the 64 that the kernel
+    /// reports. A coalesced datagram has at most 64 KiB, however, so 2 MiB are enough.
     fn max_receive_segments(&self) -> usize {
         let most = usize::from(u16::MAX).div_ceil(MTU.into());
         self.socket.max_receive_segments().min(most)

@@ -1,15 +1,15 @@
-//! Encodes and decodes units, of which a stream consists.
+//! Length-prefixed framing for QUIC streams. A stream is a sequence of *units*.
 //!
-//! A unit is a kind (1 byte), the length of its payload (3 bytes, big-endian), a number (8 bytes, big-endian), and the
-//! payload.
+//! A unit consists of a kind (1 byte), the length of its payload (3 bytes, big-endian), a number (8 bytes, big-endian),
+//! and the payload.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use dchan_core::{Frame, LaneId};
 
-/// How many bytes a unit has before its payload.
-const HEADER: usize = 12;
+/// The length of a unit's header, in bytes.
+const HEADER_LEN: usize = 12;
 /// A payload of at most this many bytes is copied behind its header. Larger ones are sent from the lane's buffer.
-const MAX_COPIED: usize = 4 * 1024;
+const MAX_COPIED_BYTES: usize = 4 * 1024;
 
 const FRAME: u8 = 0;
 const LAST_FRAME: u8 = 1;
@@ -23,13 +23,13 @@ pub(crate) enum Unit {
     Frame(Frame),
     /// The first unit of a direction's first stream: its sender has accepted the other side.
     Ready,
-    /// The last unit of a direction's first stream: the number of streams that the direction has had, this one
-    /// included. All of them will be finished. If the first stream ends without this unit, the peer has aborted the
-    /// connection.
+    /// The last unit on a direction's first stream. It carries the total number of streams that the direction has
+    /// opened, including this one. All of them will be finished. If the first stream ends without this unit, the peer
+    /// has aborted the connection.
     End(u64),
 }
 
-/// The peer sent bytes that are not a unit, or a unit on a stream where it may not be.
+/// The peer sent bytes that are not a valid unit, or a unit that is not allowed on that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
@@ -56,7 +56,7 @@ pub(crate) fn encode_end(streams: u64) -> Bytes {
 pub(crate) fn encode_frame(frame: Frame) -> (Bytes, Option<Bytes>) {
     let Frame { lane, payload, last } = frame;
     let kind = if last { LAST_FRAME } else { FRAME };
-    if payload.len() > MAX_COPIED {
+    if payload.len() > MAX_COPIED_BYTES {
         return (encode_header(kind, payload.len(), lane.0, 0).freeze(), Some(payload));
     }
     let mut all = encode_header(kind, payload.len(), lane.0, payload.len());
@@ -66,7 +66,7 @@ pub(crate) fn encode_frame(frame: Frame) -> (Bytes, Option<Bytes>) {
 
 /// Writes all of a unit but its payload, into a buffer with room for `extra` more bytes.
 fn encode_header(kind: u8, len: usize, number: u64, extra: usize) -> BytesMut {
-    let mut header = BytesMut::with_capacity(HEADER + extra);
+    let mut header = BytesMut::with_capacity(HEADER_LEN + extra);
     header.put_u8(kind);
     header.put_uint(len as u64, 3);
     header.put_u64(number);
@@ -77,13 +77,13 @@ fn encode_header(kind: u8, len: usize, number: u64, extra: usize) -> BytesMut {
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     buffer: BytesMut,
-    /// The most bytes that the buffer and the payloads cut from it may take. They share memory, which is freed as a
-    /// whole.
+    /// An upper bound on the memory of the buffer and of the payloads sliced from it. They share one allocation, which
+    /// is freed as a whole.
     allocated: usize,
 }
 
 impl Decoder {
-    /// Adds bytes that were read. Memory is allocated for them alone, and not for a length that a header announces.
+    /// Adds bytes that were read. Memory is allocated only for these bytes, never for a length that a header declares.
     pub(crate) fn push(&mut self, read: &[u8]) {
         self.buffer.extend_from_slice(read);
         self.allocated += read.len();
@@ -102,8 +102,7 @@ impl Decoder {
         self.allocated = self.buffer.len();
     }
 
-    /// How many bytes of memory the decoder keeps from being freed, at most: its buffer, and payloads that were cut
-    /// from it.
+    /// Returns an upper bound on the memory that the decoder keeps alive: its buffer, and the payloads sliced from it.
     pub(crate) fn allocated(&self) -> usize {
         self.allocated
     }
@@ -116,7 +115,7 @@ impl Decoder {
 
     /// Takes the next unit, if it has arrived completely.
     pub(crate) fn next(&mut self) -> Result<Option<Unit>, Malformed> {
-        let Some((mut header, rest)) = self.buffer.split_at_checked(HEADER) else {
+        let Some((mut header, rest)) = self.buffer.split_at_checked(HEADER_LEN) else {
             return Ok(None);
         };
         let (kind, len) = (header.get_u8(), header.get_uint(3) as usize);
@@ -131,7 +130,7 @@ impl Decoder {
         if rest.len() < len {
             return Ok(None);
         }
-        self.buffer.advance(HEADER);
+        self.buffer.advance(HEADER_LEN);
         let payload = self.buffer.split_to(len).freeze();
         Ok(Some(match kind {
             READY => Unit::Ready,
@@ -156,7 +155,7 @@ mod tests {
             ..Frame::new(LaneId(lane), vec![len as u8; len].into())
         };
         let frames =
-            [frame(0, 0, false), frame(u64::MAX, 1, true), frame(16, MAX_COPIED + 1, false)];
+            [frame(0, 0, false), frame(u64::MAX, 1, true), frame(16, MAX_COPIED_BYTES + 1, false)];
         let mut bytes = BytesMut::from(&encode_ready()[..]);
         for frame in frames.clone() {
             let (first, second) = encode_frame(frame);
@@ -180,7 +179,7 @@ mod tests {
     #[test]
     fn an_incomplete_frame_keeps_others_in_memory_until_it_is_moved() {
         let mut decoder = Decoder::default();
-        let (frame, _) = encode_frame(Frame::new(LaneId(16), vec![7; MAX_COPIED].into()));
+        let (frame, _) = encode_frame(Frame::new(LaneId(16), vec![7; MAX_COPIED_BYTES].into()));
         decoder.push(&frame);
         decoder.push(&[FRAME]);
         let Ok(Some(Unit::Frame(frame))) = decoder.next() else { panic!("the frame is complete") };
@@ -188,7 +187,7 @@ mod tests {
         decoder.release_if_empty();
         assert_eq!(
             (decoder.allocated(), frame.payload.is_unique()),
-            (HEADER + MAX_COPIED + 1, false)
+            (HEADER_LEN + MAX_COPIED_BYTES + 1, false)
         );
         decoder.shrink_to_fit();
         assert_eq!((decoder.allocated(), frame.payload.is_unique()), (1, true));

@@ -1,3 +1,5 @@
+//! The bootstrap decision, as a pure function of this node's settings and the results of probing the founders.
+
 use std::collections::{BTreeMap, HashMap};
 
 use dchan_core::{Addr, ClusterId, NodeId};
@@ -8,7 +10,7 @@ use super::{
 };
 use crate::{network::ClusterStatus, types::InitialCluster};
 
-/// What a node without a cluster does next. The texts say why.
+/// The next step of a node without a cluster. The strings give the reason.
 #[derive(Debug, PartialEq)]
 pub(super) enum Decision {
     Join(ClusterId),
@@ -24,9 +26,8 @@ pub(super) enum Decision {
     Refuse(String),
 }
 
-/// Decides whether the node `id` at `addr`, which has no cluster yet, joins one, proposes one, waits or gives up.
-/// Depends on its settings and the status of the founders. Only the founder with the lowest address proposes a cluster,
-/// once all others have answered.
+/// Decides whether the node `id` at `addr`, which has no cluster yet, joins a cluster, proposes one, waits or gives up.
+/// Only the founder with the lowest address proposes a cluster, and only after all the others have responded.
 pub(super) fn decide(
     founders: &[Addr],
     addr: &Addr,
@@ -103,8 +104,8 @@ fn accept_or_refuse(founders: &[Addr], initial: &InitialCluster) -> Decision {
     ))
 }
 
-/// Returns an error text if the address of another founder leads to this node or to another process with its identity,
-/// or if this node is a founder and two addresses lead to the same node. `addr` and `id` are those of this node.
+/// Returns an error message if another founder's address leads to this node or to another process with its identity, or
+/// if this node is a founder and two addresses lead to the same node. `addr` and `id` identify this node.
 fn address_conflict(
     addr: &Addr,
     id: NodeId,
@@ -125,8 +126,8 @@ fn address_conflict(
     })
 }
 
-/// Why a founder and this node cannot be in the same cluster with their current settings; `None` if no reason is known.
-/// `founders` is the list of this node. The other one must have the same only if this node is in it (`is_founder`).
+/// Returns why the settings of a founder and of this node are incompatible, or `None` if no conflict is known.
+/// `founders` is this node's list. The two lists must be equal only if this node is a founder (`is_founder`).
 fn settings_conflict(
     founders: &[Addr],
     is_founder: bool,

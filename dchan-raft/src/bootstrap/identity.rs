@@ -1,13 +1,15 @@
+//! Detects a node that was started from a copy of another node's data directory.
+
 use dchan_core::{Addr, ErrorKind, MembershipError, NodeId, RequestError};
 
 use crate::{state::Shared, storage::storage_error, telemetry::targets};
 
-/// How often to ask at an address if the connection breaks.
-const ATTEMPTS: u32 = 3;
+/// The maximum number of attempts to query an address if the connection breaks.
+const MAX_ATTEMPTS: u32 = 3;
 
-/// Returns an error if another process with the identity of this node answers at the address where the node was started
-/// last, as two voters would then share one vote. That happens when a data directory is copied. Asks nobody if the
-/// address is still the same. Without an error, records the present address in the directory.
+/// Returns an error if another process with this node's identity responds at the address where the node last ran. That
+/// happens when a data directory is copied, and two voters would then share one vote. Skips the check if the address
+/// has not changed. On success, stores the current address in the directory.
 pub(crate) async fn ensure_single_instance(shared: &Shared) -> Result<(), MembershipError> {
     let me = &shared.me;
     if let Some(last) = shared.store.recorded_addr().filter(|last| *last != me.addr)
@@ -18,7 +20,7 @@ pub(crate) async fn ensure_single_instance(shared: &Shared) -> Result<(), Member
     shared.store.record_addr(&me.addr).await.map_err(storage_error)
 }
 
-/// The error for a node whose identity another process has.
+/// Returns the error message for a node whose identity another process is using.
 pub(super) fn duplicate_identity(id: NodeId, at: &Addr) -> String {
     format!(
         "node {id} runs at {at} already: was its data directory copied? Give each node an empty directory of its own, \
@@ -26,12 +28,12 @@ pub(super) fn duplicate_identity(id: NodeId, at: &Addr) -> String {
     )
 }
 
-/// Whether another process with the id of this node answers at an address. Asks up to `ATTEMPTS` times if the
-/// connection breaks before the answer, and once otherwise. Without an answer, returns false.
+/// Returns whether another process with this node's id responds at an address. Tries up to `MAX_ATTEMPTS` times if the
+/// connection breaks before the response, and once otherwise. Returns `false` if there is no response.
 async fn another_instance_runs_at(shared: &Shared, addr: &Addr) -> bool {
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         match shared.peers.requests.identify(addr, shared.config.times.request).await {
-            // With the same boot it is this process, at its other address.
+            // The same boot id means that this process was reached under another address.
             Ok(found) => return found.id == shared.me.id && found.boot != shared.me.boot,
             Err(RequestError::Unreachable { kind: ErrorKind::Broken, reason, .. }) => {
                 tracing::debug!(target: targets::BOOTSTRAP, %addr, reason, "the connection broke before the node said who it is");

@@ -1,8 +1,10 @@
-//! How a node without a cluster joins one, or forms one with the other founders.
+//! Cluster bootstrap: a node without a cluster either joins an existing one, or forms one with the other founders.
 //!
-//! A cluster is formed when every founder has answered, and belongs to no cluster. The founder with the lowest address
-//! proposes the initial cluster, and each founder accepts at most one proposal, on disk. A node that finds a member of
-//! a cluster joins that cluster; if it is one of its initial founders, it accepts what the member accepted.
+//! A new cluster is formed only when every founder has responded and none belongs to a cluster. The founder with the
+//! lowest address proposes the initial cluster. Each founder accepts at most one proposal, and stores it on disk.
+//!
+//! A node that finds a member of an existing cluster joins that cluster. If the node is one of that cluster's initial
+//! founders, it accepts the same proposal as the member.
 
 mod decide;
 mod identity;
@@ -28,11 +30,11 @@ pub(crate) use probe::wait_for_refusal;
 use probe::{MAX_PAUSE, probe_founders};
 pub(crate) use role::runs_raft;
 
-/// From this time on, waiting for the cluster is logged as a warning. Founders seldom start at the same moment.
-const SLOW_START: Duration = Duration::from_secs(3);
+/// How long a node waits for the cluster before it logs a warning. Founders rarely start at the same moment.
+const SLOW_START_WARNING_DELAY: Duration = Duration::from_secs(3);
 
-/// Returns the cluster that this node belongs to. If it belongs to none yet, waits until there is one to join or to
-/// form, and records it. Fails if this node stops, or must first be restarted with other settings.
+/// Returns the cluster that this node belongs to. If there is none yet, waits until it can join or form one, and stores
+/// it. Fails if this node stops, or if it must be restarted with other settings.
 pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, MembershipError> {
     let mut backoff = shared.backoff(shared.config.times.backoff_max.min(MAX_PAUSE));
     let mut waiting = LogBackoff::new(Duration::ZERO);
@@ -69,7 +71,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
             }
             Decision::Wait(reason) => match waiting.due() {
                 None => {}
-                Some(time) if time < SLOW_START => {
+                Some(time) if time < SLOW_START_WARNING_DELAY => {
                     tracing::info!(target: targets::BOOTSTRAP, reason, "waits for the cluster");
                 }
                 Some(time) => {
@@ -93,8 +95,8 @@ fn warn_if_fewer_voters(founders: &[Addr], initial: &InitialCluster) {
     }
 }
 
-/// Makes a new initial cluster with these founders, and records it on this node only, unless the node has accepted
-/// another one meanwhile. Returns the recorded one. The other founders learn of it from [`elect_first_leader`], or when
+/// Creates an initial cluster with these founders and stores it on this node, unless the node has accepted another one
+/// in the meantime. Returns the stored cluster. The other founders learn of it from [`elect_first_leader`], or when
 /// they probe this node.
 async fn propose(
     shared: &Shared,
@@ -110,8 +112,8 @@ async fn propose(
     shared.store.record_initial_cluster(initial).await.map_err(storage_error)
 }
 
-/// If this node proposed the initial cluster, and no election was held yet: sends the proposal to the other founders,
-/// and stands for election. If it fails between the two, the others hold an election after their timeouts.
+/// Sends the initial cluster to the other founders and starts an election, if this node proposed it and no election has
+/// been held yet. If this node fails between the two steps, the others start an election after their timeouts.
 pub(crate) async fn elect_first_leader(shared: Arc<Shared>, initial: InitialCluster) {
     let raft = shared.raft.wait().await;
     let is_new = raft.with_raft_state(|state| state.vote_ref().leader_id.term == 0).await;

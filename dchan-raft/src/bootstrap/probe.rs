@@ -1,3 +1,5 @@
+//! Probes the founders to find out which cluster they belong to.
+
 use std::{fmt, time::Duration};
 
 use dchan_core::{Addr, MembershipError, NodeId, RequestError};
@@ -11,8 +13,8 @@ use crate::{
 /// The longest pause between two probes of the founders, so that the cluster forms soon after the last one has started.
 pub(super) const MAX_PAUSE: Duration = Duration::from_millis(300);
 
-/// How long a node that only joins waits for one founder before it also asks the next.
-const NEXT_FOUNDER: Duration = Duration::from_millis(100);
+/// How long a non-founder waits for one founder before it also asks the next (a hedged request).
+const NEXT_FOUNDER_DELAY: Duration = Duration::from_millis(100);
 
 /// The node at a founder's address.
 #[derive(Clone, Debug)]
@@ -60,9 +62,9 @@ impl From<CallError> for ProbeError {
     }
 }
 
-/// Asks the other founders which cluster they belong to. A founder asks all of them, and needs all answers to form a
-/// cluster. Any other node asks one after the other, until one is in a cluster and serves its view; if it has been in the
-/// cluster before, it also asks those that were voters then.
+/// Asks the other founders which cluster they belong to. A founder asks all of them, because it needs every response to
+/// form a cluster. Any other node asks them one after another, until it finds a cluster member that serves the view. If
+/// it has been in the cluster before, it also asks the voters that it knew then.
 pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
     let mut others = shared.contacts();
     let probe = async |addr: Addr| {
@@ -83,7 +85,7 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
                 Some(found) => results.push(found),
                 None => break,
             },
-            () = tokio::time::sleep(NEXT_FOUNDER), if has_more => {}
+            () = tokio::time::sleep(NEXT_FOUNDER_DELAY), if has_more => {}
         }
         if shared.state.watching.offer().is_some() {
             break;
@@ -120,9 +122,9 @@ fn timeout(shared: &Shared) -> Duration {
     shared.config.times.request / 2
 }
 
-/// The reasons of the founders that refuse this node, if the rest of all `founders`, which may include this node, is no
-/// majority: then it can never join their cluster. Fewer founders may be wrong themselves, and be restarted with other
-/// settings.
+/// Returns the reasons of the founders that refuse this node, if the remaining `founders` (which may include this node)
+/// are not a majority. The node can then never join their cluster. If fewer founders refuse, their own settings may be
+/// wrong, and they may be restarted with the right ones.
 pub(super) fn majority_refusal<'a>(
     founders: usize,
     refusals: impl Iterator<Item = (&'a Addr, &'a str)>,
@@ -133,8 +135,8 @@ pub(super) fn majority_refusal<'a>(
     (!refusals.is_empty() && others <= founders / 2).then(|| refusals.join("; "))
 }
 
-/// Probes the voters until the settings of so many of them contradict those of this node that the other voters are no
-/// majority. Returns the reasons as an error. This node belongs to their cluster already.
+/// Probes the voters until so many have settings that conflict with this node's that the remaining voters are not a
+/// majority. Returns their reasons as an error. This is for a node that already belongs to their cluster.
 pub(crate) async fn wait_for_refusal(shared: &Shared) -> MembershipError {
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
@@ -153,7 +155,7 @@ pub(crate) async fn wait_for_refusal(shared: &Shared) -> MembershipError {
     }
 }
 
-/// The addresses of the voters; those of the founders until openraft knows the voters.
+/// Returns the addresses of the voters, or of the configured founders until openraft knows the voters.
 fn voter_addrs(shared: &Shared) -> Vec<Addr> {
     let known: Vec<Addr> = shared.voters().into_iter().filter_map(|(_, addr)| addr).collect();
     if known.is_empty() { shared.config.founders.clone() } else { known }

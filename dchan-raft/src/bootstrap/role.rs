@@ -1,9 +1,11 @@
+//! Decides whether a node runs Raft or only watches the view.
+
 use std::time::Duration;
 
 use dchan_core::MembershipError;
 
 use super::{
-    SLOW_START,
+    SLOW_START_WARNING_DELAY,
     probe::{MAX_PAUSE, ProbeError, majority_refusal, probe_founders},
 };
 use crate::{
@@ -13,8 +15,8 @@ use crate::{
     telemetry::{LogBackoff, targets},
 };
 
-/// Whether Raft runs on this node: it does on founders and voters, and on all others if no founder serves them its view, as
-/// those of the first releases. Waits until a founder of the cluster `stored` has answered.
+/// Returns whether this node runs Raft. Founders and voters always do. Other nodes do only if no founder can serve them
+/// the view, as with founders of release 0.2 or earlier. Waits until a founder of the cluster `stored` has responded.
 pub(crate) async fn runs_raft(
     shared: &Shared,
     stored: &StoredCluster,
@@ -47,7 +49,7 @@ pub(crate) async fn runs_raft(
         if let Some(reason) = majority_refusal(founders.len(), refusals) {
             return Err(MembershipError::Refused(reason));
         }
-        if let Some(time) = waiting.due().filter(|time| *time >= SLOW_START) {
+        if let Some(time) = waiting.due().filter(|time| *time >= SLOW_START_WARNING_DELAY) {
             tracing::warn!(target: targets::BOOTSTRAP, ?founders, ?time, "waits for a founder");
         }
         tokio::select! {

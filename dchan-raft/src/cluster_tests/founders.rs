@@ -46,7 +46,7 @@ async fn the_node_that_changes_the_founders_knows_the_new_ones() {
     }
 }
 
-/// The node that was tried out alone is gone in the end, and the cluster goes on.
+/// The cluster keeps working after its original single founder is gone.
 #[tokio::test(start_paused = true)]
 async fn one_founder_becomes_three_and_then_fails() {
     let cluster = Cluster::new(config(1));
@@ -117,13 +117,13 @@ async fn nodes_find_the_cluster_after_all_founders_of_their_settings_were_replac
         gone.raft.leave(Duration::from_secs(5)).await.unwrap();
         gone.kill();
     }
-    // Any later change comes with the founders of then.
+    // Every later update includes the current founders.
     new[0].raft.apply(vec![new[0].receiver(1)]).await.unwrap();
     watcher.wait_for_view("the change", |view| receiver_count(view) == 1).await;
     watcher.kill();
     let restarted = cluster.start(3).await;
     assert_eq!(founders(&restarted).await, [4, 5]);
-    // So does one that was a founder itself, which follows the log.
+    // A former founder, which still replicates the log, also finds the cluster.
     let first = cluster.start(1).await;
     first.raft.apply(vec![first.receiver(1)]).await.unwrap();
 }
@@ -183,7 +183,7 @@ async fn founders_that_are_far_apart_agree_with_times_for_that() {
     }
 }
 
-/// Its user would look in vain for founders that are down.
+/// Otherwise the operator would search in vain for founders that are down.
 #[tokio::test(start_paused = true)]
 async fn a_watcher_tells_whether_founders_without_a_leader_answer() {
     let cluster = Cluster::new(config(3));

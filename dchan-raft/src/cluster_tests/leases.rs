@@ -166,7 +166,7 @@ async fn a_node_that_leaves_is_removed_and_all_its_tasks_end() {
     assert!(tasks() <= before, "{} tasks, {before} before", tasks());
 }
 
-/// Gives leaders the time to do what they must not do.
+/// Waits long enough for a leader to make a wrong change, if it is going to.
 async fn pause() {
     tokio::time::sleep(Duration::from_secs(5)).await;
 }

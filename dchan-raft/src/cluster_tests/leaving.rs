@@ -94,8 +94,7 @@ async fn many_nodes_can_join_and_leave_at_once_without_a_warning() {
     assert!(took < Duration::from_secs(3), "{took:?}");
     join_all(learners.into_iter().map(stop)).await;
     founders[0].wait_for_view("only founders", |view| view.nodes.len() == 3).await;
-    // Openraft reports, and ignores, what it still hears from a node just removed: that depends on which task runs
-    // first.
+    // Depending on task order, openraft may log and ignore a late message from a node that was just removed.
     let log = log.text();
     let warnings: Vec<_> = log
         .lines()
@@ -114,7 +113,7 @@ async fn openraft_stops_after_the_last_task_that_may_call_it() {
     let handling = shared.clone();
     shared.spawn(Box::pin(async move {
         begun.send(()).unwrap();
-        // As a thread that the system does not run for a while. It sees nothing of the stop.
+        // Simulates a thread that the operating system does not schedule for a while, so that it misses the stop.
         let deadline = Instant::now() + Duration::from_millis(300);
         let is_running = || handling.metrics().unwrap().running_state.is_ok();
         while is_running() && Instant::now() < deadline {

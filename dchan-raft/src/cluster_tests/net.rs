@@ -209,7 +209,8 @@ impl Net {
     }
 }
 
-/// What becomes of a request to or from a node of the first releases. `None`: it is not sent, or not answered.
+/// Converts a request to or from a node of release 0.2 or earlier. Returns `None` if such a node would not send or
+/// answer it.
 fn as_old(body: Bytes) -> Option<Bytes> {
     let Envelope { cluster, request } = Envelope::decode(&body).unwrap();
     let cluster = cluster.filter(|cluster| *cluster != Envelope::NEWER);

@@ -1,4 +1,4 @@
-//! A simulated disk that fails, loses power, or only claims to flush.
+//! A simulated disk that fails, loses power, or ignores fsync.
 
 use std::{io, sync::Arc};
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use redb::StorageBackend;
 
 /// The size of the unit that a power failure keeps or loses as a whole, in bytes.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 /// A disk. Clones are the same one.
 #[derive(Clone, Debug, Default)]
@@ -99,9 +99,9 @@ impl SimulatedDisk {
                     }
                 }
                 DiskWrite::Data(at, data) => {
-                    for (sector, part) in data.chunks(SECTOR).enumerate() {
+                    for (sector, part) in data.chunks(SECTOR_BYTES).enumerate() {
                         if rng.f64() < kept {
-                            let part = DiskWrite::Data(at + sector * SECTOR, part.to_vec());
+                            let part = DiskWrite::Data(at + sector * SECTOR_BYTES, part.to_vec());
                             part.apply(&mut state.durable);
                         }
                     }

@@ -1,5 +1,5 @@
-//! Functions that feed any bytes to the parsers of this crate, for the fuzzers in `fuzz/` and for the test that replays
-//! their findings; and a membership on a simulated disk. Not part of the public API.
+//! Entry points that feed arbitrary bytes to this crate's parsers, for the fuzzers in `fuzz/` and the test that replays
+//! their findings. Also provides a membership on a simulated disk. Not part of the public API.
 
 mod seeds;
 
@@ -27,11 +27,11 @@ use crate::{
 
 pub use seeds::seeds;
 
-/// Makes a membership whose database is behind a wrapper of its file, such as one that simulates a failing disk.
+/// Creates a membership whose database file is accessed through a wrapper, for example to simulate a failing disk.
 ///
 /// # Errors
 ///
-/// Those of [`RaftMembership::new`].
+/// The same as [`RaftMembership::new`].
 pub fn on_disk<B: redb::StorageBackend>(
     dir: DataDir,
     config: RaftConfig,
@@ -43,8 +43,8 @@ pub fn on_disk<B: redb::StorageBackend>(
 
 const CLUSTER: ClusterId = ClusterId(1);
 
-/// Decodes any bytes as a request, a response, the chunks of a snapshot, or its content. Panics if a check of the
-/// result fails.
+/// Decodes arbitrary bytes as a request, a response, snapshot chunks or snapshot content. Panics if the result violates
+/// an invariant.
 pub fn raft_payloads(data: &[u8]) {
     let mut input = Input::new(data);
     match input.byte() % 4 {
@@ -52,7 +52,7 @@ pub fn raft_payloads(data: &[u8]) {
         1 => {
             if let Some(response) = round_trip::<Response>(input.rest()) {
                 // It must not panic, whatever the result.
-                let _ = validate::response(&response, validate::MAX);
+                let _ = validate::response(&response, validate::TERM_AND_INDEX_LIMIT);
             }
         }
         2 => check_chunks(&mut input),
@@ -64,7 +64,7 @@ pub fn raft_payloads(data: &[u8]) {
 fn check_request(bytes: &[u8]) {
     let Some(Envelope { request, .. }) = round_trip::<Envelope>(bytes) else { return };
     let from = NodeId(1);
-    if validate::request(from, &request, validate::MAX).is_err() {
+    if validate::request(from, &request, validate::TERM_AND_INDEX_LIMIT).is_err() {
         return;
     }
     match request {
@@ -147,8 +147,8 @@ fn check_snapshot(bytes: &[u8]) {
     assert!(view.nodes.is_empty() && view.receivers.is_empty());
 }
 
-/// Applies any changes in any order, and checks that the view stays consistent, and that two nodes that apply the same
-/// changes have the same view.
+/// Applies arbitrary changes in arbitrary order. Panics if the view becomes inconsistent, or if two nodes that apply
+/// the same changes end up with different views.
 pub fn view_changes(data: &[u8]) {
     let mut input = Input::new(data);
     let mut states = [ReplicatedState::new(CLUSTER), ReplicatedState::new(CLUSTER)];

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// Valid inputs with the names of their fuzz targets: the beginning of a corpus.
+/// Returns the seed corpus: valid inputs, each with the name of its fuzz target.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let payload = |kind: u8, bytes: &[u8]| ("raft_payloads", [&[kind], bytes].concat());
     let mut seeds = Vec::new();

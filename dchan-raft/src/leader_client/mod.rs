@@ -43,8 +43,8 @@ pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Res
     response
 }
 
-/// Chooses one of the other founders, each in turn, and asks it for its id. An error if it does not answer, or if there
-/// is no other founder.
+/// Picks one of the other founders round-robin, and asks it for its id. Fails if it does not respond, or if there is no
+/// other founder.
 async fn next_founder(shared: &Shared) -> Result<(NodeId, Addr), CallError> {
     let others = shared.contacts();
     let attempt = shared.state.leader_hint.lock().count_founder_asked();

@@ -1,4 +1,4 @@
-//! Changes to the membership view that this node proposes. Those that wait together become one log entry.
+//! Proposes this node's changes to the view, and batches pending proposals into one log entry.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::{
     types::{Command, CommandId, encode},
 };
 
-/// The most bytes that a log entry has besides the changes.
-const OVERHEAD: usize = 128;
+/// The maximum size of a log entry without its changes, in bytes.
+const MAX_ENTRY_OVERHEAD: usize = 128;
 
 /// Queues changes to the membership view, and waits until a leader has committed or refused them, or this node stops.
 /// Returns the version of the view that has them, which this node may not have yet. If the future is dropped, they may
@@ -25,7 +25,7 @@ pub(crate) async fn propose(
     changes: Vec<Change>,
 ) -> Result<Version, MembershipError> {
     let len = encode(&changes).map_err(storage_error)?.len();
-    let max = shared.config.limits.entry - OVERHEAD;
+    let max = shared.config.limits.entry - MAX_ENTRY_OVERHEAD;
     if len > max {
         return Err(MembershipError::TooLarge { len, max });
     }
@@ -62,11 +62,11 @@ pub(crate) async fn apply(
     }
 }
 
-/// Combines queued proposals into commands, sends these to the leader one at a time, and passes the results on to the
-/// callers. So the changes of a node are made in the order of its calls, and the sequence number of the last command
-/// tells whether a repeated one is applied already.
+/// Batches queued proposals into commands, sends one command at a time to the leader, and returns the results to the
+/// callers. A node's changes are thus applied in call order, and the sequence number of its last command is enough to
+/// deduplicate a retry.
 pub(crate) async fn send_proposals(shared: Arc<Shared>, mut queue: mpsc::Receiver<Proposal>) {
-    let max = shared.config.limits.entry - OVERHEAD;
+    let max = shared.config.limits.entry - MAX_ENTRY_OVERHEAD;
     let first_incarnation = shared.instance().incarnation.0;
     let (mut sequence, mut next) = (0, None);
     loop {
@@ -119,7 +119,7 @@ fn take_batch(
     (batch, None)
 }
 
-/// Repeats a command until a leader has committed or refused it.
+/// Retries a command until a leader has committed or refused it.
 async fn commit(shared: &Shared, command: Command) -> Result<Version, String> {
     let times = &shared.config.times;
     let mut backoff = shared.backoff(times.backoff_max.min(times.election_min));

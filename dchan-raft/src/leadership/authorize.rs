@@ -1,3 +1,5 @@
+//! Authorization of proposals: a non-voter may change only its own entries in the view.
+
 use dchan_core::{Change, Namespace, NodeId, ReceiverId, View};
 
 /// Whether the changes only add, change or remove the node itself and its receivers. A receiver that is not in the view

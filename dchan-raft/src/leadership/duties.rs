@@ -11,9 +11,9 @@ use super::{
 };
 use crate::state::Shared;
 
-/// Runs on every node, and acts only while this node leads. With a quorum, removes nodes whose leases have expired, and
-/// moves the votes of founders that lost their data directories. Without one, begins all leases anew, and after a while
-/// logs that the quorum is lost.
+/// Runs on every node, but acts only on the leader. With a quorum, it removes nodes whose leases have expired, and
+/// moves the votes of founders that have lost their data directories. Without a quorum, it restarts all leases, and
+/// eventually logs the quorum loss.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let lease = shared.config.times.removal_after;
     let interval = (lease / 10).clamp(Duration::from_millis(10), Duration::from_millis(500));
@@ -31,7 +31,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             _ => quorum_loss.reset(),
         }
         if !has_quorum(&shared, raft) {
-            // This node may be cut off, and hear no node that is alive.
+            // This node may be the one that is cut off, so silence does not show that other nodes have failed.
             shared.state.leases.lock().renew_all(Instant::now());
             continue;
         }

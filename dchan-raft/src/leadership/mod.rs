@@ -1,5 +1,5 @@
-//! What a node does while it leads: it handles the requests for the leader, removes nodes whose leases have expired,
-//! and moves the vote of a founder that lost its data directory.
+//! The leader's duties: handling requests for the leader, removing nodes whose leases have expired, and moving the vote
+//! of a founder that has lost its data directory.
 
 mod authorize;
 mod duties;

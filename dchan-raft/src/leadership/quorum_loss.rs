@@ -1,3 +1,5 @@
+//! Reports quorum loss, and diagnoses its cause.
+
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -7,8 +9,8 @@ use crate::{
     telemetry::{LogBackoff, targets},
 };
 
-/// How long an election may take before the first line is logged.
-const FIRST_REPORT: Duration = Duration::from_secs(5);
+/// How long a quorum may be missing before the first log line. This leaves time for a normal election.
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(5);
 
 /// Logs that no leader with a quorum can be reached, for as long as that lasts, and whether the cluster can recover.
 #[derive(Debug, Default)]
@@ -24,11 +26,11 @@ impl QuorumLossReporter {
         self.backoff = None;
     }
 
-    /// If a line is due, logs that there is no quorum, and whether too many founders have lost their data for the
-    /// cluster to recover. Call it whenever there is no quorum: the first line is due `FIRST_REPORT` after the first
-    /// call.
+    /// If a log line is due, reports the quorum loss, and whether too many founders have lost their data for the
+    /// cluster to recover. Call it whenever there is no quorum. The first line is due `FIRST_REPORT_DELAY` after the
+    /// first call.
     pub(crate) async fn report_if_due(&mut self, shared: &Shared) {
-        let backoff = self.backoff.get_or_insert_with(|| LogBackoff::new(FIRST_REPORT));
+        let backoff = self.backoff.get_or_insert_with(|| LogBackoff::new(FIRST_REPORT_DELAY));
         let Some(silent) = backoff.due() else { return };
         let distance = longest_round_trip(shared);
         let votes = shared.voters().iter().any(|(id, _)| *id == shared.me.id);
@@ -36,7 +38,7 @@ impl QuorumLossReporter {
             !votes && most_founders_answer(shared).await
         });
         match lost {
-            // How far other nodes are from the founders does not matter.
+            // Only the round-trip time between founders matters, so only a voter reports it.
             _ if votes && distance >= shared.config.times.heartbeat => {
                 let allowed = shared.config.times.heartbeat;
                 tracing::warn!(
@@ -85,11 +87,11 @@ async fn most_founders_answer(shared: &Shared) -> bool {
     join_all(asked).await.iter().flatten().count() > founders.len() / 2
 }
 
-/// Describes the founders that have lost their data directories, if the remaining ones are no majority; otherwise
-/// `None`. A founder counts as one of them only if another node answers at its address: one that does not answer may
-/// still have its directory.
+/// Describes the founders that have lost their data directories, if the remaining founders are not a majority.
+/// Otherwise returns `None`. A founder counts as having lost its directory only if another node responds at its
+/// address, because a silent founder may still have it.
 ///
-/// Also `None` on a node that has not been in the cluster yet, as it does not know the voters.
+/// Also returns `None` on a node that has never been in the cluster, because it does not know the voters.
 async fn founders_without_data(shared: &Shared) -> Option<String> {
     let voters = shared.voters().into_iter().filter_map(|(id, addr)| Some((id, addr?)));
     let voters: Vec<_> = voters.collect();

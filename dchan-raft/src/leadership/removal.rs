@@ -1,3 +1,5 @@
+//! Removes failed and replaced nodes from the view.
+
 use std::collections::HashMap;
 
 use dchan_core::{Addr, Change, Incarnation, NodeEntry, NodeId, View};
@@ -36,8 +38,8 @@ pub(super) async fn remove_silent_nodes(shared: &Shared, raft: &Raft, metrics: &
     join_all(silent_learners.map(|id| set_replication(shared, raft, *id, None))).await;
 }
 
-/// Removes those of the `silent` nodes that are in the view. Returns whether none of them is left. `replaced`: those of
-/// them at whose address another node answers.
+/// Removes the `silent` nodes from the view, and returns whether all of them are gone. `replaced` lists the silent
+/// nodes at whose address another node responds.
 async fn remove_from_view(
     shared: &Shared,
     raft: &Raft,
@@ -66,9 +68,9 @@ async fn remove_from_view(
     true
 }
 
-/// Removes nodes from the view, in these incarnations or lower ones. Returns whether that is committed within the
-/// request timeout: if not, it may still be committed later. Tries only once: a later leader might otherwise remove
-/// nodes that have come back.
+/// Removes nodes from the view, if they have the given incarnation or a lower one. Returns whether the removal was
+/// committed within the request timeout; if not, it may still be committed later. It is never retried, because a later
+/// leader might then remove nodes that have returned.
 pub(super) async fn commit_removal(
     shared: &Shared,
     raft: &Raft,
@@ -89,11 +91,11 @@ pub(super) async fn commit_removal(
     matches!(timeout(shared.config.times.request, raft.client_write(command)).await, Ok(Ok(_)))
 }
 
-/// Nodes that have renewed no lease since another one joined that answers at their address: their processes were
-/// restarted with a new identity, so there is no need to wait until their leases expire.
+/// Returns the nodes that have not renewed their lease since another node joined and began to respond at their address.
+/// Their processes were restarted with a new identity, so there is no need to wait for their leases to expire.
 ///
-/// Voters stay until their votes have moved to the new nodes. A user who replaces founders waits until the old node is
-/// gone from the view before stopping the next founder.
+/// Voters stay in the view until their votes have moved to the new nodes, because an operator who replaces founders
+/// waits for the old node to leave the view before stopping the next founder.
 async fn replaced_nodes(
     shared: &Shared,
     view: &View,

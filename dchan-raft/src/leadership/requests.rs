@@ -1,3 +1,5 @@
+//! Handles the requests that only the leader can serve.
+
 use dchan_core::{Addr, NodeId};
 use openraft::{BasicNode, async_runtime::watch::WatchReceiver};
 use tokio::time::{Instant, timeout};
@@ -16,7 +18,7 @@ use crate::{
     types::Command,
 };
 
-/// Handles a request for the leader. If this node does not lead, it answers so.
+/// Handles a request for the leader. Responds with [`Response::NotLeader`] if this node is not the leader.
 pub(crate) async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Response {
     let Some(raft) = shared.running_raft().filter(|raft| raft.is_leader()) else {
         return Response::NotLeader(shared.leader());
@@ -107,15 +109,15 @@ fn done_or_retry(is_done: bool) -> Response {
     if is_done { Response::Done } else { Response::Retry }
 }
 
-/// Renews the lease of the node `from`. The response says how the node is registered, or, if this leader has no quorum,
-/// that the node must ask again or find another leader.
+/// Renews the lease of the node `from`, and responds with the node's registration. If this leader has no quorum, the
+/// response tells the node to retry or to find another leader.
 fn renew_lease(shared: &Shared, raft: &Raft, from: NodeId) -> Response {
     shared.state.leases.lock().renew(from, Instant::now());
     if has_quorum(shared, raft) {
         return Response::Lease(lease_status(shared, raft, from));
     }
-    // A new leader gets its quorum in a moment. One that has lost it may have been replaced: the node should look for
-    // its successor.
+    // A new leader will have its quorum shortly. A leader that has lost its quorum may have been replaced, so the node
+    // should look for the successor.
     let had_quorum = raft.metrics().borrow_watched().last_quorum_acked.is_some();
     if had_quorum { Response::NotLeader(None) } else { Response::Retry }
 }

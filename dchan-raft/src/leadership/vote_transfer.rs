@@ -1,3 +1,5 @@
+//! Moves a founder's vote to the new node at its address, with Raft's joint consensus.
+
 use std::collections::BTreeSet;
 
 use dchan_core::{Addr, NodeId};
@@ -6,8 +8,8 @@ use tokio::time::{Instant, timeout};
 use super::{members::replication_addr, removal::commit_removal};
 use crate::{state::Shared, storage::Raft, telemetry::targets, types::Metrics};
 
-/// How many entries a node may lack and still get a vote.
-const MAX_LAG: u64 = 64;
+/// The maximum replication lag, in log entries, at which a node can become a voter.
+const MAX_LAG_ENTRIES: u64 = 64;
 
 /// A vote that moves from one node to another.
 struct VoteMove {
@@ -15,12 +17,13 @@ struct VoteMove {
     to: u64,
 }
 
-/// Moves the vote of a founder that lost its data directory to the new node at its address, and removes the old node
-/// from the view. Makes one move at most: a change of the voters that was begun and not finished comes first.
+/// Moves the vote of a founder that has lost its data directory to the new node at its address, and removes the old
+/// node from the view. Makes at most one change per call, and first completes an interrupted change of the voters.
 pub(super) async fn move_vote(shared: &Shared, raft: &Raft, metrics: &Metrics) {
     let members = metrics.membership_config.membership();
     if let [_, after] = &members.get_joint_config()[..] {
-        // Until then, a majority of both the old and the new voters is needed. If it fails, the next round tries again.
+        // Until the joint configuration ends, a quorum needs a majority of both the old and the new voters. If this
+        // fails, the next round retries.
         let change = shared.state.member_changes.replace_voters(raft, after.clone());
         let _ = timeout(shared.config.times.request, change).await;
         return;
@@ -44,8 +47,8 @@ pub(super) async fn move_vote(shared: &Shared, raft: &Raft, metrics: &Metrics) {
     }
 }
 
-/// The move from a voter to a learner at the same address, if the voter has ended, and the learner answers there and
-/// has caught up.
+/// Returns a move from a voter to a learner at the same address, if the voter's process has exited, and the learner
+/// responds there and has caught up.
 async fn next_move(shared: &Shared, metrics: &Metrics) -> Option<VoteMove> {
     let members = metrics.membership_config.membership();
     let (next, addr) = members.learner_ids().find_map(|learner| {
@@ -60,9 +63,9 @@ async fn next_move(shared: &Shared, metrics: &Metrics) -> Option<VoteMove> {
     is_ready.then_some(next)
 }
 
-/// Whether the process of the old voter seems to have ended: its lease has expired, or was not renewed for two
-/// intervals and not since the new node joined. Without this, a program that is started with the settings of a founder
-/// would take the vote of the founder that runs.
+/// Returns whether the old voter's process seems to have exited. That is the case if its lease has expired, or if it
+/// has not been renewed for two intervals nor since the new node joined. Without this check, a program started with a
+/// founder's settings would take the vote of the running founder.
 fn has_ended(shared: &Shared, next: &VoteMove) -> bool {
     let (old, new, times) = (NodeId(next.from), NodeId(next.to), &shared.config.times);
     let leases = shared.state.leases.lock();
@@ -71,10 +74,10 @@ fn has_ended(shared: &Shared, next: &VoteMove) -> bool {
     leases.time_since_renewal(old, Instant::now()).is_some_and(|time| time > limit)
 }
 
-/// Whether a node lacks at most `MAX_LAG` entries of this leader's log, so that it can get a vote.
+/// Returns whether a node is at most `MAX_LAG_ENTRIES` behind this leader's log, so that it can become a voter.
 pub(super) fn has_caught_up(metrics: &Metrics, id: u64) -> bool {
     let matched = metrics.replication.as_ref().and_then(|all| all.get(&id).copied().flatten());
-    matched.is_some_and(|last| last.index + MAX_LAG >= metrics.last_log_index.unwrap_or(0))
+    matched.is_some_and(|last| last.index + MAX_LAG_ENTRIES >= metrics.last_log_index.unwrap_or(0))
 }
 
 #[cfg(test)]

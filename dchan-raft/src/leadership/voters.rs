@@ -1,4 +1,4 @@
-//! Changes who votes, when an operator asks for it.
+//! Changes the set of voters at an operator's request, with Raft's joint consensus.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,8 +19,8 @@ use crate::{
     telemetry::targets,
 };
 
-/// Makes a change of the voters, as far as that is possible within three quarters of the request timeout. After
-/// [`Response::Retry`], the same request goes on with it.
+/// Works on a change of the voters for up to three quarters of the request timeout. After [`Response::Retry`],
+/// repeating the request continues the change.
 pub(super) async fn change_voters(shared: &Shared, raft: &Raft, change: VoterChange) -> Response {
     let within = shared.config.times.request * 3 / 4;
     match timeout(within, try_change(shared, raft, &change)).await {
@@ -30,7 +30,7 @@ pub(super) async fn change_voters(shared: &Shared, raft: &Raft, change: VoterCha
     }
 }
 
-/// Why the voters are not changed.
+/// The reason why a change of the voters was not made.
 enum Obstacle {
     /// The operator must do something first.
     Lasting(String),
@@ -79,7 +79,8 @@ fn is_at(shared: &Shared, raft: &Raft, id: NodeId, addr: &Addr) -> bool {
     listed.or_else(|| replication_addr(raft, id)).is_some_and(|known| known == addr.as_str())
 }
 
-/// Refuses the change if there are nodes of the first releases. They are learners, and answer as such.
+/// Refuses the change if there are nodes of release 0.2 or earlier. Such nodes are learners, and are recognised by
+/// their status response.
 async fn refuse_if_old_nodes(
     shared: &Shared,
     raft: &Raft,
@@ -102,7 +103,8 @@ async fn refuse_if_old_nodes(
     )))
 }
 
-/// Lets the node at this address follow the log, so that it can vote at once. Returns its id.
+/// Adds the node at this address as a learner and waits until it has caught up, so that it can vote immediately.
+/// Returns its id.
 async fn prepare_voter(shared: &Shared, raft: &Raft, addr: &Addr) -> Result<NodeId, Obstacle> {
     let found = match shared.peers.requests.identify(addr, within(shared)).await {
         Ok(found) => found,
@@ -117,7 +119,7 @@ async fn prepare_voter(shared: &Shared, raft: &Raft, addr: &Addr) -> Result<Node
     if id == shared.me.id || raft.voter_ids().any(|voter| voter == id.0) {
         return Ok(id);
     }
-    // The handshake may be older than its cluster.
+    // The node may have joined the cluster after its handshake, so ask for its current status.
     let status = shared.peers.status_of(id, addr, within(shared)).await;
     let (status, _) = status.map_err(|_| Obstacle::Passing)?;
     if !matches!(status, ClusterStatus::Joined { cluster, .. } if Some(cluster) == shared.peers.cluster())

@@ -1,10 +1,10 @@
 use crate::{ConfigError, DataDirError};
 
-/// Why a [`RaftMembership`](crate::RaftMembership) could not be made.
+/// The error returned by [`RaftMembership::new`](crate::RaftMembership::new).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NewError {
-    /// A setting is out of its range.
+    /// A setting is out of range.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The data directory cannot be used, or a file in it is damaged.

@@ -1,3 +1,5 @@
+//! Lists the founders (Raft voters), and asks the leader to change them.
+
 use dchan_core::{Addr, Founder, FounderChange, MembershipError};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
@@ -9,7 +11,7 @@ use crate::{
     views,
 };
 
-/// The nodes that vote, by their addresses.
+/// Returns the voters, sorted by address.
 pub(super) fn list(shared: &Shared) -> Vec<Founder> {
     let view = shared.view();
     let founders = shared.voters().into_iter().filter_map(|(id, configured)| {
@@ -22,7 +24,7 @@ pub(super) fn list(shared: &Shared) -> Vec<Founder> {
     founders
 }
 
-/// Asks the leader for a change until it has made or refused it.
+/// Sends the change to the leader, and retries until the leader has committed or refused it.
 pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(), MembershipError> {
     let refused = MembershipError::FoundersNotChanged;
     let FounderChange { added, removed, forced, .. } = change;
@@ -43,7 +45,7 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
     loop {
         match call_leader(shared, request.clone()).await {
             Ok(Response::Done) => {
-                // The change is made, also if this node cannot learn of it now.
+                // The change is committed, even if this node does not learn of it within the timeout.
                 let _is_known = timeout(shared.config.times.request, learn(shared, &change)).await;
                 return Ok(());
             }
@@ -61,7 +63,7 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
     }
 }
 
-/// Waits until the [`list`] of this node has a change that the leader has made.
+/// Waits until this node's [`list`] reflects a change that the leader has committed.
 async fn learn(shared: &Shared, VoterChange { added, removed, .. }: &VoterChange) {
     let Some(raft) = shared.raft.get() else { return views::fetch_voters(shared).await };
     let votes = |addr: &Addr| list(shared).iter().any(|founder| founder.addr == *addr);

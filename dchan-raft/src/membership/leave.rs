@@ -1,4 +1,4 @@
-//! Leaves the cluster in good order.
+//! Graceful shutdown: transfers leadership, and removes this node from the view.
 
 use std::time::Duration;
 
@@ -16,14 +16,16 @@ use crate::{
     types::Metrics,
 };
 
-/// How often a leader that leaves looks whether others know.
-const INTERVAL: Duration = Duration::from_millis(10);
+/// How often a departing leader checks whether the other nodes have learned of its removal.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Removes this node from the view, after it has transferred its leadership. An error if that takes longer than
-/// `within`, but not if a majority of the voters has stopped: then this node stays in the view. Does nothing if it has not
-/// joined yet, or if a later process of this node is in the view.
+/// Transfers leadership, and then removes this node from the view. Does nothing if the node has not joined yet, or if a
+/// later process of this node is in the view.
 ///
-/// A founder that leaves keeps its vote, so that it can come back. Until then it counts as a voter that is down.
+/// Returns an error if this takes longer than `within`. If a majority of the voters has stopped, the node stays in the
+/// view, which is not an error.
+///
+/// A founder keeps its vote so that it can return. Until then, it counts as a voter that is down.
 pub(super) async fn leave_cluster(
     shared: &Shared,
     within: Duration,
@@ -54,8 +56,8 @@ pub(super) async fn leave_cluster(
 /// Transfers leadership, ends the replication to this node, and then removes it from the view. The first two steps take
 /// half of `within` at most; the caller must limit the time of the last one. A founder keeps its vote.
 async fn remove_self(shared: &Shared, within: Duration) -> Result<(), MembershipError> {
-    // Half of the time is left for the removal. If this does not finish, the leader stops replicating to this node once
-    // its lease has expired.
+    // Leave half of the time for the removal. If the handover times out, the leader stops replicating to this node when
+    // its lease expires.
     let raft = shared.raft.get();
     if let Some(raft) = raft {
         let handover = async {
@@ -64,18 +66,18 @@ async fn remove_self(shared: &Shared, within: Duration) -> Result<(), Membership
         };
         let _ = timeout(within / 2, handover).await;
     }
-    // Last, because an operator may stop the leader as soon as the view shows that this node is gone.
+    // This comes last, because an operator may stop the leader as soon as the view shows that this node is gone.
     let removal = Change::NodeGone { id: shared.me.id, incarnation: shared.instance().incarnation };
     propose(shared, vec![removal]).await?;
     if let Some(raft) = raft {
-        // If this node still leads, only it knows that the removal is committed.
+        // If this node is still the leader, no other node knows yet that the removal is committed.
         let _ = timeout(shared.config.times.election_max, wait_for_followers(shared, raft)).await;
     }
     Ok(())
 }
 
-/// While this node leads, waits until the other reachable nodes know all that is committed now. Otherwise they might never
-/// learn that this node has left.
+/// If this node is the leader, waits until the other reachable nodes have learned of everything that is committed now.
+/// Otherwise they might never learn that this node has left.
 async fn wait_for_followers(shared: &Shared, raft: &Raft) {
     let mut metrics = raft.metrics();
     let committed = metrics.borrow_watched().local_committed.map(|last| last.index);
@@ -91,14 +93,14 @@ async fn wait_for_followers(shared: &Shared, raft: &Raft) {
             changed = metrics.changed() => if changed.is_err() {
                 return;
             },
-            // What watchers know changes no metrics.
-            () = sleep(INTERVAL) => {}
+            // The progress of watchers does not show in the metrics, so it has to be polled.
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
-/// Whether all reachable nodes in the view that have the log have it up to `committed`, and have answered a heartbeat
-/// after `since`, which has told them that these entries are committed.
+/// Returns whether every reachable follower in the view has the log up to `committed`, and has answered a heartbeat
+/// after `since`. That heartbeat told it that these entries are committed.
 fn followers_know(
     shared: &Shared,
     metrics: &Metrics,
@@ -120,8 +122,8 @@ fn followers_know(
     })
 }
 
-/// If this node leads, transfers leadership to another voter. Repeats that until this node no longer leads, or no other
-/// voter is available.
+/// If this node is the leader, transfers leadership to another voter. Retries until this node is no longer the leader,
+/// or no other voter is available.
 async fn transfer_leadership(shared: &Shared, raft: &Raft) {
     let mut metrics = raft.metrics();
     let mut backoff = shared.backoff(shared.config.times.election_min);
@@ -147,7 +149,7 @@ async fn transfer_leadership(shared: &Shared, raft: &Raft) {
     }
 }
 
-/// The voter with the longest log, among those that are in the view and reachable.
+/// Returns the voter with the longest log, among the reachable voters in the view.
 fn successor(shared: &Shared, metrics: &Metrics) -> Option<NodeId> {
     let view = shared.view();
     let is_available =
@@ -163,7 +165,7 @@ fn is_down(shared: &Shared, id: NodeId) -> bool {
     shared.links.borrow().get(&id).is_some_and(|link| !link.alive)
 }
 
-/// Asks the leader to stop replicating to this node, until it has. Does nothing for a voter.
+/// Asks the leader to stop replicating to this node, and retries until it confirms. Does nothing for a voter.
 async fn stop_replication(shared: &Shared, raft: &Raft) {
     if raft.voter_ids().any(|id| id == shared.me.id.0) {
         return;

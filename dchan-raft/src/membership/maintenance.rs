@@ -1,4 +1,4 @@
-//! Follows the state of openraft: publishes the leader, reports a failure, and keeps the log small.
+//! Monitors openraft: publishes the current leader, reports a failure, and triggers log compaction.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,12 +16,12 @@ use crate::{
 /// How long an incomplete snapshot is kept after its last chunk.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The shortest pause between two compactions because of the size of the log.
+/// The minimum interval between two compactions that the size of the log triggers.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Until openraft ends, publishes the leader in the view of this node, compacts the log when it is too large, drops
-/// snapshots that stay incomplete, and enables the ticks of openraft only while this node may vote. Then reports why
-/// openraft has ended, unless the membership was stopped.
+/// Runs until openraft stops. Publishes the leader in this node's view, compacts the log when it is too large, discards
+/// stalled snapshot transfers, and enables openraft's ticks only while this node may vote. Finally reports why openraft
+/// stopped, unless the membership was shut down.
 pub(super) async fn run(shared: Arc<Shared>) {
     let raft = shared.raft.wait().await;
     let mut metrics = raft.metrics();
@@ -36,8 +36,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
         {
             shared.state.watchers.voters_changed.notify_one();
         }
-        // Only a voter uses the ticks of openraft, which wake its process up 50 times a second. Without them the
-        // process of another node can sleep.
+        // Only a voter needs openraft's ticks, which wake the process 50 times a second. Disabling them lets other
+        // nodes sleep.
         raft.runtime_config().tick(may_vote(&now));
         let is_large = shared.store.log_bytes() > shared.config.limits.log_bytes;
         if is_large && compacted.elapsed() > COMPACTION_INTERVAL {
@@ -51,7 +51,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             .take_if(|snapshot| snapshot.updated.elapsed() > SNAPSHOT_TIMEOUT);
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() {
-                // The last metrics say why openraft has ended.
+                // The final metrics contain the reason why openraft stopped.
                 let last = metrics.borrow_watched().clone();
                 return report_failure(&shared, &last);
             },
@@ -60,9 +60,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Records and logs why openraft has ended: the disk has failed, or there is a bug. Also clears the leader in the view,
-/// but leaves the node there, so that its open channels continue. Does nothing if the membership was stopped, or a
-/// reason is recorded already.
+/// Records and logs why openraft has stopped, which is a disk failure or a bug. Clears the leader in the view, but
+/// leaves this node in it, so that its open channels keep working. Does nothing if the membership was shut down, or if
+/// a reason is already recorded.
 fn report_failure(shared: &Shared, last: &Metrics) {
     let error = last.running_state.as_ref().err().unwrap_or(&Fatal::Stopped);
     let fault = format!(
@@ -74,14 +74,14 @@ fn report_failure(shared: &Shared, last: &Metrics) {
     }
 }
 
-/// Whether this node can take part in elections. A voter that was removed can until its removal is committed.
+/// Returns whether this node can take part in elections. A removed voter still can, until its removal is committed.
 fn may_vote(metrics: &Metrics) -> bool {
     let effective = metrics.membership_config.voter_ids();
     effective.chain(metrics.committed_membership_config.voter_ids()).any(|id| id == metrics.id)
 }
 
-/// Starts a new snapshot without waiting for it, and removes the log entries up to `upto` that a finished snapshot has.
-/// The rest is removed later.
+/// Triggers a new snapshot without waiting for it, and purges the log entries up to `upto` that a finished snapshot
+/// covers. The remaining entries are purged later.
 async fn compact(raft: &Raft, upto: Option<u64>) {
     tracing::debug!(target: targets::MAINTENANCE, "the log is compacted for its size");
     // Errors mean that openraft has ended.

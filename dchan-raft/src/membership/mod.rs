@@ -1,4 +1,4 @@
-//! The membership of one node: it starts, keeps the node registered, answers the requests of other nodes, and leaves.
+//! [`RaftMembership`] and its life cycle: starting, keeping the node registered, serving other nodes, and leaving.
 
 mod error;
 mod founders;
@@ -38,13 +38,13 @@ use crate::{
 
 pub use error::NewError;
 
-/// Replicates the membership view by Raft.
+/// A [`Membership`] that replicates the membership view with Raft.
 ///
-/// A majority of the founders must keep their data directories. A founder that lost its own comes back as a new node,
-/// which gets the vote of the old one. If a majority has lost them, the cluster is lost.
+/// A majority of the founders (the Raft voters) must keep their data directories, or the cluster is lost. A founder
+/// that has lost its directory returns as a new node at the same address, and takes over the old node's vote.
 ///
-/// A founder that leaves stays a voter, so that it can come back. Until then it counts as one that is down. Other nodes
-/// leave no trace.
+/// A founder that leaves remains a voter so that it can return, and counts as down until then. Any other node that
+/// leaves is removed completely.
 #[derive(Debug)]
 pub struct RaftMembership {
     config: RaftConfig,
@@ -54,15 +54,15 @@ pub struct RaftMembership {
     stop: DropGuard,
     /// Taken when the membership starts or leaves, so that the data directory is released after that.
     store: Mutex<Option<Store>>,
-    /// Set from `start` until `leave`. Cleared then, as channels keep the membership longer than the data directory may
-    /// be locked.
+    /// Set from `start` until `leave`. It is cleared then because channels can keep the membership alive, and must not
+    /// keep the data directory locked.
     shared: watch::Sender<Option<Arc<Shared>>>,
     telemetry: Arc<Telemetry>,
 }
 
-/// The least time that [`leave`](Membership::leave) gives the tasks to end. They need milliseconds, or as long as the
-/// disk needs for a flush.
-const LAST_TASKS: Duration = Duration::from_secs(1);
+/// The minimum time that [`leave`](Membership::leave) gives the tasks to finish. They need a few milliseconds, or as
+/// long as an fsync takes.
+const MIN_TASK_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Queues {
     /// The requests of other nodes.
@@ -72,13 +72,14 @@ struct Queues {
 }
 
 impl RaftMembership {
-    /// Makes a membership for the node that has this data directory. It contacts no other node until it is started.
+    /// Creates the membership for the node that owns this data directory. It does not contact other nodes until it is
+    /// started.
     ///
-    /// If the node belongs to a cluster already, the view names it from the beginning.
+    /// If the node already belongs to a cluster, the initial view contains that cluster's id.
     ///
     /// # Errors
     ///
-    /// A setting is out of its range, or the data directory cannot be read.
+    /// Fails if a setting is out of range, or if the data directory cannot be read.
     pub fn new(dir: DataDir, config: RaftConfig) -> Result<Self, NewError> {
         if dir.is_in_memory() {
             let config = config.validated()?;
@@ -113,13 +114,13 @@ impl RaftMembership {
         }
     }
 
-    /// What the tasks of the membership share; `None` before it starts, and after it has left.
+    /// Returns the state that the membership's tasks share, or `None` before the start and after leaving.
     pub(crate) fn shared(&self) -> Option<Arc<Shared>> {
         self.shared.borrow().clone()
     }
 
-    /// Makes what the tasks share, and the queues that they read. Fails if the membership was started before, or has
-    /// left.
+    /// Creates the state that the tasks share, and the queues that they read. Fails if the membership has already
+    /// started or left.
     fn init_shared(&self, context: Context) -> Result<(Arc<Shared>, Queues), MembershipError> {
         let started = || MembershipError::Refused("a membership is started once".into());
         let store = self.store.lock().take().ok_or_else(started)?;
@@ -198,10 +199,10 @@ impl Membership for RaftMembership {
         self.view.subscribe()
     }
 
-    /// There is a quorum if a leader with a quorum has renewed this node's lease lately.
+    /// Reports a quorum if a leader with a quorum has recently renewed this node's lease.
     ///
-    /// A node whose disk has failed, or whose identity another process has, reports a fault until it is restarted: it
-    /// has no vote, and opens no channels. Open channels continue.
+    /// If the node's disk has failed, or another process has taken over its identity, it reports a fault until it is
+    /// restarted. It then cannot vote or open channels, but its open channels keep working.
     fn status(&self) -> MembershipStatus {
         let telemetry = &self.telemetry;
         let times = &self.config.times;
@@ -240,24 +241,26 @@ impl Membership for RaftMembership {
         shared.scope(founders::change(&shared, change)).await
     }
 
-    /// Besides what the trait says: a leader first transfers its leadership. A founder that leaves keeps its vote, so
-    /// that it can come back; until then it counts as a voter that is down.
+    /// Leaves the cluster, after transferring leadership if this node is the leader. A founder keeps its vote so that
+    /// it can return, and counts as down until then.
     ///
-    /// If a majority of the voters has stopped, no node can change the view: this node then stays in it, which is no
-    /// error. If the time runs out, the error is [`MembershipError::Unknown`]. All tasks have ended in any case, unless
-    /// the disk of the data directory hangs: then they are left behind, and the directory stays locked.
+    /// If a majority of the voters has stopped, the view cannot be changed. This node then stays in the view, which is
+    /// not an error. On timeout, returns [`MembershipError::Unknown`].
+    ///
+    /// In every case, all tasks have finished when this returns, unless the disk of the data directory hangs. The tasks
+    /// are then abandoned, and the directory stays locked.
     async fn leave(&self, within: Duration) -> Result<(), MembershipError> {
         let (deadline, mut left) = (Instant::now() + within, Ok(()));
         if let Some(shared) = self.shared()
             && !self.stop.token().is_cancelled()
         {
             shared.tasks.leaving.cancel();
-            // The rest is for the tasks, which may wait for the disk.
+            // The last tenth of the time is for the tasks, which may be waiting for the disk.
             left = shared.scope(leave::leave_cluster(&shared, within - within / 10)).await;
         }
         self.stop.token().cancel();
         self.tasks.close();
-        let deadline = deadline.max(Instant::now() + LAST_TASKS);
+        let deadline = deadline.max(Instant::now() + MIN_TASK_STOP_TIMEOUT);
         if timeout_at(deadline, self.tasks.wait()).await.is_err() {
             let tasks = self.tasks.len();
             error!(target: targets::MEMBERSHIP, tasks, "the disk of the data directory does not answer: stops without waiting for it");

@@ -14,14 +14,15 @@ use crate::{
     telemetry::{LogBackoff, targets},
 };
 
-/// How much longer the interval is in which a node that watches renews its lease, as there may be hundreds. Less than two:
-/// after two intervals, another node at its address may replace it.
-const WATCHES: f64 = 1.9;
+/// The factor by which a watcher's lease renewal interval is longer, because there may be hundreds of watchers. It must
+/// be less than two: after two intervals, another node at the same address may replace the watcher.
+const WATCHER_RENEWAL_FACTOR: f64 = 1.9;
 
-/// How long a founder may have no vote before that is logged. One that has lost its directory gets its vote back by itself.
-const NO_VOTE: Duration = Duration::from_secs(8);
+/// How long a founder may lack a vote before a warning is logged. A founder that has lost its directory gets its vote
+/// back automatically.
+const NO_VOTE_WARNING_DELAY: Duration = Duration::from_secs(8);
 
-/// What the leader's answer to a renewal calls for.
+/// The next step, given the leader's response to a lease renewal.
 #[derive(Debug, PartialEq, Eq)]
 enum Action {
     /// The node is registered: renew the lease when it is due.
@@ -38,8 +39,8 @@ enum Action {
     Retry,
 }
 
-/// Keeps this node registered until it leaves. If another process with its identity has registered, in the same or a
-/// later incarnation, gives up, and ends Raft on this node.
+/// Keeps this node registered until it leaves. Gives up and stops Raft on this node if another process with its
+/// identity has registered, in the same or a later incarnation.
 pub(super) async fn run(shared: Arc<Shared>) {
     tokio::select! {
         () = shared.tasks.leaving.cancelled() => {}
@@ -53,11 +54,11 @@ async fn keep_registered(shared: &Shared) {
     let new_backoff = || shared.backoff(shared.config.times.backoff_max);
     let (mut backoff, mut quorum_loss) = (new_backoff(), QuorumLossReporter::default());
     let mut was_registered = false;
-    let mut no_vote = LogBackoff::new(NO_VOTE);
+    let mut no_vote = LogBackoff::new(NO_VOTE_WARNING_DELAY);
     loop {
         let action = renew_lease(shared).await;
         match &action {
-            // Only a leader with a quorum says what to do, even if this node cannot do it.
+            // Any action means that a leader with a quorum has responded, even if this node cannot carry it out.
             Ok(_) => quorum_loss.reset(),
             Err(error) => {
                 tracing::debug!(target: targets::LEASE, %error, "the lease is not renewed");
@@ -108,7 +109,7 @@ fn warn_if_due(shared: &Shared, no_vote: &mut LogBackoff) {
     }
 }
 
-/// Renews this node's lease with the leader, and returns what the leader's answer calls for.
+/// Renews this node's lease with the leader, and returns the next step.
 async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     let instance = shared.instance();
     match call_leader(shared, Request::RenewLease(instance)).await? {
@@ -122,9 +123,9 @@ async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     }
 }
 
-/// Decides from the leader's answer whether this process must join at `addr`, register, or give up because another one
-/// has its identity. A node that watches has no `addr`, as the leader is not to replicate to it. `seen` is the version of
-/// this node's view: while the leader's view is older, the process does not register.
+/// Decides from the leader's response whether this process must join at `addr`, register, or give up because another
+/// process has its identity. `addr` is `None` for a watcher, to which the leader must not replicate. `seen` is the
+/// version of this node's view: the process does not register while the leader's view is older.
 fn decide(
     status: &LeaseStatus,
     instance: ProcessInstance,
@@ -132,7 +133,7 @@ fn decide(
     seen: u64,
 ) -> Action {
     match status.registered {
-        // If both processes registered again and again, they would remove each other for ever.
+        // If both processes kept registering, they would evict each other forever.
         Some(registered)
             if registered.boot != instance.boot
                 && registered.incarnation >= instance.incarnation =>
@@ -158,11 +159,11 @@ async fn join(shared: &Shared) -> bool {
     matches!(call_leader(shared, Request::Join { addr }).await, Ok(Response::Done))
 }
 
-/// Registers this process in the view, unless openraft has failed. Returns whether a leader has confirmed that in time:
-/// if not, it may still happen. If the process was registered before, the leader has removed it, so its incarnation is
-/// raised first.
+/// Registers this process in the view, unless openraft has failed. Returns whether a leader confirmed the registration
+/// in time; if not, it may still be committed. If the process was registered before, the leader has removed it, so its
+/// incarnation is incremented first.
 async fn register(shared: &Shared, was_registered: bool) -> bool {
-    // Without openraft the view of this node is outdated: once removed, it must not come back.
+    // Without openraft, this node's view is stale, so it must not return once it has been removed.
     if shared.state.raft_fault.get().is_some() {
         return false;
     }
@@ -177,7 +178,8 @@ async fn register(shared: &Shared, was_registered: bool) -> bool {
         tags: shared.tags(),
     };
     let change = vec![Change::Node { id: me.id, entry }];
-    // The view of this node may have the change much later, after a snapshot. Meanwhile the lease must be renewed.
+    // Do not wait for this node's view, which may get the change much later, from a snapshot. The lease must be renewed
+    // in the meantime.
     matches!(timeout(shared.config.times.request * 4, propose(shared, change)).await, Ok(Ok(_)))
 }
 
@@ -202,7 +204,8 @@ fn raise_incarnation(shared: &Shared) -> bool {
     }
 }
 
-/// Ends openraft on this node for good, as another process has its identity: two voters would share one vote.
+/// Stops openraft on this node permanently, because another process has its identity and two voters must not share one
+/// vote.
 async fn give_up(shared: &Shared) {
     let reason = format!(
         "a later process of node {} has registered: was its data directory copied? Give each node an empty \
@@ -229,7 +232,11 @@ async fn wait_for_renewal(shared: &Shared) {
         drop(view.wait_for(|view| view.nodes.contains_key(&id)).await);
         drop(view.wait_for(|view| !view.nodes.contains_key(&id)).await);
     };
-    let interval = shared.config.times.lease.mul_f64(if shared.watches() { WATCHES } else { 1.0 });
+    let interval = shared.config.times.lease.mul_f64(if shared.watches() {
+        WATCHER_RENEWAL_FACTOR
+    } else {
+        1.0
+    });
     let due = interval.mul_f64(0.75 + shared.state.rng.lock().f64() / 4.0);
     tokio::select! {
         () = removed => {}

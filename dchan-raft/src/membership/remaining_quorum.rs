@@ -1,3 +1,5 @@
+//! Detects that too many voters have stopped for a quorum, so that a departing node does not wait for one.
+
 use std::time::Duration;
 
 use dchan_core::{Addr, ErrorKind, NodeId, RequestError};
@@ -6,11 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::state::Shared;
 
-/// The pause between two checks.
-const INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between two checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until the voters that may still run have been no majority for `times.election_min`: then no leader can change
-/// the view any more. A shorter gap does not count, as a voter may be restarted.
+/// Waits until the voters that may still be running have been fewer than a majority for `times.election_min`. No leader
+/// can change the view then. A shorter gap is ignored, because a voter may be restarting.
 pub(super) async fn wait_until_quorum_gone(shared: &Shared) {
     let limit = shared.config.times.election_min;
     let mut since = None;
@@ -21,7 +23,7 @@ pub(super) async fn wait_until_quorum_gone(shared: &Shared) {
         } else if now - *since.get_or_insert(now) >= limit {
             return;
         }
-        sleep(INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -33,9 +35,9 @@ async fn is_quorum_left(shared: &Shared) -> bool {
     running.count() > voters.len() / 2
 }
 
-/// Whether the process of a voter may still be running. `false` if its address is unreachable, another node answers
-/// there, or the voter is not in the view. `true` if nothing answers in time: the voter may be cut off from this node
-/// alone. `configured_addr` is its address in the Raft membership, which is used while the view is empty.
+/// Returns whether a voter's process may still be running. Returns `false` if its address is unreachable, another node
+/// answers there, or the voter is not in the view. Returns `true` on timeout, because the voter may be cut off from
+/// this node only. `configured_addr` is its address in the Raft membership, which is used while the view is empty.
 async fn may_run(shared: &Shared, id: NodeId, configured_addr: Option<&Addr>) -> bool {
     if id == shared.me.id {
         return true;

@@ -1,4 +1,4 @@
-//! Handles the requests of other nodes, many at a time.
+//! Handles requests from other nodes concurrently, within a limit that is weighted by their size.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ use crate::{
     views,
 };
 
-/// Handles requests until the queue is closed. Drops those that are invalid, of another cluster, or too many: then the
-/// sender gets no response.
+/// Handles requests until the queue is closed. Drops a request without a response if it is invalid, comes from another
+/// cluster, or exceeds the concurrency limit.
 pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Question>) {
     let half = shared.config.limits.questions / 2 * units(Requests::MAX) as usize;
     let for_raft = Arc::new(Semaphore::new(half));
@@ -58,23 +58,22 @@ pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
     }
 }
 
-/// How much of the limit a request of `len` bytes takes: in units of 4 KiB, as a small one needs a task of about that size.
-/// So hundreds of nodes can join at once.
+/// Returns the share of the concurrency limit that a request of `len` bytes uses, in units of 4 KiB. That is about the
+/// size of a small request's task. Weighting by size lets hundreds of nodes join at once.
 fn units(len: usize) -> u32 {
     (len / 4096) as u32 + 1
 }
 
-/// Polls a response once, and spawns a task for the rest. So requests reach openraft in the order in which they arrive,
-/// and a slow one does not delay the next.
+/// Polls a response future once, and spawns a task if it is still pending. Requests thus reach openraft in the order of
+/// their arrival, and a slow request does not delay the next.
 async fn poll_then_spawn(shared: &Shared, mut response: BoxFuture<'static, ()>) {
     if futures::poll!(response.as_mut()).is_pending() {
         shared.spawn(response);
     }
 }
 
-/// Handles a request and sends the response, if there is one. Holds the permit until then, as the number of requests
-/// that are handled at a time is limited. `is_newer`: the sender [says](Envelope::NEWER) that it is no node of the first
-/// releases.
+/// Handles a request and sends the response, if there is one. Holds the concurrency permit until then. `is_newer` is
+/// true if the sender has [announced](Envelope::NEWER) that it is newer than release 0.2.
 async fn respond(
     shared: Arc<Shared>,
     from: NodeId,
@@ -98,8 +97,8 @@ async fn respond(
     drop(permit);
 }
 
-/// The response to a request. `None` for a request to openraft while that does not run, as at the start and end of the
-/// node or after its disk has failed, and for an initial cluster that cannot be recorded.
+/// Returns the response to a request. Returns `None` for a Raft RPC while openraft is not running (during startup or
+/// shutdown, or after a disk failure), and for an initial cluster that cannot be stored.
 async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Option<Response> {
     match request {
         Request::Status => Some(Response::Status(cluster_status(shared))),
@@ -129,8 +128,9 @@ async fn handle_raft_rpc(raft: &Raft, request: Request) -> Option<Response> {
     }
 }
 
-/// Which cluster this node belongs to, according to its data directory. Nodes that look for a cluster ask for it. A
-/// founder without a cluster names the founders in its settings, so that the other node can compare them.
+/// Returns the cluster that this node belongs to, according to its data directory. Nodes that are looking for a cluster
+/// request this. A founder without a cluster returns its configured founders, so that the other node can compare the
+/// lists.
 fn cluster_status(shared: &Shared) -> ClusterStatus {
     let stored = shared.store.cluster();
     match stored.id {
@@ -142,9 +142,10 @@ fn cluster_status(shared: &Shared) -> ClusterStatus {
     }
 }
 
-/// Records an initial cluster that another founder proposes, unless this node has a cluster already, and gives openraft
-/// time to start in it. Responds with the recorded one, or with a refusal if the founders do not match this node's
-/// settings and id. `None` if it cannot be stored, or this node has joined a cluster without recording founders.
+/// Stores an initial cluster that another founder proposes, unless this node already has a cluster, and gives openraft
+/// time to start. Responds with the stored cluster, or with a refusal if the founders do not match this node's settings
+/// and id. Returns `None` if the cluster cannot be stored, or if this node has joined a cluster without storing its
+/// founders.
 async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Option<Response> {
     let has_same_founders = shared.config.founders.iter().eq(initial.founders.keys());
     if !has_same_founders || initial.founders.get(&shared.me.addr) != Some(&shared.me.id) {
@@ -167,7 +168,8 @@ async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Opt
     stored.initial.map(Response::Accepted)
 }
 
-/// Lets Raft run on this node, as a voter asks for it. Responds when it does. This node may learn later that the sender votes.
+/// Starts Raft on this node at the request of a voter, and responds once it is running. This node may not know yet that
+/// the sender is a voter.
 async fn run_raft(shared: &Shared, from: NodeId) -> Response {
     if shared.voters().iter().all(|(id, _)| *id != from) {
         return Response::Retry;
@@ -211,7 +213,8 @@ async fn receive_snapshot(shared: &Shared, from: NodeId, chunk: SnapshotChunk) -
     Some(Response::Refused(reason.into()))
 }
 
-/// Why openraft must not install a snapshot: it would stop for good. `None` if the snapshot is valid.
+/// Returns why a snapshot must not be installed, or `None` if it is valid. An invalid snapshot would stop openraft
+/// permanently.
 async fn snapshot_error(shared: &Shared, raft: &Raft, snapshot: &Snapshot) -> Option<&'static str> {
     if !is_valid_snapshot(&snapshot.snapshot, shared.peers.cluster()) {
         return Some("a snapshot that is no view of this cluster");
@@ -252,7 +255,7 @@ mod tests {
         timeout(TIMEOUT, changed).await.expect("there is a leader").unwrap();
     }
 
-    /// Founders could not elect a leader after the last term.
+    /// Once the terms were exhausted, the founders could never elect a leader again.
     #[tokio::test(start_paused = true)]
     async fn a_node_without_a_vote_cannot_use_up_the_terms() {
         let cluster = Cluster::new(config(3));
@@ -289,7 +292,7 @@ mod tests {
         assert_can_elect(&nodes).await;
     }
 
-    /// Openraft would stop for good.
+    /// Such a snapshot would stop openraft permanently.
     #[tokio::test(start_paused = true)]
     async fn a_snapshot_that_contradicts_committed_entries_is_refused() {
         let cluster = Cluster::new(config(1));

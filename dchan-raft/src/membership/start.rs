@@ -1,3 +1,5 @@
+//! Starts this node as a Raft member or as a watcher, once its cluster is known.
+
 use std::sync::Arc;
 
 use dchan_core::{ClusterId, MembershipError, View};
@@ -59,7 +61,7 @@ pub(super) fn watch(shared: &Arc<Shared>, stored: &StoredCluster) {
     shared.spawn(Box::pin(start_raft_if_needed(shared.clone())));
 }
 
-/// Starts openraft on a node that watches, once that is needed.
+/// Starts openraft on a watcher when it becomes necessary.
 async fn start_raft_if_needed(shared: Arc<Shared>) {
     shared.state.watching.needs_raft.notified().await;
     tracing::info!(target: targets::MEMBERSHIP, "runs Raft from now on");
@@ -73,7 +75,7 @@ fn publish_cluster_id(shared: &Shared, cluster: ClusterId) {
     shared.peers.view.send_modify(|view| Arc::make_mut(view).cluster = Some(cluster));
 }
 
-/// Waits until the view has this process in its current incarnation. An error means that openraft has ended before.
+/// Waits until the view contains this process in its current incarnation. Fails if openraft stops first.
 pub(super) async fn wait_until_registered(shared: &Shared) -> Result<(), MembershipError> {
     let mut view = shared.peers.view.subscribe();
     let mut superseded = shared.state.superseded.subscribe();

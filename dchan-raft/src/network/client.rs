@@ -36,13 +36,13 @@ impl PeerClient {
         self.view.borrow().nodes.get(&id).map(|node| node.addr.clone())
     }
 
-    /// The first term that this node refuses from the node `from`. A voter may be in any term that openraft can use,
-    /// and so may any node until this one knows the voters.
+    /// Returns the lowest term that this node refuses from the node `from`. A voter may use any term that openraft can
+    /// handle, and so may every node until this node knows the voters.
     pub(crate) fn term_limit(&self, from: NodeId) -> u64 {
-        let Some(raft) = self.raft.get() else { return validate::MAX };
+        let Some(raft) = self.raft.get() else { return validate::TERM_AND_INDEX_LIMIT };
         let mut voters = raft.voter_ids().peekable();
         if voters.peek().is_none() || voters.any(|id| id == from.0) {
-            return validate::MAX;
+            return validate::TERM_AND_INDEX_LIMIT;
         }
         validate::term_limit_without_vote(raft.metrics().borrow_watched().current_term)
     }
@@ -68,11 +68,11 @@ impl PeerClient {
         }
     }
 
-    /// Sends a request to the node `to`, expected at address `at`, and returns its validated response.
+    /// Sends a request to the node `to`, expected at the address `at`, and returns its validated response.
     ///
     /// # Errors
     ///
-    /// Also if the node refuses: [`CallError::Refused`].
+    /// A refusal by the node is also returned as an error: [`CallError::Refused`].
     pub(crate) async fn call(
         &self,
         to: NodeId,
@@ -83,7 +83,7 @@ impl PeerClient {
         self.send(to, at, Envelope { cluster: self.cluster(), request }, timeout).await
     }
 
-    /// As [`call`](Self::call), with any cluster as that of this node.
+    /// Like [`call`](Self::call), but the caller chooses the cluster id that is sent.
     async fn send(
         &self,
         to: NodeId,

@@ -17,7 +17,7 @@ pub(crate) struct Envelope {
     pub(crate) request: Request,
 }
 
-/// What one node asks another. Nodes of the first releases know the variants up to [`Leave`](Self::Leave).
+/// A request from one node to another. Releases up to 0.2 know only the variants up to [`Leave`](Self::Leave).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Asks which cluster the node belongs to.
@@ -41,11 +41,11 @@ pub(crate) enum Request {
     Leave,
     /// Asks for the membership view, or for what has changed in it. Any node that runs Raft answers.
     View(ViewRequest),
-    /// Tells a node that watches what has changed in the view.
+    /// Pushes view changes to a watcher.
     ViewChanged(ViewUpdate),
-    /// Asks a node that watches to run Raft, as it is to get a vote.
+    /// Asks a watcher to start Raft, because it is about to become a voter.
     RunRaft,
-    /// Asks the leader to change who votes.
+    /// Asks the leader to change the voters.
     ChangeVoters(VoterChange),
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum Request {
 pub(crate) struct VoterChange {
     pub(crate) added: Option<Addr>,
     pub(crate) removed: Option<Addr>,
-    /// The change is made although nodes of the first releases may lose the cluster by it.
+    /// Whether to make the change even if nodes of release 0.2 or earlier may no longer find the cluster.
     pub(crate) forced: bool,
 }
 
@@ -102,7 +102,8 @@ pub(crate) enum Response {
     /// The outcome is not known yet: the sender should repeat the request.
     Retry,
     Refused(String),
-    /// To `Status` from a [newer](Envelope::NEWER) sender: this node has more to offer than the first releases.
+    /// To `Status` from a [newer](Envelope::NEWER) sender: this node also supports the requests that were added after
+    /// release 0.2.
     Greeting(ClusterStatus),
     /// To `View`.
     View(ViewUpdate),
@@ -148,8 +149,9 @@ pub(crate) enum CallError {
 }
 
 impl Envelope {
-    /// The cluster that a sender names with [`Request::Status`] if it also understands [`Response::Greeting`]. Nodes of
-    /// the first releases do not look at the cluster of that request, and answer [`Response::Status`].
+    /// The cluster id that a sender puts into [`Request::Status`] to announce that it understands
+    /// [`Response::Greeting`]. Releases up to 0.2 ignore the cluster id of that request, and respond with
+    /// [`Response::Status`].
     pub(crate) const NEWER: ClusterId = ClusterId(u128::MAX);
 
     /// Encodes the request for [`Requests::ask`](dchan_core::Requests::ask), which carries it as opaque bytes.

@@ -1,4 +1,4 @@
-//! Requests between nodes: their content, their validation, and how openraft sends them.
+//! RPCs between nodes: their message types, their validation, and the network layer for openraft.
 
 mod client;
 mod messages;

@@ -130,7 +130,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         self.append(rpc, &option).await.map(AppendEntriesResponse::from)
     }
 
-    /// Keeps several requests in flight, so that the round-trip time does not limit throughput.
+    /// Pipelines the requests, so that the round-trip time does not limit throughput.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -203,8 +203,8 @@ fn last_of(rpc: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id)
 }
 
-/// Converts an error for openraft: into [`NetworkError`] after a timeout or a broken connection, otherwise into
-/// [`Unreachable`]. Openraft backs off after one of the latter, or many of the former in a row.
+/// Converts an error for openraft: to [`NetworkError`] after a timeout or a broken connection, and otherwise to
+/// [`Unreachable`]. openraft backs off after one `Unreachable`, or after many consecutive `NetworkError`s.
 fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     match &error {
         CallError::Request(RequestError::TimedOut | RequestError::Broken) => {

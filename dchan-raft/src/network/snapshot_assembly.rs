@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use super::SnapshotChunk;
 use crate::types::{Snapshot, SnapshotMeta, Vote};
 
-/// A snapshot of which some chunks are missing. A node holds at most one.
+/// A partly received snapshot. A node holds at most one.
 #[derive(Debug)]
 pub(crate) struct SnapshotAssembly {
     from: NodeId,
@@ -22,7 +22,7 @@ pub(crate) struct SnapshotAssembly {
 pub(crate) enum Assembled {
     Incomplete,
     Complete(Vote, Snapshot),
-    /// The chunk does not fit, and the sender must start again. Says why.
+    /// The chunk is inconsistent, for the given reason, and the sender must restart the transfer.
     Invalid(&'static str),
 }
 

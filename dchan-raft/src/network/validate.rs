@@ -1,5 +1,5 @@
-//! Checks of what other nodes send for Raft. Openraft relies on such messages being possible, and panics if they are
-//! not.
+//! Validates the Raft messages of other nodes. openraft assumes that its peers follow the protocol, and panics on
+//! impossible messages.
 
 use dchan_core::NodeId;
 use openraft::{
@@ -10,22 +10,22 @@ use openraft::{
 use super::{Request, Response, SnapshotChunk};
 use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
 
-/// The first term and the first log index that are refused, so that openraft can always add one.
-pub(crate) const MAX: u64 = 1 << 62;
+/// The exclusive upper bound of terms and log indexes, which ensures that openraft can increment them without overflow.
+pub(crate) const TERM_AND_INDEX_LIMIT: u64 = 1 << 62;
 
-/// How many terms a node without a vote may skip beyond half of [`MAX`].
-const MAX_SKIPPED: u64 = 1 << 16;
+/// The number of terms that a non-voter may skip at once, above half of [`TERM_AND_INDEX_LIMIT`].
+const MAX_SKIPPED_TERMS: u64 = 1 << 16;
 
-/// An error says what is wrong.
+/// The result of a check. The error describes the violation.
 type Validity = Result<(), &'static str>;
 
-/// Returns the first term that a node in the term `own` refuses from a node without a vote, which could otherwise use
-/// up all terms with one message.
+/// Returns the lowest term that a node in the term `own` refuses from a non-voter, which could otherwise exhaust all
+/// terms with one message.
 ///
-/// Up to half of [`MAX`], every term is accepted: no cluster gets further by elections, so a node is never refused for
-/// having been away. Beyond that, 2⁴⁵ messages are needed to use up the rest.
+/// Every term up to half of [`TERM_AND_INDEX_LIMIT`] is accepted. Elections never get that far, so a node is never
+/// refused for having been offline. Exhausting the remaining terms takes 2⁴⁵ messages.
 pub(crate) fn term_limit_without_vote(own: u64) -> u64 {
-    (MAX / 2).max(own.saturating_add(MAX_SKIPPED)).min(MAX)
+    (TERM_AND_INDEX_LIMIT / 2).max(own.saturating_add(MAX_SKIPPED_TERMS)).min(TERM_AND_INDEX_LIMIT)
 }
 
 /// Checks that a request of openraft on the node `from` is possible: its vote is the sender's, of a term less than
@@ -46,17 +46,17 @@ pub(crate) fn request(from: NodeId, request: &Request, term_limit: u64) -> Valid
     }
 }
 
-/// Checks the response to a request of openraft: the term of a vote in it must be less than `term_limit`, and the index
-/// of a log entry less than [`MAX`]. All other responses pass.
+/// Checks the response to a Raft RPC: the term of its vote must be less than `term_limit`, and a log index less than
+/// [`TERM_AND_INDEX_LIMIT`]. All other responses pass.
 pub(crate) fn response(response: &Response, term_limit: u64) -> Validity {
     match response {
         Response::Append(AppendEntriesResponse::HigherVote(found)) => check_term(found, term_limit),
         Response::Append(AppendEntriesResponse::PartialSuccess(last)) => {
-            check_log_id(last.as_ref(), MAX)
+            check_log_id(last.as_ref(), TERM_AND_INDEX_LIMIT)
         }
         Response::Vote(rpc) => {
             check_term(&rpc.vote, term_limit)?;
-            check_log_id(rpc.last_log_id.as_ref(), MAX)
+            check_log_id(rpc.last_log_id.as_ref(), TERM_AND_INDEX_LIMIT)
         }
         Response::SnapshotInstalled(rpc) => check_term(&rpc.vote, term_limit),
         _ => Ok(()),
@@ -104,8 +104,8 @@ fn check_snapshot(from: NodeId, chunk: &SnapshotChunk, term_limit: u64) -> Valid
     check_membership(&chunk.meta.last_membership)
 }
 
-/// Checks that a vote is that of its sender `from`, and committed or not as `committed` says: that of a leader must be,
-/// that of a candidate must not.
+/// Checks that a vote belongs to its sender `from`, and that its committed flag equals `committed`. A leader's vote
+/// must be committed, and a candidate's must not.
 fn check_vote(vote: &Vote, from: NodeId, committed: bool, term_limit: u64) -> Validity {
     check_term(vote, term_limit)?;
     if from.0 != vote.leader_id.voted_for {
@@ -120,10 +120,10 @@ fn check_term(vote: &Vote, limit: u64) -> Validity {
 }
 
 /// Checks that a node in this term can have an entry with this id: the entry's term is not later, and its index is less
-/// than [`MAX`]. `None` passes.
+/// than [`TERM_AND_INDEX_LIMIT`]. `None` passes.
 fn check_log_id(id: Option<&LogId>, term: u64) -> Validity {
     let Some(id) = id else { return Ok(()) };
-    if id.index >= MAX {
+    if id.index >= TERM_AND_INDEX_LIMIT {
         return Err("a log index that is out of range");
     }
     if id.leader_id.term > term { Err("an entry of a later term") } else { Ok(()) }
@@ -166,10 +166,16 @@ mod tests {
     fn requests_of_a_leader_are_valid() {
         let node = NodeId(1);
         let entries = vec![blank(id(1, 4)), blank(id(2, 5)), blank(id(2, 6))];
-        assert_eq!(request(node, &append(leader(2, 1), Some(id(1, 3)), entries), MAX), Ok(()));
-        assert_eq!(request(node, &append(leader(0, 1), None, vec![blank(id(0, 0))]), MAX), Ok(()));
+        assert_eq!(
+            request(node, &append(leader(2, 1), Some(id(1, 3)), entries), TERM_AND_INDEX_LIMIT),
+            Ok(())
+        );
+        assert_eq!(
+            request(node, &append(leader(0, 1), None, vec![blank(id(0, 0))]), TERM_AND_INDEX_LIMIT),
+            Ok(())
+        );
         let rpc = VoteRequest::new(Vote::new(3, 1), Some(id(2, 6)));
-        assert_eq!(request(node, &Request::Vote(rpc), MAX), Ok(()));
+        assert_eq!(request(node, &Request::Vote(rpc), TERM_AND_INDEX_LIMIT), Ok(()));
     }
 
     #[test]
@@ -204,10 +210,10 @@ mod tests {
             (Request::Vote(VoteRequest::new(leader(2, 1), None)), "a vote of the wrong kind"),
         ];
         for (asked, why) in cases {
-            assert_eq!(request(node, &asked, MAX), Err(why), "{asked:?}");
+            assert_eq!(request(node, &asked, TERM_AND_INDEX_LIMIT), Err(why), "{asked:?}");
         }
         let forged = AppendEntriesResponse::HigherVote(Vote::new(u64::MAX, 2));
         let forged = Response::Append(forged);
-        assert_eq!(response(&forged, MAX), Err("a term that is out of range"));
+        assert_eq!(response(&forged, TERM_AND_INDEX_LIMIT), Err("a term that is out of range"));
     }
 }

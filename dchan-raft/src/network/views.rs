@@ -2,16 +2,17 @@ use bytes::Bytes;
 use dchan_core::{Addr, NodeId, Version};
 use serde::{Deserialize, Serialize};
 
-/// What a node that watches asks for.
+/// A watcher's request for the view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ViewRequest {
     /// The version that the node has. `None`: it needs the whole view.
     pub(crate) since: Option<Version>,
-    /// The version that it needs at least. A node whose view is older answers [`Retry`](super::Response::Retry).
+    /// The minimum version that the watcher needs. A node with an older view responds with
+    /// [`Retry`](super::Response::Retry).
     pub(crate) until: Version,
     /// The next part of a whole view: its version, and where the part begins.
     pub(crate) part: Option<(Version, u64)>,
-    /// The node wants to be told of later changes.
+    /// Whether the watcher subscribes to later changes.
     pub(crate) follows: bool,
 }
 
@@ -30,7 +31,7 @@ pub(crate) struct ViewUpdate {
     pub(crate) changes: Vec<Bytes>,
 }
 
-/// A part of a whole view, which is an encoded `Vec<Change>` that makes it from an empty one.
+/// A chunk of a complete view. The complete view is encoded as the `Vec<Change>` that builds it from an empty one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ViewPart {
     /// The size of the whole, in bytes.

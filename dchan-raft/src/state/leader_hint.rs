@@ -1,6 +1,6 @@
 use dchan_core::{Addr, NodeId};
 
-/// Chooses the node that a request for the leader is sent to. The last response counts until openraft reports another
+/// Caches where to send requests for the leader. The hint from the last response is used until openraft reports another
 /// leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderHint {
@@ -8,15 +8,15 @@ pub(crate) struct LeaderHint {
     reported: Option<NodeId>,
     /// The node that answered as the leader, or that another node named as the leader.
     leader: Option<(NodeId, Addr)>,
-    /// The node that did not answer last, or does not lead.
+    /// The last node that did not respond, or responded that it is not the leader.
     unresponsive: Option<NodeId>,
     /// Counts how often a founder was asked because no leader was known.
     founders_asked: usize,
 }
 
 impl LeaderHint {
-    /// The node to ask next; `None` if a founder must be asked. `reported` is the leader that openraft reports now.
-    /// Forgets the leader that the last response named, so record the outcome of the request.
+    /// Returns the node to ask next, or `None` if a founder must be asked. `reported` is the leader that openraft
+    /// currently reports. This consumes the hint, so the caller must record the outcome of its request.
     pub(crate) fn take(&mut self, reported: Option<(NodeId, Addr)>) -> Option<(NodeId, Addr)> {
         let id = reported.as_ref().map(|(id, _)| *id);
         if self.reported != id {
@@ -26,15 +26,16 @@ impl LeaderHint {
         self.leader.take().or_else(|| reported.filter(|(id, _)| Some(*id) != unresponsive))
     }
 
-    /// The node that answered as the leader last, or was named as the leader, unless a request to it is under way.
+    /// Returns the last node that responded as the leader or was named as the leader, unless a request to it is in
+    /// flight.
     pub(crate) fn leader(&self) -> Option<(NodeId, Addr)> {
         self.leader.clone()
     }
 
-    /// Counts an attempt that asks a founder, as no leader is known, and returns the new count, by which the caller
-    /// chooses another founder each time. Also forgets which node was unresponsive.
+    /// Counts an attempt to ask a founder because no leader is known, and returns the new count, which the caller uses
+    /// to pick founders round-robin. Also forgets which node was unresponsive.
     pub(crate) fn count_founder_asked(&mut self) -> usize {
-        // Until the next attempt this node may recover.
+        // That node may recover before the next attempt.
         self.unresponsive = None;
         self.founders_asked = self.founders_asked.wrapping_add(1);
         self.founders_asked

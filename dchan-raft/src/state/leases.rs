@@ -1,9 +1,11 @@
+//! Lease-based failure detection on the leader.
+
 use std::{collections::HashMap, time::Duration};
 
 use dchan_core::NodeId;
 use tokio::time::Instant;
 
-/// When each node last renewed its lease with this leader. Only the leader's clock counts.
+/// The time at which each node last renewed its lease with this leader. Only the leader's clock is used.
 #[derive(Debug)]
 pub(crate) struct Leases {
     /// How long a lease lasts.
@@ -32,8 +34,8 @@ impl Leases {
         Self { duration, term: 0, last_activity: Instant::now(), leases: HashMap::new() }
     }
 
-    /// Renews the lease of a node, and all leases if this process was suspended before. A node that was not in the last
-    /// call of [`expired`](Self::expired) gets none.
+    /// Renews a node's lease, or all leases if this process has just resumed from a suspension. A node that was not
+    /// passed to the last call of [`expired`](Self::expired) gets no lease.
     pub(crate) fn renew(&mut self, id: NodeId, now: Instant) {
         self.renew_all_after_pause(now);
         if let Some(lease) = self.leases.get_mut(&id) {
@@ -41,7 +43,7 @@ impl Leases {
         }
     }
 
-    /// Begins the leases of all nodes anew.
+    /// Restarts the leases of all nodes.
     pub(crate) fn renew_all(&mut self, now: Instant) {
         self.leases.values_mut().for_each(|lease| *lease = Lease::new(now));
     }
@@ -51,15 +53,16 @@ impl Leases {
         Some(now.duration_since(self.leases.get(&id)?.renewed))
     }
 
-    /// Whether the node `old` has not renewed its lease since that of the node `new` began, as if `new` had replaced
-    /// it. `false` also if either has no lease.
+    /// Returns whether the node `old` has not renewed its lease since the lease of the node `new` began, which suggests
+    /// that `new` has replaced it. Returns `false` if either has no lease.
     pub(crate) fn may_be_replaced(&self, old: NodeId, new: NodeId) -> bool {
         let leases = self.leases.get(&old).zip(self.leases.get(&new));
         leases.is_some_and(|(old, new)| old.renewed <= new.begun)
     }
 
-    /// Returns the nodes whose leases have expired. `nodes` are all that can have one: a new node gets a lease, and
-    /// others are forgotten. All leases begin anew in a new term, and after this process was suspended.
+    /// Returns the nodes whose leases have expired. `nodes` lists every node that should have a lease: new nodes get
+    /// one, and nodes that are not listed are forgotten. All leases restart in a new term, and after this process was
+    /// suspended.
     pub(crate) fn expired(
         &mut self,
         term: u64,
@@ -79,8 +82,8 @@ impl Leases {
         expired
     }
 
-    /// Called at each renewal and each check. Renews all leases if the call before was longer ago than half of their
-    /// duration: then this process was suspended. The bound is not lower because openraft can delay the next check.
+    /// Renews all leases if more than half of the lease duration has passed since the previous renewal or check, which
+    /// means that this process was suspended. The threshold is not lower because openraft can delay the next check.
     fn renew_all_after_pause(&mut self, now: Instant) {
         if now.duration_since(self.last_activity) > self.duration / 2 {
             self.renew_all(now);

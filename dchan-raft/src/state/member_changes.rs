@@ -1,4 +1,4 @@
-//! Changes of the nodes that openraft replicates to. Openraft takes one such change at a time, so those that wait are
+//! Batches changes to the Raft membership. openraft accepts one membership change at a time, so all pending changes are
 //! committed together.
 
 use std::{
@@ -17,7 +17,7 @@ use tokio::sync::{MutexGuard, oneshot};
 
 use crate::{storage::Raft, telemetry::targets, types::StoredMembership};
 
-/// The changes that wait until openraft takes them.
+/// The changes that are waiting to be passed to openraft.
 #[derive(Debug, Default)]
 pub(crate) struct MemberChanges {
     /// Held while a change is committed.
@@ -34,18 +34,18 @@ struct PendingChange {
 }
 
 impl MemberChanges {
-    /// Makes openraft replicate to a node at this address, or stop if there is none; a voter stays in either case.
-    /// Returns whether the change is committed: if not, repeat it.
+    /// Makes openraft replicate to a node at `addr`, or stop replicating if `addr` is `None`. A voter is never removed.
+    /// Returns whether the change is committed; if not, the caller should retry.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the change may be made or not.
+    /// If the future is dropped, the change may or may not be made.
     pub(crate) async fn change(&self, raft: &Raft, id: NodeId, addr: Option<BasicNode>) -> bool {
         let (done, mut committed) = oneshot::channel();
         self.pending.lock().push(PendingChange { id, addr, done });
         let guard = tokio::select! {
             biased;
-            // Another caller has committed this change with its own, or was dropped while it did.
+            // Another caller has committed this change in its batch, or was cancelled while doing so.
             committed = &mut committed => return committed.unwrap_or(false),
             guard = self.lock(raft) => guard,
         };
@@ -67,8 +67,8 @@ impl MemberChanges {
         }
     }
 
-    /// Waits until no other change is in progress, and the last one is committed: openraft refuses another one before,
-    /// and logs an error. `None` if openraft has ended.
+    /// Waits until no other change is in progress and the last one is committed, because openraft would otherwise
+    /// refuse the next change and log an error. Returns `None` if openraft has stopped.
     async fn lock(&self, raft: &Raft) -> Option<MutexGuard<'_, ()>> {
         let guard = self.in_progress.lock().await;
         let mut metrics = raft.metrics();
@@ -84,8 +84,8 @@ impl MemberChanges {
     }
 }
 
-/// Makes openraft replicate to nodes, or stop. Who votes stays the same: stopping for a voter has no effect, and counts
-/// as done. Returns whether all changes are done: if not, repeat them.
+/// Starts or stops replication to nodes, without changing the voters. Stopping it for a voter has no effect and counts
+/// as success. Returns whether all changes were made; if not, the callers should retry.
 async fn commit(raft: &Raft, changes: &[PendingChange]) -> bool {
     let before = raft.metrics().borrow_watched().membership_config.clone();
     let known = |id: &NodeId| before.membership().get_node(&id.0);
@@ -96,7 +96,8 @@ async fn commit(raft: &Raft, changes: &[PendingChange]) -> bool {
     };
     let new_addrs: BTreeMap<u64, BasicNode> = changes.iter().filter_map(new_addr).collect();
     if !new_addrs.is_empty() {
-        // Openraft changes addresses only in this way, which takes no other changes: their callers repeat them.
+        // This is the only way to change addresses in openraft, and it cannot include other changes. Their callers will
+        // retry.
         return match raft.change_membership(ChangeMembers::SetNodes(new_addrs), true).await {
             Ok(_) => {
                 changes.iter().all(|change| change.addr.is_some() && known(&change.id).is_some())

@@ -1,4 +1,4 @@
-//! What the tasks of one membership share.
+//! The state that the tasks of one membership share.
 
 mod leader_hint;
 mod leases;

@@ -26,10 +26,10 @@ use crate::{
     types::{Metrics, runtime},
 };
 
-/// The longest first pause between two attempts.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
+/// The upper bound of the first delay in the exponential backoff.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 
-/// What the tasks of one membership share.
+/// The state that the tasks of one membership share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: RaftConfig,
@@ -53,7 +53,7 @@ pub(crate) struct Proposal {
     pub(crate) changes: Vec<Change>,
     /// The size of the encoded changes, in bytes.
     pub(crate) len: usize,
-    /// Gets the version of the view that has the changes, or why the leader refuses them.
+    /// Receives the version of the view that contains the changes, or the reason why the leader refused them.
     pub(crate) reply: oneshot::Sender<Result<Version, String>>,
 }
 
@@ -65,23 +65,23 @@ pub(crate) struct Tasks {
     /// Cancelled when all tasks must end.
     pub(crate) stop: CancellationToken,
     pub(crate) tracker: TaskTracker,
-    /// Those of them that may call openraft.
+    /// The subset of the tasks that may call openraft.
     callers: TaskTracker,
     /// The span of the node, for the log lines of its tasks.
     span: Span,
 }
 
-/// What changes while the membership runs. No lock is held across an await.
+/// The mutable state of a running membership. No lock is held across an await.
 #[derive(Debug)]
 pub(crate) struct State {
-    /// For the time in which this node leads.
+    /// Used only while this node is the leader.
     pub(crate) leases: Mutex<Leases>,
-    /// For the time in which this node leads.
+    /// Used only while this node is the leader.
     pub(crate) member_changes: MemberChanges,
     pub(crate) leader_hint: Mutex<LeaderHint>,
-    /// For nodes that run Raft.
+    /// Used by a node that runs Raft.
     pub(crate) watchers: Watchers,
-    /// For nodes that do not.
+    /// Used by a watcher.
     pub(crate) watching: Watching,
     pub(crate) rng: Mutex<fastrand::Rng>,
     pub(crate) incoming_snapshot: Mutex<Option<SnapshotAssembly>>,
@@ -91,7 +91,7 @@ pub(crate) struct State {
     pub(crate) raft_fault: SetOnce<String>,
     /// Why this node may not register: another process with its identity is in the view.
     pub(crate) superseded: watch::Sender<Option<String>>,
-    /// The tags of this node, as it has changed them last. `None`: they are those that it has started with.
+    /// This node's tags after their last change, or `None` if it still has the tags that it started with.
     pub(crate) changed_tags: Mutex<Option<OrdMap<String, String>>>,
     warned_not_durable: AtomicBool,
 }
@@ -103,7 +103,8 @@ impl Tasks {
         Self { leaving, stop, tracker, callers, span: Span::current() }
     }
 
-    /// Waits for the stop, and until no task can call openraft anymore: it would log an error when it has stopped.
+    /// Waits until the membership is stopped and no task can call openraft anymore. openraft logs an error if it is
+    /// called after it has stopped.
     pub(crate) async fn wait_for_callers(&self) {
         self.stop.cancelled().await;
         self.callers.close();
@@ -169,14 +170,15 @@ impl Shared {
         self.config.founders.contains(&self.me.addr)
     }
 
-    /// The fault to report to the user. One that lasts until a restart precedes one that may pass.
+    /// Returns the fault to report to the user. A fault that lasts until a restart takes precedence over a transient
+    /// one.
     pub(crate) fn fault(&self) -> Option<String> {
         let lasting = self.state.raft_fault.get().cloned();
         lasting.or_else(|| self.telemetry().registration_fault())
     }
 
-    /// The error for a call that fails because openraft has ended on this node: `Refused` if another process with the
-    /// identity of this node has registered, otherwise `Storage` with this fault.
+    /// Returns the error for a call that fails because openraft has stopped on this node: `Refused` if another process
+    /// with this node's identity has registered, and otherwise `Storage` with this fault.
     pub(crate) fn error_for_fault(&self, fault: &str) -> MembershipError {
         match &*self.state.superseded.borrow() {
             Some(reason) => MembershipError::Refused(reason.clone()),
@@ -189,7 +191,7 @@ impl Shared {
         Some(self.raft.get()?.metrics().borrow_watched().clone())
     }
 
-    /// Openraft, unless it has not started yet or has ended: a request to it would then log an error.
+    /// Returns openraft if it is running. A request to a stopped instance would log an error.
     pub(crate) fn running_raft(&self) -> Option<&Raft> {
         let raft = self.raft.get()?;
         let has_ended = raft.metrics().borrow_watched().running_state.is_err();
@@ -229,8 +231,8 @@ impl Shared {
         members.voter_ids().map(|id| (NodeId(id), addr(id))).collect()
     }
 
-    /// The other nodes that may know the leader: the founders in the settings, and behind them the voters, which may have
-    /// changed since this node was started with its settings.
+    /// Returns the other nodes that may know the leader: first the configured founders, and then the current voters,
+    /// which may have changed since this node was configured.
     pub(crate) fn contacts(&self) -> Vec<Addr> {
         let mut voters: Vec<Addr> =
             self.voters().into_iter().filter_map(|(_, addr)| addr).collect();
@@ -244,7 +246,7 @@ impl Shared {
         all.filter(|addr| *addr != self.me.addr).collect()
     }
 
-    /// Whether this node watches the view, as no Raft runs here.
+    /// Returns whether this node is a watcher, which does not run Raft.
     pub(crate) fn watches(&self) -> bool {
         self.state.watching.is_on() && self.raft.get().is_none()
     }
@@ -280,9 +282,9 @@ impl Shared {
         }
     }
 
-    /// Pauses between attempts, of at most `max`.
+    /// Returns an exponential backoff with jitter, capped at `max`.
     pub(crate) fn backoff(&self, max: Duration) -> Backoff {
-        Backoff::new(FIRST_PAUSE, max, self.state.rng.lock().fork())
+        Backoff::new(INITIAL_BACKOFF, max, self.state.rng.lock().fork())
     }
 
     /// Waits for `pause`, or until the view names another leader.
@@ -294,8 +296,8 @@ impl Shared {
         let _ = tokio::time::timeout(pause, new).await;
     }
 
-    /// Limits how often [`log_waiting`](Self::log_waiting) logs that one operation waits. An election ends before the
-    /// first line is due.
+    /// Returns the rate limiter for one operation's [`log_waiting`](Self::log_waiting) calls. A normal election
+    /// finishes before the first line is due.
     pub(crate) fn log_backoff(&self) -> LogBackoff {
         LogBackoff::new(self.config.times.election_max * 3)
     }
@@ -307,8 +309,8 @@ impl Shared {
         tracing::warn!(target: targets::WAITING, ?founders, ?time, "{what} waits for a majority of the founders");
     }
 
-    /// Warns, once, if the data of this founder ends with its process: call it when the cluster begins to rely on its
-    /// vote.
+    /// Warns once if this founder has no persistent data directory. Call it when the cluster begins to rely on this
+    /// node's vote.
     pub(crate) fn warn_if_not_durable(&self) {
         if self.store.dir().is_durable() || self.state.warned_not_durable.swap(true, Relaxed) {
             return;
@@ -325,7 +327,7 @@ impl Shared {
         let stop = self.tasks.stop.clone();
         let until_stopped = async move {
             tokio::select! {
-                // First, as openraft stops next.
+                // Check for the stop first, because openraft is stopped right after it.
                 biased;
                 () = stop.cancelled() => {}
                 () = task => {}

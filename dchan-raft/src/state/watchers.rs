@@ -4,10 +4,10 @@ use dchan_core::{NodeId, Version};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The most nodes that one node tells of changes.
-const MAX: usize = 1 << 16;
+/// The maximum number of watchers that one node serves.
+const MAX_WATCHERS: usize = 1 << 16;
 
-/// The nodes that watch the membership view through this one.
+/// The watchers that have subscribed to this node for view changes.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     all: Mutex<BTreeMap<NodeId, Watcher>>,
@@ -18,11 +18,11 @@ pub(crate) struct Watchers {
 #[derive(Clone, Debug)]
 struct Watcher {
     known: Known,
-    /// A request to it has no answer yet.
+    /// Whether a notification to this watcher is in flight.
     is_told: bool,
 }
 
-/// What a watcher knows: the version of its view, and the leader and the voters, which are numbered together.
+/// The state that a watcher has: the version of its view, and a fingerprint of the leader and the voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
     pub(crate) version: Version,
@@ -30,10 +30,10 @@ pub(crate) struct Known {
 }
 
 impl Watchers {
-    /// Adds a node, or replaces what is known of it. One without room asks again by itself.
+    /// Adds a watcher, or replaces its state. Beyond the limit, the watcher is ignored, and later subscribes again.
     pub(crate) fn add(&self, id: NodeId, known: Known) {
         let mut all = self.all.lock();
-        if all.len() < MAX || all.contains_key(&id) {
+        if all.len() < MAX_WATCHERS || all.contains_key(&id) {
             all.insert(id, Watcher { known, is_told: false });
         }
     }
@@ -46,8 +46,8 @@ impl Watchers {
         self.all.lock().len()
     }
 
-    /// Returns the nodes that lack something of `now`, and that no request is under way to. They count as being told
-    /// until [`on_told`](Self::on_told).
+    /// Returns the watchers that are behind `now` and have no notification in flight. Marks them as having one until
+    /// [`on_told`](Self::on_told) is called.
     pub(crate) fn take_late(&self, now: Known) -> Vec<(NodeId, Version)> {
         let mut all = self.all.lock();
         let late = all.iter_mut().filter(|(_, watcher)| !watcher.is_told && watcher.lacks(now));
@@ -58,14 +58,15 @@ impl Watchers {
         .collect()
     }
 
-    /// Records what a node knows after it has been told. One that has subscribed anew meanwhile keeps its state.
+    /// Records a watcher's state after a notification. A watcher that has subscribed again in the meantime keeps its
+    /// state.
     pub(crate) fn on_told(&self, id: NodeId, known: Known) {
         if let Some(watcher) = self.all.lock().get_mut(&id).filter(|watcher| watcher.is_told) {
             (watcher.known, watcher.is_told) = (known, false);
         }
     }
 
-    /// Whether all of them know this version.
+    /// Returns whether all watchers have this version.
     pub(crate) fn all_know(&self, version: Version) -> bool {
         self.all.lock().values().all(|watcher| watcher.known.version >= version)
     }

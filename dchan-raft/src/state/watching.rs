@@ -7,34 +7,34 @@ use dchan_core::{Addr, NodeId, Version};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-/// What a node that watches the view knows besides it. A node that runs Raft only has what it knew before.
+/// A watcher's state in addition to the view. It is no longer updated once the node runs Raft.
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
-    /// The first node that has said that it serves views of a cluster.
+    /// The first node that offered to serve the view.
     offer: OnceLock<(NodeId, Addr)>,
     is_on: AtomicBool,
-    /// The node that tells this one of changes.
+    /// The node that pushes view changes to this one.
     pub(crate) source: Mutex<Option<NodeId>>,
     /// The last known term, and the voters with their addresses: empty until another node has named them.
     voters: watch::Sender<(u64, Vec<(NodeId, Addr)>)>,
     /// The newest version with a change that this node has made.
     pub(crate) committed: watch::Sender<Version>,
-    /// The newest version that the leader has named.
+    /// The newest version that the leader has reported.
     pub(crate) named: watch::Sender<Version>,
-    /// Notified when the source has told of changes that do not follow the view of this node.
+    /// Notified when the source has pushed changes that leave a gap after this node's view.
     pub(crate) missed: Notify,
-    /// Notified when this node must run Raft: it is to vote, or no other node serves its view.
+    /// Notified when this node must run Raft, because it is becoming a voter or no other node can serve the view.
     pub(crate) needs_raft: Notify,
 }
 
 impl Watching {
-    /// Called when a node has said that it serves views of a cluster.
+    /// Records that a node has offered to serve the view.
     pub(crate) fn on_offer(&self, id: NodeId, addr: Addr) {
         // Only the first one counts.
         let _ = self.offer.set((id, addr));
     }
 
-    /// The first node that has said so.
+    /// Returns the first node that offered to serve the view.
     pub(crate) fn offer(&self) -> Option<&(NodeId, Addr)> {
         self.offer.get()
     }
@@ -66,7 +66,7 @@ impl Watching {
         self.voters.borrow().1.clone()
     }
 
-    /// Changes with the voters.
+    /// Subscribes to changes of the voters.
     pub(crate) fn subscribe_voters(&self) -> watch::Receiver<(u64, Vec<(NodeId, Addr)>)> {
         self.voters.subscribe()
     }

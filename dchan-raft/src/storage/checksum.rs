@@ -1,10 +1,10 @@
-//! Checksums, which detect bytes that have changed on the disk or are read from the wrong place.
+//! CRC-32 checksums, which detect records that are corrupted or were read from the wrong location.
 
 /// The length of a checksum, in bytes.
-const LEN: usize = 4;
+const CHECKSUM_LEN: usize = 4;
 
-/// Appends a checksum over `context` and `bytes`. The context says where the bytes are stored, so a record that is
-/// found in another place does not pass [`verify`].
+/// Appends a checksum over `context` and `bytes`. The context identifies where the bytes are stored, so a record found
+/// in another location fails [`verify`].
 pub(crate) fn append(context: &[u8], mut bytes: Vec<u8>) -> Vec<u8> {
     let sum = of(context, &bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
@@ -13,11 +13,11 @@ pub(crate) fn append(context: &[u8], mut bytes: Vec<u8>) -> Vec<u8> {
 
 /// Removes a checksum that [`append`] added. `None` if it does not match.
 pub(super) fn verify<'a>(context: &[u8], with_checksum: &'a [u8]) -> Option<&'a [u8]> {
-    let (bytes, sum) = with_checksum.split_last_chunk::<LEN>()?;
+    let (bytes, sum) = with_checksum.split_last_chunk::<CHECKSUM_LEN>()?;
     (of(context, bytes) == u32::from_le_bytes(*sum)).then_some(bytes)
 }
 
-/// The CRC-32 of both, one after the other.
+/// Returns the CRC-32 of `context` followed by `bytes`.
 pub(super) fn of(context: &[u8], bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(context);

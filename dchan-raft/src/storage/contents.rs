@@ -7,7 +7,7 @@ use crate::types::{Entry, InitialCluster, LogId, Vote};
 /// The content of the database, which is also kept in memory.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// The number of the last flushed transaction when the database was opened.
+    /// The number of the last fsynced transaction when the database was opened.
     pub(super) transaction: u64,
     pub(super) vote: Option<Vote>,
     /// The id of the last committed entry.
@@ -18,9 +18,9 @@ pub(super) struct Contents {
     /// The size of the log, in bytes.
     pub(super) log_bytes: usize,
     pub(super) cluster: StoredCluster,
-    /// The address at which the node was started last.
+    /// The address at which the node last ran.
     pub(super) addr: Option<Addr>,
-    /// The addresses of the voters that the node knew last, if it watched the view.
+    /// The last known addresses of the voters, if the node was a watcher.
     pub(super) voters: Vec<Addr>,
 }
 

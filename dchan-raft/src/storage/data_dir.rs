@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 
 use super::{DataDirError, checksum, files, watermark};
 
-/// The directory that holds what a node must remember: its identity, its part of the Raft log, and the membership view.
+/// The directory with a node's persistent state: its identity, its Raft log and vote, and a snapshot of the membership
+/// view.
 ///
-/// The directory is locked while this value, or a membership that was made from it, exists.
+/// The directory is locked as long as this value, or a membership created from it, exists.
 #[derive(Debug)]
 pub struct DataDir {
     node: NodeId,
@@ -27,7 +28,7 @@ enum Location {
     Disk {
         path: PathBuf,
         _lock: DirLock,
-        // Removes the directory when dropped. After the lock, which is a file in the directory.
+        // Removes the directory when dropped. Declared after the lock, because the lock is a file in the directory.
         temporary: Option<tempfile::TempDir>,
     },
 }
@@ -35,22 +36,29 @@ enum Location {
 impl DataDir {
     const FORMAT: u32 = 1;
 
-    /// Opens and locks a directory, or makes it if there is none. Raises the incarnation of the node.
+    /// Opens and locks a directory, creating it if necessary, and increments the node's incarnation number.
     ///
-    /// An empty directory is a new node: it gets a random id.
+    /// An empty directory becomes a new node with a random id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory is in use, damaged, in a newer format, or cannot be read or written.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, DataDirError> {
         Self::open_at(path.as_ref().to_owned(), None)
     }
 
-    /// Keeps the data in memory, for a node that need not come back when its process ends. Worst case memory: the log,
-    /// as [`Limits::log_bytes`](crate::Limits::log_bytes) says, and a copy of the membership view.
+    /// Keeps all state in memory, for a node that does not need to keep its identity across restarts.
+    ///
+    /// Worst-case memory is that of the log (see [`Limits::log_bytes`](crate::Limits::log_bytes)) plus a copy of the
+    /// membership view.
     pub fn in_memory() -> Self {
         let (node, incarnation) = (random_id(), Mutex::new(Incarnation(1)));
         Self { node, incarnation, location: Location::Memory }
     }
 
-    /// Makes a new directory among the temporary files, and removes it when it is no longer used. A process that is
-    /// killed leaves it behind, and a program that cleans up temporary files may remove it too early:
+    /// Creates a temporary directory, which is removed when it is no longer used.
+    ///
+    /// A killed process leaves the directory behind, and a cleanup job for temporary files may remove it too early.
     /// [`in_memory`](Self::in_memory) has neither problem.
     pub fn temporary() -> Result<Self, DataDirError> {
         let made = tempfile::Builder::new().prefix("dchan-").tempdir();
@@ -58,18 +66,20 @@ impl DataDir {
         Self::open_at(made.path().to_owned(), Some(made))
     }
 
-    /// The id of the node.
+    /// Returns the node's id.
     pub fn node_id(&self) -> NodeId {
         self.node
     }
 
-    /// The current incarnation of the node.
+    /// Returns the node's current incarnation number.
     pub fn incarnation(&self) -> Incarnation {
         *self.incarnation.lock()
     }
 
-    /// Raises the incarnation by one, writes it to disk, and returns it: for a node that was removed and registers
-    /// again. Opening the directory has raised it for the start.
+    /// Increments the incarnation number, fsyncs it, and returns the new value.
+    ///
+    /// A node needs this to register again after it was removed from the view. It is not needed at startup, because
+    /// opening the directory increments the number.
     pub fn raise(&self) -> Result<Incarnation, DataDirError> {
         let mut current = self.incarnation.lock();
         let next = Incarnation(current.0 + 1);
@@ -80,7 +90,7 @@ impl DataDir {
         Ok(next)
     }
 
-    /// The path of the directory. Empty if the data is in memory.
+    /// Returns the path of the directory, which is empty if the state is kept in memory.
     pub fn path(&self) -> &Path {
         match &self.location {
             Location::Memory => Path::new(""),
@@ -98,21 +108,22 @@ impl DataDir {
         matches!(self.location, Location::Disk { temporary: None, .. })
     }
 
-    /// Opens and locks the directory, or makes it if there is none, and raises the incarnation of the node. `temporary`
+    /// Opens and locks the directory, creating it if necessary, and increments the node's incarnation. `temporary`
     /// removes the directory when it is dropped.
     fn open_at(path: PathBuf, temporary: Option<tempfile::TempDir>) -> Result<Self, DataDirError> {
         durable::create_dir(&path).map_err(DataDirError::io(&path))?;
         let lock = lock(&path)?;
         let identity = path.join(files::IDENTITY);
         let is_new = !identity.try_exists().map_err(DataDirError::io(&identity))?;
-        // First, as a newer version may have changed all other files.
+        // Check this first, because a newer version may have changed all the other files.
         check_format(&path, is_new)?;
         let known = read_identity(&path)?;
-        // Not before: a new watermark says that nothing was acknowledged, so the next start would empty the log.
+        // This must follow the checks: a new watermark means that nothing was acknowledged, so the next start would
+        // empty the log.
         ensure_watermark(&path, is_new)?;
         let (node, last) = known.unwrap_or_else(|| (random_id(), Incarnation(0)));
         let incarnation = Incarnation(last.0 + 1);
-        // Last: a directory without this file counts as empty.
+        // Write this last, because a directory without an identity file counts as empty.
         write_identity(&path, node, incarnation)?;
         let incarnation = Mutex::new(incarnation);
         Ok(Self { node, incarnation, location: Location::Disk { path, _lock: lock, temporary } })
@@ -194,7 +205,7 @@ fn parse_identity(text: &str) -> Option<(NodeId, Incarnation)> {
     Some((NodeId(node), Incarnation(incarnation.parse().ok()?)))
 }
 
-/// Replaces the identity file. It is on disk when this returns.
+/// Replaces the identity file, and fsyncs it.
 fn write_identity(dir: &Path, node: NodeId, incarnation: Incarnation) -> Result<(), DataDirError> {
     let identity = format!("{node} {incarnation}");
     let text = format!("{identity} {}\n", identity_checksum(&identity));
@@ -215,7 +226,7 @@ fn read(path: &Path) -> Result<Option<String>, DataDirError> {
     }
 }
 
-/// Replaces a file in one step, as [`durable::replace`] does, with an error that names the file.
+/// Replaces a file atomically with [`durable::replace`], and adds the file's path to an error.
 fn replace(path: &Path, text: &str) -> Result<(), DataDirError> {
     durable::replace(path, text.as_bytes()).map_err(DataDirError::io(path))
 }

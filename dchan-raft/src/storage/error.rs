@@ -6,11 +6,11 @@ use std::{
 
 use dchan_core::MembershipError;
 
-/// Why a data directory cannot be used.
+/// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirError {
-    /// Another process, or another node of this process, uses the directory.
+    /// Another process, or another node in this process, is using the directory.
     #[error(
         "the data directory {path} is in use by process {holder}: stop that one first, or give this node \
          a directory of its own"
@@ -18,7 +18,7 @@ pub enum DataDirError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// The id of the process that uses it, or `unknown`.
+        /// The id of the process that holds the lock, or `unknown`.
         holder: String,
     },
     /// A newer version of dchan wrote the directory.
@@ -29,13 +29,13 @@ pub enum DataDirError {
     Newer {
         /// The directory.
         path: PathBuf,
-        /// The version of its format.
+        /// The format version of the directory.
         found: u32,
-        /// The newest version that can be read.
+        /// The newest format version that this version of dchan can read.
         known: u32,
     },
-    /// A file does not hold what was written to it. The node must not start with it: it could have forgotten a vote or
-    /// an entry that other nodes rely on.
+    /// A file is corrupted, missing or outdated. The node must not start, because it may have forgotten a vote or a log
+    /// entry that other nodes rely on.
     #[error(
         "{path} is damaged: {reason}. Move everything out of the data directory except `queues` and \
          `queue-copies`, which hold jobs. For the cluster you then start the node with an empty one: it joins as \
@@ -44,10 +44,10 @@ pub enum DataDirError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         reason: String,
     },
-    /// Another program has the log open, such as a tool that reads or copies it.
+    /// Another program has the Raft log open, for example a tool that inspects or copies it.
     #[error(
         "{path} is open in another program, perhaps a tool that looks into it or copies it: end that program, \
          then start again. The file is not damaged: leave it where it is"
@@ -56,7 +56,7 @@ pub enum DataDirError {
         /// The file.
         path: PathBuf,
     },
-    /// The database is in a format that this version does not read. It is not damaged.
+    /// The database has a format that this version cannot read. It is not damaged.
     #[error(
         "{path} is in format {found} of its database, which this version of dchan does not read: start the \
          version that wrote it. The file is not damaged: leave it where it is"
@@ -64,10 +64,10 @@ pub enum DataDirError {
     OtherDatabase {
         /// The file.
         path: PathBuf,
-        /// The version of the database's format.
+        /// The format version of the database.
         found: u8,
     },
-    /// The database could not be opened, for another reason than damage.
+    /// The database could not be opened, for a reason other than damage.
     #[error(
         "{path} could not be opened: {reason}. Nothing says that it is damaged: leave it where it is, and start \
          again"
@@ -75,7 +75,7 @@ pub enum DataDirError {
     NotOpened {
         /// The file.
         path: PathBuf,
-        /// What the database said.
+        /// The error message of the database.
         reason: String,
     },
     /// A file could not be read or written.
@@ -86,7 +86,7 @@ pub enum DataDirError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
@@ -98,13 +98,13 @@ impl DataDirError {
         move |source| Self::Io { path, source }
     }
 
-    /// The error for a file that does not hold what was written to it. `reason` says what is wrong with the file.
+    /// Returns the error for a damaged file. `reason` describes the damage.
     pub(super) fn damaged(path: &Path, reason: impl Into<String>) -> Self {
         Self::Damaged { path: path.into(), reason: reason.into() }
     }
 
-    /// Converts an error of the database in that file. Only damage may become [`DataDirError::Damaged`], whose text
-    /// tells the user to move its files away: a founder then loses its vote.
+    /// Converts an error of the database in that file. Only real damage may become [`DataDirError::Damaged`], because
+    /// its message tells the user to move the files away, which costs a founder its vote.
     pub(super) fn from_database(path: &Path, error: redb::Error) -> Self {
         use redb::Error as E;
         match error {
@@ -122,12 +122,12 @@ impl DataDirError {
     }
 }
 
-/// The error of a membership that cannot store or encode what it must.
+/// Wraps a failure to store or encode data in a membership error.
 pub(crate) fn storage_error(error: impl Error + Send + Sync + 'static) -> MembershipError {
     MembershipError::Storage(Box::new(error))
 }
 
-/// Whether an error of reading the database means that the file is cut off, or is no database.
+/// Returns whether a read error means that the file is truncated or is not a database.
 fn means_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }

@@ -1,3 +1,5 @@
+//! A bounded history of view changes, from which watchers get incremental updates.
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -5,11 +7,11 @@ use dchan_core::{Change, Version, View};
 
 use crate::types::encode;
 
-/// The most versions, and bytes, that are remembered.
+/// The maximum number of versions, and of bytes, in the history.
 const MAX_VERSIONS: usize = 4096;
 const MAX_BYTES: usize = 1 << 20;
 
-/// The last changes of the membership view, for nodes that watch it.
+/// The most recent changes of the membership view, for watchers.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// The version before the first of `changes`.
@@ -17,7 +19,7 @@ pub(crate) struct History {
     /// The encoded changes of each version, as they were committed.
     changes: VecDeque<Bytes>,
     bytes: usize,
-    /// The last view that was encoded.
+    /// The most recently encoded complete view.
     whole: Option<(Version, Bytes)>,
 }
 
@@ -38,13 +40,13 @@ impl History {
         }
     }
 
-    /// Begins anew with a view of this version, as the changes before are not known.
+    /// Clears the history and restarts it at this version, because the changes that led to it are unknown.
     pub(super) fn restart(&mut self, version: Version) {
         *self = Self { start: version, ..Self::default() };
     }
 
-    /// The changes after a version, of `max` bytes at most unless the first ones are larger. `None` if they are
-    /// forgotten, or the version is newer than the last one.
+    /// Returns the changes after a version, up to `max` bytes, but at least those of one version. Returns `None` if
+    /// they are no longer in the history, or if the version is newer than the latest one.
     pub(crate) fn since(&self, version: Version, max: usize) -> Option<Vec<Bytes>> {
         let skipped = usize::try_from(version.0.checked_sub(self.start.0)?).ok()?;
         let after = (skipped <= self.changes.len()).then(|| self.changes.range(skipped..))?;
@@ -57,8 +59,9 @@ impl History {
         Some(fitting.cloned().collect())
     }
 
-    /// A whole view, as an encoded `Vec<Change>`, and its version: `view`, or an earlier one that was encoded before and
-    /// whose later changes are known. `pinned`: the version that must be returned if it is still there.
+    /// Returns a complete view as an encoded `Vec<Change>`, with its version. This is either `view`, or a cached
+    /// earlier view whose later changes are in the history. If the cached view has the version `pinned`, it is always
+    /// the one returned.
     pub(crate) fn whole(
         &mut self,
         view: &View,
@@ -82,7 +85,7 @@ impl History {
     }
 }
 
-/// The changes that make this view from an empty one.
+/// Returns the changes that build this view from an empty one.
 fn changes_to(view: &View) -> Vec<Change> {
     let nodes = view.nodes.iter().map(|(id, entry)| Change::Node { id: *id, entry: entry.clone() });
     let receivers = view.receivers.iter().map(|((namespace, id), node)| Change::Receiver {

@@ -1,5 +1,5 @@
-//! What a node stores in its data directory: its identity, the cluster that it belongs to, its vote, the Raft log and
-//! the latest snapshot of the membership view.
+//! Persistent state in the data directory: the node's identity, its cluster, its vote, the Raft log, and the latest
+//! snapshot of the membership view.
 
 pub(crate) mod checksum;
 mod contents;
@@ -29,5 +29,5 @@ pub(crate) use replicated_state::{ReplicatedState, is_valid_snapshot};
 pub(crate) use state_machine::StateMachine;
 pub(crate) use store::Store;
 
-/// Openraft on this storage.
+/// The openraft instance that uses this storage.
 pub(crate) type Raft = openraft::Raft<crate::types::TypeConfig, StateMachine>;

@@ -1,7 +1,7 @@
-//! Opens the database, and refuses it if anything in it differs from what was acknowledged.
+//! Opens the database, and refuses it if its content differs from what the node has acknowledged.
 //!
-//! The database verifies its pages, and each record has a checksum of its own. A crash may lose the last transaction as
-//! a whole if it was not acknowledged: that is no damage.
+//! The database verifies its pages, and each record also has its own checksum. A crash may lose the whole last
+//! transaction if it was not acknowledged yet, which does not count as damage.
 
 use std::{fs::OpenOptions, io, path::Path};
 
@@ -25,7 +25,7 @@ use super::{
 use crate::types::{Entry, LogId, decode};
 
 /// The size of the database's page cache, in bytes. The log itself is in memory already.
-const CACHE: usize = 64 << 20;
+const PAGE_CACHE_BYTES: usize = 64 << 20;
 
 type Result<T> = std::result::Result<T, DataDirError>;
 
@@ -48,12 +48,12 @@ pub(super) fn open(
     let path = dir.path().join(files::LOG);
     let (watermark, acknowledged) = open_watermark(dir.path())?;
     if acknowledged == 0 {
-        // Nothing was acknowledged, so the file holds at most the remains of a process that was making it.
+        // Nothing was acknowledged, so the file holds at most the remains of an interrupted creation.
         backend.set_len(0).map_err(DataDirError::io(&path))?;
     }
     let mut builder = Database::builder();
-    // Otherwise a damaged file that was closed properly is trusted, and makes the database panic later.
-    builder.set_check_integrity_on_open(true).set_cache_size(CACHE);
+    // Without this check, the database trusts a damaged file that was closed cleanly, and panics later.
+    builder.set_check_integrity_on_open(true).set_cache_size(PAGE_CACHE_BYTES);
     let database = builder.create_with_backend(backend);
     let database = database.map_err(|error| DataDirError::from_database(&path, error.into()))?;
     let contents = read(&path, &database)?;

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
-/// The most bytes of entries in one request to a follower. A larger entry is sent alone.
-const MAX_REPLICATED: usize = 1 << 20;
+/// The maximum size of the entries in one request to a follower, in bytes. A larger entry is sent alone.
+const MAX_APPEND_BYTES: usize = 1 << 20;
 
 impl RaftLogReader<TypeConfig> for Store {
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
@@ -33,7 +33,7 @@ impl RaftLogReader<TypeConfig> for Store {
         let fitting = contents.log.range(start..end).take_while(|(_, sized)| {
             let is_first = bytes == 0;
             bytes += sized.len;
-            is_first || bytes <= MAX_REPLICATED
+            is_first || bytes <= MAX_APPEND_BYTES
         });
         Ok(fitting.map(|(_, sized)| sized.entry.clone()).collect())
     }
@@ -66,7 +66,8 @@ impl RaftLogStorage<TypeConfig> for Store {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let encoded = encode_value(&committed)?;
         self.inner.contents.lock().committed = committed;
-        // If it is lost in a crash, openraft applies these entries again once there is a leader.
+        // The commit index needs no fsync: if a crash loses it, openraft applies these entries again once there is a
+        // leader.
         self.inner.writer.write_unsynced(WriteOp::PutUnsynced(COMMITTED, encoded)).await
     }
 

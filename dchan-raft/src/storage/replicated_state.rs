@@ -1,3 +1,5 @@
+//! The replicated state: the view, and the last command of each node, which is used for deduplication.
+
 use dchan_core::{Boot, Change, ClusterId, NodeId, View};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -60,12 +62,12 @@ impl ReplicatedState {
                 self.forget_if_removed(*id);
             }
         }
-        // A late command of a node that is not in the view leaves nothing behind.
+        // Keep no deduplication state for a late command from a node that is not in the view.
         self.forget_if_removed(node);
     }
 
-    /// Whether this command was applied already, or is one of an earlier process of its node. Always `false` for a
-    /// command that is proposed only once, and for one of a node that is not in the view.
+    /// Returns whether this command was already applied, or comes from an earlier process of its node. Always returns
+    /// `false` for a command that is never retried, and for a command from a node that is not in the view.
     fn is_repeated(&self, id: &CommandId) -> bool {
         let known = self.last_commands.get(&id.node);
         let covers = |last: &LastCommand| {

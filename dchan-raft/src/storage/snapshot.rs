@@ -17,8 +17,8 @@ use crate::{
     types::{LogId, Snapshot, SnapshotMeta, decode, encode},
 };
 
-/// Stores the latest snapshot, in a file of its own: so a vote never waits until a large snapshot is written. Clones
-/// share it.
+/// Stores the latest snapshot in a separate file, so that a vote never has to wait for a large snapshot to be written.
+/// Clones share the same store.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotStore {
     location: Location,
@@ -91,8 +91,8 @@ impl SnapshotStore {
         self.run_blocking(move || read(&path)).await
     }
 
-    /// Runs slow work on a thread of its own, or at once with [`Writes::Inline`]. Not on a thread of tokio: its runtime
-    /// could not end while the disk hangs.
+    /// Runs slow work on a new thread, or inline with [`Writes::Inline`]. It avoids tokio's blocking pool, because the
+    /// runtime could not shut down while the disk hangs.
     pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,

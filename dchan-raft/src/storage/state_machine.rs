@@ -34,8 +34,8 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// A state machine that has applied nothing yet: openraft then gives it the latest snapshot and the log. It
-    /// publishes the view to `published_view`, and `token` lets the task tracker wait for it.
+    /// Creates an empty state machine, to which openraft then applies the latest snapshot and the log. It publishes the
+    /// view to `published_view`. `token` makes the task tracker wait for it.
     pub(crate) fn new(
         store: &Store,
         cluster: ClusterId,
@@ -64,8 +64,8 @@ impl StateMachine {
         }
     }
 
-    /// Publishes the view if it is newer. A node that watched before it had a log may know a later one. The published
-    /// leader stays: it is no part of the replicated state.
+    /// Publishes the view if it is newer than the published one, which can be ahead on a former watcher. Keeps the
+    /// published leader, which is not part of the replicated state.
     fn publish_view(&self) {
         let view = &self.state.view;
         self.published_view.send_if_modified(|published| {
@@ -105,7 +105,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             responses.extend(responder.map(|responder| (responder, self.state.view.version)));
         }
-        // Before the responses, so that their receivers find the changes in the view.
+        // Publish before responding, so that the callers find their changes in the view.
         self.publish_view();
         for (responder, version) in responses {
             responder.send(version);
@@ -139,7 +139,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Builds a snapshot of a copy of the state, while the state machine goes on.
+/// Builds a snapshot from a copy of the state, while the state machine continues to apply entries.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
     meta: SnapshotMeta,

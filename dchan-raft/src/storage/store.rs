@@ -18,8 +18,8 @@ use crate::{
     types::{Entry, InitialCluster, LogId},
 };
 
-/// The log, the vote and the cluster of a node, on disk and in memory: reads never wait for the disk. Clones share
-/// them.
+/// A node's log, vote and cluster. They are stored on disk and cached in memory, so reads never wait for the disk.
+/// Clones share the same store.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     pub(super) inner: Arc<Inner>,
@@ -92,7 +92,7 @@ impl Store {
         self.inner.contents.lock().cluster.clone()
     }
 
-    /// Whether the log says that a node votes. `false` if the log was never used.
+    /// Returns whether a node is a voter according to the log. Returns `false` if the log was never used.
     pub(crate) async fn has_vote(&self, id: NodeId) -> io::Result<bool> {
         let logged = {
             let contents = self.inner.contents.lock();
@@ -138,7 +138,7 @@ impl Store {
         self.inner.contents.lock().voters.clone()
     }
 
-    /// Records where the voters are, for a restart of a node that has no log.
+    /// Stores the addresses of the voters, so that a watcher can find them after a restart.
     pub(crate) async fn record_voters(&self, mut voters: Vec<Addr>) -> io::Result<()> {
         voters.sort();
         if self.recorded_voters() != voters {
@@ -177,8 +177,8 @@ impl Store {
         Ok(wanted)
     }
 
-    /// If the log was never used, writes the voters as its first entry, which is the same on all founders. So any
-    /// majority of them can elect a leader, even if the first leader is lost before it has replicated anything.
+    /// Writes the voters as the first log entry, if the log was never used. This entry is identical on all founders, so
+    /// any majority of them can elect a leader, even if the first leader is lost before it has replicated anything.
     pub(crate) async fn write_initial_entry(&self, initial: &InitialCluster) -> io::Result<()> {
         let is_used = {
             let contents = self.inner.contents.lock();

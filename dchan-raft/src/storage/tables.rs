@@ -13,7 +13,7 @@ pub(super) const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("lo
 /// Everything else: values by the names below.
 pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-/// The number of the last flushed transaction.
+/// The number of the last fsynced transaction.
 pub(super) const TRANSACTION: &str = "number";
 pub(super) const VOTE: &str = "vote";
 /// The id of the last committed entry.
@@ -22,9 +22,9 @@ pub(super) const COMMITTED: &str = "committed";
 pub(super) const PURGED: &str = "purged";
 pub(super) const CLUSTER: &str = "cluster";
 pub(super) const INITIAL_CLUSTER: &str = "founding";
-/// The address at which the node was started last.
+/// The address at which the node last ran.
 pub(super) const ADDR: &str = "addr";
-/// The addresses of the voters, on a node that watches the view.
+/// The addresses of the voters, on a watcher.
 pub(super) const VOTERS: &str = "voters";
 
 /// Encodes a value for the database.

@@ -1,12 +1,13 @@
-//! The number of the last acknowledged transaction, in a small file beside the database.
+//! A high-water mark that detects lost writes: the number of the last acknowledged transaction, in a small file beside
+//! the database.
 //!
-//! After a crash the database rolls back a damaged last transaction. That is right if the transaction was not
-//! acknowledged yet; otherwise the node would forget a vote or an entry that others rely on. So the store compares the
-//! two numbers when it is opened.
+//! After a crash, the database rolls back a damaged last transaction. That is correct only if the transaction was not
+//! acknowledged yet. Otherwise the node would forget a vote or an entry that other nodes rely on. The store therefore
+//! compares the database's transaction number with the watermark when it opens.
 //!
-//! Writing the number needs no flush. The file outlives the process, and after a power failure it holds an older
-//! number, which detects less but is never wrong. Only the first two numbers are flushed, one in each slot: from then
-//! on neither slot holds 0, so that damage to one of them does not make the database look unused.
+//! The watermark needs no fsync. It survives a process crash, and after a power failure it holds an older number, which
+//! detects less but never raises a false alarm. Only the first two numbers are fsynced, one in each slot. After that
+//! neither slot holds 0, so damage to one slot cannot make the database look unused.
 
 use std::{
     fs::{File, OpenOptions},
@@ -18,11 +19,11 @@ use parking_lot::Mutex;
 
 use super::{checksum, files};
 
-/// The size of a slot, in bytes. The file has two, which are written in turn. Each is in a sector of its own, so a
-/// power failure can damage only the one that is being written.
-const SLOT: usize = 512;
+/// The size of a slot, in bytes. The file has two slots, which are written alternately. Each has its own sector, so a
+/// power failure can damage only the slot that is being written.
+const SLOT_BYTES: usize = 512;
 /// The length of a number and its checksum, in bytes.
-const LEN: usize = 12;
+const RECORD_LEN: usize = 12;
 
 /// The open file.
 #[derive(Debug)]
@@ -30,9 +31,9 @@ pub(super) struct AckWatermark(Mutex<File>);
 
 /// The content of a new file: 0 in both slots.
 pub(crate) fn initial_bytes() -> Vec<u8> {
-    let mut bytes = vec![0; 2 * SLOT];
-    bytes[..LEN].copy_from_slice(&slot(0));
-    bytes[SLOT..][..LEN].copy_from_slice(&slot(0));
+    let mut bytes = vec![0; 2 * SLOT_BYTES];
+    bytes[..RECORD_LEN].copy_from_slice(&slot(0));
+    bytes[SLOT_BYTES..][..RECORD_LEN].copy_from_slice(&slot(0));
     bytes
 }
 
@@ -44,29 +45,29 @@ impl AckWatermark {
             OpenOptions::new().read(true).write(true).open(dir.join(files::WATERMARK))?;
         let mut bytes = Vec::new();
         // The file may have become longer than it should be.
-        (&mut file).take(2 * SLOT as u64).read_to_end(&mut bytes)?;
-        let last = bytes.chunks(SLOT).filter_map(parse_slot).max();
+        (&mut file).take(2 * SLOT_BYTES as u64).read_to_end(&mut bytes)?;
+        let last = bytes.chunks(SLOT_BYTES).filter_map(parse_slot).max();
         Ok((Self(Mutex::new(file)), last))
     }
 
-    /// Writes the number of a flushed database transaction to the file, so that the next start can notice if the
-    /// database has lost it. Call it before the transaction is acknowledged. Only the first two numbers are flushed.
+    /// Writes the number of an fsynced database transaction to the file, so that the next start can detect if the
+    /// database has lost it. Call this before the transaction is acknowledged. Only the first two numbers are fsynced.
     pub(super) fn record(&self, transaction: u64) -> io::Result<()> {
         let mut file = self.0.lock();
-        file.seek(SeekFrom::Start(transaction % 2 * SLOT as u64))?;
+        file.seek(SeekFrom::Start(transaction % 2 * SLOT_BYTES as u64))?;
         file.write_all(&slot(transaction))?;
         if transaction <= 2 { file.sync_data() } else { Ok(()) }
     }
 }
 
-/// The number of a transaction with its checksum, as a slot holds it: `LEN` bytes.
+/// Encodes a transaction number with its checksum, as a slot stores it: `RECORD_LEN` bytes.
 fn slot(transaction: u64) -> Vec<u8> {
     checksum::append(files::WATERMARK.as_bytes(), transaction.to_le_bytes().to_vec())
 }
 
 /// The number of the transaction in a slot; `None` if it does not match its checksum.
 fn parse_slot(bytes: &[u8]) -> Option<u64> {
-    let number = checksum::verify(files::WATERMARK.as_bytes(), bytes.get(..LEN)?)?;
+    let number = checksum::verify(files::WATERMARK.as_bytes(), bytes.get(..RECORD_LEN)?)?;
     Some(u64::from_le_bytes(number.try_into().ok()?))
 }
 
@@ -99,9 +100,9 @@ mod tests {
             last(dir.path())
         };
         assert_eq!(damaged(&[3]), Some(7), "the older one");
-        assert_eq!(damaged(&[SLOT + 3]), Some(6), "the newer one");
-        assert_eq!(damaged(&[3, SLOT + 9]), None);
-        fs::write(&path, &intact[..LEN - 1]).unwrap();
+        assert_eq!(damaged(&[SLOT_BYTES + 3]), Some(6), "the newer one");
+        assert_eq!(damaged(&[3, SLOT_BYTES + 9]), None);
+        fs::write(&path, &intact[..RECORD_LEN - 1]).unwrap();
         assert_eq!(last(dir.path()), None, "cut off");
     }
 }

@@ -1,4 +1,4 @@
-//! Writes to the database. Writes that arrive while one is on its way are committed together, with one flush.
+//! Group commit for the database: writes that arrive during a commit share the next transaction and its fsync.
 
 use std::{
     fmt, io,
@@ -25,11 +25,11 @@ use super::{
 };
 use crate::{Writes, telemetry::targets, types::TypeConfig};
 
-/// The most writes in one transaction, and the length of the queue.
-const BATCH: usize = 1024;
+/// The maximum number of writes in one transaction, which is also the capacity of the queue.
+const MAX_BATCH_WRITES: usize = 1024;
 
-/// How long a writer that is dropped waits for the thread. A flush takes longer only if the disk is about to fail.
-const LAST_FLUSH: Duration = Duration::from_secs(1);
+/// How long a dropped writer waits for its thread. An fsync takes longer only if the disk is failing.
+const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One write, with encoded values.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(super) enum WriteOp {
     Truncate(u64),
     /// Removes this log entry and all earlier ones, and records the id of the entry.
     Purge(u64, Vec<u8>),
-    /// Like `Put` for one value, but without a flush: a crash may undo it.
+    /// Like `Put` for one value, but without an fsync, so a crash may undo it.
     PutUnsynced(&'static str, Vec<u8>),
 }
 
@@ -64,9 +64,9 @@ enum Target {
 struct DatabaseWriter {
     database: Database,
     watermark: AckWatermark,
-    /// The number of the last flushed transaction.
+    /// The number of the last fsynced transaction.
     transaction: u64,
-    /// The first error. All later writes fail with it: after a failed flush it is unknown what is on the disk.
+    /// The first error. All later writes fail with it, because the state of the disk is unknown after a failed fsync.
     error: Option<String>,
 }
 
@@ -95,8 +95,8 @@ impl Completion {
 }
 
 impl Writer {
-    /// A writer for a database whose last flushed transaction is `transaction`. Starts the thread that writes, unless
-    /// `writes` is [`Writes::Inline`]. The thread keeps `dir` locked until it has closed the database.
+    /// Creates a writer for a database whose last fsynced transaction is `transaction`. Starts the writer thread,
+    /// unless `writes` is [`Writes::Inline`]. The thread keeps `dir` locked until it has closed the database.
     pub(super) fn new(
         database: Database,
         watermark: AckWatermark,
@@ -108,7 +108,7 @@ impl Writer {
         let target = match writes {
             Writes::Inline => Target::Inline(Box::new(Mutex::new(writer))),
             Writes::Thread => {
-                let (queue, queued) = mpsc::channel(BATCH);
+                let (queue, queued) = mpsc::channel(MAX_BATCH_WRITES);
                 let builder = thread::Builder::new().name("dchan-raft-store".into());
                 let (ending, ended) = sync_channel(0);
                 let thread = builder.spawn(move || {
@@ -128,14 +128,14 @@ impl Writer {
         Self(Target::Memory)
     }
 
-    /// Returns when the write is on disk.
+    /// Performs a write, and returns once it is fsynced.
     pub(super) async fn write(&self, op: WriteOp) -> io::Result<()> {
         let (reply, written) = oneshot::channel();
         self.submit(op, Completion::Reply(reply)).await?;
         written.await.map_err(|_| stopped())?
     }
 
-    /// Queues a write and returns. `flushed` is notified when it is on disk, or has failed.
+    /// Queues a write and returns. `flushed` is notified when the write is fsynced or has failed.
     pub(super) async fn append(
         &self,
         op: WriteOp,
@@ -149,8 +149,8 @@ impl Writer {
         self.submit(op, Completion::Ignore).await
     }
 
-    /// Passes a write to the thread that writes, or does it at once if there is no such thread. An error means that the
-    /// store has stopped; the outcome of the write itself goes to `completion`.
+    /// Passes a write to the writer thread, or performs it inline if there is no such thread. An error means that the
+    /// store has stopped. The result of the write itself goes to `completion`.
     async fn submit(&self, op: WriteOp, completion: Completion) -> io::Result<()> {
         match &self.0 {
             Target::Memory => {
@@ -170,12 +170,12 @@ impl Writer {
 }
 
 impl Drop for Writer {
-    /// Waits until the thread has ended and the file is closed, which takes one flush at most. If the disk hangs, the
-    /// thread keeps the data directory locked until the disk answers or the process ends, and this does not wait for it.
+    /// Waits until the thread has closed the file and exited, which takes at most one fsync. If the disk hangs, this
+    /// stops waiting, and the thread keeps the data directory locked until the disk responds or the process exits.
     fn drop(&mut self) {
         if let Target::Thread { queue, thread, ended } = &mut self.0 {
             queue.take();
-            if ended.get_mut().recv_timeout(LAST_FLUSH) == Err(RecvTimeoutError::Timeout) {
+            if ended.get_mut().recv_timeout(DROP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                 tracing::error!(target: targets::WRITER, "the disk of the data directory does not answer: the directory stays locked until it does, or the process ends");
             } else if let Some(Err(_)) = thread.take().map(thread::JoinHandle::join) {
                 tracing::error!(target: targets::WRITER, "the thread that writes to the data directory has panicked");
@@ -199,7 +199,7 @@ impl DatabaseWriter {
     fn run(&mut self, mut queued: mpsc::Receiver<QueuedWrite>) {
         while let Some(first) = queued.blocking_recv() {
             let mut writes = vec![first];
-            while writes.len() < BATCH
+            while writes.len() < MAX_BATCH_WRITES
                 && let Ok(next) = queued.try_recv()
             {
                 writes.push(next);
@@ -226,8 +226,8 @@ impl DatabaseWriter {
         }
     }
 
-    /// Commits the writes in one numbered transaction, which is on disk when this returns. If a crash may undo all of
-    /// them, there is no number and no flush.
+    /// Commits the writes in one numbered transaction, and fsyncs it. If none of the writes has to survive a crash,
+    /// skips both the number and the fsync.
     fn transact(&mut self, writes: &[QueuedWrite]) -> io::Result<()> {
         if writes.iter().all(|write| matches!(write.op, WriteOp::PutUnsynced(..))) {
             return self.write(writes, Durability::None, None).map_err(io::Error::other);

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 /// The longest pause between two lines.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
-/// Bounds how often an operation that keeps waiting is logged. The pause between two lines doubles from 5 s to 60 s.
+/// Rate-limits the log lines of a waiting operation with exponential backoff: the interval doubles from 5 s to 60 s.
 #[derive(Debug)]
 pub(crate) struct LogBackoff {
     start: Instant,
@@ -18,7 +18,8 @@ impl LogBackoff {
         Self { start: Instant::now(), next: first }
     }
 
-    /// How long the operation has waited, if a line is due now. Log it then, as the next one is due only after a pause.
+    /// Returns how long the operation has been waiting, if a log line is due. The caller must log it, because this call
+    /// schedules the next line.
     pub(crate) fn due(&mut self) -> Option<Duration> {
         let waited = self.start.elapsed();
         if waited < self.next {

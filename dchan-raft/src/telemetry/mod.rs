@@ -1,4 +1,4 @@
-//! What the membership counts and logs.
+//! The membership's metrics and rate-limited log lines.
 
 mod log_backoff;
 pub(crate) mod targets;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 pub(crate) use log_backoff::LogBackoff;
 
-/// What can be malformed.
+/// The kinds of input that can be malformed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Malformed {
     /// The response of another node.
@@ -38,7 +38,7 @@ impl Malformed {
 /// The counters of one membership.
 #[derive(Debug)]
 pub(crate) struct Telemetry {
-    /// Bounds the log lines that other nodes can provoke.
+    /// Rate-limits the log lines that other nodes can trigger.
     pub(crate) log_limit: LogLimit,
     /// By [`Malformed`].
     malformed: [AtomicU64; Malformed::LABELS.len()],

@@ -14,7 +14,7 @@ pub(crate) struct Command {
     pub(crate) changes: Bytes,
 }
 
-/// Identifies a command, so that one that is proposed several times is applied once.
+/// The idempotency key of a command, which ensures that a retried command is applied only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommandId {
     /// The node that proposes the command.
@@ -23,12 +23,13 @@ pub(crate) struct CommandId {
     pub(crate) boot: Boot,
     /// The incarnation that the process started with: a later process of the node has a higher one.
     pub(crate) first_incarnation: u64,
-    /// Counts the commands of the process from 1. The process proposes the next one when the last one is committed.
+    /// Numbers the process's commands, starting at 1. The process proposes a command only after the previous one is
+    /// committed.
     pub(crate) sequence: u64,
 }
 
 impl CommandId {
-    /// The sequence number of all commands that are proposed only once, and need not be recognised.
+    /// The sequence number of commands that are never retried, and so need no deduplication.
     pub(crate) const NOT_RETRIED: u64 = 0;
 }
 

@@ -45,7 +45,7 @@ impl InitialCluster {
         self.founders.values().any(|founder| *founder == id)
     }
 
-    /// The founders as openraft wants them.
+    /// Returns the founders in the form that openraft expects.
     pub(crate) fn voters(&self) -> BTreeMap<u64, BasicNode> {
         self.founders.iter().map(|(addr, id)| (id.0, BasicNode::new(addr))).collect()
     }

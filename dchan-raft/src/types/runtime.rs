@@ -1,3 +1,5 @@
+//! The async runtime for openraft, with seeded randomness so that tests are reproducible.
+
 use std::time::Duration;
 
 use dchan_core::{Sleep, Timers};
@@ -86,7 +88,7 @@ impl AsyncRuntime for Tokio {
         Self(TokioRuntime::new(threads))
     }
 
-    /// Tests of openraft call this. Its sleeps in `future` need [`TIMERS`], which the node sets for its own tasks.
+    /// Only openraft's tests call this. Sleeps in `future` need [`TIMERS`], which a node sets for its own tasks.
     fn block_on<F, T>(&mut self, future: F) -> T
     where
         F: Future<Output = T>,

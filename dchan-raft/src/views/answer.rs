@@ -1,3 +1,5 @@
+//! Answers a watcher's request for the view.
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use dchan_core::{NodeId, Version};
@@ -7,10 +9,10 @@ use crate::{
     state::{Known, Shared},
 };
 
-/// The most bytes of changes in one message.
-pub(super) const MAX_CHANGES: usize = 1 << 20;
+/// The maximum size of the changes in one message, in bytes.
+pub(super) const MAX_CHANGE_BYTES: usize = 1 << 20;
 
-/// Answers a node that watches: with the changes since its version, or with a part of the whole view. The response is
+/// Responds to a watcher with the changes since its version, or with a chunk of the complete view. The response is
 /// [`Response::NotLeader`] if this node has no log, and [`Response::Retry`] if its view is too old.
 pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Response {
     if shared.running_raft().is_none() {
@@ -23,13 +25,13 @@ pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Res
     let mut update = unchanged(shared);
     let mut history = shared.store.history().lock();
     let since = request.since.filter(|_| request.part.is_none());
-    let changes = since.and_then(|since| history.since(since, MAX_CHANGES));
+    let changes = since.and_then(|since| history.since(since, MAX_CHANGE_BYTES));
     if let (Some(since), Some(changes)) = (since, changes) {
         (update.after, update.changes) = (since, changes);
     } else {
         let whole = history.whole(&view, request.part.map(|(version, _)| version));
         let Ok((version, data)) = whole else { return Response::Retry };
-        // A version that is no longer there begins anew.
+        // Restart the transfer if the requested version is no longer cached.
         let offset = request.part.filter(|(pinned, _)| *pinned == version);
         let offset = offset.map_or(0, |(_, offset)| offset as usize).min(data.len());
         let end = data.len().min(offset + shared.config.limits.snapshot_chunk);
@@ -39,7 +41,7 @@ pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Res
         if end < data.len() {
             return Response::View(update);
         }
-        update.changes = history.since(version, MAX_CHANGES).unwrap_or_default();
+        update.changes = history.since(version, MAX_CHANGE_BYTES).unwrap_or_default();
     }
     drop(history);
     if request.follows {
@@ -65,7 +67,7 @@ pub(super) fn unchanged(shared: &Shared) -> ViewUpdate {
     }
 }
 
-/// A number that differs if the leader or the voters of two updates do.
+/// Returns a fingerprint of the update's leader and voters.
 pub(super) fn leadership(update: &ViewUpdate) -> u64 {
     let mut hasher = DefaultHasher::new();
     (update.leader, &update.voters).hash(&mut hasher);

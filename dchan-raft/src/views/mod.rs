@@ -1,5 +1,5 @@
-//! The membership view on nodes that do not run Raft. Such a node *watches*: a node with the log gives it the view, and then
-//! tells it of changes.
+//! Distributes the view to *watchers*, the nodes that do not run Raft. A watcher fetches the complete view from a node
+//! that has the log, and then subscribes to incremental updates.
 
 mod answer;
 mod publish;

@@ -1,22 +1,24 @@
+//! Pushes batched view changes to the watchers that have subscribed to this node.
+
 use std::{sync::Arc, time::Duration};
 
 use dchan_core::{NodeId, Version};
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 
-use super::answer::{MAX_CHANGES, leadership, unchanged};
+use super::answer::{MAX_CHANGE_BYTES, leadership, unchanged};
 use crate::{
     network::{Request, Response, ViewUpdate},
     state::{Known, Shared},
     telemetry::targets,
 };
 
-/// How long changes are gathered before the watchers are told, and how much longer for each of them. So many changes in a
-/// row, as when hundreds of nodes start, become few messages.
-const GATHER: Duration = Duration::from_millis(3);
-const GATHER_FOR_EACH: Duration = Duration::from_micros(200);
+/// How long changes are batched before they are pushed to the watchers: a base delay, plus a delay for each watcher. A
+/// burst of changes, such as hundreds of nodes starting, then results in few messages.
+const BATCH_DELAY: Duration = Duration::from_millis(3);
+const BATCH_DELAY_PER_WATCHER: Duration = Duration::from_micros(200);
 
-/// Tells the nodes that watch the view through this one of changes, for as long as Raft runs here. One that does not
-/// answer is forgotten: it subscribes again.
+/// Pushes changes to this node's watchers for as long as Raft is running. A watcher that does not respond is dropped,
+/// and has to subscribe again.
 pub(crate) async fn publish(shared: Arc<Shared>) {
     shared.raft.wait().await;
     let watchers = &shared.state.watchers;
@@ -33,7 +35,7 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
                 if changed.is_err() {
                     return;
                 }
-                tokio::time::sleep(GATHER + GATHER_FOR_EACH * watchers.count() as u32).await;
+                tokio::time::sleep(BATCH_DELAY + BATCH_DELAY_PER_WATCHER * watchers.count() as u32).await;
             }
             () = watchers.voters_changed.notified() => {}
             Some(first) = told.next() => {
@@ -49,8 +51,8 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
     }
 }
 
-/// Tells a node what has changed since the version that it has. `update` has the leader and the voters. Returns what the
-/// node knows then; `None` if it is not in the view, does not answer, lacks earlier changes, or does not want to be told.
+/// Sends a watcher the changes since its version. `update` contains the leader and the voters. Returns the watcher's
+/// new state, or `None` if it is not in the view, does not respond, lacks earlier changes, or has unsubscribed.
 async fn tell(
     shared: &Shared,
     id: NodeId,
@@ -59,8 +61,8 @@ async fn tell(
 ) -> (NodeId, Option<Known>) {
     let is_lost = shared.links.borrow().get(&id).is_some_and(|link| !link.alive);
     let Some(addr) = shared.peers.addr_of(id).filter(|_| !is_lost) else { return (id, None) };
-    // If the changes are forgotten, the node sees from the version that it lacks some.
-    if let Some(changes) = shared.store.history().lock().since(since, MAX_CHANGES) {
+    // If the history no longer has the changes, the watcher detects the gap from the version.
+    if let Some(changes) = shared.store.history().lock().since(since, MAX_CHANGE_BYTES) {
         (update.after, update.changes) = (since, changes);
     }
     let known = Known { version: update.version(), leadership: leadership(&update) };

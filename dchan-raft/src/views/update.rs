@@ -1,10 +1,12 @@
+//! Decodes a view update, and applies it on a watcher.
+
 use std::sync::Arc;
 
 use dchan_core::{Change, ClusterId, Version, View};
 
 use crate::{network::ViewUpdate, state::Shared, telemetry::Malformed, types::decode};
 
-/// What an update says of the view, decoded.
+/// The decoded view data of an update.
 pub(crate) struct DecodedUpdate {
     /// The whole view of the version `after`, if the update has it.
     whole: Option<View>,
@@ -12,9 +14,9 @@ pub(crate) struct DecodedUpdate {
     changes: Vec<Vec<Change>>,
 }
 
-/// Applies an update to the view of this node, and publishes its leader and voters. `whole`: the encoded view that its
-/// parts make. Returns whether the view now has the version of the update; if not, earlier changes are missing, or the
-/// update is invalid. The view never becomes older.
+/// Applies an update to this node's view, and publishes its leader and voters. `whole` is the complete encoded view,
+/// assembled from its chunks. Returns whether the view has reached the update's version. If not, earlier changes are
+/// missing, or the update is invalid. The view never moves backwards.
 pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) -> bool {
     let decoded = match DecodedUpdate::decode(shared.peers.cluster(), update, whole) {
         Ok(decoded) => decoded,
@@ -25,7 +27,7 @@ pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) 
     };
     shared.state.watching.set_voters(update.term, update.voters.clone());
     shared.publish_leader(update.leader, update.term);
-    // Last, as tasks that wait for a version go on at once: the start of a node, for one.
+    // Publish the view last, because tasks that wait for a version, such as the node's start, resume immediately.
     shared.peers.view.send_if_modified(|view| decoded.apply_to(view));
     shared.view().version >= update.version()
 }
@@ -66,7 +68,7 @@ impl DecodedUpdate {
             *view = Arc::new(whole);
         }
         let known = view.version.0.checked_sub(self.after.0);
-        // Some are known already if two nodes have told of them.
+        // Some changes are already known if two nodes have sent them.
         let new = known.and_then(|known| self.changes.get(usize::try_from(known).ok()?..));
         new.into_iter().flatten().for_each(|changes| Arc::make_mut(view).apply(changes));
         view.version != before

@@ -1,3 +1,5 @@
+//! The watcher's side of view distribution: choosing a source, subscribing to it, and catching up.
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -15,20 +17,20 @@ use crate::{
     telemetry::targets,
 };
 
-/// How long the leader tells a new node of changes. A process that only sends some messages has ended by then, and needs
-/// no connection to another node.
-const FIRST: Duration = Duration::from_secs(2);
+/// How long a new node gets its updates from the leader before it switches to a follower. A short-lived process that
+/// only sends a few messages has exited by then, and never needs a second connection.
+const LEADER_SOURCE_DURATION: Duration = Duration::from_secs(2);
 
-/// How often a node asks for what it may have missed, although it is told of changes.
-const RENEWAL: Duration = Duration::from_secs(30);
+/// How often a watcher polls for missed changes, in addition to receiving pushed ones.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long this node may lack a version that the leader has.
-const LAG: Duration = Duration::from_millis(250);
+/// How long this node's view may lag behind a version that the leader has reported.
+const MAX_VIEW_LAG: Duration = Duration::from_millis(250);
 
-/// How often nodes have failed to serve their view since one has.
+/// The number of times that each node has failed to serve the view since the last success.
 type Failures = BTreeMap<NodeId, usize>;
 
-/// Keeps the view of this node up to date while no Raft runs here that does so.
+/// Keeps this node's view up to date as long as the node does not get it from Raft.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     tokio::select! {
         () = catch_up(&shared) => {}
@@ -50,7 +52,7 @@ pub(crate) fn on_changed(shared: &Shared, from: NodeId, changed: &ViewUpdate) ->
     Response::Watching(shared.view().version)
 }
 
-/// Asks the leader that has answered last for the voters: the node that this one follows may not know of a change yet.
+/// Fetches the voters from the last known leader, because this node's source may not know of a change yet.
 pub(crate) async fn fetch_voters(shared: &Shared) {
     let Some(leader) = shared.state.leader_hint.lock().leader() else { return };
     if let Err(error) = fetch(shared, &leader, Version(0), false).await {
@@ -58,7 +60,8 @@ pub(crate) async fn fetch_voters(shared: &Shared) {
     }
 }
 
-/// Fetches each change of this node from the leader as soon as it is committed, as the caller waits for it.
+/// Fetches this node's own changes from the leader as soon as they are committed, because the caller is waiting for
+/// them.
 async fn catch_up(shared: &Shared) {
     let watching = &shared.state.watching;
     let mut committed = watching.committed.subscribe();
@@ -74,7 +77,7 @@ async fn catch_up(shared: &Shared) {
             failed.clear();
             continue;
         }
-        // The leader has the change, and may be a node of the first releases.
+        // The leader has the change, but may run release 0.2 or earlier, which does not serve views.
         let leader = shared.state.leader_hint.lock().leader().or_else(|| shared.leader());
         let leader = leader.filter(|(id, _)| !failed.contains_key(id));
         let source = leader.or_else(|| choose_source(shared, &failed));
@@ -87,21 +90,21 @@ async fn catch_up(shared: &Shared) {
             source.iter().for_each(|(id, _)| *failed.entry(*id).or_default() += 1);
             tracing::debug!(target: targets::VIEWS, %error, "a change is committed, and not in the view yet");
             let mut view = shared.peers.view.subscribe();
-            // Another node may tell of it before the next attempt.
+            // Another node may push the change before the next attempt.
             let _ = timeout(backoff.next_wait(), view.wait_for(|view| view.version >= until)).await;
         }
     }
 }
 
-/// Sees to it that a node with the log tells this one of changes: one that does not lead, if possible.
+/// Keeps this node subscribed to a node that has the log, preferably a follower.
 async fn follow(shared: &Shared) {
     let watching = &shared.state.watching;
     let mut named = watching.named.subscribe();
     let mut view = shared.peers.view.subscribe();
     // An error means that the membership has ended.
     let _ = view.wait_for(|view| view.version > Version(0)).await;
-    let (mut pause, mut failed) = (FIRST, Failures::default());
-    // Voters that are nodes of the first releases by now. If all are, this node must run Raft to get the view.
+    let (mut pause, mut failed) = (LEADER_SOURCE_DURATION, Failures::default());
+    // The voters that now run release 0.2 or earlier. If all of them do, this node must run Raft to get the view.
     let mut old = BTreeSet::new();
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
@@ -116,7 +119,7 @@ async fn follow(shared: &Shared) {
         let Some(source) = choose_source(shared, &failed) else { continue };
         match fetch(shared, &source, Version(0), true).await {
             Ok(()) => {
-                pause = RENEWAL;
+                pause = RESYNC_INTERVAL;
                 failed.clear();
                 old.clear();
                 backoff = shared.backoff(shared.config.times.backoff_max);
@@ -137,18 +140,19 @@ async fn follow(shared: &Shared) {
     }
 }
 
-/// Whether a node answers as those of the first releases, which serve no views.
+/// Returns whether a node responds like release 0.2 or earlier, which does not serve views.
 async fn is_old(shared: &Shared, (id, addr): &(NodeId, Addr)) -> bool {
     let status = shared.peers.status_of(*id, addr, shared.config.times.request).await;
     matches!(status, Ok((_, false)))
 }
 
-/// Waits until this node has lacked a version that the leader has named for some time.
+/// Waits until this node's view has lagged for too long behind a version that the leader has reported.
 async fn lags(shared: &Shared, named: &mut Receiver<Version>) {
     let mut view = shared.peers.view.subscribe();
     loop {
         let version = *named.borrow_and_update();
-        let is_late = timeout(LAG, view.wait_for(|view| view.version >= version)).await.is_err();
+        let is_late =
+            timeout(MAX_VIEW_LAG, view.wait_for(|view| view.version >= version)).await.is_err();
         if is_late {
             return;
         }
@@ -158,8 +162,8 @@ async fn lags(shared: &Shared, named: &mut Receiver<Version>) {
     }
 }
 
-/// The voter to follow: the one that has failed least; then rather none that leads, and rather one that this node follows
-/// already or is connected to.
+/// Chooses the voter to subscribe to. Prefers the voter with the fewest failures, then a follower over the leader, and
+/// then the current source or a node that is already connected.
 fn choose_source(shared: &Shared, failed: &Failures) -> Option<(NodeId, Addr)> {
     let (leader, source) = (shared.view().leader, *shared.state.watching.source.lock());
     let links = shared.links.borrow().clone();
@@ -173,8 +177,8 @@ fn choose_source(shared: &Shared, failed: &Failures) -> Option<(NodeId, Addr)> {
     })
 }
 
-/// Asks a node for the changes since the view of this node, or for the whole view, until this node has the version
-/// `until`. `follows`: that node is to tell of later changes, too.
+/// Requests the changes since this node's view, or the complete view, until this node has the version `until`. If
+/// `follows` is true, also subscribes to later changes.
 async fn fetch(
     shared: &Shared,
     (id, addr): &(NodeId, Addr),
@@ -182,7 +186,7 @@ async fn fetch(
     follows: bool,
 ) -> Result<(), CallError> {
     let source = &shared.state.watching.source;
-    // Before the request, as the next change may be here before the response.
+    // Set the source before the request, because the next pushed change may arrive before the response.
     let before = if follows { source.lock().replace(*id) } else { None };
     let fetched = fetch_parts(shared, id, addr, until, follows).await;
     if follows && fetched.is_err() {
@@ -238,10 +242,10 @@ async fn fetch_parts(
     }
 }
 
-/// Records where the voters are whenever they change: after a restart, the founders in the settings may be gone.
+/// Stores the voters' addresses whenever they change, because the configured founders may be gone after a restart.
 async fn record_voters(shared: &Shared) {
     let mut known = shared.state.watching.subscribe_voters();
-    // Without any at first, those of an earlier process stay recorded.
+    // The voters that an earlier process stored are kept until this process knows some.
     while known.changed().await.is_ok() {
         let voters = known.borrow_and_update().1.clone();
         let addrs = voters.into_iter().map(|(_, addr)| addr).collect();
@@ -252,7 +256,7 @@ async fn record_voters(shared: &Shared) {
     std::future::pending().await
 }
 
-/// Waits until Raft runs on this node and has applied all that the view has.
+/// Waits until Raft is running on this node and has caught up with the view.
 async fn log_caught_up(shared: &Shared) {
     let mut metrics = shared.raft.wait().await.metrics();
     while shared.store.history().lock().version() < shared.view().version {
