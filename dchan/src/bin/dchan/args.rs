@@ -35,120 +35,137 @@ pub(crate) use self::{
 #[cfg(unix)]
 pub(crate) use self::{serve::ServeArgs, work::WorkArgs};
 
-/// Channels that span a cluster.
+/// Channels, job queues and request/reply calls between the processes of a cluster, without a broker.
 #[derive(Debug, Parser)]
 #[command(name = "dchan", version = env!("DCHAN_VERSION"), after_help = help::ALL, propagate_version = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Say more on stderr: once for what happens, twice for details, three times for everything
+    /// Log more to stderr: -v for info, -vv for debug, -vvv for trace
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a plain node, which votes if it is a founder
+    /// Run a standalone node, as a founder (Raft voter) or to store queues
+    ///
+    /// The node is a founder if its address is in --peers. With a data directory it is also a keeper: it stores queues
+    /// for nodes that have no disk.
     #[command(after_help = help::NODE)]
     Node(PlainNodeArgs),
-    /// Write the messages of a channel to stdout, a line each
+    /// Receive messages from a channel and write them to stdout, one per line
     ///
-    /// Text and bytes are written as they are, and values of programs in Rust as JSON.
+    /// Text and bytes are written unchanged. Typed values from Rust programs are written as JSON (see --json).
     ///
-    /// Lines are flushed before more are taken: a line counts as taken once it is written. What is not
-    /// taken when it stops goes to other receivers.
+    /// A message is acknowledged only after its line has been written and flushed. When the command stops,
+    /// unacknowledged messages go to other receivers.
     #[command(after_help = help::RECV, override_usage = "dchan recv <NAME> [OPTIONS]")]
     Recv(RecvArgs),
-    /// Write copies of what is sent to a channel to stdout, and take nothing
+    /// Print copies of a channel's messages without consuming them
     ///
-    /// Shows messages, jobs and broadcasts of all nodes as `recv` does, a line each, and says on stderr how many it has missed while its
-    /// output was blocked. Receivers and workers get all that they would get without it.
+    /// Prints the messages, jobs and broadcasts of all nodes in the format of `recv`, one per line. Receivers and
+    /// workers still get every message. While stdout is blocked the tap skips messages, and reports their number on
+    /// stderr.
     #[command(after_help = help::TAP, override_usage = "dchan tap <NAME> [OPTIONS]")]
     Tap(TapArgs),
-    /// Send the lines of stdin to a channel
+    /// Send each line of stdin as a message to a channel
     ///
-    /// Lines are arbitrary bytes; a last line without a newline counts. Waits for receivers, and ends when
-    /// every line is taken, or nobody can tell whether it was. The last line on stderr is the ledger:
+    /// Lines may contain arbitrary bytes, and the last line needs no newline. The command waits for a receiver, and
+    /// exits when every message has been acknowledged or has another final outcome. The last line on stderr is the
+    /// ledger, which counts these outcomes:
     ///
     /// accepted=N taken=N unknown=N dropped=N in-flight=N returned=N
     ///
-    /// where `returned` counts lines that were read and not accepted, such as too large ones. If workers have failed,
-    /// `given-up=N` follows: so many of the dropped lines got no other attempt.
+    /// `taken` counts acknowledged messages, and `unknown` counts messages whose receiver was lost before it
+    /// acknowledged them. `returned` counts lines that were read but not accepted, for example because they were too
+    /// large. If jobs have failed, `given-up=N` follows: the number of dropped messages that workers failed and that
+    /// were not retried.
     #[command(after_help = help::SEND, override_usage = "dchan send <NAME> [OPTIONS]")]
     Send(SendArgs),
-    /// Run a command for each message of a channel
+    /// Run a worker that executes a command for each job of a channel or queue
     ///
-    /// Each message is a job: it is the command's stdin, as it is, and `{}` in the arguments. A value of a program in
-    /// Rust is JSON there. Exit status 0 says
-    /// that it is done. After anything else it gets another attempt, here or at another worker, if its sender allows
-    /// that: see `dchan send --at-least-once`.
+    /// The command receives the job unchanged on stdin, and in place of `{}` in its arguments. Typed values from Rust
+    /// programs are passed as JSON. Exit status 0 acknowledges the job. Any other status fails the attempt, and the job
+    /// is retried on this or another worker if it has attempts left: see `dchan push --attempts` and
+    /// `dchan send --at-least-once`.
     #[cfg(unix)]
     #[command(after_help = help::WORK, override_usage = "dchan work <NAME> [OPTIONS] -- <COMMAND>...")]
     Work(WorkArgs),
-    /// Add the lines of stdin to a queue, where they wait on disk until a worker has done them
+    /// Enqueue each line of stdin as a job in a durable queue on disk
     ///
-    /// Ends when every line is on the disk of a node that keeps queues, as `dchan node` does, whether there is a worker or
-    /// not. `dchan work` takes them, and so does any worker of the channel NAME. The last line on stderr says how many were
-    /// pushed, left out as their --unique key is in the queue, and read but not pushed: pushed=N known=N returned=N
+    /// The command exits when every job has been fsynced by a keeper (a node that stores queues, such as `dchan node`
+    /// with a data directory). No worker needs to be running. `dchan work`, or any other worker of the channel NAME,
+    /// processes the jobs. The last line on stderr is a summary:
+    ///
+    /// pushed=N known=N returned=N
+    ///
+    /// `known` counts jobs that were skipped because their --unique key is already in the queue. `returned` counts
+    /// lines that were read but not pushed.
     #[command(after_help = help::PUSH, override_usage = "dchan push <NAME> [OPTIONS]")]
     Push(PushArgs),
-    /// Show the jobs that are in queues; try failed ones again, or throw them away
+    /// List queues and their jobs, retry or discard jobs, and pause or delete a queue
     #[command(after_help = help::JOBS, override_usage = "dchan jobs [NAME] [OPTIONS]")]
     Jobs(JobsArgs),
-    /// Ask a server: stdin is the request, and stdout gets the answer
+    /// Call a service (request/reply): read the request from stdin and write the reply to stdout
     ///
-    /// All of stdin is one request of arbitrary bytes, and the answer is written as it is. Waits until a server is
-    /// free. If there is no answer, the error on stderr says whether the request may have run, and so does the exit
-    /// code.
+    /// All of stdin is one request of arbitrary bytes, and the reply is written unchanged. The call waits for a free
+    /// server. If no reply arrives, the error message and the exit code tell whether the request may have been
+    /// executed.
     #[command(after_help = help::CALL, override_usage = "dchan call <NAME> [OPTIONS] < REQUEST")]
     Call(CallArgs),
-    /// Answer calls with what a command writes
+    /// Serve a service by running a command for each call
     ///
-    /// The command runs once for each call. The request is its stdin, as it is, and `{}` in the arguments; its stdout
-    /// is the answer. With another exit status than 0 the caller gets the status and the last lines of stderr instead.
+    /// The command receives the request unchanged on stdin, and in place of `{}` in its arguments. Its stdout is the
+    /// reply. If it exits with a non-zero status, the caller gets an error with that status and the last lines of the
+    /// command's stderr.
     #[cfg(unix)]
     #[command(after_help = help::SERVE, override_usage = "dchan serve <NAME> [OPTIONS] -- <COMMAND>...")]
     Serve(ServeArgs),
-    /// Show the nodes of the cluster, the channels that have receivers, and the services
+    /// List the cluster's nodes, the channels that have receivers, and the services
     ///
-    /// Joins the cluster for as long as it takes, and does not show itself.
+    /// The command joins the cluster briefly, and omits its own node from the list.
     #[command(after_help = help::LIST)]
     List(ListArgs),
-    /// Show the founders, which vote for the leader; give a vote to another node, or take it
+    /// List, add, remove or replace founders (the Raft voters)
     ///
-    /// A majority of them must run, so that channels can be opened. Messages flow while they change.
+    /// Opening a receiver or worker needs a quorum: a majority of the founders must be running. Messages keep flowing
+    /// while the founders change.
     #[command(after_help = help::FOUNDERS, override_usage = "dchan founders [add ADDR | remove ADDR | replace OLD NEW] [OPTIONS]")]
     Founders(FoundersArgs),
-    /// Show what is wrong in the cluster and what to do, and the numbers of channels, services and nodes
+    /// Monitor the cluster in the terminal: problems with advice, and statistics of channels, services and nodes
     ///
-    /// On a terminal they are new each second, and `?` explains the keys.
+    /// The screen refreshes every second. Press `?` for the keys.
     #[command(after_help = help::TOP)]
     Top(TopArgs),
-    /// Show the cluster in a browser: what is wrong, its channels, services and nodes
+    /// Monitor the cluster in a browser
     ///
-    /// Prints the address of the page, which is for programs on this machine alone, and shows it until it is stopped.
+    /// Prints the URL of the dashboard and serves it until the command is stopped. It is reachable only from this
+    /// machine.
     #[command(after_help = help::WEB)]
     Web(WebArgs),
-    /// Rebuild damaged queues with all jobs that can be read
+    /// Rebuild damaged queues from the jobs that are still readable
     ///
-    /// Works on the files, and joins no cluster. The damaged files are kept, in `damaged` in the data directory.
+    /// The command works on the files and does not join a cluster. It keeps the damaged files in `damaged` in the data
+    /// directory.
     #[command(after_help = crate::salvage::HELP)]
     Salvage(crate::salvage::SalvageArgs),
-    /// Make the certificates that nodes know each other by
+    /// Create the certificates for mutual TLS between nodes
     #[command(subcommand, after_help = help::CERTS)]
     Certs(CertsCommand),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertsCommand {
-    /// Make the authority of a cluster: ca.pem, which every node needs, and ca.key, which none needs
+    /// Create the cluster's certificate authority (CA): ca.pem, which every node needs, and ca.key, which only `issue`
+    /// needs
     Init {
         #[command(flatten)]
         dir: CertsDir,
     },
-    /// Make a certificate for a node: HOST.pem and HOST.key, from the first host named
+    /// Issue a node certificate: HOST.pem and HOST.key, named after the first host
     Issue {
-        /// The hosts of the address that the node advertises, as DNS names or IP addresses
+        /// The DNS names or IP addresses under which the node advertises itself
         #[arg(value_name = "HOST", required = true)]
         hosts: Vec<String>,
         #[command(flatten)]
@@ -158,7 +175,7 @@ pub(crate) enum CertsCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CertsDir {
-    /// Where the files are; nothing in it is overwritten
+    /// The directory of the certificates; existing files are never overwritten
     #[arg(long = "dir", value_name = "DIR", default_value = "certs", value_parser = path::path())]
     pub(crate) path: PathBuf,
 }
@@ -168,39 +185,41 @@ pub(crate) struct RecvArgs {
     /// The name of the channel
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) namespace: Namespace,
-    /// Stop when the senders have: at least one has come, all have ended, and everything is written
+    /// Exit once at least one sender has connected, all senders have closed, and all messages are written
     ///
-    /// A sender that is lost, such as a killed one, makes the exit code 1. So does a signal before that.
+    /// The exit code is 1 if a sender is lost (killed, for example), or if a signal stops the command earlier.
     #[arg(long)]
     pub(crate) until_done: bool,
-    /// Stop after so many messages
+    /// Exit after N messages
     #[arg(long, value_name = "N")]
     pub(crate) count: Option<u64>,
-    /// End each message with a NUL byte instead of a newline
+    /// Terminate each message with a NUL byte instead of a newline
     #[arg(short = '0', long)]
     pub(crate) null: bool,
-    /// Write a message to each of these files, as it is, and stop after the last one; `-` is stdout
+    /// Write one message unchanged to each of these files, then exit; `-` is stdout
     #[arg(long = "file", value_name = "FILE", value_parser = path::path(), num_args = 1.., conflicts_with_all = ["null", "count"])]
     pub(crate) files: Vec<PathBuf>,
-    /// Receive dead letters: write the attempts, the reason and the message, with tabs between them
+    /// Read a dead-letter channel: print the attempt count, the failure reason and the message, separated by tabs
     ///
-    /// What does not print is escaped, as in `\n`.
+    /// Non-printable characters are escaped, as in `\n`.
     #[arg(long, conflicts_with = "files")]
     pub(crate) dead_letters: bool,
-    /// Write the headers of each message before it: KEY=VALUE, with a tab after each
+    /// Print each message's headers before it, as KEY=VALUE followed by a tab
     ///
-    /// What does not print is escaped, as in `\n`, also in the message: it begins after the last tab.
+    /// Non-printable characters in the headers and the message are escaped, as in `\n`, so the message starts after the
+    /// last tab.
     #[arg(long, conflicts_with = "files")]
     pub(crate) headers: bool,
-    /// Show messages of any type: a text as it is, and any other value as a line of JSON
+    /// Accept messages of any type: print strings unchanged, and other values as one line of JSON
     ///
-    /// Without this, they are left out, with a warning and exit code 1. Dead letters are always shown.
+    /// Without this option, typed values are skipped with a warning, and the exit code is 1. Dead letters are always
+    /// printed.
     #[arg(long)]
     pub(crate) json: bool,
-    /// How many messages may be here or on their way: at most 100000 [default: 65536]
+    /// Buffer capacity (prefetch): how many messages may be buffered or in flight, up to 100000 [default: 65536]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) capacity: Option<u32>,
-    /// Get copies, as `dchan tap`.
+    /// Whether the command is `dchan tap`, which receives copies.
     #[arg(skip)]
     pub(crate) is_tap: bool,
     #[command(flatten)]
@@ -212,15 +231,16 @@ pub(crate) struct TapArgs {
     /// The name of the channel
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     namespace: Namespace,
-    /// Stop after so many messages
+    /// Exit after N messages
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// End each message with a NUL byte instead of a newline
+    /// Terminate each message with a NUL byte instead of a newline
     #[arg(short = '0', long)]
     null: bool,
-    /// Write the headers of each message before it: KEY=VALUE, with a tab after each
+    /// Print each message's headers before it, as KEY=VALUE followed by a tab
     ///
-    /// What does not print is escaped, as in `\n`, also in the message: it begins after the last tab.
+    /// Non-printable characters in the headers and the message are escaped, as in `\n`, so the message starts after the
+    /// last tab.
     #[arg(long)]
     headers: bool,
     #[command(flatten)]
@@ -251,47 +271,51 @@ pub(crate) struct SendArgs {
     /// The name of the channel
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) namespace: Namespace,
-    /// Send each message to all receivers instead of one; workers get none
+    /// Broadcast each message to all receivers instead of sending it to one; workers get no broadcasts
     ///
-    /// Each copy counts in the ledger. `returned` counts the messages that reached no receiver.
+    /// The ledger counts each copy. `returned` counts the messages that reached no receiver.
     #[arg(long, conflicts_with_all = ["at_least_once", "attempts", "dead_letters"])]
     pub(crate) broadcast: bool,
-    /// Send again what a receiver may have taken when it was lost, instead of counting it as unknown
+    /// Redeliver the unacknowledged messages of a lost receiver, instead of counting them as unknown
     ///
-    /// No message is lost then as long as this process lives, and some may come twice.
+    /// The default is at-most-once delivery. With this option no message is lost as long as this process runs, but a
+    /// message may be delivered twice.
     #[arg(long)]
     pub(crate) at_least_once: bool,
-    /// How many times workers may begin a message: 1 to 15, where more than 1 implies --at-least-once
+    /// The maximum number of attempts per job, 1 to 15; more than 1 implies --at-least-once
     ///
-    /// Without this it is 15 with --at-least-once, and 1 otherwise.
+    /// The default is 15 with --at-least-once, and 1 without it.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=15))]
     pub(crate) attempts: Option<u8>,
-    /// Send what workers have failed at to that channel, with the reason: `dchan recv --dead-letters` shows it
+    /// Send jobs that have finally failed to this dead-letter channel, with the failure reason
     ///
-    /// Dead letters are lost with this process, so it waits until receivers have taken them.
+    /// `dchan recv --dead-letters` reads them. Dead letters are held in this process's memory, so the command waits
+    /// until a receiver has acknowledged them.
     #[arg(long, value_name = "CHANNEL", value_parser = Namespace::new)]
     pub(crate) dead_letters: Option<Namespace>,
-    /// Add a header to each message: a text that its receivers find by the key. May be given several times
+    /// Add a header to each message; may be repeated
     ///
-    /// `dchan recv --headers` shows them. Keys that begin with `dchan.` are reserved.
+    /// `dchan recv --headers` prints headers. Keys that begin with `dchan.` are reserved.
     #[arg(long = "header", value_name = "KEY=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,
-    /// Messages are JSON: a program gets each one as a value of its own type, as from `serde_json`
+    /// Parse the input as JSON values, which a Rust receiver deserializes into its own type as `serde_json` would
     ///
-    /// Values may be pretty-printed, or one in each line. Empty lines and byte order marks are skipped, and UTF-16 is
-    /// converted. What is no JSON is not sent, and counts as returned.
+    /// Values may be pretty-printed or one per line (JSON Lines). Blank lines and byte order marks are skipped, and
+    /// UTF-16 is converted. Invalid JSON is not sent, and counts as returned.
     #[arg(long)]
     pub(crate) json: bool,
-    /// With --json: messages with an equal field go to one receiver, in order. `customer.id` is a field in another one
+    /// With --json: partition by this field, so that messages with the same value go to one receiver, in order. Write a
+    /// nested field as `customer.id`
     #[arg(long, value_name = "FIELD", requires = "json", conflicts_with = "broadcast")]
     pub(crate) keyed: Option<String>,
-    /// Lines are text, as Windows saves it: convert UTF-16, strip byte order marks and the CR of CRLF, skip blank lines
+    /// Normalize text input, such as files from Windows: convert UTF-16, strip byte order marks and the CR of CRLF,
+    /// skip blank lines
     #[arg(long, conflicts_with_all = ["null", "files"])]
     pub(crate) text: bool,
-    /// Messages on stdin end with a NUL byte instead of a newline
+    /// Split stdin at NUL bytes instead of newlines
     #[arg(short = '0', long)]
     pub(crate) null: bool,
-    /// Send each of these files as one message, as it is, instead of the lines of stdin; `-` is all of stdin
+    /// Send each of these files unchanged as one message, instead of reading lines; `-` is all of stdin
     #[arg(long = "file", value_name = "FILE", value_parser = path::path(), num_args = 1.., conflicts_with = "null")]
     pub(crate) files: Vec<PathBuf>,
     #[command(flatten)]
@@ -300,10 +324,10 @@ pub(crate) struct SendArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
-    /// Print JSON, for programs
+    /// Print machine-readable JSON
     #[arg(long)]
     pub(crate) json: bool,
-    /// Only nodes with this tag, and what runs on them; repeat it for nodes that have all of several
+    /// List only the nodes with this tag, and what runs on them; repeat the option to require several tags
     #[arg(long, value_name = "KEY=VALUE", value_parser = tag::parse)]
     pub(crate) with: Vec<(String, String)>,
     #[command(flatten)]

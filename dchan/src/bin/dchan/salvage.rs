@@ -11,21 +11,21 @@ use crate::{
     stop::Stop,
 };
 
-/// What `--help` says below the options.
+/// The text that `--help` prints below the options.
 pub(crate) const HELP: &str = "\
 Examples:
   dchan salvage /var/lib/dchan
-      checks all queues and copies of a node that is stopped, and rebuilds the damaged ones
+      checks all queues and job copies of a stopped node, and rebuilds the damaged ones
   dchan salvage /var/lib/dchan/queues/mails
-      rebuilds a queue that its node could not open; the node may run
+      rebuilds one queue that its node could not open; the node may keep running
 
 Exit codes:
-  0    all queues can be opened, and nothing was unreadable
-  1    all queues can be opened, but jobs may be lost, or may run again
-  2    wrong usage: DIR is no data directory and no queue, or belongs to another user
-  3    a queue is open in a node, and was not checked
-  4    reading or writing failed, or a newer version has written a queue
-  130  stopped: run it again";
+  0    all queues can be opened, and all data was readable
+  1    all queues can be opened, but some jobs may have been lost or may run again
+  2    usage error: DIR is neither a data directory nor a queue, or it belongs to another user
+  3    a queue was skipped because a running node has it open
+  4    I/O error, or a queue was written by a newer version of dchan
+  130  interrupted; run the command again";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SalvageArgs {

@@ -1,4 +1,4 @@
-//! Addresses as people write them in env files and manifests.
+//! Parses addresses leniently, because env files and manifests often add whitespace.
 
 use dchan::{Addr, AddrError};
 

@@ -9,16 +9,17 @@ use crate::exit::{Exit, Failure};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FoundersArgs {
-    /// What to change; without this, the founders are only shown
+    /// The change to make; without it, the founders are only listed
     #[arg(value_enum, value_name = "CHANGE", requires = "addrs")]
     change: Option<Change>,
-    /// The address of the node, as `dchan list` shows it; to replace a founder, that of the old one and of the new one
+    /// The node's address, as `dchan list` prints it; `replace` takes the old address and then the new one
     #[arg(value_name = "HOST:PORT")]
     addrs: Vec<Addr>,
-    /// Make the change although there are nodes of dchan 0.2 or earlier, which look for the cluster only at their own --peers
+    /// Make the change even if some nodes run dchan 0.2 or earlier, which find the cluster only through their own
+    /// --peers
     #[arg(long, requires = "change")]
     force: bool,
-    /// How long to wait for a leader, and until the new founder is ready
+    /// The timeout for finding a leader and for the new founder to become ready
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1m")]
     pub(crate) within: Duration,
     #[command(flatten)]
@@ -27,11 +28,11 @@ pub(crate) struct FoundersArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Change {
-    /// Give a vote to a node that is in the cluster
+    /// Promote a node of the cluster to founder
     Add,
-    /// Take the vote of a founder, which may be down
+    /// Demote a founder, which may be down
     Remove,
-    /// Give the vote of a founder, which may be down, to another node
+    /// Replace a founder, which may be down, with another node
     Replace,
 }
 

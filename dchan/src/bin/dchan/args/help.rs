@@ -1,41 +1,42 @@
-//! What `--help` says below the options.
+//! The examples and exit codes that `--help` prints below the options.
 
-/// The exit codes, below whatever a command has to say of itself.
+/// Appends the exit codes to a command's own text.
 macro_rules! with_exit_codes {
     ($before:literal) => {
         concat!(
             $before,
             "\
 Exit codes:
-  0    done; for `send`: every message was taken
-  1    `send`: not every message was taken, or is known to be; the ledger says how many
-       `push`: not every message is in the queue; `jobs`: there is no such queue or job
-       `founders`: they have not changed
-       `top --once` and `--json`: there is something to do now
-       `recv`: a message could not be read; with --until-done or --file also: not everything came
-  2    wrong usage, or a certificate or data directory that cannot be used: to start again does not help
-  3    the node could not start or join, the channel could not be opened, the command of `work` or `serve`
-       could not be started, or the certificates could not be made
-  4    reading or writing failed, for instance a closed pipe; or the node stopped
-  5    `call`: the server's command has failed, or its handler has returned an error
-  6    `call`: the request has not run: there is no server, or none was free in time
-  7    `call`: no answer came in time, or the server was lost: the request may have run
-  130  stopped before it was ready, or at once
+  0    success; for `send`, every message was acknowledged
+  1    `send`: some messages were not acknowledged, or their outcome is unknown; the ledger has the counts
+       `push`: some jobs were not enqueued
+       `jobs`: the queue or job does not exist
+       `founders`: the change was not made
+       `top --once`, `top --json`: the cluster has a critical problem
+       `recv`: a message could not be decoded, or (with --until-done or --file) not all messages arrived
+  2    usage error, or an unusable certificate or data directory; a restart will fail in the same way
+  3    startup failure: could not start the node, join the cluster, open the channel, run the command of
+       `work` or `serve`, or create the certificates
+  4    I/O error, such as a closed pipe, or the node stopped
+  5    `call`: the server's command failed, or its handler returned an error
+  6    `call`: the request was not executed, because no server exists or none became free in time
+  7    `call`: the call timed out or the server was lost; the request may have been executed
+  130  interrupted before the command was ready, or by a second signal
 
-Ctrl-C, SIGTERM and a terminal that closes stop in good order; the second Ctrl-C stops at once.
-Logs go to stderr: -v for more, or RUST_LOG."
+Ctrl-C, SIGTERM and closing the terminal start a graceful shutdown. A second Ctrl-C exits immediately.
+Logs go to stderr. Use -v or RUST_LOG for more detail."
         )
     };
 }
 
 pub(super) const ALL: &str = with_exit_codes!(
     "\
-On one machine, in three terminals:
+Quick start, in three terminals on one machine:
   dchan node
   dchan recv lines
   seq 10 | dchan send lines
 
-`dchan help COMMAND` has more examples. A TIME is written as 500ms, 30s, 5 min, 1.5h, 1h30m, 2d or 1w.
+`dchan help COMMAND` shows more examples. Write a TIME as 500ms, 30s, 5 min, 1.5h, 1h30m, 2d or 1w.
 
 "
 );
@@ -44,12 +45,12 @@ pub(super) const NODE: &str = with_exit_codes!(
     "\
 Examples:
   dchan node
-      founds a cluster alone at 127.0.0.1:7001, where `recv` and `send` on this machine look for it
+      starts a single-node cluster on 127.0.0.1:7001, which the other commands join by default
   dchan node --listen 127.0.0.1:0
-      joins it
+      starts another node that joins this cluster
 
-Without options the data directory is $XDG_STATE_HOME/dchan/CLUSTER or ~/.local/state/dchan/CLUSTER, so
-that a restart goes on with the same cluster.
+Without options, the data directory is $XDG_STATE_HOME/dchan/CLUSTER or ~/.local/state/dchan/CLUSTER, so the
+cluster and its queues survive a restart.
 
 "
 );
@@ -98,7 +99,7 @@ Examples:
   dchan push pictures --text < saved-on-windows.txt
   echo 17 | dchan push invoices --after 2h --unique 'invoice 17'
 
-If not all jobs are pushed, stderr names the lines that are not in the queue, and those that may be.
+If a push fails, stderr lists the input lines that were not enqueued, and the lines whose outcome is unknown.
 
 "
 );
@@ -111,8 +112,10 @@ Examples:
   dchan jobs pictures --retry failed
   dchan jobs pictures --discard waiting
   dchan jobs pcitures --delete
+      deletes a queue that was created by a typo
 
-A node that does not answer, or refuses, is named on stderr. The exit code is 4 then, and the output lacks its part.
+If a node does not respond or rejects the request, the command names it on stderr and exits with code 4. The output
+then lacks that node's queues.
 
 "
 );
@@ -126,15 +129,21 @@ Examples:
   dchan work numbers -- sh -c 'echo \"$1, attempt $DCHAN_ATTEMPT\"' sh {}
   dchan work pictures --at-once 4 --time-limit 5m -- convert {} -resize 50% small/{}
 
-`{}` is one argument or a part of one, whatever the job is. If a job may begin with `-`, then put `--` before it, if
-the command knows that. A script that contains `{}` would run the job: `sh -c 'echo {}'` is refused. dchan does not
-know the scripts of all programs, such as ssh or `python3 -c`: let these read the job from stdin.
+`{}` may be a whole argument or part of one, and the job is never split into several arguments. If a job can
+begin with `-`, put `--` before `{}` (if the command supports it). `{}` inside a shell script would execute the
+job as code, so `sh -c 'echo {}'` is rejected. dchan cannot detect this for every program, such as ssh or
+`python3 -c`: have those programs read the job from stdin.
 
-The command also gets DCHAN_CHANNEL, DCHAN_ATTEMPT, which counts from 1, and DCHAN_JOB_ID, which is the same in each
-attempt of a job and different for each job. A `dchan` in it finds the same cluster by the variables of this one, but
-listens at another port. The command has no terminal to ask for a password.
+The command gets these environment variables:
+  DCHAN_CHANNEL  the name of the channel
+  DCHAN_ATTEMPT  the attempt number, starting at 1
+  DCHAN_JOB_ID   the job's unique id, which is the same in every attempt; use it as an idempotency key
 
-When this is told to stop, commands finish. If it is told twice, or killed, they are ended: they have 5 s to clean up.
+A `dchan` that the command starts finds the same cluster through the inherited DCHAN_* variables, but listens on its
+own port. The command has no terminal, so it cannot prompt for a password.
+
+On the first stop signal, the worker lets running commands finish. On a second signal, or if the worker is killed,
+they receive SIGTERM, and SIGKILL 5 s later.
 
 "
 );
@@ -147,8 +156,8 @@ Examples:
   dchan call uptime --all < /dev/null
   echo '{\"item\": \"tea\"}' | dchan call price --json
 
-A server in Rust takes `bytes::Bytes` and returns `Result<Bytes, String>`, or with --json any type. With --all the exit code is the
-highest of all answers.
+Without --json, a server written in Rust must take `bytes::Bytes` and return `Result<Bytes, String>`. With --json it
+may use any types. With --all, the exit code is the highest exit code of the individual calls.
 
 "
 );
@@ -161,18 +170,22 @@ Examples:
   dchan serve thumbnail --at-once 4 -- convert - -resize 200 jpg:-
   dchan serve greeting -- sh -c 'echo \"hello $1\"' sh {}
 
-`{}` is one argument or a part of one, whatever the request is. If a request may begin with `-`, then put `--` before
-it, if the command knows that. A script that contains `{}` would run the request: `sh -c 'echo {}'` is refused. dchan
-does not know the scripts of all programs, such as ssh or `python3 -c`: let these read the request from stdin.
+`{}` may be a whole argument or part of one, and the request is never split into several arguments. If a request can
+begin with `-`, put `--` before `{}` (if the command supports it). `{}` inside a shell script would execute the
+request as code, so `sh -c 'echo {}'` is rejected. dchan cannot detect this for every program, such as ssh or
+`python3 -c`: have those programs read the request from stdin.
 
-The command also gets DCHAN_SERVICE, the name. A `dchan` in it finds the same cluster by the variables of this one,
-but listens at another port. The command has no terminal to ask for a password.
+The environment variable DCHAN_SERVICE holds the name of the service.
 
-The answer is sent when the command has ended. Processes that it leaves in the background go on, and delay the answer
-by a second if they hold stdout.
+A `dchan` that the command starts finds the same cluster through the inherited DCHAN_* variables, but listens on its
+own port. The command has no terminal, so it cannot prompt for a password.
 
-A command is ended when its caller does not wait any more. When this is told to stop, it takes no more calls,
-and commands finish. If it is told twice, or killed, they are ended: they have 5 s to clean up.
+The reply is sent when the command exits. Background processes that it started keep running. If they hold its stdout
+open, they delay the reply by at least a second.
+
+A command is terminated when its caller times out or cancels the call. On the first stop signal, the server accepts no
+more calls and lets running commands finish. On a second signal, or if the server is killed, they receive SIGTERM, and
+SIGKILL 5 s later.
 
 "
 );
@@ -191,11 +204,11 @@ pub(super) const FOUNDERS: &str = with_exit_codes!(
 Examples:
   dchan founders
   dchan founders add 10.0.0.2:7001
-      the node there runs already; one founder becomes three by two such commands
+      promotes a node that is already running; promote two nodes to grow from one founder to three
   dchan founders replace 10.0.0.1:7001 10.0.0.4:7001
-      as when a machine is gone, or a founder has moved
+      replaces a founder whose machine is lost or whose address has changed
 
-Start nodes with the new list (--peers) from then on.
+After a change, start nodes with the new list of founders in --peers.
 
 "
 );

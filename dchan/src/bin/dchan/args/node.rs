@@ -1,4 +1,4 @@
-//! The options of a node, which all commands except `certs` have.
+//! The node options, which every command that joins a cluster accepts.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -21,15 +21,16 @@ const DEFAULT_NODE: &str = "127.0.0.1:7001";
 const ANY_PORT: &str = "127.0.0.1:0";
 
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Options of the node")]
+#[command(next_help_heading = "Node options")]
 pub(crate) struct NodeArgs {
-    /// Where to listen; port 0 is any free port [default: 127.0.0.1:0, and 127.0.0.1:7001 for a bare `dchan node`]
+    /// The address to listen on; port 0 picks a free port [default: 127.0.0.1:0, or 127.0.0.1:7001 for a bare
+    /// `dchan node`]
     #[arg(long, env = "DCHAN_LISTEN", value_name = "HOST:PORT", value_parser = trimmed)]
     listen: Option<Addr>,
-    /// The founders of the cluster, the same list everywhere [default: 127.0.0.1:7001]
+    /// The addresses of the founders (Raft voters); use the same list on every node [default: 127.0.0.1:7001]
     ///
-    /// A node whose address (`--advertise`, or else `--listen`) is in the list is a founder: founding waits until
-    /// all founders are there. Any other node joins without a vote.
+    /// A node is a founder if its address (`--advertise`, or else `--listen`) is in the list. A new cluster forms only
+    /// when all founders are running. Every other node joins as a non-voter.
     #[arg(
         long,
         visible_alias = "founders",
@@ -41,27 +42,27 @@ pub(crate) struct NodeArgs {
     /// The name of the cluster
     #[arg(long, env = "DCHAN_CLUSTER", value_name = "NAME", default_value = "dchan")]
     pub(crate) cluster: String,
-    /// Where others can reach this node, if that is not where it listens
+    /// The address at which other nodes reach this node, if it differs from --listen
     #[arg(long, env = "DCHAN_ADVERTISE", value_name = "HOST:PORT", value_parser = trimmed)]
     advertise: Option<Addr>,
-    /// The directory for the node's identity and its Raft log [default: only in memory, and
+    /// The data directory, for the node's identity, Raft log and queues [default: none (in memory), or
     /// ~/.local/state/dchan/CLUSTER for a bare `dchan node`]
     #[arg(long, env = "DCHAN_DATA", value_name = "DIR", value_parser = path())]
     pub(crate) data: Option<PathBuf>,
-    /// The longest round trip between founders, such as 300ms: above 75ms, give it to all nodes
+    /// The longest round-trip time between founders, such as 300ms; set it on all nodes if it exceeds 75ms
     ///
-    /// Elections and requests then take longer in proportion.
+    /// The timeouts of leader elections and membership requests grow in proportion.
     #[arg(long, env = "DCHAN_ROUND_TRIP", value_name = "TIME", value_parser = super::duration::duration)]
     round_trip: Option<Duration>,
-    /// A tag that others see in `dchan list`, and choose receivers by; repeat it for several
+    /// Tag this node; `dchan list` shows tags, and senders can select receivers by them. May be repeated
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = super::tag::parse_own)]
     tags: Vec<(String, String)>,
-    /// The transport, the same for all nodes
+    /// The transport, which must be the same on all nodes
     #[arg(long, env = "DCHAN_TRANSPORT", value_enum, value_name = "NAME", default_value_t = Transport::Grpc)]
     transport: Transport,
     #[command(flatten)]
     certificate: CertificateArgs,
-    /// Allow any address without certificates: any machine that can reach it can read and send everything
+    /// Allow non-loopback addresses without TLS. Anyone who can reach the node can then read and send all messages
     #[arg(long, conflicts_with = "ca")]
     insecure: bool,
 }
@@ -69,24 +70,24 @@ pub(crate) struct NodeArgs {
 /// The transports to choose from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Transport {
-    /// One stream for each pair of nodes
+    /// gRPC, with one stream per pair of nodes
     Grpc,
-    /// One connection for each pair of nodes, and in it a stream for each channel
+    /// QUIC, with one connection per pair of nodes and one stream per channel
     #[cfg(feature = "quic")]
     Quic,
 }
 
 #[derive(Debug, clap::Args)]
 struct CertificateArgs {
-    /// The certificate of the cluster's authority: nodes without a certificate from it are refused
+    /// The cluster's CA certificate, for mutual TLS; peers without a certificate from this CA are rejected
     #[arg(long, env = "DCHAN_CA", value_name = "FILE", value_parser = path(), requires_all = ["cert", "key"])]
     ca: Option<PathBuf>,
-    /// The certificate of this node, for the host of the address that it advertises
+    /// This node's certificate, which must be valid for the host that the node advertises
     #[arg(long, env = "DCHAN_CERT", value_name = "FILE", value_parser = path(), requires = "ca")]
     cert: Option<PathBuf>,
-    /// The key of this node's certificate
+    /// The private key of this node's certificate
     ///
-    /// `dchan certs` makes all three. When the files change, the node reads them again.
+    /// `dchan certs` creates all three files. The node reloads them when they change.
     #[arg(long, env = "DCHAN_KEY", value_name = "FILE", value_parser = path(), requires = "ca")]
     key: Option<PathBuf>,
 }

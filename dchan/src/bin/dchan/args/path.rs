@@ -1,4 +1,4 @@
-//! Paths that no shell has expanded, as in env files, unit files and `--data=~/dir`.
+//! Expands `~` in paths that no shell has expanded, as in env files, unit files and `--data=~/dir`.
 
 use std::path::PathBuf;
 

@@ -9,37 +9,44 @@ use super::{NodeArgs, duration::delay, header, path::path};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PushArgs {
-    /// The name of the queue, and of the channel whose workers get the jobs
+    /// The name of the queue; the workers of the channel with this name get the jobs
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) queue: Namespace,
-    /// Let no worker have the jobs before that time is over, such as 0, 30s, 5m or 1h30m
+    /// Delay the jobs by this time, such as 0, 30s, 5m or 1h30m
     #[arg(long, value_name = "TIME", value_parser = delay)]
     pub(crate) after: Option<Duration>,
-    /// Push nothing while a job with this key is in the queue
+    /// Deduplication key: skip the push while a job with this key is in the queue, even a failed one
     #[arg(long, value_name = "KEY")]
     pub(crate) unique: Option<String>,
-    /// How many times workers may begin a job, 1 to 15, also those that wait at the same keeper. Give it with each push [default: 15, or as last set at that keeper]
+    /// The maximum number of attempts per job, 1 to 15 [default: 15, or the value last set on the keeper]
+    ///
+    /// This is a setting of the whole queue on one keeper, so it also applies to the jobs that are already there. Pass
+    /// it with every push, because a keeper learns it only from a job that it stores.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=15))]
     pub(crate) attempts: Option<u8>,
-    /// Have so many other nodes store each job, which go on if the first one is lost. Give it with each push [default: 0, or as last set at that keeper]
+    /// Store a copy of each job on N other keepers, for failover if the first keeper is lost [default: 0, or the value
+    /// last set on the keeper]
+    ///
+    /// Pass it with every push, because a keeper learns it only from a job that it stores.
     #[arg(long, value_name = "N")]
     pub(crate) copies: Option<usize>,
-    /// Add a header to each job: a text that its worker finds by the key. May be given several times
+    /// Add a header to each job; may be repeated
     #[arg(long = "header", value_name = "KEY=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,
-    /// Jobs are JSON: a program gets each one as a value of its own type, as from `serde_json`
+    /// Parse the input as JSON values, which a Rust worker deserializes into its own type as `serde_json` would
     ///
-    /// Values may be pretty-printed, or one in each line. Empty lines and byte order marks are skipped, and UTF-16 is
-    /// converted. What is no JSON is not pushed, and counts as returned.
+    /// Values may be pretty-printed or one per line (JSON Lines). Blank lines and byte order marks are skipped, and
+    /// UTF-16 is converted. Invalid JSON is not pushed, and counts as returned.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Lines are text, as Windows saves it: convert UTF-16, strip byte order marks and the CR of CRLF, skip blank lines
+    /// Normalize text input, such as files from Windows: convert UTF-16, strip byte order marks and the CR of CRLF,
+    /// skip blank lines
     #[arg(long, conflicts_with_all = ["null", "files"])]
     pub(crate) text: bool,
-    /// Jobs on stdin end with a NUL byte instead of a newline
+    /// Split stdin at NUL bytes instead of newlines
     #[arg(short = '0', long)]
     pub(crate) null: bool,
-    /// Push each of these files as one job, as it is, instead of the lines of stdin; `-` is all of stdin
+    /// Push each of these files unchanged as one job, instead of reading lines; `-` is all of stdin
     #[arg(long = "file", value_name = "FILE", value_parser = path(), num_args = 1.., conflicts_with = "null")]
     pub(crate) files: Vec<PathBuf>,
     #[command(flatten)]
@@ -48,31 +55,31 @@ pub(crate) struct PushArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct JobsArgs {
-    /// The queue whose jobs to show; without it, all queues and how many jobs they have
+    /// The queue whose jobs to list; without it, all queues are listed with their job counts
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) queue: Option<Namespace>,
-    /// Only jobs in this state
+    /// List only jobs in this state
     #[arg(long, value_enum, value_name = "STATE", requires = "queue")]
     pub(crate) state: Option<ShownState>,
-    /// Show at most so many jobs of each state: up to 1000
+    /// The maximum number of jobs to list per state, up to 1000
     #[arg(long, value_name = "N", default_value_t = 20, requires = "queue")]
     pub(crate) count: usize,
-    /// Give a job its next attempt now, with all attempts that it had at first: its id, or `failed` for all that have failed
+    /// Retry a failed or delayed job now and reset its attempt count; JOB is a job id, or `failed` for all failed jobs
     #[arg(long, value_name = "JOB", value_parser = WhichJobs::parse, requires = "queue", group = "change")]
     pub(crate) retry: Option<WhichJobs>,
-    /// Throw a job away: its id, or `failed`, `waiting`, `delayed` or `all`. Jobs that workers have stay
+    /// Delete jobs permanently; JOB is a job id, `failed`, `waiting`, `delayed` or `all`. Running jobs are not affected
     #[arg(long, value_name = "JOB", value_parser = Discarded::parse, requires = "queue", group = "change")]
     pub(crate) discard: Option<Discarded>,
-    /// Delete the queue with all of its jobs and settings
+    /// Delete the queue permanently, with all of its jobs and settings
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) delete: bool,
-    /// Give workers no more jobs of the queue, also after a restart
+    /// Pause the queue: stop delivering its jobs to workers. The pause survives a restart
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) pause: bool,
-    /// End a pause
+    /// Resume a paused queue
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) resume: bool,
-    /// Print JSON, for programs
+    /// Print machine-readable JSON
     #[arg(long, conflicts_with = "change")]
     pub(crate) json: bool,
     #[command(flatten)]

@@ -9,13 +9,14 @@ pub(crate) struct ServeArgs {
     /// The name of the service
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) service: Namespace,
-    /// How many calls to answer at once; others wait at their callers, or go to other servers
+    /// Concurrency: how many calls to handle in parallel; further calls wait at the caller or go to other servers
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_once())]
     pub(crate) at_once: u32,
-    /// End a command that takes longer, such as 30s, 5m or 2h: its call has failed [default: no limit but the caller's]
+    /// Terminate the command and fail the call after this timeout, such as 30s, 5m or 2h [default: only the caller's
+    /// timeout]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) time_limit: Option<Duration>,
-    /// The command to run for each call, with its arguments: `{}` in them is the request
+    /// The command to run for each call, and its arguments; `{}` is replaced with the request
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub(crate) command: Vec<OsString>,
     #[command(flatten)]

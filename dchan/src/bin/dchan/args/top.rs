@@ -2,10 +2,10 @@ use super::NodeArgs;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TopArgs {
-    /// Print everything once, as without a terminal; the exit code is 1 if there is something to do now
+    /// Print one report and exit, which is the default without a terminal; the exit code is 1 if a problem is critical
     #[arg(long)]
     pub(crate) once: bool,
-    /// Print everything once as JSON, for programs
+    /// Print one report as machine-readable JSON and exit
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]

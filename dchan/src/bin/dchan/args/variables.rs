@@ -1,4 +1,4 @@
-//! Reads options from environment variables, too.
+//! Reads options from environment variables as well as from the arguments.
 
 use std::ffi::OsString;
 

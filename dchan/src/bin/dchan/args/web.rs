@@ -1,4 +1,4 @@
-//! The arguments of the commands that answer over HTTP.
+//! The arguments of the commands that serve HTTP.
 
 use dchan::Addr;
 
@@ -6,10 +6,9 @@ use super::NodeArgs;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PlainNodeArgs {
-    /// Answer over HTTP at this address: /live and /ready for probes, /metrics for Prometheus, and / for browsers
+    /// Serve HTTP on this address: /live and /ready for health probes, /metrics for Prometheus, and the dashboard at /
     ///
-    /// The page at / is there at loopback addresses, and elsewhere only over https, for browsers with a certificate of the
-    /// cluster.
+    /// On a non-loopback address, the dashboard requires HTTPS and a client certificate from the cluster's CA.
     #[arg(long, env = "DCHAN_HTTP", value_name = "HOST:PORT", value_parser = super::addr::trimmed)]
     pub(crate) http: Option<Addr>,
     #[command(flatten)]
@@ -18,7 +17,7 @@ pub(crate) struct PlainNodeArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WebArgs {
-    /// The port of the page at 127.0.0.1 [default: any free one]
+    /// The port of the dashboard on 127.0.0.1 [default: any free port]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     pub(crate) port: u16,
     #[command(flatten)]

@@ -6,16 +6,16 @@ use super::{capacity::CAPACITY, duration::duration, node::NodeArgs};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WorkArgs {
-    /// The name of the channel
+    /// The name of the channel or queue
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) namespace: Namespace,
-    /// How many jobs to work on at once
+    /// Concurrency: how many jobs to run in parallel
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_once())]
     pub(crate) at_once: u32,
-    /// End a command that takes longer, such as 30s, 5m or 2h: its job has failed [default: no limit]
+    /// Terminate the command and fail the attempt after this timeout, such as 30s, 5m or 2h [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) time_limit: Option<Duration>,
-    /// The command to run for each job, with its arguments: `{}` in them is the job
+    /// The command to run for each job, and its arguments; `{}` is replaced with the job
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub(crate) command: Vec<OsString>,
     #[command(flatten)]
