@@ -146,7 +146,7 @@ async fn a_receiver_that_holds_up_broadcasts_is_a_trouble_until_it_is_dropped() 
         snapshot.troubles.iter().find(|trouble| trouble.kind == "holds-up").cloned()
     };
     let trouble = until(&mut overview, find).await;
-    assert_eq!(trouble.what, "a receiver on node-1:7001 holds up the broadcasts of news");
+    assert_eq!(trouble.what, "a receiver on node-1:7001 is blocking the broadcasts of news");
     drop(unread);
     until(&mut overview, |snapshot| find(snapshot).is_none().then_some(())).await;
 }
@@ -173,6 +173,9 @@ async fn fields_that_are_matched_by_position_are_a_trouble() {
     assert_eq!(rx.recv().await.unwrap(), Some(User { id: 1, is_admin: true }));
     let troubles = cluster.node(0).overview().next().await.troubles;
     let [trouble] = &troubles[..] else { panic!("{troubles:?}") };
-    assert_eq!(trouble.what, "node-1:7001 reads fields of users under other names");
+    assert_eq!(
+        trouble.what,
+        "node-1:7001 matches fields of users by position, because their names differ"
+    );
     assert!(trouble.why.contains("newsletter") && trouble.why.contains("is_admin"), "{trouble:?}");
 }

@@ -1,4 +1,4 @@
-//! The answer to each request.
+//! Routes HTTP requests and builds their responses.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -19,8 +19,8 @@ use super::{
 };
 use crate::overview::{ActError, Action};
 
-/// The longest body of a request in bytes: it names a queue, a job and a reason.
-const MOST_BODY: usize = 128 << 10;
+/// The maximum size of a request body in bytes. The body names a queue, a job and a failure reason.
+const MAX_BODY_SIZE: usize = 128 << 10;
 /// How long a client may take to send it.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -77,7 +77,7 @@ impl Site {
         if !is_json(request.headers()) {
             return text(StatusCode::UNSUPPORTED_MEDIA_TYPE, "expected application/json");
         }
-        let body = Limited::new(request.into_body(), MOST_BODY).collect();
+        let body = Limited::new(request.into_body(), MAX_BODY_SIZE).collect();
         let body = match timeout(BODY_TIMEOUT, body).await {
             Ok(Ok(body)) => body.to_bytes(),
             Ok(Err(error)) => return text(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),

@@ -1,4 +1,4 @@
-//! Sends what is going on to browsers.
+//! Streams snapshots to browsers as server-sent events.
 
 use std::pin::pin;
 
@@ -9,7 +9,7 @@ use tracing::warn;
 
 use crate::overview::Snapshot;
 
-/// The newest snapshot, for all browsers that look. A slow one misses some.
+/// The latest snapshot, shared by all connected browsers. A slow browser skips snapshots.
 #[derive(Debug, Default)]
 pub(super) struct Events {
     /// As a server-sent event. `None` until there is one.

@@ -1,7 +1,7 @@
-//! Who may see the page, and change queues by it.
+//! Access control for the dashboard, including protection against cross-site request forgery (CSRF) and DNS rebinding.
 //!
-//! A browser runs the pages of strangers, and these can send requests to this machine. They cannot choose the headers that
-//! are checked here.
+//! A browser also runs third-party pages, which can send requests to this machine. Such pages cannot forge the headers
+//! that are checked here.
 
 use dchan_core::{Addr, tls::Tls};
 use hyper::{
@@ -24,8 +24,8 @@ pub(super) enum Access {
 pub(super) type Refusal = &'static str;
 
 impl Access {
-    /// Checks that the client may see the page, and has found it by a name of this node. With another name that leads here,
-    /// the page of a stranger would have the same origin as this server.
+    /// Checks that the client may see the page, and that the `Host` header names this node. This prevents DNS
+    /// rebinding, in which a third party points its own name at this address to share an origin with this server.
     pub(super) fn check_host(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let is_for_all = "only probes and metrics are here: the page needs a loopback address, or https and a \
                           certificate of the cluster";

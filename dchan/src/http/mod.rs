@@ -1,4 +1,4 @@
-//! The HTTP server of a node: probes, metrics, and a page that shows the cluster.
+//! A node's HTTP server: health probes, Prometheus metrics, and the web dashboard.
 
 mod answers;
 mod events;

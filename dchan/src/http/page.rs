@@ -1,4 +1,4 @@
-//! The page, and what browsers may do with it.
+//! Serves the dashboard, with its Content Security Policy and other security headers.
 
 use bytes::Bytes;
 use hyper::{
@@ -14,13 +14,13 @@ const PAGE: &str = include_str!("page.html");
 /// Allows the script and the style of the page by their hashes, which a test checks, its icon, and requests to this server.
 /// Markup in the name of a job could do nothing, even if the page did not show it as text.
 const POLICY: &str = "default-src 'none'; \
-    script-src 'sha256-9Rvlts4Cqwb6Z6YHdlw5gwnStHj+WxYDdGVPjeGPLA4='; \
-    style-src 'sha256-75aZjDcQJYsMZLxx8bJ4jRQZGXc8WV26EdKCIAflRUo='; \
+    script-src 'sha256-lYlc1KeFhtihROCxDnsB5yWK/fb+fTglnVejiFsAubE='; \
+    style-src 'sha256-ntEauvbD0IY/ta9Mo2hZ+kxO22E4bEIuu5CCZThWCew='; \
     img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// For all answers: browsers must not guess types, frame the page, give it to others, or keep it.
-const RULES: [(&str, &str); 6] = [
+/// The headers of every response. They forbid content sniffing, framing, cross-origin use and caching.
+const SECURITY_HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
     ("cross-origin-opener-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),
@@ -37,7 +37,7 @@ pub(super) fn page() -> Answer {
 
 /// Adds the rules for browsers.
 pub(super) fn forbid_other_uses(headers: &mut HeaderMap) {
-    for (name, value) in RULES {
+    for (name, value) in SECURITY_HEADERS {
         headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
 }

@@ -23,12 +23,12 @@ use tracing::{debug, warn};
 use super::{guard::Access, site::Site, socket::TimedWrites};
 use crate::{StartError, overview::Overview};
 
-/// The most connections at a time.
-const MOST_CONNECTIONS: usize = 256;
+/// The maximum number of concurrent connections.
+const MAX_CONNECTIONS: usize = 256;
 /// How long a client may take for a TLS handshake, for the head of a request, and until it sends the next one.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest head of a request in bytes. Browsers send the cookies of all servers on the machine.
-const HEAD_SIZE: usize = 32 << 10;
+const MAX_HEAD_SIZE: usize = 32 << 10;
 /// How many bytes the operating system keeps for a client that does not read. It would take megabytes.
 const SEND_BUFFER: usize = 64 << 10;
 /// The pause after an error of the operating system, such as too many open files.
@@ -40,7 +40,7 @@ const PROTOCOL: &[u8] = b"http/1.1";
 /// The first byte of a TLS handshake. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 22;
 
-/// The HTTP server of a node. It runs until it is [stopped](Self::stop), or its node has stopped.
+/// A node's HTTP server. It runs until [`stop`](Self::stop) is called or its node stops.
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
     addr: SocketAddr,
@@ -50,7 +50,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Listens, and answers from now on. Until it [has its node](Self::attach), the node counts as starting.
+    /// Binds the address and starts serving. The probes report a starting node until [`attach`](Self::attach) is
+    /// called.
     pub(crate) async fn listen(at: &Addr, tls: Option<Tls>) -> Result<Self, StartError> {
         let failed = |source| StartError::Http { addr: at.clone(), source };
         let listener = TcpListener::bind(at.as_str()).await.map_err(failed)?;
@@ -62,12 +63,12 @@ impl Server {
         Ok(Self { addr, site, stop, tasks })
     }
 
-    /// Where it listens.
+    /// Returns the bound address.
     pub(crate) fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Shows this node from now on. Call it once.
+    /// Starts serving the health, metrics and dashboard of this node. Call it only once.
     pub(crate) fn attach(&self, node: &Node) {
         self.site.attach(node);
         let (site, stop) = (self.site.clone(), self.stop.clone());
@@ -79,7 +80,7 @@ impl Server {
         });
     }
 
-    /// Stops the server when the result is dropped, unless that is disarmed.
+    /// Returns a guard that stops the server when it is dropped, unless it was disarmed.
     pub(crate) fn stop_if_dropped(&self) -> DropGuard {
         self.stop.clone().drop_guard()
     }
@@ -145,7 +146,7 @@ impl Connections {
     fn add(&mut self, serving: impl Future<Output = io::Result<()>> + Send + 'static) {
         while self.tasks.try_join_next().is_some() {}
         self.open.retain(|connection| !connection.is_finished());
-        if self.open.len() >= MOST_CONNECTIONS
+        if self.open.len() >= MAX_CONNECTIONS
             && let Some(oldest) = self.open.pop_front()
         {
             oldest.abort();
@@ -186,7 +187,7 @@ async fn answer_requests(
     let answer =
         service_fn(async |request| Ok::<_, Infallible>(site.answer(request, &access).await));
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_SIZE);
+    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(MAX_HEAD_SIZE);
     http.serve_connection(TokioIo::new(socket), answer).await.map_err(io::Error::other)
 }
 

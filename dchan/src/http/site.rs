@@ -10,7 +10,7 @@ use crate::overview::Overview;
 
 /// How long the text with the metrics is used again. Many clients that do not read then hold few texts, and cost the node
 /// little time.
-const METRICS_AGE: Duration = Duration::from_secs(1);
+const MAX_METRICS_AGE: Duration = Duration::from_secs(1);
 
 /// What the server shows.
 #[derive(Debug)]
@@ -20,13 +20,13 @@ pub(super) struct Site {
     /// The certificates of the node, if it has any.
     pub(super) tls: Option<Tls>,
     /// Empty while the node is starting.
-    shown: OnceLock<Shown>,
+    shown: OnceLock<AttachedNode>,
     metrics: Mutex<Option<(Instant, Bytes)>>,
     pub(super) events: Events,
 }
 
 #[derive(Debug)]
-struct Shown {
+struct AttachedNode {
     /// Does not keep the node running.
     node: Node,
     /// For changes of queues.
@@ -43,8 +43,10 @@ impl Site {
 
     /// Shows this node from now on, if there was none before.
     pub(super) fn attach(&self, node: &Node) {
-        self.shown
-            .get_or_init(|| Shown { node: node.that_lets_stop(), overview: Overview::new(node) });
+        self.shown.get_or_init(|| AttachedNode {
+            node: node.that_lets_stop(),
+            overview: Overview::new(node),
+        });
     }
 
     /// Who may use a connection without TLS.
@@ -60,18 +62,18 @@ impl Site {
 
     /// Whether the node is live, whether it is ready, and a text that says so.
     pub(super) fn health(&self) -> (bool, bool, String) {
-        let Some(Shown { node, .. }) = self.shown.get() else {
+        let Some(AttachedNode { node, .. }) = self.shown.get() else {
             return (true, false, "not ready: it is starting".into());
         };
         let health = node.health();
         (health.live, health.ready, health.to_string())
     }
 
-    /// The metrics for Prometheus, at most [`METRICS_AGE`] old. `None` while the node is starting.
+    /// The metrics for Prometheus, at most [`MAX_METRICS_AGE`] old. `None` while the node is starting.
     pub(super) fn metrics(&self) -> Option<Bytes> {
-        let Shown { node, .. } = self.shown.get()?;
+        let AttachedNode { node, .. } = self.shown.get()?;
         let mut metrics = self.metrics.lock();
-        let known = metrics.as_ref().filter(|(made, _)| made.elapsed() < METRICS_AGE);
+        let known = metrics.as_ref().filter(|(made, _)| made.elapsed() < MAX_METRICS_AGE);
         if let Some((_, text)) = known {
             return Some(text.clone());
         }

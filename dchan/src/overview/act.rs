@@ -1,4 +1,4 @@
-//! Changes of queues, as those make them who look at the cluster.
+//! Applies the queue actions of `dchan top` and the web page: pause, resume, retry and discard.
 
 use dchan_core::Node;
 
@@ -36,7 +36,7 @@ mod queues {
 
     fn change(action: &Action) -> Result<QueueChange, ActError> {
         let job = |id: &Option<String>| id.as_ref().map(|id| id.parse::<JobId>()).transpose();
-        let no_job = |_| ActError::NotFound("that is no id of a job".into());
+        let no_job = |_| ActError::NotFound("the job id is invalid".into());
         let (id, newest) = (job(&action.id).map_err(no_job)?, job(&action.newest).map_err(no_job)?);
         Ok(match (action.act, id, &action.reason, newest) {
             (Act::Pause, ..) => QueueChange::Pause,
@@ -49,21 +49,21 @@ mod queues {
             (Act::Discard, _, Some(reason), Some(newest)) => {
                 QueueChange::DiscardReason(reason.clone(), newest)
             }
-            _ => return Err(ActError::NotFound("it does not say which jobs".into())),
+            _ => return Err(ActError::NotFound("the action names no job".into())),
         })
     }
 
     fn said(action: &Action, changed: usize) -> Result<String, ActError> {
         let jobs = if changed == 1 { "1 job".into() } else { format!("{changed} jobs") };
         Ok(match action.act {
-            Act::Pause => "Paused. Workers finish what they have.".into(),
-            Act::Resume => "Workers get jobs again.".into(),
+            Act::Pause => "Queue paused. Running jobs will finish.".into(),
+            Act::Resume => "Queue resumed.".into(),
             _ if changed == 0 => {
                 return Err(ActError::NotFound(
-                    "no such job: it may be done, or a worker has it".into(),
+                    "no such job: it may be running or already done".into(),
                 ));
             }
-            Act::Retry => format!("{jobs} to be tried again now."),
+            Act::Retry => format!("{jobs} requeued."),
             Act::Discard => format!("{jobs} discarded."),
         })
     }

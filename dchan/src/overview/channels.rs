@@ -1,4 +1,4 @@
-//! The rows of channels and queues.
+//! Builds the rows of the table of channels and queues.
 
 use std::collections::BTreeMap;
 

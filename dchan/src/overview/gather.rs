@@ -1,4 +1,4 @@
-//! Asks all nodes what they know, and remembers those that have fallen silent.
+//! Collects the reports of all nodes (scatter-gather), and remembers nodes that have stopped responding.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,11 +9,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{report::Report, service::ask};
 
 /// How long a node may take to answer.
-const ANSWER: Duration = Duration::from_secs(3);
-/// No further answers are waited for when none has come for so long.
-const PAUSE: Duration = Duration::from_millis(700);
-/// How long a node is remembered that was silent when it left the list.
-const REMEMBERED: Duration = Duration::from_secs(600);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The wait for further reports ends when none has arrived for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
+/// How long a node is still shown if it was unresponsive when it left the view.
+const LOST_NODE_RETENTION: Duration = Duration::from_secs(600);
 
 /// What is known of the nodes of a cluster.
 #[derive(Debug, Default)]
@@ -54,11 +54,11 @@ impl Known {
     pub(super) async fn update(&mut self, node: &Node, view: &View) {
         let now = Instant::now();
         self.follow(view, now);
-        let ask = async |id| (id, ask(node, id, ANSWER).await);
+        let ask = async |id| (id, ask(node, id, ANSWER_TIMEOUT).await);
         let mut answers: FuturesUnordered<_> = view.nodes.keys().map(|id| ask(*id)).collect();
         let mut without_service = Vec::new();
         while let Ok(Ok(Some((id, answer)))) =
-            timeout_at(now + ANSWER, timeout(PAUSE, answers.next())).await
+            timeout_at(now + ANSWER_TIMEOUT, timeout(IDLE_TIMEOUT, answers.next())).await
         {
             match answer {
                 Ok(report) => {
@@ -86,7 +86,7 @@ impl Known {
         }
     }
 
-    /// Takes over who is in the list. Those that have left it in good order are forgotten.
+    /// Updates the set of nodes from the view. Nodes that shut down gracefully are forgotten.
     fn follow(&mut self, view: &View, now: Instant) {
         for (id, entry) in &view.nodes {
             self.nodes.entry(*id).or_insert_with(|| KnownNode::new(entry, now));
@@ -94,7 +94,7 @@ impl Known {
         self.nodes.retain(|id, known| {
             let has_successor =
                 || view.nodes.values().any(|entry| entry.addr.as_str() == known.addr);
-            let is_lost = known.is_silent && now - known.heard < REMEMBERED;
+            let is_lost = known.is_silent && now - known.heard < LOST_NODE_RETENTION;
             view.nodes.contains_key(id) || is_lost && !has_successor()
         });
         for known in self.nodes.values_mut() {

@@ -1,6 +1,7 @@
-//! What is going on in a cluster, and what is wrong: see [`Overview`].
+//! Cluster monitoring: the data behind `dchan top` and the web dashboard. Start with [`Overview`].
 //!
-//! Each node says what it knows, and counts it over time; the one that is asked puts that together.
+//! Each node measures its own rates and keeps an hour of history. An [`Overview`] queries all nodes (scatter-gather),
+//! merges their reports into a [`Snapshot`], and detects problems, which the API calls [`Trouble`]s.
 
 mod act;
 mod channels;
@@ -28,31 +29,32 @@ pub use self::snapshot::{
     Act, Action, ChannelRow, JobRow, LinkRow, NodeRow, ReasonRow, ServerRow, ServiceRow, Snapshot,
     Trouble, WorkerRow,
 };
-use self::{gather::Known, parts::Parts, troubles::Lasting};
+use self::{gather::Known, parts::Parts, troubles::Debouncer};
 
-/// The tag of nodes that live only to look at the cluster. They are left out.
+/// The tag of nodes that exist only to monitor the cluster. Snapshots omit them.
 #[doc(hidden)]
 pub const SHOWS_TAG: &str = "dchan.shows";
 
-/// How often a user sees new numbers.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum time between two snapshots.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks at a cluster: see [`Node::overview`](crate::Node::overview).
+/// Takes snapshots of a cluster, and applies [`Action`]s to its queues. Created by
+/// [`Node::overview`](crate::Node::overview).
 pub struct Overview {
     node: Node,
     known: Known,
-    lasting: Lasting,
+    lasting: Debouncer,
     next: Instant,
 }
 
-/// Why an [`Action`] was not done.
+/// The error returned by [`Overview::act`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ActError {
-    /// There is no such queue or job, or a worker has it.
+    /// The queue or job does not exist, or the job is running.
     #[error("{0}")]
     NotFound(String),
-    /// A node with the queue did not answer.
+    /// A node that may store the queue did not respond, or rejected the action. Other nodes may have applied it.
     #[error("{0}")]
     NoAnswer(String),
 }
@@ -63,14 +65,17 @@ impl Overview {
         Self { node: node.that_lets_stop(), known, lasting, next: Instant::now() }
     }
 
-    /// Asks all nodes, and returns what they say. Waits until a second has passed since the last call.
+    /// Queries all nodes and returns a snapshot of the cluster.
+    ///
+    /// The first call starts immediately. Later calls wait until a second has passed since the previous query started.
+    /// A node that does not respond causes no error: its row has a non-zero [`NodeRow::silent`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Snapshot {
         sleep_until(self.next).await;
-        self.next = Instant::now() + INTERVAL;
+        self.next = Instant::now() + REFRESH_INTERVAL;
         let view = self.seen_view();
         self.known.update(&self.node, &view).await;
         // A membership without votes has none.
@@ -89,7 +94,7 @@ impl Overview {
         snapshot
     }
 
-    /// The view without nodes that live only to look at it.
+    /// Returns the view without the nodes that only monitor the cluster.
     fn seen_view(&self) -> View {
         let mut view = self.node.view().borrow().as_ref().clone();
         let only_look = |(_, entry): &(&NodeId, &NodeEntry)| entry.tags.contains_key(SHOWS_TAG);
@@ -108,11 +113,12 @@ impl Overview {
         trips.map(|(id, time)| (id, time.as_secs_f64() * 1000.0)).collect()
     }
 
-    /// Changes a queue. Returns what was done, as a text to show.
+    /// Applies the action on every node that stores the queue, and returns a confirmation to show to the user.
     ///
     /// # Errors
     ///
-    /// See [`ActError`].
+    /// Returns [`ActError::NotFound`] if the queue or job does not exist, and [`ActError::NoAnswer`] if a node did not
+    /// confirm the action.
     pub async fn act(&self, action: &Action) -> Result<String, ActError> {
         act::act(&self.node, action).await
     }

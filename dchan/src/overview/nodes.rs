@@ -1,4 +1,4 @@
-//! The rows of nodes.
+//! Builds the rows of the node table.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use dchan_core::{NodeId, View};
 
 use super::{LinkRow, NodeRow, gather::Known, parts::Parts, report::LinkReport, units::time};
 
-/// So many cuts in an hour are worth a look.
+/// A connection that drops this many times within an hour is reported.
 pub(super) const MANY_CUTS: u64 = 5;
 
 /// `trips`: the round trips from the node that asks, in milliseconds.
@@ -43,7 +43,7 @@ pub(super) fn rows(
 fn trouble(from: &str, link: &LinkReport) -> Option<LinkRow> {
     let what = match link.silent {
         Some(silent) if !link.is_up => format!("silent {}", time(silent)),
-        _ if link.cuts >= MANY_CUTS => format!("cut {} times in the last hour", link.cuts),
+        _ if link.cuts >= MANY_CUTS => format!("{} drops in the last hour", link.cuts),
         _ => return None,
     };
     Some(LinkRow { node: from.into(), what, cuts: link.cuts })

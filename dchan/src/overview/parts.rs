@@ -1,4 +1,4 @@
-//! What all nodes say, by what it is about.
+//! Indexes the reports of all nodes by channel, service and connection.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Counts over time: a node's own rates and its last hour, so that all who look see the same.
+//! Records a node's own rates and an hour of history. The node keeps them, so that all viewers see the same numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What a node says of itself when another one asks.
+//! The status report that a node sends when another node queries it. These types are part of the wire format.
 
 use dchan_core::{JobCounts, JobId, NodeId};
 use serde::{Deserialize, Serialize};

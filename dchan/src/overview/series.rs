@@ -5,11 +5,11 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
 
 /// How many minutes are remembered.
-const MINUTES: usize = 60;
-/// Moments that are closer to each other are not both remembered.
-const STEP: Duration = Duration::from_secs(5);
-/// A rate is measured over at least this time, if the counter is known for so long.
-const LATELY: Duration = Duration::from_secs(4);
+const HISTORY_MINUTES: usize = 60;
+/// The minimum time between two retained samples.
+const MIN_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// A rate is measured over at least this time, provided that the counter has existed for that long.
+const MIN_RATE_WINDOW: Duration = Duration::from_secs(4);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// A counter at moments of the last minute.
@@ -31,7 +31,7 @@ impl Counter {
         if total < before {
             *self = Self::new(last);
         }
-        let is_close = |at: usize| now.duration_since(self.totals[at].0) < STEP;
+        let is_close = |at: usize| now.duration_since(self.totals[at].0) < MIN_SAMPLE_INTERVAL;
         if self.totals.len() > 1 && is_close(self.totals.len() - 2) {
             self.totals.pop_back();
         }
@@ -43,7 +43,7 @@ impl Counter {
 
     /// The rate of the last seconds.
     pub(super) fn per_second(&self) -> f64 {
-        self.rate(LATELY)
+        self.rate(MIN_RATE_WINDOW)
     }
 
     /// The rate of the last minute.
@@ -71,7 +71,7 @@ pub(super) struct Hour(VecDeque<u64>);
 impl Hour {
     /// Records the gauge at the end of a minute.
     pub(super) fn end_minute(&mut self, value: u64) {
-        if self.0.len() == MINUTES {
+        if self.0.len() == HISTORY_MINUTES {
             self.0.pop_front();
         }
         self.0.push_back(value);
@@ -85,7 +85,7 @@ impl Hour {
 
     /// How much a counter has grown within the last hour, if this has its totals.
     pub(super) fn grown_to(&self, total: u64) -> u64 {
-        let before = if self.0.len() == MINUTES { self.0[0] } else { 0 };
+        let before = if self.0.len() == HISTORY_MINUTES { self.0[0] } else { 0 };
         total.saturating_sub(before)
     }
 }

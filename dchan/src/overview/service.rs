@@ -1,4 +1,4 @@
-//! The service by which each node says what it knows.
+//! The internal service through which each node reports its status.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,9 +21,9 @@ pub(crate) type Queues = ();
 /// The number of the service. Nodes of all versions must know it.
 pub(super) const OVERVIEW: u8 = 17;
 
-/// How often a node counts, so that rates are known when somebody looks.
-const STEP: Duration = Duration::from_secs(10);
-const STEPS_A_MINUTE: u32 = 6;
+/// How often a node samples its counters, so that rates are available as soon as a viewer connects.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+const SAMPLES_PER_MINUTE: u32 = 6;
 
 /// What is asked. Fields may be added.
 #[derive(Serialize, Deserialize)]
@@ -99,11 +99,11 @@ impl Observer {
         for step in 1.. {
             tokio::select! {
                 () = self.node.closing() => return,
-                () = sleep_until(begin + STEP * step) => {}
+                () = sleep_until(begin + SAMPLE_INTERVAL * step) => {}
             }
             let (seen, now) = (self.see(false), Instant::now());
             let mut recorder = self.recorder.lock();
-            if step % STEPS_A_MINUTE == 0 {
+            if step % SAMPLES_PER_MINUTE == 0 {
                 recorder.end_minute(now, seen);
             } else {
                 recorder.report(now, seen);

@@ -1,4 +1,4 @@
-//! The rows of services.
+//! Builds the rows of the service table.
 
 use std::collections::BTreeMap;
 

@@ -1,161 +1,164 @@
-//! What is going on in a cluster at one moment, as `dchan top --json` and the page show it.
+//! The snapshot of a cluster that `dchan top` and the web page display, and the actions that they offer.
 
 use serde::{Deserialize, Serialize};
 
-/// A cluster at one moment.
+/// The state of a cluster at one moment.
 ///
-/// Times are in seconds, but round trips and the times of calls in milliseconds. Rates are per second, but those of single
-/// workers per minute. In JSON, fields are never renamed or removed, as programs read them. Names, jobs and reasons come from
-/// users, and may have any characters.
+/// Durations are in seconds, except for round-trip times and call latencies, which are in milliseconds. Rates are per
+/// second, except for those of individual workers, which are per minute.
+///
+/// The JSON form is stable: fields may be added, but are never renamed or removed. Names, job payloads and failure
+/// reasons are user input and may contain any character, so escape them before you display them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Snapshot {
     /// The name of the cluster.
     pub cluster: String,
-    /// The address of the node that has asked all others.
+    /// The address of the node that took the snapshot.
     pub from: String,
-    /// What is wrong. Worst first.
+    /// The problems that were detected, the most severe first.
     pub troubles: Vec<Trouble>,
-    /// The nodes, by name.
+    /// The nodes, sorted by name.
     pub nodes: Vec<NodeRow>,
-    /// The channels, by name.
+    /// The channels and queues, sorted by name.
     pub channels: Vec<ChannelRow>,
-    /// The services, by name.
+    /// The services, sorted by name.
     pub services: Vec<ServiceRow>,
 }
 
-/// Something that is wrong, and what to do.
+/// A problem in the cluster, with advice on how to fix it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Trouble {
-    /// 2: to do now, 1: soon.
+    /// The severity: 2 for critical, 1 for a warning.
     pub level: u8,
-    /// Which one it is, for programs.
+    /// A stable identifier of the kind of problem, such as `no-workers`. `docs/watching.md` lists all kinds.
     pub kind: String,
-    /// The rows that it concerns: `channel/NAME`, `service/NAME` or `node/NAME`.
+    /// The affected rows, each as `channel/NAME`, `service/NAME` or `node/NAME`.
     pub on: Vec<String>,
-    /// The columns of these rows that show it, by the names of their fields.
+    /// The field names of the columns to highlight in those rows.
     pub cells: Vec<String>,
-    /// What is wrong: a line without a full stop.
+    /// A one-line description, without a full stop.
     pub what: String,
-    /// How that is known, or why it is so: sentences.
+    /// The evidence or the cause, as sentences.
     pub why: String,
-    /// What to do: sentences.
+    /// The recommended action, as sentences.
     pub todo: String,
 }
 
-/// A node.
+/// The state of one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct NodeRow {
-    /// Its address.
+    /// The node's address.
     pub name: String,
-    /// The time since it was last heard. 0 if it answers.
+    /// The seconds since the node last responded, or 0 if it is responding.
     pub silent: f64,
-    /// The time since it started.
+    /// The node's uptime in seconds.
     pub up: f64,
-    /// The version of dchan.
+    /// The version of dchan that the node runs.
     pub version: String,
-    /// It is a founder, which votes for the leader.
+    /// Whether the node is a founder (a Raft voter).
     pub votes: bool,
-    /// It is the leader.
+    /// Whether the node is the Raft leader.
     pub leads: bool,
-    /// The round trip to it, in milliseconds. `None` if it does not answer.
+    /// The round-trip time to the node in milliseconds, or `None` if it is unknown or the node does not respond.
     pub trip: Option<f64>,
-    /// How many other nodes hear it.
+    /// The number of other nodes that have a working connection to this node.
     pub hears: usize,
-    /// How many other nodes have a connection to it, or want one.
+    /// The number of other nodes that are connected to this node or are trying to connect.
     pub of: usize,
-    /// Its connections with trouble.
+    /// The node's faulty connections.
     pub links: Vec<LinkRow>,
 }
 
-/// A connection with trouble.
+/// A connection that is down or keeps dropping.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct LinkRow {
-    /// The other node.
+    /// The address of the node at the other end.
     pub node: String,
-    /// What the trouble is.
+    /// A short description of the connection's status.
     pub what: String,
-    /// How often the connection was cut in the last hour.
+    /// The number of times that the connection dropped in the last hour.
     pub cuts: u64,
 }
 
-/// A channel, or the queue on disk with its name.
+/// The statistics of a channel, or of the queue that has the same name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ChannelRow {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// It is a queue on disk.
+    /// Whether this is a queue on disk.
     pub queue: bool,
-    /// The queue gives workers no jobs.
+    /// Whether the queue is paused on at least one node.
     pub paused: bool,
-    /// How many messages or jobs come in each second.
+    /// The number of messages sent or jobs pushed per second.
     #[serde(rename = "in")]
     pub arrived: f64,
-    /// How many are taken or done each second.
+    /// The throughput: the number of messages received or jobs completed per second.
     #[serde(rename = "out")]
     pub done: f64,
-    /// How many wait.
+    /// The backlog: the number of messages or jobs that have not been delivered yet.
     pub waiting: u64,
-    /// `waiting` of the last hour, one for each minute, the newest last. Empty if nothing has waited.
+    /// The history of `waiting`: one value per minute of the last hour, oldest first. Empty if there was no backlog.
     pub past: Vec<f64>,
-    /// The age of the job that waits longest. `None` if it is no queue.
+    /// The age of the oldest waiting job in seconds, or `None` if this is not a queue.
     pub oldest: Option<f64>,
-    /// How many jobs workers have. `None` if it has no workers.
+    /// The number of jobs that workers are processing, or `None` for a channel with neither workers nor a queue.
     pub running: Option<u64>,
-    /// How many jobs are tried again later, or were pushed with a delay. `None` if it is no queue.
+    /// The number of delayed jobs, which are waiting for a retry or were pushed with a delay. `None` if this is not a
+    /// queue.
     pub later: Option<u64>,
-    /// How many jobs have used up their attempts. Of a channel that is no queue, those of the last hour.
+    /// The number of jobs that have exhausted their attempts. For a channel without a queue, it covers the last hour.
     pub failed: u64,
-    /// Its workers and plain receivers.
+    /// The channel's workers and plain receivers.
     pub workers: Vec<WorkerRow>,
-    /// The failed jobs of a queue, by reason.
+    /// The failed jobs of a queue, grouped by failure reason.
     pub reasons: Vec<ReasonRow>,
 }
 
-/// A worker, or a plain receiver.
+/// The statistics of a worker or a plain receiver.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct WorkerRow {
-    /// Its node.
+    /// The address of the node that it runs on.
     pub node: String,
-    /// How many jobs it can have at once. 0: a plain receiver.
+    /// The worker's concurrency limit (its number of slots), or 0 for a plain receiver.
     pub places: u64,
-    /// How many it has.
+    /// The number of jobs that the worker is processing.
     pub running: u64,
-    /// The oldest of these: the beginning of its content, or its id. Empty if that is not known.
+    /// The start of the payload of the longest-running job, or else that job's id. Empty if unknown.
     pub job: String,
-    /// How long it has had that one.
+    /// The seconds for which that job has been running.
     pub age: f64,
-    /// How many jobs it has finished, or messages taken, in the last minute.
+    /// The number of jobs completed, or messages received, in the last minute.
     pub done: f64,
-    /// How many it has failed at in the last minute.
+    /// The number of failed attempts in the last minute.
     pub fails: f64,
-    /// How many have failed since the last job that it has finished.
+    /// The number of consecutive failed attempts since the last completed job.
     pub fails_in_row: u64,
-    /// Why the last one failed. Empty if none has.
+    /// The reason for the last failure. Empty if no attempt has failed.
     pub reason: String,
 }
 
-/// Failed jobs with the same reason.
+/// A group of jobs that failed for the same reason.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ReasonRow {
-    /// The reason.
+    /// The failure reason.
     pub reason: String,
-    /// How many there are.
+    /// The number of jobs in the group.
     pub count: usize,
-    /// The newest 20.
+    /// The jobs that failed most recently: up to 20 from each node that stores the queue.
     pub jobs: Vec<JobRow>,
 }
 
@@ -164,50 +167,50 @@ pub struct ReasonRow {
 #[serde(default)]
 #[non_exhaustive]
 pub struct JobRow {
-    /// Its id.
+    /// The job's id.
     pub id: String,
-    /// The beginning of its content: a text as it is, and any other value as JSON.
+    /// The start of the payload. A string is shown unchanged, and any other value as JSON.
     pub job: String,
-    /// How many attempts it had.
+    /// The number of attempts that were made.
     pub attempts: u32,
-    /// The time since it was pushed.
+    /// The seconds since the job was pushed.
     pub ago: f64,
 }
 
-/// A service.
+/// The statistics of a service, across all of its servers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ServiceRow {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// How many calls come in each second.
+    /// The number of calls per second.
     pub rate: f64,
-    /// How many of these end without an answer: the handler panicked, or was too slow for its caller.
+    /// The number of calls per second that end without a reply, because the handler panicked or the caller timed out.
     pub errors: f64,
-    /// The time at the server that half of the calls stay below, in milliseconds. `None` without calls.
+    /// The median latency at the server in milliseconds, or `None` if there were no calls in the last minute.
     pub p50: Option<f64>,
-    /// The time that 99 of 100 stay below, in milliseconds.
+    /// The 99th percentile of that latency, in milliseconds.
     pub p99: Option<f64>,
-    /// `p99` as it was in most minutes of the last hour.
+    /// The usual `p99`: its median over those minutes of the last hour that had calls.
     pub usual: Option<f64>,
-    /// How many calls are being processed.
+    /// The number of calls in progress.
     pub busy: u64,
-    /// How many can be at once.
+    /// The concurrency limit, summed over all servers.
     pub places: u64,
-    /// `p99` of the last hour, one for each minute, the newest last. 0 for a minute without calls.
+    /// The history of `p99`: one value per minute of the last hour, oldest first, and 0 for a minute without calls.
     pub past: Vec<f64>,
-    /// Its servers.
+    /// The service's servers.
     pub servers: Vec<ServerRow>,
 }
 
-/// A server of a service. The fields are those of [`ServiceRow`].
+/// The statistics of one server. The fields have the same meaning as in [`ServiceRow`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "they have the documentation of `ServiceRow`")]
 pub struct ServerRow {
-    /// Its node.
+    /// The address of the node that it runs on.
     pub node: String,
     pub rate: f64,
     pub errors: f64,
@@ -217,52 +220,54 @@ pub struct ServerRow {
     pub places: u64,
 }
 
-/// A change of a queue, as the page and `dchan top` offer them.
+/// An operation on a queue, for [`Overview::act`](super::Overview::act).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Action {
-    /// What to do.
+    /// The kind of operation.
     pub act: Act,
-    /// The queue.
+    /// The name of the queue.
     pub channel: String,
-    /// The failed job to retry or to discard.
+    /// The id of a single failed job to retry or discard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// All failed jobs with this reason.
+    /// Selects all jobs that failed for this reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// With `reason`: only up to this job, the newest that the user has seen.
+    /// Required with `reason`: the id of the most recently failed job that the user has seen. Jobs that failed after it
+    /// are not affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest: Option<String>,
 }
 
-/// What an [`Action`] does.
+/// The kind of an [`Action`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Act {
-    /// Gives workers no more jobs.
+    /// Stops delivering the queue's jobs to workers.
     Pause,
-    /// Ends a pause.
+    /// Resumes a paused queue.
     Resume,
-    /// Gives failed jobs their next attempt now.
+    /// Requeues failed jobs for immediate delivery.
     Retry,
-    /// Removes failed jobs.
+    /// Deletes failed jobs permanently.
     Discard,
 }
 
 impl Action {
-    /// Pauses a queue, or ends that.
+    /// Creates an action that pauses a queue, or resumes it if `is_paused` is `false`.
     pub fn pause(channel: &str, is_paused: bool) -> Self {
         Self::new(if is_paused { Act::Pause } else { Act::Resume }, channel)
     }
 
-    /// Retries or discards one failed job.
+    /// Creates an action that retries or discards one failed job.
     pub fn job(act: Act, channel: &str, id: &str) -> Self {
         Self { id: Some(id.into()), ..Self::new(act, channel) }
     }
 
-    /// Retries or discards all failed jobs with this reason, up to the `newest`.
+    /// Creates an action that retries or discards all jobs that failed for `reason`, up to and including the job with
+    /// the id `newest`.
     pub fn reason(act: Act, channel: &str, reason: &str, newest: &str) -> Self {
         let (reason, newest) = (Some(reason.into()), Some(newest.into()));
         Self { reason, newest, ..Self::new(act, channel) }

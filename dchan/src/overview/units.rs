@@ -1,6 +1,6 @@
-//! Numbers and times in few characters, as the texts of troubles, `dchan top` and the page have them.
+//! Compact formatting of numbers and durations, as used by `dchan top`, the web page and the descriptions of problems.
 
-/// A number in at most 4 characters: `7.1`, `412`, `1.2k`, `100k`.
+/// Formats a number in at most 4 characters: `7.1`, `412`, `1.2k`, `100k`.
 pub fn short(number: f64) -> String {
     let mut rest = number;
     for unit in ["", "k", "M", "G"] {
@@ -16,7 +16,7 @@ pub fn short(number: f64) -> String {
     "many".into()
 }
 
-/// A time that is given in seconds: `14 s`, `3 min`, `3.2 h`, `12 d`.
+/// Formats a duration given in seconds: `14 s`, `3 min`, `3.2 h`, `12 d`.
 pub fn time(seconds: f64) -> String {
     if seconds < 59.5 {
         format!("{seconds:.0} s")
@@ -29,7 +29,7 @@ pub fn time(seconds: f64) -> String {
     }
 }
 
-/// A time that is given in milliseconds: `7.5 ms`, `480 ms`, `1.2 s`.
+/// Formats a duration given in milliseconds: `7.5 ms`, `480 ms`, `1.2 s`.
 pub fn millis(time: f64) -> String {
     if time < 999.5 { format!("{} ms", short(time)) } else { format!("{} s", short(time / 1000.0)) }
 }

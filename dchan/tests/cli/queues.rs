@@ -81,7 +81,7 @@ fn what_has_failed_is_shown_and_can_be_tried_again() {
     assert!(shown.contains("sh ended with exit status 1: no paper"), "{shown}");
     let job = shown.lines().last().unwrap().split(' ').next().unwrap();
     fs::write(cluster.path("ready"), "").unwrap();
-    assert_eq!(jobs(&cluster, &["jobs", "--retry", job]), "1 job is ready again\n");
+    assert_eq!(jobs(&cluster, &["jobs", "--retry", job]), "1 job requeued\n");
     assert_eq!(first_line(&mut work), "begun\n");
     until("it is done", || counts(&cluster) == [0; 4]);
     let none = "00000000000000000000000000000001";
@@ -139,7 +139,7 @@ fn lines_are_queued_in_their_order_and_can_be_discarded_together() {
     assert_eq!(jobs(&cluster, &["jobs", "--discard", &uuid]), "1 job discarded\n");
     push(&cluster, &["--after", "1h"], b"later");
     assert_eq!(jobs(&cluster, &["jobs", "--discard", "waiting"]), "999 jobs discarded\n");
-    assert_eq!(jobs(&cluster, &["jobs", "--delete"]), "deleted with 1 job\n");
+    assert_eq!(jobs(&cluster, &["jobs", "--delete"]), "queue deleted, 1 job discarded\n");
     assert_eq!(jobs(&cluster, &[]), "No node has a queue.\n");
 }
 

@@ -36,7 +36,7 @@ fn a_cluster_is_shown_without_the_node_that_looks_at_it() {
 
     for options in [&["--once"][..], &[]] {
         let shown = top(&cluster, options, 0);
-        assert!(shown.starts_with("test at ") && shown.contains(" UTC: all is well\n"), "{shown}");
+        assert!(shown.starts_with("test at ") && shown.contains(" UTC: no problems\n"), "{shown}");
         assert!(shown.contains("   NODES 2 ") && shown.contains(&cluster.founder), "{shown}");
         assert!(shown.chars().all(|char| char == '\n' || !char.is_control()), "{shown}");
     }

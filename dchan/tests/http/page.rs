@@ -78,7 +78,7 @@ fn numbers_are_live_and_move_no_row(browser: &Browser, page: &Answer) {
         snapshot.channels.iter_mut().for_each(|channel| channel.arrived = 1234.0);
         snapshot.troubles.clear();
     });
-    browser.until("document.querySelector('#summary').textContent === '✓ All is well'");
+    browser.until("document.querySelector('#summary').textContent === '✓ No problems'");
     browser.until("row.isConnected && row.cells[2].textContent === '1.2k'");
     let order = "clicks invoices mails orders pictures settings thumbnails";
     assert_eq!(browser.value(&names("channels")), order);
@@ -125,7 +125,7 @@ fn a_failed_job_is_tried_again(browser: &Browser, page: &Answer) {
     let clock = "window.clock = 0; performance.now = () => clock;";
     let click_twice =
         "window.all = button('Discard all'); all.click(); all.click(); return all.textContent";
-    assert_eq!(browser.run(&format!("{BUTTON} {clock} {click_twice}")), "Sure?");
+    assert_eq!(browser.run(&format!("{BUTTON} {clock} {click_twice}")), "Confirm");
     browser.run("clock = 1000; all.click()");
     browser.until("document.querySelectorAll('#reasons td').length === 0");
     let discard = server.actions().pop().unwrap();
@@ -200,7 +200,7 @@ fn a_server_that_is_gone_makes_the_page_old(browser: &Browser, page: &Answer) {
     browser.until("document.querySelector('#source').textContent === 'live from core1:7000'");
     drop(server);
     browser.until(
-        "document.querySelector('#source').textContent.startsWith('!! This is old: no news since')",
+        "document.querySelector('#source').textContent.startsWith('!! Stale data: no update since')",
     );
 }
 

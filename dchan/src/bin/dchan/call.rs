@@ -1,4 +1,4 @@
-//! Asks servers, and writes their answers.
+//! `dchan call`: sends a request to one server or to all, and prints the replies.
 
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
-//! The process in front of the one that runs `dchan`, where that needs a session of its own.
+//! A minimal init process that runs the real `dchan` process as a child, in a new session. It is needed in two cases:
 //!
-//! - The first process of a container becomes the parent of all processes that lose theirs. No other process reaps those:
-//!   they would stay as zombies until no process can be started.
-//! - On a terminal, the commands of `dchan work` and `dchan serve` run in background groups, which the system stops for
-//!   ever if they ask the terminal. In a session without a terminal, such a command does without, or fails at once.
+//! - As PID 1 of a container, `dchan` inherits all orphaned processes. Unless it reaps them, zombies accumulate until
+//!   no process can be started.
+//! - On a terminal, the commands of `dchan work` and `dchan serve` run in background process groups, which the kernel
+//!   suspends indefinitely if they read from the terminal. In a session without a controlling terminal, such a command
+//!   either does without it or fails immediately.
 //!
-//! A terminal sends its signals to the process in front only, which passes them on.
+//! The terminal sends its signals only to the init process, which forwards them.
 
 use std::{
     env,

@@ -1,4 +1,4 @@
-//! Dead letters: messages that workers have failed at, with the reason.
+//! Dead letters: jobs that have finally failed, together with the failure reason.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Escapes texts of users for a terminal.
+//! Escapes user-supplied text, so that it is safe to print to a terminal.
 
 use std::fmt;
 
@@ -49,8 +49,9 @@ pub(crate) struct Excerpt<'a>(pub(crate) &'a [u8]);
 
 impl fmt::Display for Excerpt<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MOST: usize = 80;
-        let Some(mut part) = self.0.get(..MOST).filter(|part| part.len() < self.0.len()) else {
+        const MAX_BYTES: usize = 80;
+        let Some(mut part) = self.0.get(..MAX_BYTES).filter(|part| part.len() < self.0.len())
+        else {
             return write!(f, "'{}'", EscapedBytes(self.0));
         };
         // Does not split a character.

@@ -1,4 +1,4 @@
-//! Shows and changes which nodes vote.
+//! `dchan founders`: lists and changes the Raft voters.
 
 use anyhow::anyhow;
 use dchan::Founder;

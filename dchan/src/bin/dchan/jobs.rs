@@ -1,4 +1,4 @@
-//! Shows the queues of the cluster and their jobs, and changes them.
+//! `dchan jobs`: lists the cluster's queues and their jobs, and retries, discards, pauses or deletes them.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -25,7 +25,7 @@ use crate::{
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     let node = start(&args.node, &stop).await?;
-    let mut asking = Asking::new(&node);
+    let mut asking = QueueQuery::new(&node);
     let shown = stop.unless_requested(asking.show(&args)).await;
     let failure = asking.failure();
     shut_down(node).await;
@@ -38,7 +38,7 @@ pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
 }
 
 /// Asks the nodes that have queues, and collects their errors.
-struct Asking<'a> {
+struct QueueQuery<'a> {
     node: &'a Node,
     /// The addresses of the nodes, as a silent one may leave the view.
     addrs: BTreeMap<NodeId, String>,
@@ -82,7 +82,7 @@ struct JobRow {
     text: Option<String>,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> QueueQuery<'a> {
     fn new(node: &'a Node) -> Self {
         let view = node.view().borrow().clone();
         let addrs = view.nodes.iter().map(|(id, entry)| (*id, entry.addr.to_string())).collect();
@@ -97,7 +97,7 @@ impl<'a> Asking<'a> {
             self.errors.extend(down.iter().map(|founder| (*founder, QueueError::FounderDown)));
         } else if change(args).is_none() || found.is_empty() {
             for addr in down.into_iter().map(|founder| self.addr(founder)) {
-                warn!(target: TARGET, "the founder {addr} is down: if it keeps queues, their jobs are left out");
+                warn!(target: TARGET, "the founder {addr} is down: if it stores queues, their jobs are not included");
             }
         }
         let Some(queue) = &args.queue else { return Ok(self.overview(&found, args.json)) };
@@ -204,11 +204,10 @@ impl<'a> Asking<'a> {
         }
         let done = match change {
             QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) if changed == 0 => {
-                let error = anyhow!("no such job, or a worker has it");
+                let error = anyhow!("no such job, or the job is running");
                 return Err(Failure::new(Exit::NotAllTaken, error));
             }
-            QueueChange::Retry(_) if changed == 1 => "1 job is ready again".into(),
-            QueueChange::Retry(_) => format!("{changed} jobs are ready again"),
+            QueueChange::Retry(_) => format!("{} requeued", count_jobs(changed)),
             QueueChange::Pause => "paused".into(),
             QueueChange::Resume => "resumed".into(),
             _ => format!("{} discarded", count_jobs(changed)),
@@ -225,7 +224,7 @@ impl<'a> Asking<'a> {
             }
         }
         if is_deleted {
-            self.line(&format!("deleted with {}", count_jobs(jobs)))
+            self.line(&format!("queue deleted, {} discarded", count_jobs(jobs)))
         } else {
             String::new()
         }
@@ -276,7 +275,7 @@ fn overview(found: &[Found], as_json: bool) -> String {
     if found.is_empty() {
         return "No node has a queue.\n".into();
     }
-    let head = ["QUEUE", "AT", "WAITING", "DELAYED", "RUNNING", "FAILED", ""];
+    let head = ["QUEUE", "NODE", "WAITING", "DELAYED", "RUNNING", "FAILED", ""];
     let mut rows = vec![head.map(str::to_owned)];
     rows.extend(found.iter().map(|found| {
         let JobCounts { waiting, delayed, running, failed, .. } = found.status.jobs;
@@ -312,7 +311,7 @@ fn age(then: SystemTime) -> u64 {
 }
 
 fn jobs_table(rows: &[JobRow]) -> String {
-    let head = ["JOB", "STATE", "ATTEMPTS", "AGE", "", ""].map(str::to_owned);
+    let head = ["JOB", "STATE", "ATTEMPTS", "AGE", "PAYLOAD", "REASON"].map(str::to_owned);
     let rows = rows.iter().map(|row| {
         let state = match row.state {
             JobState::Delayed => format!("in {}", time(row.due_in)),

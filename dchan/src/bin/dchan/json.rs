@@ -1,4 +1,4 @@
-//! JSON, as which messages of any type are written and read.
+//! Converts messages of any type to and from JSON.
 
 mod answer;
 mod text;

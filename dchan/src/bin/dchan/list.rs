@@ -1,4 +1,4 @@
-//! Lists the nodes and the receivers of a cluster, and what is wrong.
+//! `dchan list`: lists a cluster's nodes, receivers, servers and problems.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,8 +22,8 @@ use crate::{
     table::table,
 };
 
-/// In the membership view, who taps a channel is a receiver of another one, whose name begins with this.
-const TAP: &str = "\u{1}tap/";
+/// In the membership view, a tap is a receiver of a hidden channel whose name has this prefix.
+const TAP_PREFIX: &str = "\u{1}tap/";
 
 /// Runs `dchan list`.
 pub(crate) async fn run(args: ListArgs, stop: Stop) -> Result<Exit, Failure> {
@@ -56,18 +56,18 @@ struct Cluster {
     servers: Vec<Server>,
     /// `None` if only some nodes are listed.
     #[serde(flatten)]
-    seen: Option<Seen>,
+    seen: Option<Statistics>,
 }
 
 /// What `dchan top --json` shows, too.
 #[derive(Debug, Serialize)]
-struct Seen {
+struct Statistics {
     troubles: Vec<Trouble>,
     channels: Vec<ChannelRow>,
     services: Vec<ServiceRow>,
 }
 
-impl From<Snapshot> for Seen {
+impl From<Snapshot> for Statistics {
     fn from(Snapshot { troubles, channels, services, .. }: Snapshot) -> Self {
         Self { troubles, channels, services }
     }
@@ -86,19 +86,19 @@ struct Node {
 struct Receiver {
     channel: String,
     #[serde(flatten)]
-    at: Place,
+    at: Location,
 }
 
 #[derive(Debug, Serialize)]
 struct Server {
     service: String,
     #[serde(flatten)]
-    at: Place,
+    at: Location,
 }
 
 /// Which receiver or server it is, and where.
 #[derive(Debug, Serialize)]
-struct Place {
+struct Location {
     id: String,
     /// The id of the receiver's node.
     node: String,
@@ -127,10 +127,10 @@ impl Cluster {
         for ((channel, id), node) in view.receivers.iter().filter(|(_, node)| is_shown(node)) {
             let addr =
                 view.nodes.get(node).map_or_else(String::new, |entry| entry.addr.to_string());
-            let at = Place { id: id.to_string(), node: node.to_string(), addr };
+            let at = Location { id: id.to_string(), node: node.to_string(), addr };
             if let Some(service) = service_of(channel) {
                 cluster.servers.push(Server { service: service.into(), at });
-            } else if let Some(tapped) = channel.as_str().strip_prefix(TAP) {
+            } else if let Some(tapped) = channel.as_str().strip_prefix(TAP_PREFIX) {
                 cluster.taps.push(Receiver { channel: tapped.into(), at });
             } else {
                 cluster.receivers.push(Receiver { channel: channel.as_str().into(), at });

@@ -1,6 +1,5 @@
-//! The command line of dchan: a node, a sender and a receiver of lines, a worker that runs a command for each message,
-//! queues of jobs on disk, calls and a server that answers them with a command, a list of what there is, a view and a page of
-//! what is going on, and certificates.
+//! The `dchan` command. Its subcommands run a node, send and receive messages, enqueue and process jobs, make and serve
+//! calls, monitor and administer a cluster, and create certificates.
 
 mod args;
 mod call;

@@ -1,4 +1,4 @@
-//! Says how many messages a tap has missed.
+//! Reports how many messages a tap has skipped.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tracing::warn;
 use crate::log::TARGET;
 
 /// The time between two reports, at least.
-const PAUSE: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Counts missed messages, and logs their number now and then. The rest is logged when this is dropped.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl MissedReport {
         let now = Instant::now();
         if self.unreported > 0 && self.next.is_none_or(|next| next <= now) {
             self.report();
-            self.next = Some(now + PAUSE);
+            self.next = Some(now + REPORT_INTERVAL);
         }
     }
 

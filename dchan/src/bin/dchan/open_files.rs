@@ -8,14 +8,14 @@ use crate::{args::Command, log::TARGET};
 /// A limit that macOS accepts even if it refuses the hard limit (`OPEN_MAX`).
 const PORTABLE_LIMIT: u64 = 10_240;
 /// The files that `work` and `serve` need for their node.
-const FOR_NODE: u64 = 256;
+const FILES_PER_NODE: u64 = 256;
 /// The files that they need for each running command: its stdin, stdout and stderr.
-const FOR_EACH_COMMAND: u64 = 3;
+const FILES_PER_COMMAND: u64 = 3;
 
 /// Raises the soft limit to the hard one. The commands of `work` and `serve` inherit the limit, so these raise it only as far
 /// as `--at-once` requires.
 pub(crate) fn raise_limit(command: &Command) {
-    let for_commands = |at_once| FOR_NODE + FOR_EACH_COMMAND * u64::from(at_once);
+    let for_commands = |at_once| FILES_PER_NODE + FILES_PER_COMMAND * u64::from(at_once);
     let wanted = match command {
         Command::Work(args) => for_commands(args.at_once),
         Command::Serve(args) => for_commands(args.at_once),

@@ -16,9 +16,9 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::{input::Source, status_line::StatusLine, stderr};
 
 /// How often the line is updated.
-const EVERY: Duration = Duration::from_millis(250);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// How many updates rates are taken from: those of 10 s.
-const RECENT: usize = 40;
+const RATE_SAMPLES: usize = 40;
 
 /// Counts messages, and shows the count in a line on stderr if that is a terminal. Dropping this clears the line.
 #[derive(Debug)]
@@ -136,7 +136,7 @@ fn can_replace_lines() -> bool {
 
 /// Updates the line for ever.
 async fn show(counts: Arc<Counts>, line: Arc<Mutex<Option<StatusLine>>>, mut display: Display) {
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(UPDATE_INTERVAL);
     loop {
         ticks.tick().await;
         let messages = counts.messages.load(Ordering::Relaxed);
@@ -152,7 +152,7 @@ impl Display {
     /// Returns the text for these counts.
     fn update(&mut self, now: Sample) -> String {
         self.recent.push_back(now);
-        if self.recent.len() > RECENT {
+        if self.recent.len() > RATE_SAMPLES {
             self.recent.pop_front();
         }
         let before = self.recent[0];

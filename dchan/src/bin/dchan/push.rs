@@ -1,4 +1,4 @@
-//! Adds messages to a queue.
+//! `dchan push`: enqueues the input as jobs.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -31,8 +31,8 @@ use crate::{
     stop::Stop,
 };
 
-/// How many jobs are on their way to the disk at the same time: one sync is for all of them.
-const AT_ONCE: usize = 256;
+/// The maximum number of concurrent pushes. They can share one fsync (group commit).
+const MAX_IN_FLIGHT: usize = 256;
 /// How long a keeper may take to say what attempts the queue has, which only a warning needs.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -194,7 +194,7 @@ impl Pushing {
                 self.number = number;
                 open.extend(self.begin(message));
                 // Until a keeper has answered, pushes may be repeated, which mixes up their order.
-                let at_once = if self.pushed + self.known == 0 { 1 } else { AT_ONCE };
+                let at_once = if self.pushed + self.known == 0 { 1 } else { MAX_IN_FLIGHT };
                 if open.len() >= at_once
                     && let Some(answered) = open.next().await
                 {

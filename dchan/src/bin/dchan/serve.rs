@@ -1,4 +1,4 @@
-//! Answers calls with what a command writes.
+//! `dchan serve`: runs a command for each call, and replies with its output.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What `dchan call`, `dchan serve` and `dchan list` know of services.
+//! Helpers for services that `dchan call`, `dchan serve` and `dchan list` share.
 
 use bytes::Bytes;
 use dchan::{Namespace, NodeId, View};
@@ -9,11 +9,11 @@ use crate::input::largest_message;
 pub(crate) type Answer = Result<Bytes, String>;
 
 /// More than the node adds to a request or an answer to say which call it belongs to, in bytes.
-const ENVELOPE: u64 = 64;
+const MAX_ENVELOPE_SIZE: u64 = 64;
 
 /// The most bytes that a request to a service, or its answer, can have.
 pub(crate) fn largest_payload() -> u64 {
-    largest_message() - ENVELOPE
+    largest_message() - MAX_ENVELOPE_SIZE
 }
 
 /// The name of the channel that the requests of a service go through.

@@ -1,4 +1,4 @@
-//! Commands that run for one message each. They end when their time is over, and do not outlive this process.
+//! Runs one child process per job or call. A child is terminated on timeout, and never outlives this process.
 
 mod command;
 mod environment;

@@ -1,4 +1,4 @@
-//! Tables for people.
+//! Formats plain-text tables.
 
 /// Returns a table whose columns are as wide as their widest cell, in characters.
 pub(crate) fn table<const N: usize>(rows: &[[String; N]]) -> String {

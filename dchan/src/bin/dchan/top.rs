@@ -1,4 +1,4 @@
-//! Shows what is going on in a cluster, what is wrong, and what to do.
+//! `dchan top`: monitors a cluster in the terminal.
 
 mod body;
 mod chart;

@@ -1,4 +1,4 @@
-//! Reports what a command waits for.
+//! Logs the reason when a command has to wait.
 
 use std::{pin::pin, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Shows the cluster in a browser.
+//! `dchan web`: serves the web dashboard on loopback.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! Runs a command for each message of a channel.
+//! `dchan work`: runs a command for each job of a channel or queue.
 
 use std::{cell::Cell, io, pin::pin, sync::Arc};
 

@@ -1,23 +1,24 @@
-//! Troubles of channels and queues.
+//! Detects problems of channels and queues.
 
 use std::collections::BTreeMap;
 
-use super::{NOW, SOON, Trouble, count, quoted, wait};
+use super::{CRITICAL, Trouble, WARNING, count, quoted, wait};
 use crate::overview::{
     ChannelRow, WorkerRow,
     parts::ChannelParts,
     units::{short, time},
 };
 
-/// A worker that fails so often in a row is broken. It gets few jobs then, so that it need not fail often in a minute.
+/// A worker is reported after this many consecutive failures. A failure rate would not do, because the circuit breaker
+/// gives such a worker few jobs.
 const MANY_FAILURES: u64 = 5;
-/// So many jobs that wait for another attempt are worth a look.
+/// Jobs that wait for a retry are reported from this number on.
 const MANY_RETRIES: usize = 10;
-/// A queue is behind if its workers need more than so many seconds for what waits.
-const BEHIND: f64 = 600.0;
-/// A job is stuck if it takes longer than so many seconds, and so many times longer than others.
-const STUCK: f64 = 60.0;
-const STUCK_TIMES: f64 = 10.0;
+/// A backlog is reported if the workers need at least this many seconds to process it.
+const BACKLOG_SECONDS: f64 = 600.0;
+/// A job is stuck if it runs for longer than this many seconds, and [`STUCK_FACTOR`] times longer than the average job.
+const STUCK_SECONDS: f64 = 60.0;
+const STUCK_FACTOR: f64 = 10.0;
 
 pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
     let failing = failing(row);
@@ -35,9 +36,14 @@ fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
     let mut queues = parts?.queues.iter();
     let (node, refusal) =
         queues.find_map(|(node, queue)| Some((*node, queue.refusal.as_ref()?)))?;
-    let what = format!("{node} accepts no jobs for {}", row.name);
-    let trouble = Trouble::new(NOW, "disk-full", what).on("channel", &row.name).on("node", node);
-    Some(trouble.why(quoted(refusal)).todo("Make room on its disk, or mend what the reason names."))
+    let what = format!("{node} is rejecting new jobs for {}", row.name);
+    let trouble =
+        Trouble::new(CRITICAL, "disk-full", what).on("channel", &row.name).on("node", node);
+    Some(
+        trouble
+            .why(quoted(refusal))
+            .todo("Free disk space or fix the reported error. Do not delete queue files."),
+    )
 }
 
 fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
@@ -45,25 +51,25 @@ fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
     let jobs: usize = parts.queues.iter().map(|(_, queue)| queue.unreadable).sum();
     let mut workers = parts.workers.iter();
     let why = match workers.find_map(|(node, worker)| Some((node, worker.unreadable.as_ref()?))) {
-        Some((node, reason)) => format!("The worker on {node} says {}.", quoted(reason)),
-        None => "They do not fit the workers' type, or are above their `limits.message`.".into(),
+        Some((node, reason)) => format!("The worker on {node} reports {}.", quoted(reason)),
+        None => "The jobs do not match the workers' type, or exceed their `limits.message`.".into(),
     };
     let name = &row.name;
-    let what = format!("workers cannot read {} of {name}", count(jobs as u64, "job"));
-    let trouble = Trouble::new(NOW, "unreadable", what)
+    let what = format!("workers cannot decode {} of {name}", count(jobs as u64, "job"));
+    let trouble = Trouble::new(CRITICAL, "unreadable", what)
         .on("channel", name)
         .cells(&["later"])
         .why(why)
-        .todo("Start a worker that can read them. The jobs wait for it, none is lost.");
+        .todo("Start a worker that can decode them. The jobs stay in the queue until then.");
     (jobs > 0).then_some(trouble)
 }
 
 fn paused(row: &ChannelRow) -> Option<Trouble> {
-    let trouble = Trouble::new(SOON, "paused", format!("{} is paused", row.name))
+    let trouble = Trouble::new(WARNING, "paused", format!("{} is paused", row.name))
         .on("channel", &row.name)
         .cells(&["waiting"])
         .why(wait(row.waiting, "job", "") + ".")
-        .todo("Resume it when you are ready.");
+        .todo("Resume the queue when you are ready.");
     row.paused.then_some(trouble)
 }
 
@@ -74,16 +80,16 @@ fn no_workers(row: &ChannelRow) -> Option<Trouble> {
     }
     let name = &row.name;
     let trouble = if row.queue {
-        let what = wait(row.waiting, "job", &format!(" of {name}")) + ", and there is no worker";
-        Trouble::new(NOW, "no-workers", what)
-            .why("Jobs of a queue are on disk, and wait for as long as it takes.")
-            .todo(format!("Start the program that works on {name}."))
+        let what = wait(row.waiting, "job", &format!(" of {name}")) + ", but there is no worker";
+        Trouble::new(CRITICAL, "no-workers", what)
+            .why("The jobs are stored on disk and do not expire.")
+            .todo(format!("Start a worker for {name}."))
     } else {
         let what =
-            wait(row.waiting, "message", &format!(" of {name}")) + ", and there is no receiver";
-        Trouble::new(NOW, "no-workers", what)
-            .why("They wait in the memory of their senders.")
-            .todo(format!("Start the program that receives {name}."))
+            wait(row.waiting, "message", &format!(" of {name}")) + ", but there is no receiver";
+        Trouble::new(CRITICAL, "no-workers", what)
+            .why("The messages are held in their senders' memory, and are lost if those exit.")
+            .todo(format!("Start a receiver for {name}."))
     };
     Some(trouble.on("channel", name).cells(&["waiting", "workers"]))
 }
@@ -100,12 +106,13 @@ fn failing(row: &ChannelRow) -> Vec<Trouble> {
         return nodes.into_iter().map(|(node, workers)| failing_at(row, node, &workers)).collect();
     }
     let fails: u64 = failing.iter().map(|worker| worker.fails_in_row).sum();
-    let why = format!("{}, {} times in a row.", quoted(&first.reason), short(fails as f64));
-    let trouble = Trouble::new(NOW, "all-fail", format!("every job of {} fails", row.name))
-        .on("channel", &row.name)
-        .cells(&["failed", "later", "fails"])
-        .why(why + &used_up(row))
-        .todo("Mend what the reason names. Then retry the failed jobs.");
+    let why = format!("{} failures in a row: {}.", short(fails as f64), quoted(&first.reason));
+    let trouble =
+        Trouble::new(CRITICAL, "all-fail", format!("all jobs of {} are failing", row.name))
+            .on("channel", &row.name)
+            .cells(&["failed", "later", "fails"])
+            .why(why + &used_up(row))
+            .todo(format!("Fix the reported error{}.", then_retry(row)));
     vec![trouble]
 }
 
@@ -113,21 +120,25 @@ fn failing_at(row: &ChannelRow, node: &str, workers: &[&WorkerRow]) -> Trouble {
     let fails: u64 = workers.iter().map(|worker| worker.fails_in_row).sum();
     let reason = quoted(&workers[0].reason);
     let why =
-        format!("Other workers finish theirs. {reason}, {} times in a row.", short(fails as f64));
-    let then = if row.failed == 0 { "Others get its jobs." } else { "Then retry the failed jobs." };
-    Trouble::new(NOW, "worker-fails", format!("{node} fails every job of {}", row.name))
+        format!("Other workers succeed. {} failures in a row: {reason}.", short(fails as f64));
+    Trouble::new(CRITICAL, "worker-fails", format!("{node} fails every job of {}", row.name))
         .on("channel", &row.name)
         .on("node", node)
         .cells(&["failed", "later", "fails"])
         .why(why + &used_up(row))
-        .todo(format!("Mend or restart that worker. {then}"))
+        .todo(format!("Fix or restart that worker{}.", then_retry(row)))
+}
+
+/// The end of the advice if there are failed jobs to retry. Only a queue keeps them.
+fn then_retry(row: &ChannelRow) -> &'static str {
+    if row.queue && row.failed > 0 { ", then retry the failed jobs" } else { "" }
 }
 
 fn used_up(row: &ChannelRow) -> String {
     match row.failed {
         0 => String::new(),
-        1 => " 1 job has used up its attempts.".into(),
-        failed => format!(" {} jobs have used up their attempts.", short(failed as f64)),
+        1 => " 1 job has exhausted its attempts.".into(),
+        failed => format!(" {} jobs have exhausted their attempts.", short(failed as f64)),
     }
 }
 
@@ -139,13 +150,13 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
         &format!(" of {} ha", row.name),
         1,
     );
-    let trouble = Trouble::new(SOON, "failed", what).on("channel", &row.name).cells(&["failed"]);
+    let trouble = Trouble::new(WARNING, "failed", what).on("channel", &row.name).cells(&["failed"]);
     let trouble = if row.queue {
-        trouble.why(reason).todo(format!("Retry or discard them: `dchan jobs {}`.", row.name))
+        trouble.why(reason).todo(format!("Inspect and retry them with `dchan jobs {}`.", row.name))
     } else {
         trouble
-            .why("They were given up in the last hour.")
-            .todo("See the log of the sender, or its dead letters.")
+            .why("Their senders stopped retrying them within the last hour.")
+            .todo("Check the sender's log or its dead-letter channel.")
     };
     (row.failed > 0).then_some(trouble)
 }
@@ -154,38 +165,41 @@ fn retried(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
     let retried = parts?.queues.iter().filter_map(|(_, queue)| queue.retried.as_ref());
     let (reason, _) = retried.clone().max_by_key(|(_, jobs)| *jobs)?;
     let jobs: usize = retried.map(|(_, jobs)| jobs).sum();
-    let what = format!("{} of {} are tried again later", count(jobs as u64, "job"), row.name);
-    let trouble = Trouble::new(SOON, "later", what)
+    let what = format!("{} of {} are waiting for a retry", count(jobs as u64, "job"), row.name);
+    let trouble = Trouble::new(WARNING, "later", what)
         .on("channel", &row.name)
         .cells(&["later"])
         .why(quoted(reason))
-        .todo("Mend what the reason names. The jobs wait for it, none is lost.");
+        .todo("Fix the reported error. The jobs stay in the queue and are retried.");
     (jobs >= MANY_RETRIES).then_some(trouble)
 }
 
 /// Whether the workers need long for what waits: forever if more comes in than they finish.
 fn behind(row: &ChannelRow) -> Option<Trouble> {
     let needs = row.waiting as f64 / row.done;
-    if row.waiting == 0 || row.done <= 0.0 || needs < BEHIND {
+    if row.waiting == 0 || row.done <= 0.0 || needs < BACKLOG_SECONDS {
         return None;
     }
     let (name, waiting) = (&row.name, count(row.waiting, "job"));
     let is_growing = row.arrived > row.done * 1.02;
     let (what, todo) = if is_growing {
         let todo = format!("Start {}.", count(missing_workers(row), "more worker"));
-        (format!("{name} has {waiting} waiting, and more each second"), todo)
+        (format!("{name} has a growing backlog of {waiting}"), todo)
     } else {
-        let todo = "Start more workers if that is too long.".into();
-        (format!("{name} has {waiting} waiting, which will take {}", time(needs)), todo)
+        let todo = "Start more workers to clear the backlog sooner.".into();
+        (
+            format!("{name} has a backlog of {waiting}, which will take {} to clear", time(needs)),
+            todo,
+        )
     };
     let oldest = row
         .oldest
-        .map_or_else(String::new, |oldest| format!(" The oldest has waited {}.", time(oldest)));
+        .map_or_else(String::new, |oldest| format!(" The oldest job has waited {}.", time(oldest)));
     let (arrived, done) = (short(row.arrived), short(row.done));
-    let trouble = Trouble::new(SOON, "behind", what)
+    let trouble = Trouble::new(WARNING, "behind", what)
         .on("channel", name)
         .cells(&["waiting"])
-        .why(format!("{arrived} a second come in, {done} get done.{oldest}"))
+        .why(format!("Jobs arrive at {arrived}/s and complete at {done}/s.{oldest}"))
         .todo(todo);
     Some(trouble)
 }
@@ -203,16 +217,26 @@ fn stuck(row: &ChannelRow) -> impl Iterator<Item = Trouble> {
     });
     // How long jobs take on average, if workers are busy all the time.
     let usual = if done > 0.0 { running * 60.0 / done } else { f64::INFINITY };
-    let is_stuck = move |worker: &&WorkerRow| worker.age > STUCK.max(usual * STUCK_TIMES);
+    let is_stuck = move |worker: &&WorkerRow| worker.age > STUCK_SECONDS.max(usual * STUCK_FACTOR);
+    // Without a queue, the job's sender may have chosen at-most-once delivery.
+    let todo = if row.queue {
+        "Check what blocks the job. If you stop the worker, the queue keeps the job."
+    } else {
+        "Check what blocks the job. Killing the worker may lose the job."
+    };
     let trouble = |worker: &WorkerRow| {
-        let what =
-            format!("a job of {} runs for {} on {}", row.name, time(worker.age), worker.node);
-        Trouble::new(SOON, "stuck", what)
+        let what = format!(
+            "a job of {} has been running for {} on {}",
+            row.name,
+            time(worker.age),
+            worker.node
+        );
+        Trouble::new(WARNING, "stuck", what)
             .on("channel", &row.name)
             .on("node", &worker.node)
             .cells(&["age"])
-            .why(format!("Others take much less time. It is {}.", quoted(&worker.job)))
-            .todo("See what it waits for. If you end that worker, another one gets the job.")
+            .why(format!("Other jobs finish much faster. The job is {}.", quoted(&worker.job)))
+            .todo(todo)
     };
     let stuck: Vec<_> = row.workers.iter().filter(is_stuck).map(trouble).collect();
     stuck.into_iter()

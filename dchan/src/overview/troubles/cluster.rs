@@ -1,15 +1,15 @@
-//! Troubles of nodes, and of what connects them.
+//! Detects problems of nodes, of the quorum, and of connections.
 
 use std::collections::BTreeMap;
 
-use super::{NOW, SOON, Trouble, list, quoted};
+use super::{CRITICAL, Trouble, WARNING, list, quoted};
 use crate::overview::{NodeRow, Snapshot, nodes::MANY_CUTS, parts::Parts, units::time};
 
-/// A node may be silent for so many seconds.
-const SILENT: f64 = 5.0;
+/// A node is reported after it has not responded for this many seconds.
+const SILENT_SECONDS: f64 = 5.0;
 
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
-    let silent = snapshot.nodes.iter().filter(|node| node.silent >= SILENT);
+    let silent = snapshot.nodes.iter().filter(|node| node.silent >= SILENT_SECONDS);
     let faults =
         parts.nodes.iter().filter_map(|(node, said)| Some((*node, said.fault.as_deref()?)));
     no_leader(snapshot, parts)
@@ -33,39 +33,43 @@ fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let silent: Vec<&str> =
         founders.filter(|node| node.silent > 0.0).map(|node| &*node.name).collect();
     let down = [&silent[..], &founders_without_row(snapshot, parts)].concat();
-    let what = "no leader with a majority of the founders answers".into();
-    let why = "What is open goes on. New receivers, workers and nodes have to wait.";
+    let what = "the cluster has no leader with a quorum of founders".into();
+    let why = "Open channels keep working. New receivers, workers and nodes must wait.";
     let todo = if down.is_empty() {
-        "See whether most founders run, and whether they reach each other.".into()
+        "Check that a majority of the founders are running and can reach each other.".into()
     } else {
         format!("Start the founders that are down: {}.", list(&down))
     };
-    let trouble = Trouble::new(NOW, "no-leader", what).cells(&["silent"]).why(why).todo(todo);
+    let trouble = Trouble::new(CRITICAL, "no-leader", what).cells(&["silent"]).why(why).todo(todo);
     Some(silent.into_iter().fold(trouble, |trouble, node| trouble.on("node", node)))
 }
 
-/// Founders that have stopped, or were lost before the first look. Unlike other nodes they are missed, as they keep their
-/// votes.
+/// Reports founders that have shut down, or were lost before the first snapshot. Unlike other nodes that leave, they
+/// still count towards the size of the quorum.
 fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let down = founders_without_row(snapshot, parts);
     let (what, todo) = match down[..] {
         [] => return None,
         [one] => (
             format!("the founder {one} is down"),
-            "Start it. If it is gone for good, use `dchan founders replace`.",
+            "Start it. If it is permanently lost, run `dchan founders replace`.",
         ),
         _ => (
             format!("the founders {} are down", list(&down)),
-            "Start them. For one that is gone for good, use `dchan founders replace`.",
+            "Start them. If one is permanently lost, run `dchan founders replace`.",
         ),
     };
     let all = parts.founders.len();
-    let running = snapshot.nodes.iter().filter(|node| node.votes && node.silent < SILENT).count();
+    let running =
+        snapshot.nodes.iter().filter(|node| node.votes && node.silent < SILENT_SECONDS).count();
     let (level, risk) = match running.saturating_sub(all / 2 + 1) {
-        0 => (NOW, " If another one fails, no receiver or worker can be opened."),
-        _ => (SOON, ""),
+        0 => (
+            CRITICAL,
+            " If another one fails, the quorum is lost and no receiver or worker can be opened.",
+        ),
+        _ => (WARNING, ""),
     };
-    let why = format!("{running} of {all} founders run.{risk}");
+    let why = format!("{running} of {all} founders are running.{risk}");
     Some(Trouble::new(level, "founder-down", what).why(why).todo(todo))
 }
 
@@ -77,36 +81,36 @@ fn founders_without_row<'a>(snapshot: &Snapshot, parts: &Parts<'a>) -> Vec<&'a s
 }
 
 fn broken(node: &str, fault: &str) -> Trouble {
-    Trouble::new(NOW, "fault", format!("{node} has a fault that it cannot mend"))
+    Trouble::new(CRITICAL, "fault", format!("{node} has a fault that needs an operator"))
         .on("node", node)
         .why(quoted(fault))
-        .todo("Solve that, and restart the node.")
+        .todo("Fix the reported fault, then restart the node.")
 }
 
 fn queue_fault(node: &str, queue: &str, fault: &str) -> Trouble {
     let what = format!("the queue {queue} on {node} is damaged or cannot be opened");
-    // In full, as it says what to do.
-    Trouble::new(NOW, "queue-fault", what)
+    // The fault is not shortened, because it contains instructions.
+    Trouble::new(CRITICAL, "queue-fault", what)
         .on("channel", queue)
         .on("node", node)
         .why(format!("“{fault}”"))
-        .todo("Fix what the reason names, and keep the files: they hold jobs.")
+        .todo("Fix the reported error. Do not delete the queue's files: they hold jobs.")
 }
 
 fn silence(node: &NodeRow) -> Trouble {
-    let what = format!("{} has been silent for {}", node.name, time(node.silent));
-    let trouble = Trouble::new(NOW, "silent", what).on("node", &node.name).cells(&["silent"]);
+    let what = format!("{} has not responded for {}", node.name, time(node.silent));
+    let trouble = Trouble::new(CRITICAL, "silent", what).on("node", &node.name).cells(&["silent"]);
     let deaf: Vec<&str> = node.links.iter().map(|link| &*link.node).collect();
     match (node.hears, node.of) {
         (0, 0..=1) => trouble
-            .why("No other node hears it.")
-            .todo("See whether its process and its host run, and have a network."),
+            .why("No other node can reach it.")
+            .todo("Check that its process is running and that its host is reachable."),
         (0, of) => trouble
-            .why(format!("None of the {of} other nodes hears it."))
-            .todo("See whether its process and its host run, and have a network."),
+            .why(format!("None of the {of} other nodes can reach it."))
+            .todo("Check that its process is running and that its host is reachable."),
         (hears, of) => trouble
-            .why(format!("{hears} of {of} other nodes hear it."))
-            .todo(format!("See the network between it and {}.", list(&deaf))),
+            .why(format!("{hears} of {of} other nodes can reach it."))
+            .todo(format!("Check the network between it and {}.", list(&deaf))),
     }
 }
 
@@ -125,15 +129,15 @@ fn links(snapshot: &Snapshot) -> Vec<Trouble> {
     }
     let trouble = |((a, b), link): ((&str, &str), &crate::overview::LinkRow)| {
         let what = if link.cuts >= MANY_CUTS {
-            format!("the connection between {a} and {b} breaks again and again")
+            format!("the connection between {a} and {b} keeps dropping")
         } else {
-            format!("{a} and {b} do not hear each other")
+            format!("{a} and {b} cannot reach each other")
         };
-        Trouble::new(SOON, "link", what)
+        Trouble::new(WARNING, "link", what)
             .on("node", a)
             .on("node", b)
-            .why(format!("It was {}.", link.what))
-            .todo("See the network between them.")
+            .why(format!("Connection status: {}.", link.what))
+            .todo("Check the network between the two nodes.")
     };
     pairs.into_iter().map(trouble).collect()
 }

@@ -1,4 +1,4 @@
-//! Leaves out what lasts for a moment only, so that nothing flickers.
+//! Debounces problems, so that short-lived ones do not make the display flicker.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -6,27 +6,27 @@ use tokio::time::Instant;
 
 use super::{Trouble, sort};
 
-/// A trouble is shown once it has lasted for so long.
-const APPEARS: Duration = Duration::from_secs(5);
-/// It is shown for so long after its end.
-const STAYS: Duration = Duration::from_secs(3);
+/// How long a problem must persist before it is shown.
+const SHOW_DELAY: Duration = Duration::from_secs(5);
+/// How long a problem is still shown after it has ended.
+const HIDE_DELAY: Duration = Duration::from_secs(3);
 
-/// The troubles that there were lately.
+/// The problems that were detected recently.
 #[derive(Debug, Default)]
-pub(in crate::overview) struct Lasting {
-    troubles: HashMap<(String, Vec<String>), Lately>,
+pub(in crate::overview) struct Debouncer {
+    troubles: HashMap<(String, Vec<String>), RecentTrouble>,
     has_looked: bool,
 }
 
 #[derive(Debug)]
-struct Lately {
+struct RecentTrouble {
     since: Instant,
     last: Instant,
     trouble: Trouble,
 }
 
-impl Lasting {
-    /// Returns the troubles that have lasted. Those of the first look may have lasted before, and are all shown.
+impl Debouncer {
+    /// Returns the problems that have persisted. The first call returns all of them, because their age is unknown.
     pub(in crate::overview) fn filter(
         &mut self,
         now: Instant,
@@ -34,16 +34,16 @@ impl Lasting {
     ) -> Vec<Trouble> {
         let since = match self.has_looked {
             true => now,
-            false => now.checked_sub(APPEARS).unwrap_or(now),
+            false => now.checked_sub(SHOW_DELAY).unwrap_or(now),
         };
         self.has_looked = true;
         for trouble in found {
             let key = (trouble.kind.clone(), trouble.on.clone());
             let since = self.troubles.get(&key).map_or(since, |lately| lately.since);
-            self.troubles.insert(key, Lately { since, last: now, trouble });
+            self.troubles.insert(key, RecentTrouble { since, last: now, trouble });
         }
-        self.troubles.retain(|_, lately| now - lately.last < STAYS);
-        let lasting = self.troubles.values().filter(|lately| now - lately.since >= APPEARS);
+        self.troubles.retain(|_, lately| now - lately.last < HIDE_DELAY);
+        let lasting = self.troubles.values().filter(|lately| now - lately.since >= SHOW_DELAY);
         let mut lasting: Vec<_> = lasting.map(|lately| lately.trouble.clone()).collect();
         sort(&mut lasting);
         lasting
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn what_lasts_for_a_moment_is_left_out_later() {
-        let (start, mut lasting) = (Instant::now(), Lasting::default());
+        let (start, mut lasting) = (Instant::now(), Debouncer::default());
         let trouble = |kind: &str| Trouble { kind: kind.into(), ..Trouble::default() };
         let mut shown = |seconds, found: &[&str]| -> Vec<String> {
             let found = found.iter().map(|kind| trouble(kind)).collect();

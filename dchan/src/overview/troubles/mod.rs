@@ -1,4 +1,4 @@
-//! What is wrong, why, and what to do: the same texts for the terminal, the page and JSON.
+//! Detects problems in a snapshot. The terminal, the web page and the JSON output share the descriptions and advice.
 
 mod channels;
 mod cluster;
@@ -8,10 +8,10 @@ mod services;
 #[cfg(test)]
 mod tests;
 
-pub(super) use self::lasting::Lasting;
+pub(super) use self::lasting::Debouncer;
 use super::{Snapshot, Trouble, parts::Parts};
 
-/// All kinds of troubles. Of one level, the first ones are the worst.
+/// All kinds of problems. Within a level, earlier kinds are more severe.
 const KINDS: [&str; 19] = [
     "no-leader",
     "fault",
@@ -34,12 +34,12 @@ const KINDS: [&str; 19] = [
     "paused",
 ];
 
-/// To do now.
-const NOW: u8 = 2;
-/// To do soon.
-const SOON: u8 = 1;
+/// The level of a problem that needs action now.
+const CRITICAL: u8 = 2;
+/// The level of a problem that needs attention soon.
+const WARNING: u8 = 1;
 
-/// Everything that is wrong in this snapshot. Worst first.
+/// Returns all problems in the snapshot, the most severe first.
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = cluster::find(snapshot, parts);
     troubles.extend(receivers::find(parts));
@@ -53,7 +53,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     troubles
 }
 
-/// Puts the worst first. Those of one kind keep their order from one look to the next.
+/// Sorts by severity. Problems of one kind keep their order from one snapshot to the next.
 fn sort(troubles: &mut [Trouble]) {
     let place = |trouble: &Trouble| KINDS.iter().position(|kind| **kind == *trouble.kind);
     troubles.sort_by(|a, b| {
@@ -90,9 +90,9 @@ impl Trouble {
 
 /// The beginning of a reason, in quotes.
 fn quoted(reason: &str) -> String {
-    const MOST: usize = 100;
+    const MAX_CHARS: usize = 100;
     let line = reason.trim().lines().next().unwrap_or_default();
-    match line.char_indices().nth(MOST) {
+    match line.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("“{}…”", &line[..end]),
         None => format!("“{line}”"),
     }
@@ -112,9 +112,9 @@ fn list(names: &[&str]) -> String {
     }
 }
 
-/// `1 job waits`, `38 jobs of pictures wait`. `one`: what a single one is called. `of`: what follows that.
+/// `1 job is waiting`, `38 jobs of pictures are waiting`. `one` is the singular noun, and `of` follows the noun.
 fn wait(number: u64, one: &str, of: &str) -> String {
-    let verb = if number == 1 { "waits" } else { "wait" };
+    let verb = if number == 1 { "is waiting" } else { "are waiting" };
     format!("{}{of} {verb}", count(number, one))
 }
 

@@ -1,24 +1,24 @@
-//! Troubles that single receivers cause, or have with the types of their senders.
+//! Detects receivers that block broadcasts, and receivers that match fields by position instead of by name.
 
 use std::collections::BTreeMap;
 
-use super::{NOW, SOON, Trouble};
+use super::{CRITICAL, Trouble, WARNING};
 use crate::overview::{parts::Parts, report::PositionalReport, units::time};
 
-/// A receiver holds up others once it has taken nothing for so many seconds.
-const STALLED: f64 = 5.0;
+/// A receiver blocks broadcasts once it has received nothing for this many seconds.
+const STALLED_SECONDS: f64 = 5.0;
 /// Fields that were matched by position are shown for so many seconds after the last such message.
-const POSITIONAL_SHOWN: f64 = 3600.0;
+const POSITIONAL_SHOWN_SECONDS: f64 = 3600.0;
 
 pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
     // One for each receiving node and channel, however many senders or types there are.
     let (mut stalls, mut positional) = (BTreeMap::<_, f64>::new(), BTreeMap::new());
     for (node, report) in &parts.nodes {
-        for stall in report.stalls.iter().filter(|stall| stall.time >= STALLED) {
+        for stall in report.stalls.iter().filter(|stall| stall.time >= STALLED_SECONDS) {
             let longest = stalls.entry((&*stall.channel, &*stall.node)).or_default();
             *longest = longest.max(stall.time);
         }
-        for found in report.positional.iter().filter(|found| found.age < POSITIONAL_SHOWN) {
+        for found in report.positional.iter().filter(|found| found.age < POSITIONAL_SHOWN_SECONDS) {
             positional.entry((found.is_service, &*found.name, *node)).or_insert(found);
         }
     }
@@ -29,20 +29,23 @@ pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
 }
 
 fn holds_up(channel: &str, node: &str, seconds: f64) -> Trouble {
-    let what = format!("a receiver on {node} holds up the broadcasts of {channel}");
-    Trouble::new(NOW, "holds-up", what)
+    let what = format!("a receiver on {node} is blocking the broadcasts of {channel}");
+    Trouble::new(CRITICAL, "holds-up", what)
         .on("channel", channel)
         .on("node", node)
-        .why(format!("It has taken nothing for {}, and all others wait for it.", time(seconds)))
-        .todo("Make its program read it or drop it, or open it with `may_miss`.")
+        .why(format!(
+            "It has read nothing for {}, so backpressure stalls all other receivers.",
+            time(seconds)
+        ))
+        .todo("Read from that receiver, drop it, or let it skip messages with `may_miss`.")
 }
 
 fn by_position(node: &str, found: &PositionalReport) -> Trouble {
     let name = if found.name.is_empty() { "a private channel" } else { &found.name };
-    let what = format!("{node} reads fields of {name} under other names");
-    Trouble::new(SOON, "field-names", what)
+    let what = format!("{node} matches fields of {name} by position, because their names differ");
+    Trouble::new(WARNING, "field-names", what)
         .on(if found.is_service { "service" } else { "channel" }, &found.name)
         .on("node", node)
         .why(format!("{}.", found.description))
-        .todo("If renamed, add `#[serde(alias)]`. If replaced, set `strict_field_names`.")
+        .todo("Renamed field: add `#[serde(alias)]`. Replaced: set `strict_field_names`.")
 }

@@ -1,11 +1,11 @@
-//! Troubles of services.
+//! Detects problems of services.
 
-use super::{NOW, SOON, Trouble, wait};
+use super::{CRITICAL, Trouble, WARNING, wait};
 use crate::overview::{ServiceRow, parts::ServiceParts, units::millis};
 
-/// A service has become slow if its slowest calls take so many times as long as usual, and so many milliseconds.
-const SLOWER: f64 = 5.0;
-const SLOW: f64 = 10.0;
+/// A service is slow if its p99 latency is at least this multiple of the usual one, and at least [`MIN_SLOW_MILLIS`].
+const SLOW_FACTOR: f64 = 5.0;
+const MIN_SLOW_MILLIS: f64 = 10.0;
 
 pub(super) fn find(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Vec<Trouble> {
     no_servers(row, parts).into_iter().chain(slow(row)).collect()
@@ -13,26 +13,31 @@ pub(super) fn find(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Vec<Tr
 
 fn no_servers(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Option<Trouble> {
     let waiting = parts?.clients.iter().map(|client| client.open).sum();
-    let what = wait(waiting, "call", &format!(" to {}", row.name)) + ", and there is no server";
-    let trouble = Trouble::new(NOW, "no-workers", what)
+    let what = wait(waiting, "call", &format!(" to {}", row.name)) + ", but there is no server";
+    let trouble = Trouble::new(CRITICAL, "no-workers", what)
         .on("service", &row.name)
         .cells(&["places"])
-        .why("They end when their time is up.")
-        .todo(format!("Start the program that serves {}.", row.name));
+        .why("The calls fail when their timeouts expire.")
+        .todo(format!("Start a server for {}.", row.name));
     (waiting > 0 && row.servers.is_empty()).then_some(trouble)
 }
 
 fn slow(row: &ServiceRow) -> Option<Trouble> {
     let (now, usual) = (row.p99?, row.usual?);
-    if now < SLOW || now < usual * SLOWER {
+    if now < MIN_SLOW_MILLIS || now < usual * SLOW_FACTOR {
         return None;
     }
-    let what = format!("{} has become slow: 1 call in 100 takes {}", row.name, millis(now));
-    let trouble = Trouble::new(SOON, "slow", what).on("service", &row.name).cells(&["p99", "busy"]);
-    let before = format!("It was {}.", millis(usual));
+    let what = format!("{} is slow: its p99 latency is {}", row.name, millis(now));
+    let trouble =
+        Trouble::new(WARNING, "slow", what).on("service", &row.name).cells(&["p99", "busy"]);
+    let before = format!("The usual p99 is {}.", millis(usual));
     Some(if row.busy >= row.places {
-        trouble.why(before + " All servers are full.").todo("Start another server.")
+        trouble
+            .why(before + " All servers are at their concurrency limit.")
+            .todo("Start another server.")
     } else {
-        trouble.why(before + " The servers have room.").todo("See what they wait for.")
+        trouble
+            .why(before + " The servers have free slots.")
+            .todo("Check what the handlers are waiting for.")
     })
 }

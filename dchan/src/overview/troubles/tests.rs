@@ -97,7 +97,10 @@ fn if_all_workers_fail_it_is_not_their_fault() {
     let row = queue(vec![worker("a", 0.0, 20), worker("b", 0.0, 12)]);
     let found = of_channel(ChannelRow { failed: 1, ..row });
     assert_eq!(kinds(&found), ["all-fail"]);
-    assert_eq!(found[0][2], "“out of memory”, 32 times in a row. 1 job has used up its attempts.");
+    assert_eq!(
+        found[0][2],
+        "32 failures in a row: “out of memory”. 1 job has exhausted its attempts."
+    );
     assert!(of_channel(queue(vec![worker("a", 0.0, 2)])).is_empty(), "it may be a single job");
 }
 
@@ -105,8 +108,8 @@ fn if_all_workers_fail_it_is_not_their_fault() {
 fn jobs_without_workers_and_failed_ones_are_told() {
     let found = of_channel(ChannelRow { waiting: 1, failed: 38, ..queue(Vec::new()) });
     assert_eq!(kinds(&found), ["no-workers", "failed"]);
-    assert_eq!(found[0][1], "1 job of pictures waits, and there is no worker");
-    assert_eq!(found[1][1], "38 jobs of pictures have used up their attempts");
+    assert_eq!(found[0][1], "1 job of pictures is waiting, but there is no worker");
+    assert_eq!(found[1][1], "38 jobs of pictures have exhausted their attempts");
     // Plain receivers get no jobs of a queue.
     let receiver = WorkerRow { places: 0, ..worker("a", 9.0, 0) };
     let found = of_channel(ChannelRow { waiting: 2, ..queue(vec![receiver.clone()]) });
@@ -121,7 +124,7 @@ fn jobs_without_workers_and_failed_ones_are_told() {
 fn workers_that_need_hours_are_behind() {
     let row = ChannelRow { waiting: 90_000, done: 5.0, ..queue(vec![worker("a", 300.0, 0)]) };
     let found = of_channel(row.clone());
-    assert_eq!(found[0][1], "pictures has 90k jobs waiting, which will take 5 h");
+    assert_eq!(found[0][1], "pictures has a backlog of 90k jobs, which will take 5 h to clear");
     assert!(of_channel(ChannelRow { waiting: 900, ..row }).is_empty());
 }
 
@@ -132,7 +135,22 @@ fn a_job_is_stuck_if_others_take_much_less_time() {
     let slow = worker("b", 2.0, 0);
     assert!(of_channel(queue(vec![stuck.clone(), slow])).iter().all(|[kind, ..]| kind == "stuck"));
     let found = of_channel(queue(vec![stuck, worker("b", 60.0, 0)]));
-    assert_eq!(found[0][1], "a job of pictures runs for 11 min on a");
+    assert_eq!(found[0][1], "a job of pictures has been running for 11 min on a");
+}
+
+#[test]
+fn advice_counts_on_kept_jobs_only_in_a_queue() {
+    let advice = |is_queue, first: &WorkerRow| {
+        let row = queue(vec![first.clone(), worker("b", 60.0, 0)]);
+        let found = of_channel(ChannelRow { queue: is_queue, failed: 1, ..row });
+        found.into_iter().find(|[kind, ..]| kind != "failed").unwrap()[3].clone()
+    };
+    let stuck = WorkerRow { age: 700.0, ..worker("a", 0.0, 0) };
+    assert!(advice(true, &stuck).ends_with("the queue keeps the job."));
+    assert!(advice(false, &stuck).ends_with("may lose the job."));
+    let failing = worker("a", 0.0, 20);
+    assert_eq!(advice(true, &failing), "Fix or restart that worker, then retry the failed jobs.");
+    assert_eq!(advice(false, &failing), "Fix or restart that worker.");
 }
 
 #[test]
@@ -160,8 +178,8 @@ fn what_only_reports_tell_is_told() {
     let found = found(&snapshot, &parts);
     assert_eq!(kinds(&found), ["no-leader", "fault", "disk-full", "no-workers", "later"]);
     assert_eq!(found[0][3], "Start the founders that are down: b.");
-    assert_eq!(found[3][1], "3 calls to price wait, and there is no server");
-    assert_eq!(found[4][1], "1.2k jobs of pictures are tried again later");
+    assert_eq!(found[3][1], "3 calls to price are waiting, but there is no server");
+    assert_eq!(found[4][1], "1.2k jobs of pictures are waiting for a retry");
 }
 
 #[test]
@@ -178,13 +196,15 @@ fn founders_that_have_left_the_view_are_missed() {
         levels.zip(found(&snapshot, &parts)).collect::<Vec<_>>()
     };
     assert!(of(3, 3, true).is_empty());
-    let [(NOW, [_, what, why, _])] = &of(3, 2, true)[..] else { panic!("no majority to spare") };
+    let [(CRITICAL, [_, what, why, _])] = &of(3, 2, true)[..] else {
+        panic!("no majority to spare")
+    };
     assert_eq!(what, "the founder f2:1 is down");
-    assert!(why.starts_with("2 of 3 founders run. If another one fails"), "{why}");
-    let [(SOON, [_, _, why, _])] = &of(5, 4, true)[..] else { panic!("another one may fail") };
-    assert_eq!(why, "4 of 5 founders run.");
+    assert!(why.starts_with("2 of 3 founders are running. If another one fails"), "{why}");
+    let [(WARNING, [_, _, why, _])] = &of(5, 4, true)[..] else { panic!("another one may fail") };
+    assert_eq!(why, "4 of 5 founders are running.");
     assert_eq!(of(5, 3, true)[0].1[1], "the founders f3:1 and f4:1 are down");
-    let [(NOW, [_, _, _, todo])] = &of(3, 1, false)[..] else { panic!("one trouble") };
+    let [(CRITICAL, [_, _, _, todo])] = &of(3, 1, false)[..] else { panic!("one trouble") };
     assert_eq!(todo, "Start the founders that are down: f1:1 and f2:1.");
 }
 
@@ -199,7 +219,7 @@ fn a_broken_connection_is_one_trouble_for_both_nodes() {
     let nodes = vec![node("a", "b"), node("b", "a")];
     let found = found(&Snapshot { nodes, ..Snapshot::default() }, &Parts::default());
     assert_eq!(kinds(&found), ["link"]);
-    assert_eq!(found[0][1], "a and b do not hear each other");
+    assert_eq!(found[0][1], "a and b cannot reach each other");
 }
 
 #[test]
@@ -210,7 +230,7 @@ fn a_slow_service_with_room_waits_for_something() {
     let of = |row: &ServiceRow| {
         found(&Snapshot { services: vec![row.clone()], ..Snapshot::default() }, &Parts::default())
     };
-    assert_eq!(of(&row)[0][3], "See what they wait for.");
+    assert_eq!(of(&row)[0][3], "Check what the handlers are waiting for.");
     assert_eq!(of(&ServiceRow { busy: 8, ..row.clone() })[0][3], "Start another server.");
     assert!(of(&ServiceRow { p99: Some(9.0), ..row }).is_empty());
 }

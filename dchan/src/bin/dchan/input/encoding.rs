@@ -10,7 +10,7 @@ use std::{
 pub(crate) const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// How many bytes are converted at once.
-const CHUNK: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 
 /// An encoding of Unicode whose code units have several bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ pub(super) fn to_utf8<'a>(
 
 /// Appends the bytes of one read, and returns their number.
 fn read_more(from: &mut impl Read, to: &mut Vec<u8>) -> io::Result<usize> {
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
         match from.read(&mut chunk) {
             Ok(len) => {

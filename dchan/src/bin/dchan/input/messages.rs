@@ -1,4 +1,4 @@
-//! Makes messages of the lines of stdin.
+//! Converts the lines of stdin into messages.
 
 use bytes::{Buf, Bytes};
 use tracing::{error, warn};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, de};
 use crate::escape::EscapedBytes;
 
 /// The most bytes of JSON that messages in this process take together. A longer message cannot be read.
-const MOST_JSON: usize = 256 << 20;
+const MAX_JSON_BYTES: usize = 256 << 20;
 static JSON: AtomicUsize = AtomicUsize::new(0);
 
 /// Only texts and bytes can be read: see [`Text::refuse_values`].
@@ -42,7 +42,7 @@ impl Text {
     /// Makes a text of a value, which `write` gives to a writer of JSON. Bytes stay as they are.
     pub(super) fn write<E>(write: impl FnOnce(JsonWriter<'_>) -> Result<(), E>) -> Result<Self, E> {
         let (mut json, mut bytes) = (String::new(), None);
-        let limit = MOST_JSON.saturating_sub(JSON.load(Relaxed));
+        let limit = MAX_JSON_BYTES.saturating_sub(JSON.load(Relaxed));
         write(JsonWriter::new(&mut json, limit).with_bytes(&mut bytes))?;
         if let Some(bytes) = bytes {
             return Ok(Self { bytes, json: None });

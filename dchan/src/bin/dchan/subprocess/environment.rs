@@ -1,17 +1,17 @@
-//! The environment of a command, which may run `dchan`, too: its node must find the same cluster, and cannot have the
-//! address and the directory of the worker's node.
+//! Sets up a child's environment. The child may run `dchan` itself, which must join the same cluster but cannot share
+//! the worker's address or data directory.
 
 use std::{env, net::IpAddr, process::Command};
 
 use dchan::Addr;
 
 /// The variables that configure the node of one process.
-const OF_ONE_NODE: [&str; 3] = ["DCHAN_LISTEN", "DCHAN_ADVERTISE", "DCHAN_DATA"];
+const PER_NODE_VARIABLES: [&str; 3] = ["DCHAN_LISTEN", "DCHAN_ADVERTISE", "DCHAN_DATA"];
 
 /// Removes the variables that are for the node of this process alone. The command inherits all others. If one of them
 /// tells the address of this node, nodes of the command listen at free ports of the same host.
 pub(super) fn adapt_to_command(command: &mut Command) {
-    for name in OF_ONE_NODE {
+    for name in PER_NODE_VARIABLES {
         command.env_remove(name);
     }
     let address = |name| env::var(name).ok().and_then(|addr| addr.parse().ok());
@@ -63,7 +63,7 @@ mod tests {
         let work = command.find_subcommand("work").unwrap();
         let mut found: Vec<_> =
             work.get_arguments().filter_map(|arg| arg.get_env()?.to_str()).collect();
-        let mut known = [&OF_ONE_NODE[..], &INHERITED].concat();
+        let mut known = [&PER_NODE_VARIABLES[..], &INHERITED].concat();
         found.sort_unstable();
         known.sort_unstable();
         assert_eq!(found, known);

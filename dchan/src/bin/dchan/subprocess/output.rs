@@ -1,4 +1,4 @@
-//! What a command writes, where that is not left to this process's stdout and stderr.
+//! Captures a child's stdout and stderr when they are not simply inherited.
 
 use std::{
     io,
@@ -23,11 +23,11 @@ use crate::stderr;
 /// How much of a command's output is read at once, in bytes.
 const READ_SIZE: usize = 8192;
 /// How long processes that a command has left behind may pause while they write to its stdout.
-const LAST_PAUSE: Duration = Duration::from_secs(1);
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long after the end of a command such processes can add to its output.
-const LATEST: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of a command's stderr is kept, in bytes.
-const KEPT: usize = 2048;
+const STDERR_TAIL_SIZE: usize = 2048;
 /// How long a process that has left the command's group, and still holds its stderr, may delay a failure.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most bytes that a command can leave in the pipe of its stderr when it ends.
@@ -72,14 +72,15 @@ impl CapturedStdout {
     }
 
     /// Returns everything that was written. To be called when the command has ended: processes that it has left behind,
-    /// and that still hold its stdout, may add to it until they pause for [`LAST_PAUSE`], and for [`LATEST`] at most.
+    /// and that still hold its stdout, may add to it until they pause for [`DRAIN_IDLE_TIMEOUT`], and for
+    /// [`DRAIN_TIMEOUT`] at most.
     pub(super) async fn finish(mut self) -> Result<Bytes, String> {
         let begun = Instant::now();
         loop {
             let len = self.read.len();
-            match timeout(LAST_PAUSE, self.read_to_end()).await {
+            match timeout(DRAIN_IDLE_TIMEOUT, self.read_to_end()).await {
                 Ok(ended) => return ended.map(|()| self.read.into()),
-                Err(_) if self.read.len() > len && begun.elapsed() < LATEST => {}
+                Err(_) if self.read.len() > len && begun.elapsed() < DRAIN_TIMEOUT => {}
                 Err(_) => break,
             }
         }
@@ -119,7 +120,7 @@ impl ForwardedStderr {
         drop(self.running);
         // What cannot be read is missing.
         let _ended = timeout(STDERR_TIMEOUT, self.forwarding).await;
-        last_lines(&self.kept.lock(), most.min(KEPT))
+        last_lines(&self.kept.lock(), most.min(STDERR_TAIL_SIZE))
     }
 }
 
@@ -140,7 +141,7 @@ async fn forward(
         {
             let mut kept = kept.lock();
             kept.extend_from_slice(&read);
-            let excess = kept.len().saturating_sub(KEPT + 1);
+            let excess = kept.len().saturating_sub(STDERR_TAIL_SIZE + 1);
             kept.drain(..excess);
         }
         tokio::select! {
@@ -181,14 +182,14 @@ mod tests {
     fn a_failure_ends_with_the_last_whole_lines() {
         assert_eq!(last_lines(b"one\ntwo\nend\n", 8), ":\ntwo\nend");
         assert_eq!(last_lines(b"one\ntwo\nend\n", 7), ": end");
-        let last_lines = |kept: &[u8]| last_lines(kept, KEPT);
+        let last_lines = |kept: &[u8]| last_lines(kept, STDERR_TAIL_SIZE);
         assert_eq!(last_lines(b""), "");
         assert_eq!(last_lines(b" \n\n"), "");
         assert_eq!(last_lines(b"no such picture\n"), ": no such picture");
         assert_eq!(last_lines(b"\n  a\n  b\xff\n"), ":\n  a\n  b\u{fffd}");
-        let cut = [&[b'x'; KEPT - 3][..], b"\nend"].concat();
+        let cut = [&[b'x'; STDERR_TAIL_SIZE - 3][..], b"\nend"].concat();
         assert_eq!(last_lines(&cut), ": end");
-        let endless = [b'x'; KEPT + 1];
-        assert_eq!(last_lines(&endless).len(), KEPT + 2);
+        let endless = [b'x'; STDERR_TAIL_SIZE + 1];
+        assert_eq!(last_lines(&endless).len(), STDERR_TAIL_SIZE + 2);
     }
 }

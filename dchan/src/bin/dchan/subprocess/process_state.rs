@@ -1,6 +1,6 @@
-//! Tells processes that run from zombies: those that have ended, and whose parents have not waited for them. The system
-//! counts both as members of their group. A parent that never waits, such as an application that is the first process of
-//! its container, keeps zombies for ever.
+//! Distinguishes running processes from zombies, which have exited but have not been reaped. The kernel counts both as
+//! members of their process group. A parent that never reaps, such as an application that is PID 1 of its container,
+//! keeps zombies forever.
 
 use std::fs;
 

@@ -1,7 +1,8 @@
-//! Finds a [placeholder](JOB_PLACEHOLDER) in the script of a shell, which would run the job as a part of it.
+//! Prevents shell injection by detecting a [placeholder](JOB_PLACEHOLDER) inside a shell script, where the job would be
+//! executed as code.
 //!
-//! That is known of shells, and of some programs that give a script to one. Others, such as ssh or an interpreter, are not
-//! looked into.
+//! The check covers shells, and some programs that pass a script to a shell. It does not cover other programs, such as
+//! ssh or interpreters.
 
 use std::{ffi::OsString, path::Path};
 

@@ -1,4 +1,4 @@
-//! What becomes of a command that cannot be started just now, as the system is short of something.
+//! Retries starting a command while the system is temporarily out of resources.
 
 use std::{io, time::Duration};
 

@@ -1,5 +1,5 @@
-//! A process beside `dchan work` or `dchan serve` that ends its commands: when its parent is about to end, or has ended,
-//! even by SIGKILL.
+//! A watchdog process that terminates the commands of `dchan work` or `dchan serve` when its parent exits, even if the
+//! parent is killed by SIGKILL.
 
 use std::{
     collections::HashSet,

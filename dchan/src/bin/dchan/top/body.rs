@@ -1,27 +1,27 @@
-//! What the screen shows between its first and its last line.
+//! Renders the area between the header and the footer.
 
 use ratatui::text::{Line, Span};
 
 use super::{
     chart::chart,
-    details::Thing,
+    details::Entity,
     layout::{share, window},
     look,
-    page::{Page, Place},
+    page::{LinePosition, Page},
     state::State,
     troubles::Form,
 };
 
 /// From this height on, the first page has all three tables.
-const TALL: usize = 28;
+const ALL_TABLES_HEIGHT: usize = 28;
 /// From this height on, empty lines separate what belongs together.
-const LOOSE: usize = 14;
+const SPACED_HEIGHT: usize = 14;
 
 /// A page for a screen of some size.
 pub(super) struct Body<'a> {
     state: &'a State,
     page: Page<'a>,
-    marked: Place,
+    marked: LinePosition,
     columns: usize,
     height: usize,
 }
@@ -46,13 +46,13 @@ impl<'a> Body<'a> {
 
     /// An empty line, unless lines are scarce.
     fn gap(&self) -> Option<Line<'static>> {
-        (self.height >= LOOSE).then(Line::default)
+        (self.height >= SPACED_HEIGHT).then(Line::default)
     }
 
     /// How many lines troubles can have. On a small screen, they give way to the marked row.
     fn room_for_troubles(&self) -> usize {
         match self.marked {
-            Place::Row { .. } if self.height < LOOSE => self.height / 3,
+            LinePosition::Row { .. } if self.height < SPACED_HEIGHT => self.height / 3,
             _ => self.height.div_ceil(2),
         }
     }
@@ -61,8 +61,8 @@ impl<'a> Body<'a> {
         let (all, room, look) = (&self.page.troubles, self.room_for_troubles(), self.state.look);
         let form = Form::fitting(self.columns, all.len(), room);
         let marked = match self.marked {
-            Place::Trouble(at) => Some(at),
-            Place::Row { .. } => None,
+            LinePosition::Trouble(at) => Some(at),
+            LinePosition::Row { .. } => None,
         };
         let (shown, more) = window(all.len(), marked.unwrap_or(0), room, form.height());
         let lines = shown.flat_map(|at| form.lines(all[at], marked == Some(at), look));
@@ -72,7 +72,7 @@ impl<'a> Body<'a> {
     }
 
     /// The numbers of the thing that is open, and its last hour.
-    fn numbers(&self, thing: Thing<'_>) -> Vec<Line<'static>> {
+    fn numbers(&self, thing: Entity<'_>) -> Vec<Line<'static>> {
         let facts = thing.facts(self.state.look).into_iter().flat_map(|(name, fact)| {
             let name = if name.is_empty() { "  ".into() } else { format!("  {name} ") };
             [Span::styled(name, look::SOFT), fact.into()]
@@ -81,7 +81,7 @@ impl<'a> Body<'a> {
         [facts].into_iter().chain(self.last_hour(thing)).collect()
     }
 
-    fn last_hour(&self, thing: Thing<'_>) -> Option<Line<'static>> {
+    fn last_hour(&self, thing: Entity<'_>) -> Option<Line<'static>> {
         let (past, least, top) = thing.past().filter(|_| self.state.look.is_utf8)?;
         let width = self.columns.saturating_sub(21).clamp(1, 60);
         let name = Span::styled("   last hour ", look::SOFT);
@@ -97,7 +97,7 @@ impl<'a> Body<'a> {
 
     /// The tables that there is room for.
     fn tables(&self, room: usize) -> Vec<Line<'static>> {
-        let has_all = self.state.opened().is_none() && self.height >= TALL;
+        let has_all = self.state.opened().is_none() && self.height >= ALL_TABLES_HEIGHT;
         let shown = if has_all { 0..self.page.grids.len() } else { self.page.active.clone() };
         let gap = self.gap().into_iter().len();
         let needs: Vec<_> =
@@ -118,7 +118,7 @@ impl<'a> Body<'a> {
             return Vec::new();
         }
         let marked = match self.marked {
-            Place::Row { grid, row } if grid == at => Some(row),
+            LinePosition::Row { grid, row } if grid == at => Some(row),
             _ => None,
         };
         let (rows, more) =

@@ -1,16 +1,16 @@
 //! Small charts of the last hour, made of characters.
 
 /// How many values an hour has.
-const HOUR: usize = 60;
+const VALUES_PER_HOUR: usize = 60;
 
 /// Draws the values of the last hour, the newest last, with `width` characters. One that reaches the top is at least
 /// `least`: below that, a wave looks small, as it is. Minutes before the first value stay empty.
 pub(super) fn chart(past: &[f64], least: f64, width: usize) -> String {
-    let past = &past[past.len().saturating_sub(HOUR)..];
+    let past = &past[past.len().saturating_sub(VALUES_PER_HOUR)..];
     let top = past.iter().copied().fold(least, f64::max);
-    let missing = HOUR.saturating_sub(past.len());
+    let missing = VALUES_PER_HOUR.saturating_sub(past.len());
     let column = |at: usize| {
-        let minutes = (at * HOUR / width)..((at + 1) * HOUR / width);
+        let minutes = (at * VALUES_PER_HOUR / width)..((at + 1) * VALUES_PER_HOUR / width);
         let known = minutes.start.saturating_sub(missing)..minutes.end.saturating_sub(missing);
         past.get(known).filter(|values| !values.is_empty())
     };

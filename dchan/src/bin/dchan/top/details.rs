@@ -1,4 +1,4 @@
-//! What there is to know of one channel, service or node.
+//! The detail view of a channel, service or node.
 
 use std::cmp::Reverse;
 
@@ -8,8 +8,8 @@ use dchan::overview::{
 };
 
 use super::{
-    grid::{CHART, Column, Grid},
-    look::Look,
+    grid::{CHART_RANK, Column, Grid},
+    look::Capabilities,
     row::{Cell, FailedJob, Row, Target, mark},
     tables::{SERVICES, busy, known, number, role, state, text},
     text::escaped,
@@ -17,23 +17,23 @@ use super::{
 
 const WORKERS: [Column; 4] = [
     text("oldest job", "job", 24, 3),
-    number("for", "age", 6, 2),
+    number("runtime", "age", 7, 2),
     number("done/min", "done", 8, 1),
     number("fails/min", "fails", 9, 0),
 ];
-const RECEIVERS: [Column; 1] = [number("per min", "done", 7, 0)];
-const LINKS: [Column; 2] = [text("", "what", 24, 0), number("cuts/h", "cuts", 6, 1)];
-const JOBS: [Column; 2] = [number("attempts", "attempts", 8, 1), number("ago", "ago", 6, 0)];
+const RECEIVERS: [Column; 1] = [number("read/min", "done", 8, 0)];
+const LINKS: [Column; 2] = [text("status", "what", 24, 0), number("drops/h", "cuts", 7, 1)];
+const JOBS: [Column; 2] = [number("attempts", "attempts", 8, 1), number("age", "ago", 6, 0)];
 
 /// A channel, a service or a node.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Thing<'a> {
+pub(super) enum Entity<'a> {
     Channel(&'a ChannelRow),
     Service(&'a ServiceRow),
     Node(&'a NodeRow),
 }
 
-impl<'a> Thing<'a> {
+impl<'a> Entity<'a> {
     /// Finds `channel/NAME`, `service/NAME` or `node/NAME`.
     pub(super) fn find(of: &'a Snapshot, on: &str) -> Option<Self> {
         let (kind, name) = on.split_once('/')?;
@@ -60,7 +60,7 @@ impl<'a> Thing<'a> {
     }
 
     /// Its numbers, with their names.
-    pub(super) fn facts(self, look: Look) -> Vec<(&'static str, String)> {
+    pub(super) fn facts(self, look: Capabilities) -> Vec<(&'static str, String)> {
         let facts = match self {
             Self::Channel(channel) => facts_of_channel(channel),
             Self::Service(service) => facts_of_service(service, look),
@@ -68,7 +68,7 @@ impl<'a> Thing<'a> {
                 ("", state(node)),
                 ("", role(node).into()),
                 ("round trip", known(node.trip, millis, look).text),
-                ("heard by", format!("{}/{}", node.hears, node.of)),
+                ("seen by", format!("{}/{}", node.hears, node.of)),
                 ("version", escaped(&node.version, look)),
             ],
         };
@@ -87,7 +87,7 @@ impl<'a> Thing<'a> {
     }
 
     /// What it consists of. `within` is the text that finds it.
-    pub(super) fn grids(self, of: &Snapshot, within: &str, look: Look) -> Vec<Grid> {
+    pub(super) fn grids(self, of: &Snapshot, within: &str, look: Capabilities) -> Vec<Grid> {
         let mut grids = match self {
             Self::Channel(channel) => parts_of_channel(channel, look),
             Self::Service(service) => parts_of_service(service, look),
@@ -95,7 +95,7 @@ impl<'a> Thing<'a> {
         };
         for grid in &mut grids {
             for row in &mut grid.rows {
-                if let Target::Thing(on) = row.target.clone() {
+                if let Target::Entity(on) = row.target.clone() {
                     mark(row, &grid.columns, &of.troubles, &[within, &on]);
                 }
             }
@@ -118,19 +118,19 @@ fn facts_of_channel(channel: &ChannelRow) -> Vec<(&'static str, String)> {
     ]
 }
 
-fn facts_of_service(service: &ServiceRow, look: Look) -> Vec<(&'static str, String)> {
+fn facts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<(&'static str, String)> {
     vec![
         ("calls", short(service.rate) + "/s"),
         ("p50", known(service.p50, millis, look).text),
         ("p99", known(service.p99, millis, look).text),
-        ("usual", service.usual.map_or_else(String::new, millis)),
+        ("usual p99", service.usual.map_or_else(String::new, millis)),
         ("busy", busy(service.busy, service.places).text),
         ("errors", short(service.errors) + "/s"),
     ]
 }
 
 /// The workers or receivers, and the failed jobs, a table for each reason.
-fn parts_of_channel(channel: &ChannelRow, look: Look) -> Vec<Grid> {
+fn parts_of_channel(channel: &ChannelRow, look: Capabilities) -> Vec<Grid> {
     let has_workers = channel.queue || channel.running.is_some();
     let all = channel.workers.iter().map(|one| {
         let cells =
@@ -145,14 +145,14 @@ fn parts_of_channel(channel: &ChannelRow, look: Look) -> Vec<Grid> {
     [all].into_iter().chain(channel.reasons.iter().map(|one| failed(one, look))).collect()
 }
 
-fn parts_of_service(service: &ServiceRow, look: Look) -> Vec<Grid> {
+fn parts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<Grid> {
     let servers =
         service.servers.iter().map(|one| part("node", &one.node, server(one, look), look));
     vec![grid("SERVERS", &servers_columns(), servers.collect())]
 }
 
 /// What runs on a node, and its connections with trouble.
-fn parts_of_node(of: &Snapshot, node: &NodeRow, look: Look) -> Vec<Grid> {
+fn parts_of_node(of: &Snapshot, node: &NodeRow, look: Capabilities) -> Vec<Grid> {
     let workers = of.channels.iter().flat_map(|channel| {
         let here = channel.workers.iter().filter(|worker| worker.node == node.name);
         here.map(|one| part("channel", &channel.name, worker(one, look), look))
@@ -169,13 +169,13 @@ fn parts_of_node(of: &Snapshot, node: &NodeRow, look: Look) -> Vec<Grid> {
     vec![
         grid("CHANNELS", &WORKERS, workers.collect()),
         grid("SERVICES", &servers_columns(), servers.collect()),
-        grid("LINKS WITH TROUBLE", &LINKS, links.collect()),
+        grid("FAULTY CONNECTIONS", &LINKS, links.collect()),
     ]
 }
 
 /// A row for a part. `Enter` opens the thing of that kind and name.
-fn part(kind: &str, name: &str, cells: Vec<Cell>, look: Look) -> Row {
-    let target = Target::Thing(format!("{kind}/{name}"));
+fn part(kind: &str, name: &str, cells: Vec<Cell>, look: Capabilities) -> Row {
+    let target = Target::Entity(format!("{kind}/{name}"));
     Row { name: escaped(name, look), cells, level: 0, target }
 }
 
@@ -184,7 +184,7 @@ fn grid(title: &str, columns: &[Column], rows: Vec<Row>) -> Grid {
     Grid::new(format!("{title} {}", rows.len()), columns, rows)
 }
 
-fn worker(worker: &WorkerRow, look: Look) -> Vec<Cell> {
+fn worker(worker: &WorkerRow, look: Capabilities) -> Vec<Cell> {
     let others = match worker.running {
         0 | 1 => String::new(),
         running => format!(" +{}", running - 1),
@@ -199,10 +199,10 @@ fn worker(worker: &WorkerRow, look: Look) -> Vec<Cell> {
 
 /// The columns of the table of services, without their charts.
 fn servers_columns() -> Vec<Column> {
-    SERVICES.into_iter().filter(|one| one.rank != CHART).collect()
+    SERVICES.into_iter().filter(|one| one.rank != CHART_RANK).collect()
 }
 
-fn server(server: &ServerRow, look: Look) -> Vec<Cell> {
+fn server(server: &ServerRow, look: Capabilities) -> Vec<Cell> {
     vec![
         Cell::number(server.rate, short),
         known(server.p50, millis, look),
@@ -213,7 +213,7 @@ fn server(server: &ServerRow, look: Look) -> Vec<Cell> {
 }
 
 /// The newest jobs with one reason.
-fn failed(failed: &ReasonRow, look: Look) -> Grid {
+fn failed(failed: &ReasonRow, look: Capabilities) -> Grid {
     let newest = failed.jobs.first().map(|job| job.id.clone()).unwrap_or_default();
     let row = |job: &JobRow| Row {
         name: escaped(&job.job, look),

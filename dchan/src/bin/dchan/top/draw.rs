@@ -8,7 +8,7 @@ use ratatui::{
 
 use super::{
     body::Body,
-    details::Thing,
+    details::Entity,
     footer::footer,
     help, look,
     state::{Footer, State},
@@ -39,7 +39,7 @@ pub(super) fn draw(state: &State, buffer: &mut Buffer) {
 fn head(state: &State, columns: usize) -> Line<'static> {
     let (at, look) = (&state.news().at, state.look);
     if state.is_old() && !state.is_frozen() {
-        let text = format!("!! This is old: no news since {at}");
+        let text = format!("!! Stale data: no update since {at}");
         return Line::styled(
             fill(&text, columns, Side::Left, look),
             look::of_level(2).patch(look::MARKED),
@@ -69,7 +69,7 @@ fn title(state: &State) -> (String, String) {
         None => (&*snapshot.cluster, &*summary(&snapshot.troubles)),
         Some(on) => (
             on.split_once('/').map_or(on, |(_, name)| name),
-            state.thing().map_or("is gone", Thing::kind),
+            state.thing().map_or("no longer exists", Entity::kind),
         ),
     };
     (escaped(name, state.look), format!("  {note}"))

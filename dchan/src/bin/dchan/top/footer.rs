@@ -4,8 +4,8 @@ use dchan::overview::ChannelRow;
 use ratatui::text::{Line, Span};
 
 use super::{
-    details::Thing,
-    look::{self, Look},
+    details::Entity,
+    look::{self, Capabilities},
     row::Target,
     state::{Footer, State},
     tables::Table,
@@ -19,10 +19,9 @@ pub(super) fn footer(state: &State, columns: usize) -> Line<'static> {
         (Footer::Question { text, .. }, _) => Line::styled(format!(" {text}"), look::BOLD),
         (Footer::Filter, _) => {
             let filter = Span::raw(format!(" /{}", escaped(&state.list.filter, look)));
-            vec![filter, Span::styled(" ", look::MARKED), "  Enter keep  Esc all rows".into()]
-                .into()
+            vec![filter, Span::styled(" ", look::MARKED), "  Enter apply  Esc clear".into()].into()
         }
-        (Footer::Help, _) => Line::styled(" Any key: back", look::SOFT),
+        (Footer::Help, _) => Line::styled(" Press any key to go back", look::SOFT),
         (Footer::Keys, Some(message)) => {
             Line::styled(format!(" {}", escaped(message, look)), look::BOLD)
         }
@@ -40,9 +39,9 @@ fn names(state: &State) -> Vec<(&'static str, String)> {
     let others: Vec<_> = others.map(|table| table.title()).collect();
     let filter = match &*state.list.filter {
         "" => ("/", "filter".into()),
-        filter => ("/", format!("{}  Esc all rows", escaped(filter, state.look))),
+        filter => ("/", format!("{}  Esc clear", escaped(filter, state.look))),
     };
-    let freeze = if state.is_frozen() { "go on" } else { "freeze" };
+    let freeze = if state.is_frozen() { "resume" } else { "freeze" };
     let rest = [("s", "sort"), ("f", freeze), ("?", "help"), ("q", "quit")];
     let rest = rest.map(|(key, text)| (key, text.to_owned()));
     [("Tab", others.join(", ")), ("↑↓ Enter", "open".into()), filter]
@@ -54,19 +53,19 @@ fn names(state: &State) -> Vec<(&'static str, String)> {
 /// The keys that go through what is open and, if it is a queue, change it.
 fn of_queue(state: &State) -> Vec<(&'static str, String)> {
     let pause = match state.thing() {
-        Some(Thing::Channel(ChannelRow { paused: true, .. })) => ("p", "go on".into()),
-        Some(Thing::Channel(ChannelRow { queue: true, .. })) => ("p", "pause the queue".into()),
+        Some(Entity::Channel(ChannelRow { paused: true, .. })) => ("p", "resume queue".into()),
+        Some(Entity::Channel(ChannelRow { queue: true, .. })) => ("p", "pause queue".into()),
         _ => return vec![("↑↓ Enter", "open".into())],
     };
     let Some(Target::Job(job)) = state.target() else {
         return vec![pause, ("↑↓ Enter", "open".into())];
     };
-    let all = format!("all {} of this reason", job.count);
+    let all = format!("all {} with this reason", job.count);
     vec![("r", "retry".into()), ("d", "discard".into()), ("R D", all), pause, ("↑↓", String::new())]
 }
 
 /// Leaves out the first ones until the others fit.
-fn keys(names: &[(&'static str, String)], columns: usize, look: Look) -> Line<'static> {
+fn keys(names: &[(&'static str, String)], columns: usize, look: Capabilities) -> Line<'static> {
     let text = |text: &str| if text.is_empty() { "  ".into() } else { format!(" {text}  ") };
     let item = |(key, name): &(&str, String)| (look.spell(key), text(name));
     let mut items: Vec<_> = names.iter().map(item).collect();

@@ -1,4 +1,4 @@
-//! Tables whose columns stay where they are, whatever is in them.
+//! Tables with fixed column positions, which do not move when the values change.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use ratatui::{
 };
 
 use super::{
-    look::{self, Look},
+    look::{self, Capabilities},
     row::Row,
     text::{self, Side, fill},
 };
@@ -18,7 +18,7 @@ const MIN_NAME: usize = 14;
 /// What names have at most, in most tables, so that a row is not torn apart.
 const MAX_NAME: usize = 36;
 /// The width of the mark before each name, with a space.
-const MARK: usize = 3;
+const MARK_WIDTH: usize = 3;
 
 /// A column behind the names.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub(super) struct Column {
 }
 
 /// The rank of a column that only a screen has.
-pub(super) const CHART: u8 = u8::MAX;
+pub(super) const CHART_RANK: u8 = u8::MAX;
 
 /// A table.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub(super) struct Grid {
 }
 
 /// The columns that there is room for.
-struct Shape {
+struct ColumnLayout {
     name: usize,
     gap: usize,
     shown: Vec<usize>,
@@ -75,25 +75,26 @@ impl Grid {
         width: usize,
         rows: Range<usize>,
         marked: Option<usize>,
-        look: Look,
+        look: Capabilities,
     ) -> Vec<Line<'static>> {
         self.draw(&self.fit(width, look), rows, marked, look)
     }
 
     /// The head and all rows. No name is cut.
-    pub(super) fn whole(&self, look: Look) -> Vec<Line<'static>> {
+    pub(super) fn whole(&self, look: Capabilities) -> Vec<Line<'static>> {
         let names = self.rows.iter().map(|row| &row.name).chain([&self.title]);
         let name = names.map(|name| text::width(name)).max().unwrap_or(0).max(MIN_NAME);
-        let shown = (0..self.columns.len()).filter(|at| self.columns[*at].rank != CHART).collect();
-        self.draw(&Shape { name, gap: 2, shown }, 0..self.rows.len(), None, look)
+        let shown =
+            (0..self.columns.len()).filter(|at| self.columns[*at].rank != CHART_RANK).collect();
+        self.draw(&ColumnLayout { name, gap: 2, shown }, 0..self.rows.len(), None, look)
     }
 
     fn draw(
         &self,
-        shape: &Shape,
+        shape: &ColumnLayout,
         rows: Range<usize>,
         marked: Option<usize>,
-        look: Look,
+        look: Capabilities,
     ) -> Vec<Line<'static>> {
         let row = |at: usize| {
             let line = self.row(&self.rows[at], shape, look);
@@ -103,27 +104,27 @@ impl Grid {
     }
 
     /// Leaves out columns until names have enough room.
-    fn fit(&self, width: usize, look: Look) -> Shape {
+    fn fit(&self, width: usize, look: Capabilities) -> ColumnLayout {
         let gap = if width < 100 { 2 } else { 3 };
         let room = |shown: &[usize]| {
             let taken: usize = shown.iter().map(|at| self.columns[*at].width + gap).sum();
-            width.saturating_sub(MARK + taken)
+            width.saturating_sub(MARK_WIDTH + taken)
         };
         let mut shown: Vec<usize> = (0..self.columns.len()).collect();
         if !look.is_utf8 {
-            shown.retain(|at| self.columns[*at].rank != CHART);
+            shown.retain(|at| self.columns[*at].rank != CHART_RANK);
         }
         while room(&shown) < MIN_NAME
             && let Some(last) = shown.iter().copied().max_by_key(|at| self.columns[*at].rank)
         {
             shown.retain(|at| *at != last);
         }
-        Shape { name: room(&shown).min(self.widest), gap, shown }
+        ColumnLayout { name: room(&shown).min(self.widest), gap, shown }
     }
 
-    fn head(&self, shape: &Shape, look: Look) -> Line<'static> {
+    fn head(&self, shape: &ColumnLayout, look: Capabilities) -> Line<'static> {
         let title = fill(&self.title, shape.name, Side::Left, look);
-        let mut spans = vec![Span::raw(" ".repeat(MARK)), Span::styled(title, look::BOLD)];
+        let mut spans = vec![Span::raw(" ".repeat(MARK_WIDTH)), Span::styled(title, look::BOLD)];
         for at in &shape.shown {
             let Column { head, width, side, .. } = self.columns[*at];
             let style = if self.sorted == Some(*at) { look::BOLD } else { look::SOFT };
@@ -133,8 +134,8 @@ impl Grid {
         spans.into()
     }
 
-    fn row(&self, row: &Row, shape: &Shape, look: Look) -> Line<'static> {
-        let mark = fill(&"!".repeat(row.level.into()), MARK, Side::Left, look);
+    fn row(&self, row: &Row, shape: &ColumnLayout, look: Capabilities) -> Line<'static> {
+        let mark = fill(&"!".repeat(row.level.into()), MARK_WIDTH, Side::Left, look);
         let name = fill(&row.name, shape.name, Side::Left, look);
         let mut spans = vec![Span::styled(mark, look::of_level(row.level)), name.into()];
         for at in &shape.shown {

@@ -1,28 +1,33 @@
-//! Explains the keys.
+//! The help screen, which explains the keys and the less obvious columns.
 
 use ratatui::text::{Line, Span};
 
-use super::look::{self, Look};
+use super::look::{self, Capabilities};
 
-const KEYS: [(&str, &str); 14] = [
-    ("↑ ↓  j k", "to another row; PgUp PgDn go further"),
-    ("Enter  Esc", "open, back"),
-    ("Tab", "to the next table"),
-    ("/", "only rows with this name, node or reason; Esc ends it"),
-    ("s", "sort by the next column, at last by troubles and names again"),
-    ("S", "the other way round"),
-    ("f", "freeze, to read or to copy; f again goes on"),
-    ("", ""),
-    ("r  R", "retry the marked job, or all with its reason"),
-    ("d  D", "discard the marked job, or all with its reason"),
-    ("p", "pause the queue that is open, or go on"),
-    ("", ""),
-    ("!!  !", "do something now, or soon"),
+const KEYS: [(&str, &str); 19] = [
+    ("↑ ↓  j k", "select a row; PgUp and PgDn move 10 rows"),
+    ("Enter  Esc", "open the selected row; go back"),
+    ("Tab", "switch to the next table"),
+    ("/", "filter by name, node or failure reason; Esc clears the filter"),
+    ("s", "sort by the next column; after the last, by severity and name"),
+    ("S", "reverse the sort order"),
+    ("f", "freeze the screen to read or copy it; press again to resume"),
     ("q", "quit"),
+    ("", ""),
+    ("r  R", "retry the selected job, or all that failed for the same reason"),
+    ("d  D", "discard the selected job, or all that failed for the same reason"),
+    ("p", "pause or resume the open queue"),
+    ("", ""),
+    ("!!  !", "critical problem; warning"),
+    ("waiting", "backlog: not yet delivered to a receiver or worker"),
+    ("later", "delayed jobs: waiting for a retry, or pushed with a delay"),
+    ("failed", "jobs that have exhausted their attempts"),
+    ("busy", "calls in progress / concurrency limit"),
+    ("seen by", "nodes that reach this node / nodes that connect to it"),
 ];
 
 /// The text, in lines.
-pub(super) fn lines(look: Look) -> Vec<Line<'static>> {
+pub(super) fn lines(look: Capabilities) -> Vec<Line<'static>> {
     let line = |(keys, text): (&str, &'static str)| {
         let keys = look.spell(keys);
         Line::from(vec![Span::styled(format!("   {keys:12}"), look::BOLD), text.into()])

@@ -1,10 +1,10 @@
-//! What the keys do.
+//! Handles key presses.
 
 use dchan::overview::{Act, Action};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{
-    details::Thing,
+    details::Entity,
     row::{FailedJob, Target},
     state::{Footer, State},
     tables::Table,
@@ -12,14 +12,14 @@ use super::{
 };
 
 /// How many lines `PgUp` and `PgDn` go.
-const MANY: isize = 10;
+const PAGE_LINES: isize = 10;
 
 /// How wide the name of a job in a question is, at most.
-const MOST_OF_NAME: usize = 40;
+const MAX_NAME_WIDTH: usize = 40;
 
 /// What a key asks of the program, apart from what it has changed on the screen.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum KeyOutcome {
     Nothing,
     Quit,
     Do(Action),
@@ -27,9 +27,13 @@ pub(super) enum Wish {
 
 impl State {
     /// Does what the key says.
-    pub(super) fn press(&mut self, key: KeyEvent) -> Wish {
+    pub(super) fn press(&mut self, key: KeyEvent) -> KeyOutcome {
         if key.modifiers.intersects(KeyModifiers::CONTROL | KeyModifiers::ALT) {
-            return if key.code == KeyCode::Char('c') { Wish::Quit } else { Wish::Nothing };
+            return if key.code == KeyCode::Char('c') {
+                KeyOutcome::Quit
+            } else {
+                KeyOutcome::Nothing
+            };
         }
         match std::mem::replace(&mut self.footer, Footer::Keys) {
             Footer::Filter => self.type_filter(key.code),
@@ -40,18 +44,18 @@ impl State {
                 return self.command(key.code);
             }
         }
-        Wish::Nothing
+        KeyOutcome::Nothing
     }
 
-    fn command(&mut self, key: KeyCode) -> Wish {
+    fn command(&mut self, key: KeyCode) -> KeyOutcome {
         match key {
-            KeyCode::Char('q') => return Wish::Quit,
+            KeyCode::Char('q') => return KeyOutcome::Quit,
             KeyCode::Char('?') => self.footer = Footer::Help,
             KeyCode::Char('f') => self.freeze_or_go_on(),
             KeyCode::Down | KeyCode::Char('j') => self.step(1),
             KeyCode::Up | KeyCode::Char('k') => self.step(-1),
-            KeyCode::PageDown => self.step(MANY),
-            KeyCode::PageUp => self.step(-MANY),
+            KeyCode::PageDown => self.step(PAGE_LINES),
+            KeyCode::PageUp => self.step(-PAGE_LINES),
             KeyCode::Enter => self.enter(),
             KeyCode::Esc => self.go_back(),
             _ if self.opened().is_some() => return self.change(key),
@@ -61,7 +65,7 @@ impl State {
             KeyCode::Char('S') => self.list.sort_other_way_round(),
             _ => {}
         }
-        Wish::Nothing
+        KeyOutcome::Nothing
     }
 
     fn step(&mut self, lines: isize) {
@@ -70,7 +74,7 @@ impl State {
     }
 
     fn enter(&mut self) {
-        if let Some(Target::Thing(on)) = self.target() {
+        if let Some(Target::Entity(on)) = self.target() {
             self.open(on);
         }
     }
@@ -89,7 +93,7 @@ impl State {
     }
 
     fn sort_by_next_column(&mut self) {
-        let by = self.list.sort_by_next().map_or("troubles and names", |column| column.head);
+        let by = self.list.sort_by_next().map_or("severity and name", |column| column.head);
         self.message = Some(format!("Sorted by {by}"));
     }
 
@@ -108,9 +112,9 @@ impl State {
     }
 
     /// Changes the queue that is open.
-    fn change(&mut self, key: KeyCode) -> Wish {
-        let Some(Thing::Channel(queue)) = self.thing().filter(|thing| thing.is_queue()) else {
-            return Wish::Nothing;
+    fn change(&mut self, key: KeyCode) -> KeyOutcome {
+        let Some(Entity::Channel(queue)) = self.thing().filter(|thing| thing.is_queue()) else {
+            return KeyOutcome::Nothing;
         };
         let (queue, is_paused) = (queue.name.clone(), queue.paused);
         match (key, self.target()) {
@@ -119,21 +123,21 @@ impl State {
                 self.change_jobs(key, &queue, &job)
             }
             (KeyCode::Char('r' | 'd' | 'R' | 'D'), _) => {
-                self.message = Some("No failed job is marked".into());
-                Wish::Nothing
+                self.message = Some("Select a failed job first".into());
+                KeyOutcome::Nothing
             }
-            _ => Wish::Nothing,
+            _ => KeyOutcome::Nothing,
         }
     }
 
     /// Retries or discards the marked job or, with a capital, all with its reason that were on the screen.
-    fn change_jobs(&mut self, key: char, queue: &str, job: &FailedJob) -> Wish {
+    fn change_jobs(&mut self, key: char, queue: &str, job: &FailedJob) -> KeyOutcome {
         let all = |act| Action::reason(act, queue, &job.reason, &job.newest);
         match key {
             'r' => self.begin(Action::job(Act::Retry, queue, &job.id)),
             'R' => self.begin(all(Act::Retry)),
             'd' => {
-                let name = cut(&job.name, MOST_OF_NAME, self.look);
+                let name = cut(&job.name, MAX_NAME_WIDTH, self.look);
                 self.ask(&name, Action::job(Act::Discard, queue, &job.id))
             }
             _ if job.count == 1 => self.ask("1 job", all(Act::Discard)),
@@ -141,17 +145,21 @@ impl State {
         }
     }
 
-    fn ask(&mut self, what: &str, action: Action) -> Wish {
-        self.footer = Footer::Question { text: format!("Discard {what} for good? y/N"), action };
-        Wish::Nothing
+    fn ask(&mut self, what: &str, action: Action) -> KeyOutcome {
+        self.footer = Footer::Question { text: format!("Permanently discard {what}? y/N"), action };
+        KeyOutcome::Nothing
     }
 
-    fn answer(&mut self, action: Action, key: KeyCode) -> Wish {
-        if matches!(key, KeyCode::Char('y' | 'Y')) { self.begin(action) } else { Wish::Nothing }
+    fn answer(&mut self, action: Action, key: KeyCode) -> KeyOutcome {
+        if matches!(key, KeyCode::Char('y' | 'Y')) {
+            self.begin(action)
+        } else {
+            KeyOutcome::Nothing
+        }
     }
 
-    fn begin(&mut self, action: Action) -> Wish {
-        self.message = Some("Waiting for the answer".into());
-        Wish::Do(action)
+    fn begin(&mut self, action: Action) -> KeyOutcome {
+        self.message = Some("Waiting for the result".into());
+        KeyOutcome::Do(action)
     }
 }

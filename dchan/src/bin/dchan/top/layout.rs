@@ -1,4 +1,4 @@
-//! Which rows there is room for.
+//! Chooses the rows that fit on the screen.
 
 use std::ops::Range;
 

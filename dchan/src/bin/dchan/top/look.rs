@@ -1,4 +1,4 @@
-//! What a terminal can show, and the styles that are used.
+//! Terminal capabilities and text styles.
 
 use ratatui::style::{Color, Modifier, Style};
 
@@ -7,7 +7,7 @@ pub(super) const SOFT: Style = Style::new().add_modifier(Modifier::DIM);
 pub(super) const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
 pub(super) const MARKED: Style = Style::new().add_modifier(Modifier::REVERSED);
 
-/// The style of what is wrong. 2: to do now, 1: soon. Colour only repeats what the mark says.
+/// The style of a problem: 2 is critical, 1 is a warning. Colour only repeats what the mark says.
 pub(super) fn of_level(level: u8) -> Style {
     match level {
         0 => Style::new(),
@@ -18,12 +18,12 @@ pub(super) fn of_level(level: u8) -> Style {
 
 /// What a terminal can show.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Look {
+pub(super) struct Capabilities {
     pub(super) is_utf8: bool,
     pub(super) has_colour: bool,
 }
 
-impl Look {
+impl Capabilities {
     /// Reads from the environment what the user's terminal can show.
     pub(super) fn of_terminal() -> Self {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
@@ -68,7 +68,7 @@ mod tests {
     fn only_a_locale_without_utf8_has_other_characters() {
         assert!(["C.UTF-8", "de_DE.utf8"].into_iter().all(names_utf8));
         assert!(!["C", "POSIX", "de_DE.ISO-8859-1"].into_iter().any(names_utf8));
-        let spelled = |is_utf8| Look { is_utf8, has_colour: true }.spell("“a…” → ä");
+        let spelled = |is_utf8| Capabilities { is_utf8, has_colour: true }.spell("“a…” → ä");
         assert_eq!([spelled(true), spelled(false)], ["“a…” → ä", "\"a...\" -> ä"]);
     }
 }

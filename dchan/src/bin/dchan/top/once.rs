@@ -1,4 +1,4 @@
-//! Prints everything once.
+//! Prints a single report, for `--once` and `--json`.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use super::{
     clock, is_answered,
-    look::Look,
-    state::News,
+    look::Capabilities,
+    state::TimedSnapshot,
     tables::Table,
     text::escaped,
     troubles::{Form, summary},
@@ -35,7 +35,7 @@ pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
     let node = starting.map_err(|_| no_answer())??;
     let snapshot = stop.unless_requested(second_snapshot(&node)).await;
     shut_down(node).await;
-    let news = News { snapshot: snapshot?, at: clock::now() };
+    let news = TimedSnapshot { snapshot: snapshot?, at: clock::now() };
     if !is_answered(&news.snapshot) {
         return Err(no_answer());
     }
@@ -45,7 +45,7 @@ pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
 }
 
 fn no_answer() -> Failure {
-    Failure::new(Exit::Start, anyhow!("no node answers"))
+    Failure::new(Exit::Start, anyhow!("no node responded"))
 }
 
 /// Rates are known from the second snapshot on.
@@ -61,14 +61,17 @@ fn json(snapshot: &Snapshot) -> Result<String, Failure> {
 }
 
 /// The text for the stdout of this process.
-fn text(news: &News) -> String {
-    let look = Look::of_terminal();
+fn text(news: &TimedSnapshot) -> String {
+    let look = Capabilities::of_terminal();
     let has_colour = look.has_colour && std::io::stdout().is_terminal();
     report(news, look).iter().map(|line| to_text(line, has_colour) + "\n").collect()
 }
 
 /// All troubles and all rows, whatever the size of the terminal.
-pub(super) fn report(News { snapshot, at }: &News, look: Look) -> Vec<Line<'static>> {
+pub(super) fn report(
+    TimedSnapshot { snapshot, at }: &TimedSnapshot,
+    look: Capabilities,
+) -> Vec<Line<'static>> {
     let cluster = escaped(&snapshot.cluster, look);
     let mut lines = vec![format!("{cluster} at {at}: {}", summary(&snapshot.troubles)).into()];
     if !snapshot.troubles.is_empty() {

@@ -1,4 +1,4 @@
-//! What a page has, apart from the size of the screen, and the mark on it.
+//! The contents of a page, independent of the screen size, and the selection on it.
 
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ pub(super) struct Page<'a> {
 
 /// A line that can be marked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Stop {
+pub(super) struct Selectable {
     /// What stays the same while the numbers change.
     key: String,
     /// `None` if there is nothing to open.
@@ -28,36 +28,37 @@ pub(super) struct Stop {
 
 /// Where a line that can be marked is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum LinePosition {
     Trouble(usize),
     Row { grid: usize, row: usize },
 }
 
 impl Page<'_> {
     /// Where the line is that comes at this place from the top.
-    pub(super) fn place(&self, at: usize) -> Place {
-        let Some(mut row) = at.checked_sub(self.troubles.len()) else { return Place::Trouble(at) };
+    pub(super) fn place(&self, at: usize) -> LinePosition {
+        let Some(mut row) = at.checked_sub(self.troubles.len()) else {
+            return LinePosition::Trouble(at);
+        };
         for grid in self.active.clone() {
             let rows = self.grids[grid].rows.len();
             if row < rows {
-                return Place::Row { grid, row };
+                return LinePosition::Row { grid, row };
             }
             row -= rows;
         }
-        Place::Row { grid: self.active.end, row }
+        LinePosition::Row { grid: self.active.end, row }
     }
 
     /// All lines that can be marked, from the top.
-    pub(super) fn stops(&self) -> Vec<Stop> {
+    pub(super) fn stops(&self) -> Vec<Selectable> {
         let troubles = self.troubles.iter().map(|trouble| {
             let other = trouble.on.iter().find(|on| *on != self.on);
             let key = format!("{} {}", trouble.kind, trouble.on.join(" "));
-            Stop { key, target: other.cloned().map(Target::Thing) }
+            Selectable { key, target: other.cloned().map(Target::Entity) }
         });
-        let rows = self.grids[self.active.clone()]
-            .iter()
-            .flat_map(|grid| &grid.rows)
-            .map(|row| Stop { key: row.target.key().into(), target: Some(row.target.clone()) });
+        let rows = self.grids[self.active.clone()].iter().flat_map(|grid| &grid.rows).map(|row| {
+            Selectable { key: row.target.key().into(), target: Some(row.target.clone()) }
+        });
         troubles.chain(rows).collect()
     }
 }
@@ -71,8 +72,8 @@ pub(super) struct Mark {
 
 impl Mark {
     /// Which line is marked: if the one that was is gone, the one in its place.
-    pub(super) fn find(&self, stops: &[Stop]) -> usize {
-        let is_it = |stop: &Stop| stop.key == self.key;
+    pub(super) fn find(&self, stops: &[Selectable]) -> usize {
+        let is_it = |stop: &Selectable| stop.key == self.key;
         if stops.get(self.at).is_some_and(is_it) {
             return self.at;
         }
@@ -81,7 +82,7 @@ impl Mark {
     }
 
     /// Marks another line.
-    pub(super) fn set(&mut self, at: usize, stops: &[Stop]) {
+    pub(super) fn set(&mut self, at: usize, stops: &[Selectable]) {
         self.at = at.min(stops.len().saturating_sub(1));
         self.key = stops.get(self.at).map(|stop| stop.key.clone()).unwrap_or_default();
     }

@@ -1,4 +1,4 @@
-//! Rows of tables, and what can be done with them.
+//! Table rows, and the items that they refer to.
 
 use dchan::overview::Trouble;
 
@@ -18,7 +18,7 @@ pub(super) struct Row {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     /// `channel/NAME`, `service/NAME` or `node/NAME`, which `Enter` opens.
-    Thing(String),
+    Entity(String),
     Job(FailedJob),
 }
 
@@ -39,7 +39,7 @@ impl Target {
     /// What stays the same while the numbers change.
     pub(super) fn key(&self) -> &str {
         match self {
-            Self::Thing(on) => on,
+            Self::Entity(on) => on,
             Self::Job(job) => &job.id,
         }
     }

@@ -1,4 +1,4 @@
-//! The terminal, while it shows only `dchan top`.
+//! Takes over the terminal (raw mode and the alternate screen), and restores it on exit.
 
 use std::{
     fs::File,
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// How many keys may wait.
-const KEYS: usize = 16;
+const KEY_BUFFER: usize = 16;
 /// How long the terminal still belongs to the thread that reads keys after the end.
 const KEY_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -84,7 +84,7 @@ impl Drop for Taken {
 
 /// Reads keys and new sizes on a thread of its own, until the result is dropped.
 pub(super) fn events() -> io::Result<mpsc::Receiver<io::Result<Event>>> {
-    let (sender, events) = mpsc::channel(KEYS);
+    let (sender, events) = mpsc::channel(KEY_BUFFER);
     thread::Builder::new().name("keys".into()).spawn(move || {
         while !sender.is_closed() {
             let event = match event::poll(KEY_TIMEOUT) {

@@ -1,4 +1,4 @@
-//! Brings together what nodes, keys and time do to the screen.
+//! The event loop, which applies snapshots, key presses and timeouts to the screen.
 
 use std::{io, pin::pin, time::Duration};
 
@@ -17,10 +17,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     clock, is_answered,
-    keys::Wish,
-    look::Look,
+    keys::KeyOutcome,
+    look::Capabilities,
     screen::{Screen, events},
-    state::{News, State},
+    state::{State, TimedSnapshot},
 };
 use crate::{
     exit::{Exit, Failure},
@@ -28,8 +28,8 @@ use crate::{
     stop::Stop,
 };
 
-/// After this time without an answer, the first line says that the news are old.
-const OLD_AFTER: Duration = Duration::from_secs(5);
+/// The header reports stale data after this time without a response.
+const STALE_AFTER: Duration = Duration::from_secs(5);
 
 /// Shows the cluster until the user or a signal ends that.
 pub(super) async fn run(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
@@ -37,11 +37,11 @@ pub(super) async fn run(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
     let Some(first) = stop.unless_requested(snapshots.recv()).await? else {
         return Err(Failure::new(Exit::Broken, anyhow!("the node has stopped")));
     };
-    let mut state = State::new(news(first), Look::of_terminal());
+    let mut state = State::new(news(first), Capabilities::of_terminal());
     let mut screen = Screen::open(stop).map_err(terminal_failure)?;
     let mut events = events().map_err(terminal_failure)?;
     let mut broken = pin!(wait_until_broken(node));
-    let (mut actions, mut old_at) = (JoinSet::new(), Instant::now() + OLD_AFTER);
+    let (mut actions, mut old_at) = (JoinSet::new(), Instant::now() + STALE_AFTER);
     loop {
         // Keys that wait are pressed first. This future has a thread of its own, so that a terminal that takes nothing does
         // not stop the node.
@@ -53,16 +53,16 @@ pub(super) async fn run(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
             () = stop.requested() => return Ok(Exit::Done),
             failure = &mut broken => return Err(failure),
             Some(event) = events.recv() => match press(&mut state, event.map_err(terminal_failure)?) {
-                Wish::Nothing => {}
-                Wish::Quit => return Ok(Exit::Done),
-                Wish::Do(action) => _ = actions.spawn(act(node.clone(), action)),
+                KeyOutcome::Nothing => {}
+                KeyOutcome::Quit => return Ok(Exit::Done),
+                KeyOutcome::Do(action) => _ = actions.spawn(act(node.clone(), action)),
             },
             Some(done) = actions.join_next() => {
-                state.message = Some(done.unwrap_or_else(|error| format!("Not done: {error}")));
+                state.message = Some(done.unwrap_or_else(|error| format!("Error: {error}")));
             }
             Some(snapshot) = snapshots.recv() => if is_answered(&snapshot) {
                 state.update(news(snapshot));
-                old_at = Instant::now() + OLD_AFTER;
+                old_at = Instant::now() + STALE_AFTER;
             },
             () = sleep_until(old_at), if !state.is_old() => state.set_old(),
         }
@@ -82,15 +82,15 @@ fn follow(node: &Node) -> (mpsc::Receiver<Snapshot>, AbortOnDropHandle<()>) {
     (snapshots, AbortOnDropHandle::new(following))
 }
 
-fn news(snapshot: Snapshot) -> News {
-    News { snapshot, at: clock::now() }
+fn news(snapshot: Snapshot) -> TimedSnapshot {
+    TimedSnapshot { snapshot, at: clock::now() }
 }
 
-fn press(state: &mut State, event: Event) -> Wish {
-    event.as_key_press_event().map_or(Wish::Nothing, |key| state.press(key))
+fn press(state: &mut State, event: Event) -> KeyOutcome {
+    event.as_key_press_event().map_or(KeyOutcome::Nothing, |key| state.press(key))
 }
 
 /// Changes a queue, and returns what is to be said about it.
 async fn act(node: Node, action: Action) -> String {
-    node.overview().act(&action).await.unwrap_or_else(|error| format!("Not done: {error}"))
+    node.overview().act(&action).await.unwrap_or_else(|error| format!("Error: {error}"))
 }

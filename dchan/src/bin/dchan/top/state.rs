@@ -1,12 +1,12 @@
-//! What `dchan top` shows.
+//! The state of the user interface.
 
 use dchan::overview::{Action, Snapshot, Trouble};
 
 use super::{
-    details::Thing,
-    grid::{CHART, Column, Grid},
-    look::Look,
-    page::{Mark, Page, Stop},
+    details::Entity,
+    grid::{CHART_RANK, Column, Grid},
+    look::Capabilities,
+    page::{Mark, Page, Selectable},
     row::Target,
     tables::Table,
     troubles::is_found,
@@ -15,10 +15,10 @@ use super::{
 /// What is shown, as the news and the keys have made it.
 #[derive(Debug)]
 pub(super) struct State {
-    pub(super) look: Look,
-    newest: News,
+    pub(super) look: Capabilities,
+    newest: TimedSnapshot,
     /// What stays on the screen until the user goes on.
-    frozen: Option<News>,
+    frozen: Option<TimedSnapshot>,
     /// Nothing new has come for a while.
     is_old: bool,
     pub(super) list: List,
@@ -33,7 +33,7 @@ pub(super) struct State {
 
 /// A snapshot, and when it was made: `16:49:30 UTC`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct News {
+pub(super) struct TimedSnapshot {
     pub(super) snapshot: Snapshot,
     pub(super) at: String,
 }
@@ -76,7 +76,7 @@ pub(super) enum Footer {
 }
 
 impl State {
-    pub(super) fn new(news: News, look: Look) -> Self {
+    pub(super) fn new(news: TimedSnapshot, look: Capabilities) -> Self {
         let list =
             List { table: Table::Channels, filter: String::new(), sorting: Default::default() };
         let (frozen, is_old, mark, opened, message) = Default::default();
@@ -94,7 +94,7 @@ impl State {
     }
 
     /// Shows news, unless the screen is frozen.
-    pub(super) fn update(&mut self, news: News) {
+    pub(super) fn update(&mut self, news: TimedSnapshot) {
         self.newest = news;
         self.is_old = false;
     }
@@ -105,7 +105,7 @@ impl State {
     }
 
     /// What is on the screen.
-    pub(super) fn news(&self) -> &News {
+    pub(super) fn news(&self) -> &TimedSnapshot {
         self.frozen.as_ref().unwrap_or(&self.newest)
     }
 
@@ -127,8 +127,8 @@ impl State {
     }
 
     /// The thing that is open, unless it is gone.
-    pub(super) fn thing(&self) -> Option<Thing<'_>> {
-        Thing::find(&self.news().snapshot, self.opened()?)
+    pub(super) fn thing(&self) -> Option<Entity<'_>> {
+        Entity::find(&self.news().snapshot, self.opened()?)
     }
 
     /// What the screen shows between its first and its last line.
@@ -152,7 +152,7 @@ impl State {
     }
 
     /// Which line of the page is marked.
-    pub(super) fn marked(&self, stops: &[Stop]) -> usize {
+    pub(super) fn marked(&self, stops: &[Selectable]) -> usize {
         self.opened.last().map_or(&self.mark, |opened| &opened.mark).find(stops)
     }
 
@@ -171,7 +171,7 @@ impl State {
     /// Opens a thing, and marks its first failed job.
     pub(super) fn open(&mut self, on: String) {
         self.opened.push(Opened { on, mark: Mark::default() });
-        let is_job = |stop: &Stop| matches!(stop.target, Some(Target::Job(_)));
+        let is_job = |stop: &Selectable| matches!(stop.target, Some(Target::Job(_)));
         let job = self.page().stops().iter().position(is_job);
         self.mark(job.unwrap_or(0));
     }
@@ -183,7 +183,7 @@ impl State {
 }
 
 impl List {
-    fn grid(&self, table: Table, snapshot: &Snapshot, look: Look) -> Grid {
+    fn grid(&self, table: Table, snapshot: &Snapshot, look: Capabilities) -> Grid {
         let mut grid = table.grid(snapshot, &self.filter, look);
         let Sorting { column, is_reversed } = self.sorting[table as usize];
         if let Some(column) = column {
@@ -197,7 +197,7 @@ impl List {
         let columns = self.table.columns();
         let sorting = &mut self.sorting[self.table as usize];
         let next = sorting.column.map_or(0, |column| column + 1);
-        let column = (next..columns.len()).find(|at| columns[*at].rank != CHART);
+        let column = (next..columns.len()).find(|at| columns[*at].rank != CHART_RANK);
         *sorting = Sorting { column, is_reversed: false };
         column.map(|at| columns[at])
     }

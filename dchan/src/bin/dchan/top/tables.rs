@@ -7,8 +7,8 @@ use dchan::overview::{
 
 use super::{
     chart::chart,
-    grid::{CHART, Column, Grid},
-    look::Look,
+    grid::{CHART_RANK, Column, Grid},
+    look::Capabilities,
     row::{Cell, Row, Target, mark},
     text::{Side, escaped},
 };
@@ -40,7 +40,7 @@ const CHANNELS: [Column; 9] = [
     number("in/s", "in", 4, 6),
     number("out/s", "out", 5, 5),
     number("waiting", "waiting", 7, 0),
-    text("last hour", "past", CHART_WIDTH, CHART),
+    text("last hour", "past", CHART_WIDTH, CHART_RANK),
     number("oldest", "oldest", 6, 3),
     number("running", "running", 7, 7),
     number("later", "later", 5, 4),
@@ -52,16 +52,16 @@ pub(super) const SERVICES: [Column; 6] = [
     number("calls/s", "rate", 7, 1),
     number("p50", "p50", 7, 4),
     number("p99", "p99", 7, 0),
-    text("last hour", "past", CHART_WIDTH, CHART),
+    text("last hour", "past", CHART_WIDTH, CHART_RANK),
     number("busy", "busy", 9, 2),
     number("errors/s", "errors", 8, 3),
 ];
 
 const NODES: [Column; 5] = [
     text("state", "silent", 13, 0),
-    text("role", "leads", 5, 2),
+    text("role", "leads", 6, 2),
     number("round trip", "trip", 10, 3),
-    number("heard by", "hears", 8, 1),
+    number("seen by", "hears", 8, 1),
     number("version", "version", 7, 4),
 ];
 
@@ -93,7 +93,7 @@ impl Table {
     }
 
     /// The rows, each with the words that a filter finds it by.
-    fn rows(self, of: &Snapshot, look: Look) -> Vec<(Row, String)> {
+    fn rows(self, of: &Snapshot, look: Capabilities) -> Vec<(Row, String)> {
         match self {
             Self::Channels => {
                 of.channels.iter().map(|one| (channel(one, look), words_of_channel(one))).collect()
@@ -106,7 +106,7 @@ impl Table {
     }
 
     /// The table with the rows that contain `filter`: first those with troubles, then by name.
-    pub(super) fn grid(self, of: &Snapshot, filter: &str, look: Look) -> Grid {
+    pub(super) fn grid(self, of: &Snapshot, filter: &str, look: Capabilities) -> Grid {
         let mut rows = self.rows(of, look);
         let count = rows.len();
         rows.retain(|(_, words)| contains(words, filter));
@@ -142,7 +142,7 @@ fn join<'a>(words: impl Iterator<Item = &'a String>) -> String {
     words.map(String::as_str).collect::<Vec<_>>().join("\n")
 }
 
-fn channel(channel: &ChannelRow, look: Look) -> Row {
+fn channel(channel: &ChannelRow, look: Capabilities) -> Row {
     let mut running = Cell::optional(channel.running.map(|running| running as f64), short);
     if channel.paused {
         running.text = "paused".into();
@@ -158,11 +158,11 @@ fn channel(channel: &ChannelRow, look: Look) -> Row {
         Cell::number(channel.failed as f64, short),
         Cell::number(channel.workers.len() as f64, short),
     ];
-    let target = Target::Thing(format!("channel/{}", channel.name));
+    let target = Target::Entity(format!("channel/{}", channel.name));
     Row { name: escaped(&channel.name, look), cells, level: 0, target }
 }
 
-fn service(service: &ServiceRow, look: Look) -> Row {
+fn service(service: &ServiceRow, look: Capabilities) -> Row {
     let cells = vec![
         Cell::number(service.rate, short),
         known(service.p50, millis, look),
@@ -171,11 +171,11 @@ fn service(service: &ServiceRow, look: Look) -> Row {
         busy(service.busy, service.places),
         Cell::number(service.errors, short),
     ];
-    let target = Target::Thing(format!("service/{}", service.name));
+    let target = Target::Entity(format!("service/{}", service.name));
     Row { name: escaped(&service.name, look), cells, level: 0, target }
 }
 
-fn node(node: &NodeRow, look: Look) -> Row {
+fn node(node: &NodeRow, look: Capabilities) -> Row {
     let heard =
         Cell { number: node.hears as f64, ..Cell::text(format!("{}/{}", node.hears, node.of)) };
     let state = Cell { number: node.silent, ..Cell::text(state(node)) };
@@ -186,7 +186,7 @@ fn node(node: &NodeRow, look: Look) -> Row {
         heard,
         Cell::text(escaped(&node.version, look)),
     ];
-    let target = Target::Thing(format!("node/{}", node.name));
+    let target = Target::Entity(format!("node/{}", node.name));
     Row { name: escaped(&node.name, look), cells, level: 0, target }
 }
 
@@ -201,14 +201,14 @@ pub(super) fn state(node: &NodeRow) -> String {
 /// What a node does for the membership.
 pub(super) fn role(node: &NodeRow) -> &'static str {
     match node {
-        NodeRow { leads: true, .. } => "leads",
-        NodeRow { votes: true, .. } => "votes",
+        NodeRow { leads: true, .. } => "leader",
+        NodeRow { votes: true, .. } => "voter",
         _ => "",
     }
 }
 
 /// A number that may be unknown.
-pub(super) fn known(number: Option<f64>, format: fn(f64) -> String, look: Look) -> Cell {
+pub(super) fn known(number: Option<f64>, format: fn(f64) -> String, look: Capabilities) -> Cell {
     number.map_or_else(|| Cell::text(look.spell("–")), |number| Cell::number(number, format))
 }
 

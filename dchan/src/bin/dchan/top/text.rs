@@ -1,12 +1,12 @@
-//! Texts that take a known number of columns on a terminal.
+//! Measures, truncates and pads text by its width in terminal columns.
 
 use ratatui::{buffer::CellWidth, style::Style, text::Span};
 
-use super::look::Look;
+use super::look::Capabilities;
 use crate::escape::Escaped;
 
 /// Makes a text of a user one that cannot command a terminal.
-pub(super) fn escaped(text: &str, look: Look) -> String {
+pub(super) fn escaped(text: &str, look: Capabilities) -> String {
     look.spell(&Escaped(text).to_string())
 }
 
@@ -17,7 +17,7 @@ pub(super) fn width(text: &str) -> usize {
 }
 
 /// Returns a text as it is or, if it is too wide, its beginning with `…`.
-pub(super) fn cut(text: &str, most: usize, look: Look) -> String {
+pub(super) fn cut(text: &str, most: usize, look: Capabilities) -> String {
     if width(text) <= most {
         return text.into();
     }
@@ -45,7 +45,7 @@ pub(super) enum Side {
 }
 
 /// Returns a text that takes exactly so many columns.
-pub(super) fn fill(text: &str, columns: usize, side: Side, look: Look) -> String {
+pub(super) fn fill(text: &str, columns: usize, side: Side, look: Capabilities) -> String {
     let text = cut(text, columns, look);
     let rest = " ".repeat(columns - width(&text));
     if side == Side::Left { text + &rest } else { rest + &text }
@@ -55,7 +55,7 @@ pub(super) fn fill(text: &str, columns: usize, side: Side, look: Look) -> String
 mod tests {
     use super::*;
 
-    const LOOK: Look = Look { is_utf8: true, has_colour: true };
+    const CAPABILITIES: Capabilities = Capabilities { is_utf8: true, has_colour: true };
 
     #[test]
     fn texts_of_any_characters_fill_their_columns() {
@@ -69,7 +69,7 @@ mod tests {
             "שלום עולם",
         ] {
             for columns in 0..12 {
-                let filled = fill(text, columns, Side::Left, LOOK);
+                let filled = fill(text, columns, Side::Left, CAPABILITIES);
                 assert_eq!(width(&filled), columns, "{filled:?}");
             }
         }
@@ -77,10 +77,10 @@ mod tests {
 
     #[test]
     fn a_long_text_ends_with_dots() {
-        assert_eq!(cut("漢字漢字", 8, LOOK), "漢字漢字");
-        assert_eq!(cut("漢字漢字", 7, LOOK), "漢字漢…");
-        assert_eq!(cut("漢字漢字", 6, LOOK), "漢字…");
-        assert_eq!(cut("abcdef", 5, Look { is_utf8: false, ..LOOK }), "ab...");
-        assert_eq!(cut("abcdef", 2, Look { is_utf8: false, ..LOOK }), "ab");
+        assert_eq!(cut("漢字漢字", 8, CAPABILITIES), "漢字漢字");
+        assert_eq!(cut("漢字漢字", 7, CAPABILITIES), "漢字漢…");
+        assert_eq!(cut("漢字漢字", 6, CAPABILITIES), "漢字…");
+        assert_eq!(cut("abcdef", 5, Capabilities { is_utf8: false, ..CAPABILITIES }), "ab...");
+        assert_eq!(cut("abcdef", 2, Capabilities { is_utf8: false, ..CAPABILITIES }), "ab");
     }
 }

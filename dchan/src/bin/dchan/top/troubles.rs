@@ -1,10 +1,10 @@
-//! What is wrong, and what to do.
+//! Renders problems and their advice.
 
 use dchan::overview::Trouble;
 use ratatui::text::{Line, Span};
 
 use super::{
-    look::{self, Look},
+    look::{self, Capabilities},
     tables::contains,
     text::escaped,
 };
@@ -43,7 +43,7 @@ impl Form {
         self,
         trouble: &Trouble,
         is_marked: bool,
-        look: Look,
+        look: Capabilities,
     ) -> Vec<Line<'static>> {
         let Trouble { level, what, why, todo, .. } = trouble;
         let style = look::of_level(*level);
@@ -67,13 +67,15 @@ pub(super) fn is_found(trouble: &Trouble, filter: &str) -> bool {
     texts.into_iter().chain(names).any(|text| contains(text, filter))
 }
 
-/// How much there is to do, in words.
+/// Counts the problems by level, as in `2 critical, 3 warnings`.
 pub(super) fn summary(troubles: &[Trouble]) -> String {
-    let now = troubles.iter().filter(|trouble| trouble.level > 1).count();
-    match (now, troubles.len() - now) {
-        (0, 0) => "all is well".into(),
-        (now, 0) => format!("{now} to do now"),
-        (0, soon) => format!("{soon} to do soon"),
-        (now, soon) => format!("{now} to do now, {soon} soon"),
+    let critical = troubles.iter().filter(|trouble| trouble.level > 1).count();
+    let warnings = troubles.len() - critical;
+    let plural = if warnings == 1 { "" } else { "s" };
+    match (critical, warnings) {
+        (0, 0) => "no problems".into(),
+        (_, 0) => format!("{critical} critical"),
+        (0, _) => format!("{warnings} warning{plural}"),
+        _ => format!("{critical} critical, {warnings} warning{plural}"),
     }
 }

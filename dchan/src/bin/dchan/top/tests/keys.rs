@@ -2,23 +2,23 @@ use dchan::overview::{Act, Action};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{
-    super::{keys::Wish, row::Target, state::State},
+    super::{keys::KeyOutcome, row::Target, state::State},
     news, shop, snapshot, text,
 };
 
 /// Presses keys, and returns what the last one asks for.
-pub(super) fn press(state: &mut State, keys: impl IntoIterator<Item = KeyCode>) -> Wish {
+pub(super) fn press(state: &mut State, keys: impl IntoIterator<Item = KeyCode>) -> KeyOutcome {
     let press = |key| state.press(KeyEvent::new(key, KeyModifiers::NONE));
-    keys.into_iter().map(press).last().unwrap_or(Wish::Nothing)
+    keys.into_iter().map(press).last().unwrap_or(KeyOutcome::Nothing)
 }
 
-fn type_keys(state: &mut State, keys: &str) -> Wish {
+fn type_keys(state: &mut State, keys: &str) -> KeyOutcome {
     press(state, keys.chars().map(KeyCode::Char))
 }
 
 fn marked(state: &State) -> String {
     match state.target() {
-        Some(Target::Thing(on)) => on,
+        Some(Target::Entity(on)) => on,
         Some(Target::Job(job)) => job.id,
         None => String::new(),
     }
@@ -66,19 +66,22 @@ fn failed_jobs_are_retried_at_once_and_discarded_after_a_question() {
     let mut state = shop();
     state.open("channel/pictures".into());
     let (newest, second) = ("0000000000000000000000009f3c0000", "0000000000000000000000009f3c0001");
-    assert_eq!(type_keys(&mut state, "jr"), Wish::Do(Action::job(Act::Retry, "pictures", second)));
-    assert_eq!(said(&state), " Waiting for the answer");
-    assert_eq!(type_keys(&mut state, "d"), Wish::Nothing);
-    assert_eq!(said(&state), " Discard holiday-4704.png for good? y/N");
-    assert_eq!(type_keys(&mut state, "n"), Wish::Nothing);
-    assert_eq!(type_keys(&mut state, "y"), Wish::Nothing, "nothing was asked");
+    assert_eq!(
+        type_keys(&mut state, "jr"),
+        KeyOutcome::Do(Action::job(Act::Retry, "pictures", second))
+    );
+    assert_eq!(said(&state), " Waiting for the result");
+    assert_eq!(type_keys(&mut state, "d"), KeyOutcome::Nothing);
+    assert_eq!(said(&state), " Permanently discard holiday-4704.png? y/N");
+    assert_eq!(type_keys(&mut state, "n"), KeyOutcome::Nothing);
+    assert_eq!(type_keys(&mut state, "y"), KeyOutcome::Nothing, "nothing was asked");
     let discard = Action::job(Act::Discard, "pictures", second);
-    assert_eq!(type_keys(&mut state, "dy"), Wish::Do(discard));
-    let all = |act| Wish::Do(Action::reason(act, "pictures", "out of memory", newest));
+    assert_eq!(type_keys(&mut state, "dy"), KeyOutcome::Do(discard));
+    let all = |act| KeyOutcome::Do(Action::reason(act, "pictures", "out of memory", newest));
     assert_eq!(type_keys(&mut state, "R"), all(Act::Retry));
 
     type_keys(&mut state, "D");
-    assert_eq!(said(&state), " Discard 38 jobs for good? y/N");
+    assert_eq!(said(&state), " Permanently discard 38 jobs? y/N");
     // What fails now was not on the screen when the key was pressed.
     let mut later = snapshot();
     let failed =
@@ -94,17 +97,17 @@ fn failed_jobs_are_retried_at_once_and_discarded_after_a_question() {
 fn only_a_queue_can_be_paused() {
     let mut state = shop();
     state.open("channel/pictures".into());
-    assert_eq!(type_keys(&mut state, "p"), Wish::Do(Action::pause("pictures", true)));
+    assert_eq!(type_keys(&mut state, "p"), KeyOutcome::Do(Action::pause("pictures", true)));
     let mut paused = snapshot();
     paused.channels.iter_mut().for_each(|channel| channel.paused = channel.queue);
     state.update(news(paused));
     assert!(text(&state, 80, 24)[0].starts_with("pictures  queue, paused "));
-    assert_eq!(type_keys(&mut state, "p"), Wish::Do(Action::pause("pictures", false)));
+    assert_eq!(type_keys(&mut state, "p"), KeyOutcome::Do(Action::pause("pictures", false)));
     for on in ["channel/clicks", "service/price", "node/gpu1:7000", "channel/none"] {
         state.open(on.into());
-        assert_eq!(type_keys(&mut state, "pRrDyd"), Wish::Nothing, "{on}");
+        assert_eq!(type_keys(&mut state, "pRrDyd"), KeyOutcome::Nothing, "{on}");
     }
-    assert!(text(&state, 80, 24)[0].starts_with("none  is gone "));
+    assert!(text(&state, 80, 24)[0].starts_with("none  no longer exists "));
 }
 
 #[test]
@@ -115,7 +118,7 @@ fn a_filter_finds_names_nodes_and_reasons() {
         grids.into_iter().map(|grid| grid.title).collect::<Vec<_>>()
     };
     type_keys(&mut state, "/Out of mem");
-    assert_eq!(said(&state), " /Out of mem   Enter keep  Esc all rows");
+    assert_eq!(said(&state), " /Out of mem   Enter apply  Esc clear");
     assert_eq!(titles(&state), ["CHANNELS 1 of 7", "SERVICES 0 of 3", "NODES 0 of 8"]);
     assert_eq!(state.page().troubles.len(), 1);
     press(&mut state, [KeyCode::Backspace; 10]);
@@ -145,7 +148,7 @@ fn a_table_is_sorted_by_its_columns() {
     type_keys(&mut state, "sssssss");
     assert_eq!(said(&state), " Sorted by workers");
     type_keys(&mut state, "s");
-    assert_eq!((said(&state), names(&state)), (" Sorted by troubles and names".into(), first));
+    assert_eq!((said(&state), names(&state)), (" Sorted by severity and name".into(), first));
 }
 
 #[test]
@@ -158,7 +161,7 @@ fn a_frozen_screen_stays_as_it_is() {
     state.set_old();
     assert_eq!(text(&state, 80, 24), frozen);
     type_keys(&mut state, "f");
-    assert!(text(&state, 80, 24)[0].starts_with("!! This is old"));
+    assert!(text(&state, 80, 24)[0].starts_with("!! Stale data"));
 }
 
 #[test]
@@ -167,8 +170,8 @@ fn q_and_control_c_quit_wherever_one_is() {
     for keys in ["", "?", "/", "f", "s"] {
         let mut state = shop();
         type_keys(&mut state, keys);
-        assert_eq!(state.press(control_c), Wish::Quit);
+        assert_eq!(state.press(control_c), KeyOutcome::Quit);
     }
-    assert_eq!(type_keys(&mut shop(), "q"), Wish::Quit);
-    assert_eq!(type_keys(&mut shop(), "/q"), Wish::Nothing, "it is typed");
+    assert_eq!(type_keys(&mut shop(), "q"), KeyOutcome::Quit);
+    assert_eq!(type_keys(&mut shop(), "/q"), KeyOutcome::Nothing, "it is typed");
 }

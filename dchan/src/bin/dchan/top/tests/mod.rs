@@ -14,15 +14,15 @@ use ratatui::{
 
 use super::{
     draw::draw,
-    look::Look,
+    look::Capabilities,
     once::{report, to_text},
-    state::{News, State},
+    state::{State, TimedSnapshot},
 };
 
-const LOOK: Look = Look { is_utf8: true, has_colour: true };
+const CAPABILITIES: Capabilities = Capabilities { is_utf8: true, has_colour: true };
 
-fn news(snapshot: Snapshot) -> News {
-    News { snapshot, at: "16:49:30 UTC".into() }
+fn news(snapshot: Snapshot) -> TimedSnapshot {
+    TimedSnapshot { snapshot, at: "16:49:30 UTC".into() }
 }
 
 /// A cluster with troubles.
@@ -31,7 +31,7 @@ fn snapshot() -> Snapshot {
 }
 
 fn shop() -> State {
-    State::new(news(snapshot()), LOOK)
+    State::new(news(snapshot()), CAPABILITIES)
 }
 
 /// What a terminal of that size shows.
@@ -51,17 +51,17 @@ fn text(state: &State, columns: u16, lines: u16) -> Vec<String> {
 #[test]
 fn a_small_screen_shows_troubles_and_a_table() {
     const SHOWN: &str = "\
-shop  2 to do now, 3 soon                                           16:49:30 UTC
+shop  2 critical, 3 warnings                                        16:49:30 UTC
 !! gpu4:7000 fails every job of pictures
-   → Mend or restart that worker. Then retry the failed jobs.
-!! web1:7000 has been silent for 14 s
-   → See whether its process and its host run, and have a network.
-!  pictures has 100k jobs waiting, and more each second
+   → Fix or restart that worker, then retry the failed jobs.
+!! web1:7000 has not responded for 14 s
+   → Check that its process is running and that its host is reachable.
+!  pictures has a growing backlog of 100k jobs
    → Start 3 more workers.
-!  price has become slow: 1 call in 100 takes 480 ms
+!  price is slow: its p99 latency is 480 ms
    → Start another server.
-!  1.2k jobs of mails are tried again later
-   → Mend what the reason names. The jobs wait for it, none is lost.
+!  1.2k jobs of mails are waiting for a retry
+   → Fix the reported error. The jobs stay in the queue and are retried.
 
    CHANNELS 7      in/s  out/s  waiting  oldest  running  later  failed  workers
 !! pictures          12    7.1     100k   3.2 h       16      0      38        4
@@ -82,8 +82,8 @@ shop  2 to do now, 3 soon                                           16:49:30 UTC
 fn without_troubles_the_first_line_says_so() {
     let mut calm = snapshot();
     calm.troubles.clear();
-    let shown = text(&State::new(news(calm), LOOK), 80, 24);
-    assert!(shown[0].starts_with("shop  all is well "), "{shown:?}");
+    let shown = text(&State::new(news(calm), CAPABILITIES), 80, 24);
+    assert!(shown[0].starts_with("shop  no problems "), "{shown:?}");
     assert!(shown[1].is_empty() && shown[2].starts_with("   CHANNELS 7 "), "{shown:?}");
 }
 
@@ -105,7 +105,7 @@ fn what_users_write_stays_text_and_moves_no_column() {
     for (trouble, name) in odd.troubles.iter_mut().zip(NAMES) {
         trouble.what = name.into();
     }
-    let state = State::new(news(odd), LOOK);
+    let state = State::new(news(odd), CAPABILITIES);
     for (columns, lines) in [(80, 24), (120, 40), (33, 20)] {
         let shown = screen(&state, columns, lines);
         assert!(shown.content.iter().all(|cell| !cell.symbol().contains(|char: char| {
@@ -130,34 +130,34 @@ fn old_news_are_called_old() {
     let mut state = shop();
     state.set_old();
     let shown = screen(&state, 80, 24);
-    assert!(text(&state, 80, 24)[0].starts_with("!! This is old: no news since 16:49:30 UTC"));
+    assert!(text(&state, 80, 24)[0].starts_with("!! Stale data: no update since 16:49:30 UTC"));
     assert!((0..80).all(|x| shown[(x, 0)].modifier.contains(Modifier::REVERSED)));
     state.update(news(snapshot()));
-    assert!(text(&state, 80, 24)[0].starts_with("shop  2 to do now"));
+    assert!(text(&state, 80, 24)[0].starts_with("shop  2 critical"));
 }
 
 #[test]
 fn a_terminal_gets_only_what_it_can_show() {
-    let state = State::new(news(snapshot()), Look { is_utf8: false, has_colour: false });
+    let state = State::new(news(snapshot()), Capabilities { is_utf8: false, has_colour: false });
     let shown = screen(&state, 120, 40);
     assert!(shown.content.iter().all(|cell| cell.symbol().is_ascii() && cell.fg == Color::Reset));
     let shown = text(&state, 120, 40).join("\n");
-    assert!(shown.contains("pictures -> Mend") && !shown.contains("last hour"), "{shown}");
+    assert!(shown.contains("pictures -> Fix") && !shown.contains("last hour"), "{shown}");
 }
 
 #[test]
 fn a_report_has_everything() {
     let mut snapshot = snapshot();
     snapshot.channels[0].name = "漢".repeat(50);
-    let lines = report(&news(snapshot), LOOK);
+    let lines = report(&news(snapshot), CAPABILITIES);
     let text = lines.iter().map(|line| to_text(line, false) + "\n").collect::<String>();
     assert!(
-        text.starts_with("shop at 16:49:30 UTC: 2 to do now, 3 soon\n\n!! gpu4:7000 fails"),
+        text.starts_with("shop at 16:49:30 UTC: 2 critical, 3 warnings\n\n!! gpu4:7000 fails"),
         "{text}"
     );
     assert!(text.contains(&"漢".repeat(50)) && !text.contains(['…', '\x1b', '▁']), "{text}");
     assert!(
-        text.contains("\n   12 a second come in, 7.1 get done.")
+        text.contains("\n   Jobs arrive at 12/s and complete at 7.1/s.")
             && text.contains("\n   gpu3:7000  ")
     );
     assert_eq!(

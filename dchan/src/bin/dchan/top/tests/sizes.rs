@@ -28,7 +28,7 @@ fn a_tiny_screen_shows_what_it_can() {
     for (columns, lines) in (0..30).flat_map(|columns| (0..12).map(move |lines| (columns, lines))) {
         screen(&state, columns, lines);
     }
-    assert_eq!(text(&state, 20, 5)[0], "2 to do now, 3 soon");
+    assert_eq!(text(&state, 20, 5)[0], "2 critical, 3 warni…");
     assert_eq!(text(&state, 20, 5)[1], "!! gpu4:7000 fails e");
     assert_eq!(text(&state, 20, 5)[4], " ? help  q quit");
     super::keys::press(&mut state, [KeyCode::Tab]);
