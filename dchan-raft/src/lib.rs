@@ -41,3 +41,4 @@ mod recorded_tests;
 pub use config::{ConfigError, Limits, RaftConfig, Times, Writes};
 pub use membership::{NewError, RaftMembership};
 pub use storage::{DataDir, DataDirError};
+pub use telemetry::{FounderError, MissingFounders, QuorumLoss, StartStatus};

@@ -48,6 +48,8 @@ pub struct Builder {
     config: Config,
     #[cfg(feature = "raft")]
     raft: dchan_raft::RaftConfig,
+    #[cfg(feature = "raft")]
+    start_status: Option<tokio::sync::watch::Sender<dchan_raft::StartStatus>>,
     membership: Option<Arc<dyn Membership>>,
 }
 
@@ -86,6 +88,8 @@ impl Builder {
             config: Config::default(),
             #[cfg(feature = "raft")]
             raft: dchan_raft::RaftConfig::new("", []),
+            #[cfg(feature = "raft")]
+            start_status: None,
             membership: None,
         }
     }
@@ -252,6 +256,32 @@ impl Builder {
         self
     }
 
+    /// Publishes the progress of [`start`](Self::start) on `status`, so that a program can show why the node is still
+    /// waiting. Has no effect with a custom [`membership`](Self::membership).
+    ///
+    /// ```no_run
+    /// # async fn start() -> Result<(), dchan::StartError> {
+    /// use dchan::{Node, raft::StartStatus};
+    ///
+    /// let (sender, mut status) = tokio::sync::watch::channel(StartStatus::default());
+    /// tokio::spawn(async move {
+    ///     while status.changed().await.is_ok() {
+    ///         println!("{}", *status.borrow_and_update()); // "founders are missing: 127.0.0.1:7002 (…)"
+    ///     }
+    /// });
+    /// let builder = Node::builder("127.0.0.1:7001").founders(["127.0.0.1:7002"]);
+    /// let node = builder.report_start(sender).start().await?;
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "raft")]
+    pub fn report_start(
+        mut self,
+        status: tokio::sync::watch::Sender<dchan_raft::StartStatus>,
+    ) -> Self {
+        self.start_status = Some(status);
+        self
+    }
+
     /// Uses a custom transport instead of a built-in one.
     ///
     /// A custom transport is responsible for its own certificates and for restricting addresses. The node fails to
@@ -368,7 +398,8 @@ impl Builder {
             None => DataDir::in_memory(),
         };
         let identity = (dir.node_id(), dir.incarnation());
-        let membership = RaftMembership::new(dir, config)?;
+        let status = self.start_status.take().unwrap_or_default();
+        let membership = RaftMembership::new(dir, config)?.report_start(status);
         Ok((Some(identity), Arc::new(membership)))
     }
 

@@ -6,9 +6,9 @@ use dchan_core::{Addr, ClusterId, NodeId};
 
 use super::{
     identity::duplicate_identity,
-    probe::{FounderStatus, ProbeError, ProbeResults, majority_refusal},
+    probe::{FounderStatus, ProbeError, ProbeResults, majority_refusal, missing_founders},
 };
-use crate::{network::ClusterStatus, types::InitialCluster};
+use crate::{StartStatus, network::ClusterStatus, types::InitialCluster};
 
 /// The next step of a node without a cluster. The strings give the reason.
 #[derive(Debug, PartialEq)]
@@ -19,9 +19,9 @@ pub(super) enum Decision {
     /// Proposes an initial cluster with these founders.
     Propose(BTreeMap<Addr, NodeId>),
     /// Probes the founders again, as they may start or form a cluster.
-    Wait(String),
+    Wait(StartStatus),
     /// Probes the founders again. Some must first be restarted with other settings.
-    WaitForRestart(String),
+    WaitForRestart(StartStatus),
     /// Gives up: this node must be restarted with other settings.
     Refuse(String),
 }
@@ -56,20 +56,21 @@ pub(super) fn decide(
     if let Some(reason) = majority_refusal(founders.len(), reasons) {
         return Decision::Refuse(reason);
     }
-    if let Some((other, reason)) = conflicts.first() {
-        return Decision::WaitForRestart(format!("{other}: {reason}"));
+    if let Some((other, reason)) = conflicts.into_iter().next() {
+        return Decision::WaitForRestart(StartStatus::SettingsConflict {
+            founder: other.clone(),
+            reason,
+        });
     }
     if !is_founder {
-        let errors = describe_errors(probes);
-        let errors = if errors.is_empty() { errors } else { format!(": {errors}") };
-        return Decision::Wait(format!("no founder is in a cluster yet{errors}"));
+        return Decision::Wait(StartStatus::NoCluster(missing_founders(probes)));
     }
     if probes.iter().any(|(_, probe)| probe.is_err()) {
-        return Decision::Wait(format!("founders are missing: {}", describe_errors(probes)));
+        return Decision::Wait(StartStatus::FoundersMissing(missing_founders(probes)));
     }
     match founders.iter().min() {
         Some(lowest) if lowest != addr => {
-            Decision::Wait(format!("all founders are there: {lowest} proposes"))
+            Decision::Wait(StartStatus::AwaitingProposal(lowest.clone()))
         }
         _ => {
             let others = probes.iter();
@@ -144,15 +145,6 @@ fn settings_conflict(
     }
 }
 
-/// Lists the founders whose status is unknown, each with the reason, for the text of a [`Decision`].
-fn describe_errors(probes: &ProbeResults) -> String {
-    let errors = probes.iter().filter_map(|(addr, probe)| match probe {
-        Ok(_) => None,
-        Err(error) => Some(format!("{addr} ({error})")),
-    });
-    errors.collect::<Vec<_>>().join(", ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -181,7 +173,7 @@ mod tests {
     }
 
     fn down() -> Result<FounderStatus, ProbeError> {
-        Err(ProbeError::Unavailable("down".into()))
+        Err(ProbeError::Unavailable(crate::FounderError::Unreachable("down".into())))
     }
 
     /// The decision of the founder at that port, whose id is the port.

@@ -59,25 +59,28 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
             }
             Decision::Propose(founders) => return propose(shared, founders).await,
             Decision::Refuse(reason) => return Err(MembershipError::Refused(reason)),
-            Decision::WaitForRestart(reason) => {
+            Decision::WaitForRestart(status) => {
                 if let Some(time) = misconfigured.due() {
                     tracing::warn!(
                         target: targets::BOOTSTRAP,
-                        reason,
+                        reason = status.to_string(),
                         ?time,
                         "waits for a founder to be started with other settings"
                     );
                 }
+                shared.start_status.set(status);
             }
-            Decision::Wait(reason) => match waiting.due() {
-                None => {}
-                Some(time) if time < SLOW_START_WARNING_DELAY => {
-                    tracing::info!(target: targets::BOOTSTRAP, reason, "waits for the cluster");
+            Decision::Wait(status) => {
+                if let Some(time) = waiting.due() {
+                    let reason = status.to_string();
+                    if time < SLOW_START_WARNING_DELAY {
+                        tracing::info!(target: targets::BOOTSTRAP, reason, "waits for the cluster");
+                    } else {
+                        tracing::warn!(target: targets::BOOTSTRAP, reason, ?time, "waits for the cluster");
+                    }
                 }
-                Some(time) => {
-                    tracing::warn!(target: targets::BOOTSTRAP, reason, ?time, "waits for the cluster");
-                }
-            },
+                shared.start_status.set(status);
+            }
         }
         tokio::select! {
             () = tokio::time::sleep(backoff.next_wait()) => {}

@@ -2,10 +2,11 @@
 
 use std::{fmt, time::Duration};
 
-use dchan_core::{Addr, MembershipError, NodeId, RequestError};
+use dchan_core::{Addr, ErrorKind, MembershipError, NodeId, RequestError};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use crate::{
+    FounderError, MissingFounders,
     network::{CallError, ClusterStatus},
     state::Shared,
 };
@@ -27,7 +28,7 @@ pub(super) struct FounderStatus {
 #[derive(Clone, Debug)]
 pub(super) enum ProbeError {
     /// The founder does not answer. It may be down, or not have started yet.
-    Unavailable(String),
+    Unavailable(FounderError),
     /// One of the two nodes refuses the other, because their settings contradict each other.
     Rejected(String),
     /// The address leads to this process, which has another address in its own settings.
@@ -42,7 +43,8 @@ pub(super) type ProbeResults = Vec<(Addr, Result<FounderStatus, ProbeError>)>;
 impl fmt::Display for ProbeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unavailable(reason) | Self::Rejected(reason) => f.write_str(reason),
+            Self::Unavailable(error) => error.fmt(f),
+            Self::Rejected(reason) => f.write_str(reason),
             Self::SameProcess => f.write_str("it leads to this node itself"),
             Self::SameIdentity => f.write_str("it leads to a copy of this node"),
         }
@@ -57,9 +59,37 @@ impl From<CallError> for ProbeError {
             {
                 Self::Rejected(reason)
             }
-            error => Self::Unavailable(error.to_string()),
+            error => Self::Unavailable(classify(&error)),
         }
     }
+}
+
+/// Classifies a transient error for the start status.
+fn classify(error: &CallError) -> FounderError {
+    let text = error.to_string();
+    match error {
+        // Transports report such a certificate as `Unreachable`, so that the dial is retried. Only the text of the TLS
+        // error distinguishes it.
+        CallError::Request(RequestError::Unreachable { reason, .. })
+            if reason.contains("not valid yet") =>
+        {
+            FounderError::CertificateNotYetValid(text)
+        }
+        CallError::Request(RequestError::Unreachable {
+            kind: ErrorKind::Unreachable | ErrorKind::TimedOut,
+            ..
+        }) => FounderError::Unreachable(text),
+        _ => FounderError::Other(text),
+    }
+}
+
+/// Returns the founders whose status is unknown, each with its error.
+pub(super) fn missing_founders(probes: &ProbeResults) -> MissingFounders {
+    let missing = probes.iter().filter_map(|(addr, probe)| match probe.as_ref().err()? {
+        ProbeError::Unavailable(error) => Some((addr.clone(), error.clone())),
+        error => Some((addr.clone(), FounderError::Other(error.to_string()))),
+    });
+    missing.collect()
 }
 
 /// Asks the other founders which cluster they belong to. A founder asks all of them, because it needs every response to
@@ -164,6 +194,19 @@ fn voter_addrs(shared: &Shared) -> Vec<Addr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_founder_that_does_not_answer_is_unreachable() {
+        let of = |kind, reason: &str| {
+            let (at, reason) = ("a:1".parse().unwrap(), reason.into());
+            classify(&RequestError::Unreachable { at, kind, reason }.into())
+        };
+        assert!(matches!(of(ErrorKind::Unreachable, "no"), FounderError::Unreachable(_)));
+        assert!(matches!(of(ErrorKind::TimedOut, "no"), FounderError::Unreachable(_)));
+        assert!(matches!(of(ErrorKind::Broken, "no"), FounderError::Other(_)));
+        let early = of(ErrorKind::TimedOut, "certificate not valid yet");
+        assert!(matches!(early, FounderError::CertificateNotYetValid(_)));
+    }
 
     #[test]
     fn a_refusal_counts_when_the_other_founders_are_no_majority() {

@@ -6,9 +6,10 @@ use dchan_core::MembershipError;
 
 use super::{
     SLOW_START_WARNING_DELAY,
-    probe::{MAX_PAUSE, ProbeError, majority_refusal, probe_founders},
+    probe::{MAX_PAUSE, ProbeError, majority_refusal, missing_founders, probe_founders},
 };
 use crate::{
+    StartStatus,
     network::ClusterStatus,
     state::Shared,
     storage::{StoredCluster, storage_error},
@@ -49,6 +50,7 @@ pub(crate) async fn runs_raft(
         if let Some(reason) = majority_refusal(founders.len(), refusals) {
             return Err(MembershipError::Refused(reason));
         }
+        shared.start_status.set(StartStatus::Rejoining(missing_founders(&probes)));
         if let Some(time) = waiting.due().filter(|time| *time >= SLOW_START_WARNING_DELAY) {
             tracing::warn!(target: targets::BOOTSTRAP, ?founders, ?time, "waits for a founder");
         }

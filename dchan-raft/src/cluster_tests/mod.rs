@@ -12,4 +12,5 @@ mod founders;
 mod leases;
 mod leaving;
 mod seeds;
+mod start_status;
 mod watching;

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use dchan_core::Addr;
 use futures::future::join_all;
 
 use crate::{
+    QuorumLoss, StartStatus,
     state::Shared,
     telemetry::{LogBackoff, targets},
 };
@@ -37,36 +39,23 @@ impl QuorumLossReporter {
         let (lost, most_answer) = tokio::join!(founders_without_data(shared), async {
             !votes && most_founders_answer(shared).await
         });
-        match lost {
+        let allowed = shared.config.times.heartbeat;
+        let loss = match lost {
             // Only the round-trip time between founders matters, so only a voter reports it.
-            _ if votes && distance >= shared.config.times.heartbeat => {
-                let allowed = shared.config.times.heartbeat;
-                tracing::warn!(
-                    target: targets::QUORUM,
-                    ?silent,
-                    "there is no leader with a majority: a round trip between founders takes {distance:.0?}, and \
-                     {allowed:?} is the most. Start all of them with a longer one (`round_trip`, `--round-trip`)"
-                );
+            _ if votes && distance >= allowed => {
+                QuorumLoss::RoundTripTooLong { measured: distance, allowed }
             }
-            Some(lost) => tracing::error!(
-                target: targets::QUORUM,
-                ?silent,
-                "{lost}: the cluster cannot recover. Stop all of its nodes, move everything out of \
-                 their data directories except `queues` and `queue-copies`, which hold jobs, and start them again"
-            ),
-            None if most_answer => tracing::warn!(
-                target: targets::QUORUM,
-                ?silent,
-                "there is no leader with a majority, although most founders answer: their logs say why. They may be \
-                 too far apart, or not reach each other"
-            ),
-            None => tracing::warn!(
-                target: targets::QUORUM,
-                ?silent,
-                "there is no leader with a majority: channels that are open flow on, and opening waits until a \
-                 majority of the founders runs again, each with its data directory"
-            ),
+            Some(lost) => lost,
+            None if most_answer => QuorumLoss::NoElection,
+            None => QuorumLoss::FoundersDown,
+        };
+        match loss {
+            QuorumLoss::DataLost { .. } => {
+                tracing::error!(target: targets::QUORUM, ?silent, "{loss}")
+            }
+            _ => tracing::warn!(target: targets::QUORUM, ?silent, "{loss}"),
         }
+        shared.start_status.set(StartStatus::NoQuorum(loss));
     }
 }
 
@@ -92,20 +81,17 @@ async fn most_founders_answer(shared: &Shared) -> bool {
 /// address, because a silent founder may still have it.
 ///
 /// Also returns `None` on a node that has never been in the cluster, because it does not know the voters.
-async fn founders_without_data(shared: &Shared) -> Option<String> {
+async fn founders_without_data(shared: &Shared) -> Option<QuorumLoss> {
     let voters = shared.voters().into_iter().filter_map(|(id, addr)| Some((id, addr?)));
     let voters: Vec<_> = voters.collect();
     let timeout = shared.config.times.request;
     let others = voters.iter().filter(|(id, _)| *id != shared.me.id);
     let lost = others.map(|(id, addr)| async move {
         let found = shared.peers.requests.identify(addr, timeout).await;
-        found.is_ok_and(|info| info.id != *id).then(|| addr.to_string())
+        found.is_ok_and(|info| info.id != *id).then(|| addr.clone())
     });
-    let lost: Vec<String> = join_all(lost).await.into_iter().flatten().collect();
+    let lost: Vec<Addr> = join_all(lost).await.into_iter().flatten().collect();
     let majority = voters.len() / 2 + 1;
     let is_lost = !voters.is_empty() && voters.len() - lost.len() < majority;
-    is_lost.then(|| {
-        let (count, all, addrs) = (lost.len(), voters.len(), lost.join(", "));
-        format!("{count} of {all} founders have lost their data directories ({addrs})")
-    })
+    is_lost.then_some(QuorumLoss::DataLost { lost, founders: voters.len() })
 }

@@ -28,11 +28,11 @@ use tokio_util::{
 use tracing::error;
 
 use crate::{
-    DataDir, RaftConfig, bootstrap, leader_client, leadership,
+    DataDir, RaftConfig, StartStatus, bootstrap, leader_client, leadership,
     network::{PeerClient, SharedView},
     state::{Proposal, Shared, State, Tasks},
     storage::{self, Store},
-    telemetry::{Telemetry, sample, targets},
+    telemetry::{StartReporter, Telemetry, sample, targets},
     views,
 };
 
@@ -58,6 +58,7 @@ pub struct RaftMembership {
     /// keep the data directory locked.
     shared: watch::Sender<Option<Arc<Shared>>>,
     telemetry: Arc<Telemetry>,
+    start_status: StartReporter,
 }
 
 /// The minimum time that [`leave`](Membership::leave) gives the tasks to finish. They need a few milliseconds, or as
@@ -111,7 +112,15 @@ impl RaftMembership {
             store: Mutex::new(Some(store)),
             shared: watch::Sender::default(),
             telemetry: Arc::default(),
+            start_status: StartReporter::default(),
         }
+    }
+
+    /// Publishes the progress of [`start`](Membership::start) on `status`, including the reason why it is waiting.
+    #[must_use]
+    pub fn report_start(mut self, status: watch::Sender<StartStatus>) -> Self {
+        self.start_status = StartReporter::new(status);
+        self
     }
 
     /// Returns the state that the membership's tasks share, or `None` before the start and after leaving.
@@ -147,6 +156,7 @@ impl RaftMembership {
             proposals,
             tasks: Tasks::new(self.stop.token().clone(), self.tasks.clone()),
             state,
+            start_status: self.start_status.clone(),
         });
         self.shared.send_replace(Some(shared.clone()));
         Ok((shared, queues))
@@ -168,7 +178,9 @@ impl Membership for RaftMembership {
         }
         bootstrap::ensure_single_instance(&shared).await?;
         let cluster = bootstrap::find_cluster(&shared).await?;
-        if bootstrap::runs_raft(&shared, &cluster).await? {
+        let runs_raft = bootstrap::runs_raft(&shared, &cluster).await?;
+        shared.start_status.set(StartStatus::Registering);
+        if runs_raft {
             shared.scope(start::start_raft(&shared, cluster)).await?;
         } else {
             start::watch(&shared, &cluster);
@@ -179,9 +191,11 @@ impl Membership for RaftMembership {
         shared.spawn(Box::pin(leadership::run(shared.clone())));
         shared.spawn(Box::pin(maintenance::run(shared.clone())));
         tokio::select! {
-            registered = start::wait_until_registered(&shared) => registered,
-            refused = bootstrap::wait_for_refusal(&shared) => Err(refused),
+            registered = start::wait_until_registered(&shared) => registered?,
+            refused = bootstrap::wait_for_refusal(&shared) => return Err(refused),
         }
+        shared.start_status.set(StartStatus::Started);
+        Ok(())
     }
 
     async fn apply(&self, changes: Vec<Change>) -> Result<Version, MembershipError> {

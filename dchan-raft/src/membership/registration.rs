@@ -7,6 +7,7 @@ use dchan_core::{Change, NodeEntry};
 use tokio::time::timeout;
 
 use crate::{
+    StartStatus,
     leader_client::{call_leader, propose},
     leadership::QuorumLossReporter,
     network::{CallError, LeaseStatus, ProcessInstance, Request, Response},
@@ -59,7 +60,10 @@ async fn keep_registered(shared: &Shared) {
         let action = renew_lease(shared).await;
         match &action {
             // Any action means that a leader with a quorum has responded, even if this node cannot carry it out.
-            Ok(_) => quorum_loss.reset(),
+            Ok(_) => {
+                quorum_loss.reset();
+                shared.start_status.set(StartStatus::Registering);
+            }
             Err(error) => {
                 tracing::debug!(target: targets::LEASE, %error, "the lease is not renewed");
                 quorum_loss.report_if_due(shared).await;

@@ -22,7 +22,7 @@ use crate::{
     RaftConfig,
     network::{PeerClient, ProcessInstance, SnapshotAssembly},
     storage::{Raft, Store},
-    telemetry::{LogBackoff, Telemetry, targets},
+    telemetry::{LogBackoff, StartReporter, Telemetry, targets},
     types::{Metrics, runtime},
 };
 
@@ -45,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) proposals: mpsc::Sender<Proposal>,
     pub(crate) tasks: Tasks,
     pub(crate) state: State,
+    pub(crate) start_status: StartReporter,
 }
 
 /// The changes of one call of `apply`.

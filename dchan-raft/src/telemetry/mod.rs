@@ -1,6 +1,7 @@
 //! The membership's metrics and rate-limited log lines.
 
 mod log_backoff;
+mod start_status;
 pub(crate) mod targets;
 
 use std::{
@@ -14,6 +15,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use log_backoff::LogBackoff;
+pub(crate) use start_status::StartReporter;
+pub use start_status::{FounderError, MissingFounders, QuorumLoss, StartStatus};
 
 /// The kinds of input that can be malformed.
 #[derive(Clone, Copy, Debug)]

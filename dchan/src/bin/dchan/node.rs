@@ -1,3 +1,5 @@
+//! Runs `dchan node`, and starts and stops the node of every other command.
+
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::anyhow;
@@ -5,15 +7,15 @@ use dchan::{
     Addr, Builder, Node, ShutdownError, StartError,
     core::ErrorKind,
     overview::SHOWS_TAG,
-    raft::{DataDirError, NewError},
+    raft::{DataDirError, FounderError, MissingFounders, NewError, QuorumLoss, StartStatus},
 };
-use tokio::time::sleep;
+use tokio::{sync::watch, time::sleep};
 use tracing::{info, warn};
 
 use crate::{
     args::{NodeArgs, PlainNodeArgs},
     exit::{Exit, Failure},
-    log::{self, TARGET},
+    log::TARGET,
     state_dir,
     stop::Stop,
     wait_report::report_while_waiting,
@@ -94,43 +96,53 @@ pub(crate) async fn start(args: &NodeArgs, stop: &Stop) -> Result<Node, Failure>
     start_built(args.builder()?, args, stop).await
 }
 
-/// As [`start`], for a command that only looks at the cluster.
+/// Like [`start`], for a command that only observes the cluster.
 pub(crate) async fn start_viewer(args: &NodeArgs, stop: &Stop) -> Result<Node, Failure> {
     start_built(viewer(args)?, args, stop).await
 }
 
-/// The node of a command that only looks at the cluster: those who look do not see each other.
+/// Returns the builder for a command that only observes the cluster. Its tag hides the node from other observers.
 pub(crate) fn viewer(args: &NodeArgs) -> Result<Builder, Failure> {
     Ok(args.builder()?.tag(SHOWS_TAG, "cluster"))
 }
 
-/// As [`start`], with the `builder` that has the arguments.
+/// Like [`start`], with a `builder` that was already configured from `args`.
 pub(crate) async fn start_built(
     builder: Builder,
     args: &NodeArgs,
     stop: &Stop,
 ) -> Result<Node, Failure> {
-    let starting = report_while_waiting(builder.start(), || {
-        startup_wait(args, log::last_wait_reason().as_deref())
-    });
+    let (sender, status) = watch::channel(StartStatus::default());
+    let starting = builder.report_start(sender).start();
+    let starting = report_while_waiting(starting, || startup_wait(args, &status.borrow()));
     stop.unless_requested(starting).await?.map_err(start_failure)
 }
 
-/// What a starting node waits for. `reason`: what its membership has logged about that.
-fn startup_wait(args: &NodeArgs, reason: Option<&str>) -> String {
-    let founders = args.founders();
-    let Some(reason) = reason else {
-        return format!("waits for {}", join_addrs(&founders));
+/// Describes what a starting node with this status is waiting for.
+fn startup_wait(args: &NodeArgs, status: &StartStatus) -> String {
+    let founders = join_addrs(&args.founders());
+    let specific = match status {
+        StartStatus::Connecting | StartStatus::Started => Some(format!("waits for {founders}")),
+        // Lost data is logged as an error, which the user sees in any case.
+        StartStatus::Registering | StartStatus::NoQuorum(QuorumLoss::DataLost { .. }) => {
+            Some(format!("waits for a majority of the founders: {founders}"))
+        }
+        StartStatus::FoundersMissing(missing)
+        | StartStatus::NoCluster(missing)
+        | StartStatus::Rejoining(missing) => no_node_answers(args, missing),
+        _ => None,
     };
-    // The reason quotes the error of a request to each founder that did not answer.
-    let is_unreachable = |at: &&Addr| {
-        let kinds = [ErrorKind::Unreachable, ErrorKind::TimedOut];
-        kinds.iter().any(|kind| reason.contains(&format!("cannot reach {at}: {kind}")))
-    };
-    let unreachable: Vec<Addr> = founders.iter().filter(is_unreachable).cloned().collect();
-    // Then a node answers, and the user must look at the clocks.
-    if unreachable.is_empty() || reason.contains("not valid yet") {
-        return format!("waits for the cluster: {reason}");
+    specific.unwrap_or_else(|| format!("waits for the cluster: {status}"))
+}
+
+/// Names the founders that are unreachable, with a hint. Returns `None` if there are none, or if a certificate is not
+/// valid yet: the user then needs the full error, to check the clocks.
+fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String> {
+    let mut unreachable = args.founders();
+    unreachable.retain(|addr| matches!(missing.get(addr), Some(FounderError::Unreachable(_))));
+    let is_too_early = |error| matches!(error, &FounderError::CertificateNotYetValid(_));
+    if unreachable.is_empty() || missing.values().any(is_too_early) {
+        return None;
     }
     let more = if args.is_founder() {
         ": founding waits for all founders"
@@ -139,11 +151,11 @@ fn startup_wait(args: &NodeArgs, reason: Option<&str>) -> String {
     } else {
         ""
     };
-    format!("no node answers at {} yet{more}", join_addrs(&unreachable))
+    Some(format!("no node answers at {} yet{more}", join_addrs(&unreachable)))
 }
 
-/// Whether each further start fails, too, until a person has changed something.
-fn only_a_person_helps(error: &StartError) -> bool {
+/// Whether a restart is useless: the error persists until an operator changes the settings or the files.
+fn needs_operator(error: &StartError) -> bool {
     match error {
         StartError::Config(_) | StartError::Addr { .. } | StartError::Certificate { .. } => true,
         StartError::DataDir(error) | StartError::Raft(NewError::DataDir(error)) => matches!(
@@ -163,7 +175,7 @@ fn join_addrs(all: &[Addr]) -> String {
 /// The failure to report for a node that did not start. Its text names command line options instead of methods.
 fn start_failure(error: StartError) -> Failure {
     let (exit, error) = match error {
-        error if only_a_person_helps(&error) => (Exit::Usage, error.into()),
+        error if needs_operator(&error) => (Exit::Usage, error.into()),
         StartError::Unprotected { addr } => {
             let error = anyhow!(
                 "{addr} is not a loopback address, and the node has no certificate: give it one with --ca, \
@@ -188,8 +200,8 @@ fn start_failure(error: StartError) -> Failure {
     Failure::new(exit, error)
 }
 
-/// Stops the node in good order, and logs an error if that fails. Lost messages are not one: `dchan send` prints them
-/// with the ledger.
+/// Shuts the node down gracefully, and logs a warning if that fails. Lost messages are not logged here, because `dchan
+/// send` prints them with the ledger.
 pub(crate) async fn shut_down(node: Node) {
     match node.shutdown().await {
         Ok(()) | Err(ShutdownError::Astray { .. }) => {}
@@ -234,13 +246,32 @@ mod tests {
     fn only_unreachable_founders_are_named() {
         let peers = "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3";
         let args = node(&["--listen", "127.0.0.1:1", "--peers", peers]);
-        let said = |reason| startup_wait(&args, reason);
-        let down = "x (cannot reach 127.0.0.1:2: unreachable: no), y (cannot reach 127.0.0.1:3: timed out: no)";
-        let text = said(Some(down));
+        let said = |status| startup_wait(&args, &status);
+        let addr = |port: u16| format!("127.0.0.1:{port}").parse::<Addr>().unwrap();
+        let missing = |second, third| {
+            StartStatus::FoundersMissing([(addr(2), second), (addr(3), third)].into())
+        };
+        let down = || FounderError::Unreachable("down".into());
+        let text = said(missing(down(), down()));
         assert!(text.starts_with("no node answers at 127.0.0.1:2, 127.0.0.1:3 yet"), "{text}");
-        let refused = "cannot reach 127.0.0.1:2: refused: cluster name";
-        assert_eq!(said(Some(refused)), format!("waits for the cluster: {refused}"));
-        assert_eq!(said(None), "waits for 127.0.0.1:1, 127.0.0.1:2, 127.0.0.1:3");
+        let text = said(missing(FounderError::Other("broken".into()), down()));
+        assert!(text.starts_with("no node answers at 127.0.0.1:3 yet"), "{text}");
+        assert_eq!(
+            said(missing(FounderError::CertificateNotYetValid("early".into()), down())),
+            "waits for the cluster: founders are missing: 127.0.0.1:2 (early), 127.0.0.1:3 (down)"
+        );
+        let refused =
+            StartStatus::SettingsConflict { founder: addr(2), reason: "cluster name".into() };
+        assert_eq!(said(refused), "waits for the cluster: 127.0.0.1:2: cluster name");
+        let loss = QuorumLoss::FoundersDown;
+        assert_eq!(
+            said(StartStatus::NoQuorum(loss.clone())),
+            format!("waits for the cluster: {loss}")
+        );
+        assert_eq!(
+            said(StartStatus::Connecting),
+            "waits for 127.0.0.1:1, 127.0.0.1:2, 127.0.0.1:3"
+        );
     }
 
     #[tokio::test]
