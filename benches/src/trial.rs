@@ -21,7 +21,7 @@ use crate::{Contender, Msg, Ready, Setup, Side, contender};
 /// How many messages each sender has.
 const MESSAGES: u64 = 1000;
 /// How long all of it may take.
-const LIMIT: Duration = Duration::from_secs(60);
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends from one to one, to one of four, to all of four, and from four, as far as the contender can.
 pub(crate) async fn carry(contender: Arc<impl Contender>) -> anyhow::Result<()> {
@@ -31,7 +31,7 @@ pub(crate) async fn carry(contender: Arc<impl Contender>) -> anyhow::Result<()> 
         let setup = Setup { senders, receivers, both_ways, to_all, last_may_miss, size: 100 };
         let alone = contender.in_one_process() && (senders, receivers) != (1, 1);
         if !alone && contender::lacks(&*contender, &setup).is_none() {
-            let done = timeout(LIMIT, shape(contender.clone(), setup)).await;
+            let done = timeout(TRIAL_TIMEOUT, shape(contender.clone(), setup)).await;
             done.with_context(|| format!("{setup:?} takes too long"))?
                 .with_context(|| format!("{setup:?}"))?;
         }

@@ -13,7 +13,7 @@ const MILLI: Duration = Duration::from_millis(1);
 /// A deadline that no test reaches.
 const NEVER: Duration = Duration::from_secs(3600);
 /// How long to wait for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_is_woken_early_or_left_asleep() {
@@ -35,7 +35,7 @@ async fn nobody_is_woken_early_or_left_asleep() {
         });
     }
     let all = async { while tasks.join_next().await.transpose().unwrap().is_some() {} };
-    timeout(PATIENCE, all).await.expect("all of them wake up");
+    timeout(WAIT_TIMEOUT, all).await.expect("all of them wake up");
     assert!(timers.driver.lock().upgrade().is_none(), "nobody sleeps");
 }
 
@@ -46,7 +46,8 @@ async fn who_sleeps_less_comes_first_and_who_goes_is_not_waited_for() {
     // In a task that nothing else wakes: otherwise it would notice by itself that the deadline has passed.
     let soon = || {
         let sleep = timers.sleep(MILLI);
-        timeout(PATIENCE, tokio::spawn(sleep)).map(|woken| woken.is_ok_and(|slept| slept.is_ok()))
+        timeout(WAIT_TIMEOUT, tokio::spawn(sleep))
+            .map(|woken| woken.is_ok_and(|slept| slept.is_ok()))
     };
     let (mut long, mut first) = (pin!(timers.sleep(NEVER)), Box::pin(timers.sleep(NEVER / 2)));
     assert!(poll!(&mut long).is_pending() && poll!(&mut first).is_pending());

@@ -10,19 +10,19 @@ use tokio::{
 use crate::failure::{Failure, Outcome, ensure};
 
 /// What the contract calls bounded time: what must happen in it depends on no further event.
-pub(crate) const BOUNDED: Duration = Duration::from_secs(30);
+pub(crate) const BOUNDED_TIME: Duration = Duration::from_secs(30);
 
 /// Waits for what must happen in bounded time.
 pub(crate) async fn bounded<T>(what: &str, future: impl Future<Output = T>) -> Outcome<T> {
-    let done = timeout(BOUNDED, future).await;
-    done.map_err(|_| Failure(format!("{what} took longer than {BOUNDED:?}")))
+    let done = timeout(BOUNDED_TIME, future).await;
+    done.map_err(|_| Failure(format!("{what} took longer than {BOUNDED_TIME:?}")))
 }
 
 /// Waits until a condition holds.
 pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) -> Outcome {
     let started = Instant::now();
     while !holds() {
-        ensure!(started.elapsed() < BOUNDED, "{what}: not so after {BOUNDED:?}");
+        ensure!(started.elapsed() < BOUNDED_TIME, "{what}: not so after {BOUNDED_TIME:?}");
         sleep(Duration::from_millis(2)).await;
     }
     Ok(())

@@ -26,7 +26,7 @@ const HEADER: usize = 4 + 8 + 1;
 /// How much is read, or taken from a batch, at a time.
 const CHUNK: usize = 256 * 1024;
 /// Payloads from here on are written from where they are instead of being copied.
-const LARGE: usize = 8 * 1024;
+const ZERO_COPY_MIN_BYTES: usize = 8 * 1024;
 
 /// Carries frames over plain TCP.
 #[derive(Clone, Copy, Debug, Default)]
@@ -166,7 +166,7 @@ impl Outgoing {
         self.tail.put_u32(frame.payload.len() as u32);
         self.tail.put_u64(frame.lane.0);
         self.tail.put_u8(frame.last.into());
-        if frame.payload.len() < LARGE {
+        if frame.payload.len() < ZERO_COPY_MIN_BYTES {
             self.tail.extend_from_slice(&frame.payload);
         } else {
             self.pieces.push_back(self.tail.split().freeze());

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::shared::{Msg, Nodes, check, runtime};
 
 /// Messages between two times that the receivers are emptied.
-const ROUND: u64 = 1000;
+const MESSAGES_PER_ROUND: u64 = 1000;
 
 pub(crate) fn bench(c: &mut Criterion) {
     let mut group = c.benchmark_group("router");
@@ -45,7 +45,7 @@ async fn open(receivers: usize) -> (Nodes, Sender<Msg>, Vec<Receiver<Msg>>) {
 fn choose(sender: &Sender<Msg>, receivers: &mut [Receiver<Msg>], count: u64) -> Duration {
     let (mut left, mut took) = (count, Duration::ZERO);
     while left > 0 {
-        let now = left.min(ROUND);
+        let now = left.min(MESSAGES_PER_ROUND);
         let messages: Vec<Msg> = (0..now).map(|_| Msg::new(0)).collect();
         let began = Instant::now();
         for message in messages {

@@ -5,7 +5,7 @@ use anyhow::Context;
 use dchan_benches::Setup;
 
 /// How many steps of credit there are.
-const STEPS: u64 = 16;
+const CREDIT_STEPS: u64 = 16;
 
 /// How many messages a receiver takes before it says so. All steps together are about 16 MiB, which is not more than a
 /// server of NATS would hold for a receiver.
@@ -34,7 +34,7 @@ impl Credit {
     pub(crate) fn used(setup: &Setup) -> Self {
         let step = step(setup);
         let receivers = if setup.to_all { setup.receivers } else { 1 };
-        Self::Used { left: vec![STEPS * step; receivers], step }
+        Self::Used { left: vec![CREDIT_STEPS * step; receivers], step }
     }
 
     /// Counts a message that was taken. Returns what the receiver is to report then, if anything.
@@ -82,7 +82,7 @@ mod tests {
             size: 1 << 20,
         };
         let (mut sender, mut fast) = (Credit::used(&setup), Credit::given(&setup, 1));
-        for _ in 0..STEPS {
+        for _ in 0..CREDIT_STEPS {
             assert!(sender.spend());
             sender.add(fast.take().expect("each is a step").as_bytes()).expect("a receiver");
         }

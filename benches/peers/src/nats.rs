@@ -16,13 +16,13 @@ use crate::{
 
 const SERVER: &str = "nats-server";
 /// The subjects there and back, and that of what receivers have taken.
-const THERE: &str = "there";
-const BACK: &str = "back";
+const FORWARD_SUBJECT: &str = "there";
+const RETURN_SUBJECT: &str = "back";
 const TAKEN: &str = "taken";
 /// How long a message may take to be taken.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long what is left may take to go.
-const GOODBYE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Core NATS: publish, and a queue group of those who receive, or a plain subscription of each if all get everything.
 pub(crate) struct Nats;
@@ -56,8 +56,8 @@ impl Contender for Nats {
         };
         let client = server::connect(|| async_nats::connect(&at)).await?;
         let incoming = match setup.to_all {
-            true => client.subscribe(THERE).await?,
-            false => client.queue_subscribe(THERE, "all".into()).await?,
+            true => client.subscribe(FORWARD_SUBJECT).await?,
+            false => client.queue_subscribe(FORWARD_SUBJECT, "all".into()).await?,
         };
         round_trip(&client).await?;
         ready.say(at);
@@ -65,18 +65,18 @@ impl Contender for Nats {
             true => Credit::None,
             false => Credit::given(setup, before.len()),
         };
-        Ok(End { server, client, out: BACK, incoming, credit })
+        Ok(End { server, client, out: RETURN_SUBJECT, incoming, credit })
     }
 
     async fn connect(&self, setup: &Setup, to: &[String]) -> anyhow::Result<End> {
         let client = server::connect(|| async_nats::connect(&to[0])).await?;
         let (from, credit) = match setup.both_ways {
-            true => (BACK, Credit::None),
+            true => (RETURN_SUBJECT, Credit::None),
             false => (TAKEN, Credit::used(setup)),
         };
         let incoming = client.subscribe(from).await?;
         round_trip(&client).await?;
-        Ok(End { server: None, client, out: THERE, incoming, credit })
+        Ok(End { server: None, client, out: FORWARD_SUBJECT, incoming, credit })
     }
 }
 
@@ -150,7 +150,7 @@ pub(crate) struct End {
 impl Side for End {
     async fn send(&mut self, message: Msg) -> anyhow::Result<()> {
         while !self.credit.spend() {
-            let taken = timeout(PATIENCE, self.incoming.next()).await;
+            let taken = timeout(DELIVERY_TIMEOUT, self.incoming.next()).await;
             let taken = taken.context("nobody takes anything")?.context("the server has gone")?;
             self.credit.add(&taken.payload)?;
         }
@@ -168,7 +168,7 @@ impl Side for End {
     async fn end(self) -> anyhow::Result<()> {
         // What is only in the socket is lost if the process ends with messages that it has not read. If the
         // server has gone, then everything was received: nobody stops it before.
-        let _gone = timeout(GOODBYE, round_trip(&self.client)).await;
+        let _gone = timeout(CLOSE_TIMEOUT, round_trip(&self.client)).await;
         match self.server {
             Some(mut server) => Ok(server.kill().await?),
             None => Ok(()),

@@ -18,16 +18,16 @@ use tokio::time::timeout;
 use crate::server::{self, rabbitmq::RabbitMqServer};
 
 /// The queues there and back.
-const THERE: &str = "there";
-const BACK: &str = "back";
+const FORWARD_QUEUE: &str = "there";
+const RETURN_QUEUE: &str = "back";
 /// How many messages a worker has that are not acknowledged.
 const PREFETCH: u16 = 1000;
 /// How many are acknowledged together, if more are there already.
-const TOGETHER: usize = 100;
+const ACK_BATCH: usize = 100;
 /// How many messages are on their way to the socket.
-const WRITING: usize = 1000;
+const MAX_PENDING_WRITES: usize = 1000;
 /// How long what is left may take to go.
-const GOODBYE: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A classic queue that is not stored, with acknowledgements.
 pub(crate) struct RabbitMq;
@@ -52,13 +52,13 @@ impl Contender for RabbitMq {
             [] => RabbitMqServer::start().map(|(server, at)| (Some(server), at))?,
             [at, ..] => (None, at.clone()),
         };
-        let end = End::new(server, &at, BACK, THERE).await?;
+        let end = End::new(server, &at, RETURN_QUEUE, FORWARD_QUEUE).await?;
         ready.say(at);
         Ok(end)
     }
 
     async fn connect(&self, _: &Setup, to: &[String]) -> anyhow::Result<End> {
-        End::new(None, &to[0], THERE, BACK).await
+        End::new(None, &to[0], FORWARD_QUEUE, RETURN_QUEUE).await
     }
 }
 
@@ -84,7 +84,7 @@ impl End {
         let attempt = || Connection::connect(at, ConnectionProperties::default());
         let connection = server::connect(attempt).await?;
         let channel = connection.create_channel().await?;
-        for queue in [THERE, BACK] {
+        for queue in [FORWARD_QUEUE, RETURN_QUEUE] {
             declare(&channel, queue).await?;
         }
         channel.basic_qos(PREFETCH, BasicQosOptions::default()).await?;
@@ -124,12 +124,12 @@ impl Side for End {
     async fn send_all(&mut self, messages: impl Iterator<Item = Msg> + Send) -> anyhow::Result<()> {
         let (channel, out) = (&self.channel, self.out);
         let writes = stream::iter(messages.map(|message| publish(channel, out, message)));
-        writes.buffered(WRITING).try_collect().await
+        writes.buffered(MAX_PENDING_WRITES).try_collect().await
     }
 
     async fn recv(&mut self) -> anyhow::Result<Option<Msg>> {
         let next = match self.incoming.next().now_or_never() {
-            Some(next) if self.taken < TOGETHER => next,
+            Some(next) if self.taken < ACK_BATCH => next,
             Some(next) => {
                 self.acknowledge().await?;
                 next
@@ -147,7 +147,7 @@ impl Side for End {
 
     async fn end(mut self) -> anyhow::Result<()> {
         // If the server has gone, then everything was received: nobody stops it before.
-        let _gone = timeout(GOODBYE, async {
+        let _gone = timeout(CLOSE_TIMEOUT, async {
             self.acknowledge().await?;
             declare(&self.channel, self.out).await?;
             anyhow::Ok(self.connection.close(200, "done".into()).await?)

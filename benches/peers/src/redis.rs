@@ -10,11 +10,11 @@ use crate::server::{self, is_on_path};
 
 const SERVER: &str = "redis-server";
 /// The lists there and back.
-const THERE: &str = "there";
-const BACK: &str = "back";
+const FORWARD_LIST: &str = "there";
+const RETURN_LIST: &str = "back";
 /// The list of tokens. A sender takes one for each [`batch`] that it sends, and a worker puts it back: so the queue
 /// does not grow without end.
-const ROOM: &str = "room";
+const TOKEN_LIST: &str = "room";
 /// How many tokens there are.
 const TOKENS: usize = 16;
 
@@ -49,17 +49,17 @@ impl Contender for Redis {
         let mut connection = connect(&at).await?;
         if server.is_some() {
             let mut room = cmd("RPUSH");
-            room.arg(ROOM).arg(&[0; TOKENS]).exec_async(&mut connection).await?;
+            room.arg(TOKEN_LIST).arg(&[0; TOKENS]).exec_async(&mut connection).await?;
         }
         ready.say(at);
-        let jobs = Jobs::new(THERE, before.len(), batch(setup));
-        Ok(End { server, connection, out: BACK, room: 0, batch: batch(setup), jobs })
+        let jobs = Jobs::new(FORWARD_LIST, before.len(), batch(setup));
+        Ok(End { server, connection, out: RETURN_LIST, room: 0, batch: batch(setup), jobs })
     }
 
     async fn connect(&self, setup: &Setup, to: &[String]) -> anyhow::Result<End> {
         let connection = connect(&to[0]).await?;
-        let jobs = Jobs::new(BACK, 0, batch(setup));
-        Ok(End { server: None, connection, out: THERE, room: 0, batch: batch(setup), jobs })
+        let jobs = Jobs::new(RETURN_LIST, 0, batch(setup));
+        Ok(End { server: None, connection, out: FORWARD_LIST, room: 0, batch: batch(setup), jobs })
     }
 }
 
@@ -102,7 +102,7 @@ impl Side for End {
     ) -> anyhow::Result<()> {
         while let Some(first) = messages.next() {
             if self.room == 0 {
-                cmd("BLPOP").arg(ROOM).arg(0).exec_async(&mut self.connection).await?;
+                cmd("BLPOP").arg(TOKEN_LIST).arg(0).exec_async(&mut self.connection).await?;
                 self.room = self.batch;
             }
             let mut push = cmd("RPUSH");
@@ -219,7 +219,7 @@ impl Jobs {
         self.done += std::mem::take(&mut self.begun);
         while self.done >= self.batch {
             self.done -= self.batch;
-            pipe.cmd("RPUSH").arg(ROOM).arg(0);
+            pipe.cmd("RPUSH").arg(TOKEN_LIST).arg(0);
         }
         let answers = pipe.len();
         (pipe, answers)

@@ -14,8 +14,8 @@ use zenoh::{
 };
 
 /// The keys there and back.
-const THERE: &str = "bench/there";
-const BACK: &str = "bench/back";
+const FORWARD_KEY: &str = "bench/there";
+const RETURN_KEY: &str = "bench/back";
 
 /// Publish and subscribe.
 pub(crate) struct Zenoh;
@@ -44,12 +44,12 @@ impl Contender for Zenoh {
         // A session does not tell which port it has: find a free one first.
         let at = format!("tcp/{}", TcpListener::bind("127.0.0.1:0")?.local_addr()?);
         let session = open("listen", &[&at]).await?;
-        let incoming = subscribe(&session, THERE, setup).await?;
+        let incoming = subscribe(&session, FORWARD_KEY, setup).await?;
         // Known to a publisher only after the subscription above.
         let is_there = session.declare_subscriber(key_of(&at)).await.map_err(said)?;
         ready.say(at);
         let out = match setup.both_ways {
-            true => Some(publish(&session, BACK).await?),
+            true => Some(publish(&session, RETURN_KEY).await?),
             false => None,
         };
         Ok(End { session, out, incoming: Some(incoming), is_there: Some(is_there) })
@@ -58,14 +58,14 @@ impl Contender for Zenoh {
     async fn connect(&self, setup: &Setup, to: &[String]) -> anyhow::Result<End> {
         let session = open("connect", &to.iter().map(|at| &**at).collect::<Vec<_>>()).await?;
         let incoming = match setup.both_ways {
-            true => Some(subscribe(&session, BACK, setup).await?),
+            true => Some(subscribe(&session, RETURN_KEY, setup).await?),
             false => None,
         };
         for at in to {
             let reaches = publish(&session, key_of(at)).await?;
             reaches.undeclare().await.map_err(said)?;
         }
-        let out = Some(publish(&session, THERE).await?);
+        let out = Some(publish(&session, FORWARD_KEY).await?);
         Ok(End { session, out, incoming, is_there: None })
     }
 }

@@ -14,11 +14,11 @@ use zmq::{Context, Error, Message, Socket, SocketType};
 use crate::credit::Credit;
 
 /// How long a socket waits before others of its task have a turn, in milliseconds.
-const TURN: i32 = 20;
+const RECV_TIMEOUT_MS: i32 = 20;
 /// Nobody has taken anything for so long: the peer is gone. In milliseconds.
-const LONG: i32 = 10_000;
+const SEND_TIMEOUT_MS: i32 = 10_000;
 /// From so many bytes on, a message is sent from where it is.
-const LARGE: usize = 4096;
+const ZERO_COPY_MIN_BYTES: usize = 4096;
 
 /// What a subscriber to everything says to its publisher: subscribe to all that begins with nothing.
 const SUBSCRIBE: &[u8] = &[1];
@@ -94,9 +94,9 @@ impl End {
             Setup { to_all: true, .. } => to_all,
             _ => to_one,
         })?;
-        socket.set_rcvtimeo(TURN)?;
-        socket.set_sndtimeo(LONG)?;
-        socket.set_linger(LONG)?;
+        socket.set_rcvtimeo(RECV_TIMEOUT_MS)?;
+        socket.set_sndtimeo(SEND_TIMEOUT_MS)?;
+        socket.set_linger(SEND_TIMEOUT_MS)?;
         Ok(Self { context, socket, out: Vec::new(), credit: Credit::None })
     }
 
@@ -112,7 +112,7 @@ impl End {
 
     /// What comes next from a subscriber.
     async fn hear(&mut self) -> anyhow::Result<Message> {
-        let deadline = Instant::now() + Duration::from_millis(LONG as u64);
+        let deadline = Instant::now() + Duration::from_millis(SEND_TIMEOUT_MS as u64);
         loop {
             if let Some(message) = self.take()? {
                 return Ok(message);
@@ -129,7 +129,7 @@ impl Side for End {
             let report = self.hear().await?;
             self.credit.add(&report)?;
         }
-        if message.body.len() >= LARGE {
+        if message.body.len() >= ZERO_COPY_MIN_BYTES {
             return Ok(self.socket.send(message.encode()?, 0)?);
         }
         self.out.clear();

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// How long all that was sent may take to arrive.
-const ARRIVAL: Duration = Duration::from_secs(60);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn measure(stage: &Stage, point: &Point) -> anyhow::Result<Run> {
     let mut receivers = start_receivers(stage, point)?;
@@ -106,7 +106,7 @@ fn wait_for_all(point: &Point, receivers: &mut [Process], sent: u64) -> anyhow::
     let setup = point.setup();
     let (receivers, sent) =
         (&mut receivers[..setup.complete_receivers()], sent * setup.copies() as u64);
-    let deadline = Instant::now() + ARRIVAL;
+    let deadline = Instant::now() + ARRIVAL_TIMEOUT;
     loop {
         let counts = receivers.iter_mut().map(count).collect::<anyhow::Result<Vec<_>>>()?;
         let received: u64 = counts.iter().map(|(count, _)| count).sum();

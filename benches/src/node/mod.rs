@@ -13,7 +13,7 @@ pub(crate) use obey::obey;
 pub(crate) use order::Order;
 
 /// How long a process waits for others that are to be there, or gone, soon.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Some port.
 pub(crate) fn any_addr() -> anyhow::Result<Addr> {
@@ -43,7 +43,7 @@ pub(crate) async fn wait_until_alone(node: &Node) -> anyhow::Result<()> {
         links.wait_for(|links| links.values().all(|link| !link.alive)).await?;
         anyhow::Ok(())
     };
-    timeout(PATIENCE, alone).await.context("the others stay")?
+    timeout(PEER_TIMEOUT, alone).await.context("the others stay")?
 }
 
 #[cfg(test)]
@@ -69,7 +69,7 @@ mod tests {
         let mut until = async |alive: bool| {
             let is =
                 links.wait_for(|links| links.get(&other.id()).is_some_and(|l| l.alive == alive));
-            timeout(PATIENCE, is).await.expect("in time").expect("runs");
+            timeout(PEER_TIMEOUT, is).await.expect("in time").expect("runs");
         };
         until(true).await;
         network.partition(node.addr(), other.addr());

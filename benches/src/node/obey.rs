@@ -19,7 +19,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Order, PATIENCE};
+use super::{Order, PEER_TIMEOUT};
 use crate::{Msg, clock, contender::Over, report::Report, usage};
 
 /// How many channels the receivers are of.
@@ -81,7 +81,9 @@ impl Servant {
             Order::See(count) => {
                 let mut view = self.node.view();
                 let all = view.wait_for(|view| view.receivers.len() == count);
-                timeout(PATIENCE, all).await.context("some receivers are not on the list")??;
+                timeout(PEER_TIMEOUT, all)
+                    .await
+                    .context("some receivers are not on the list")??;
                 tell(&())
             }
             Order::Greet => {
@@ -107,7 +109,7 @@ impl Servant {
         self.leader.watching.abort();
         drop((self.receivers, self.senders));
         // Founders stop at the same time: the last ones have nobody left who could take them off the list.
-        match self.node.shutdown_within(PATIENCE / 5).await {
+        match self.node.shutdown_within(PEER_TIMEOUT / 5).await {
             Ok(()) | Err(ShutdownError::Membership(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -150,7 +152,7 @@ impl Leader {
     }
 
     async fn get(&mut self) -> anyhow::Result<(u64, u64, f64)> {
-        let known = timeout(PATIENCE, self.now.wait_for(Option::is_some)).await;
+        let known = timeout(PEER_TIMEOUT, self.now.wait_for(Option::is_some)).await;
         let known = *known.context("there is no leader")??;
         let (leader, since) = known.context("there is no leader")?;
         Ok((leader.0, self.changes.load(Ordering::Relaxed), since))

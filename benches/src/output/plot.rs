@@ -15,9 +15,9 @@ use super::{Figure, Outcome, Row, spread::short};
 
 const WIDTH: u32 = 900;
 /// Of one row.
-const ROW: u32 = 40;
+const ROW_HEIGHT: u32 = 40;
 /// Of what is above and below the rows of a panel.
-const FRAME: u32 = 80;
+const PANEL_MARGIN: u32 = 80;
 const BAR: RGBColor = RGBColor(70, 130, 180);
 const FONT: (&str, i32) = ("sans-serif", 20);
 
@@ -42,7 +42,7 @@ pub(super) fn draw(outcome: &Outcome, file: &Path) -> anyhow::Result<()> {
 }
 
 fn panel_height(rows: &[Row]) -> u32 {
-    rows.len() as u32 * ROW + FRAME
+    rows.len() as u32 * ROW_HEIGHT + PANEL_MARGIN
 }
 
 fn draw_panel(area: &Area<'_>, rows: &[Row]) -> anyhow::Result<()> {

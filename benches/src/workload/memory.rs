@@ -20,10 +20,10 @@ use crate::{Msg, Point, clock, contender::Over, node, usage};
 const NODES: usize = 16;
 
 /// Channels, and then receivers of one channel, between two of them.
-const MANY: usize = 1000;
+const MEASURED_COUNT: usize = 1000;
 
 /// Calls that wait for their answers at the same time.
-const WAITING: usize = 20_000;
+const OPEN_CALLS: usize = 20_000;
 
 /// What is resident for each, at both ends, in KiB.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,19 +61,19 @@ pub(crate) async fn measure(channel: &Over, point: &Point) -> anyhow::Result<Mem
     let link = (usage::resident()? - before) / pairs as f64;
 
     let before = usage::resident()?;
-    for number in 0..MANY {
+    for number in 0..MEASURED_COUNT {
         let name = format!("name.{number}");
         let mut receiver = nodes[1].receiver(&name).await?;
         kept.greet(&nodes[0], &name, std::slice::from_mut(&mut receiver)).await?;
         receivers.push(receiver);
     }
-    let namespace = (usage::resident()? - before) / MANY as f64;
+    let namespace = (usage::resident()? - before) / MEASURED_COUNT as f64;
 
     let before = usage::resident()?;
     let open = |_| async { nodes[1].receiver("lanes").await };
-    let mut lanes = try_join_all((0..MANY).map(open)).await?;
+    let mut lanes = try_join_all((0..MEASURED_COUNT).map(open)).await?;
     kept.greet(&nodes[0], "lanes", &mut lanes).await?;
-    let lane = (usage::resident()? - before) / MANY as f64;
+    let lane = (usage::resident()? - before) / MEASURED_COUNT as f64;
 
     drop((receivers, lanes, kept));
     let client = idle_clients(&nodes).await?;
@@ -84,14 +84,14 @@ pub(crate) async fn measure(channel: &Over, point: &Point) -> anyhow::Result<Mem
 
 async fn idle_clients(nodes: &[Node]) -> anyhow::Result<f64> {
     let (before, mut kept) = (usage::resident()?, Vec::new());
-    for number in 0..MANY {
+    for number in 0..MEASURED_COUNT {
         let name = format!("service.{number}");
         let server = nodes[1].serve(&name, |message: Msg| async move { message }).await?;
         let client: Client<Msg, Msg> = nodes[0].client(&name).await?;
         client.call(Msg { id: 0, body: Vec::new() }).await?;
         kept.push((server, client));
     }
-    Ok((usage::resident()? - before) / MANY as f64)
+    Ok((usage::resident()? - before) / MEASURED_COUNT as f64)
 }
 
 async fn waiting_calls(nodes: &[Node]) -> anyhow::Result<f64> {
@@ -100,11 +100,11 @@ async fn waiting_calls(nodes: &[Node]) -> anyhow::Result<f64> {
         come.send_modify(|come| *come += 1);
         std::future::pending::<()>()
     };
-    let _server = nodes[1].serve("waits", handler).at_once(WAITING).await?;
+    let _server = nodes[1].serve("waits", handler).at_once(OPEN_CALLS).await?;
     let client: Client<Msg, ()> = nodes[0].client("waits").await?;
     client.wait_for_servers(1).await?;
-    let (before, mut calls) = (usage::resident()?, Vec::with_capacity(WAITING));
-    for id in 0..WAITING as u64 {
+    let (before, mut calls) = (usage::resident()?, Vec::with_capacity(OPEN_CALLS));
+    for id in 0..OPEN_CALLS as u64 {
         let call = client.call(Msg { id, body: vec![0; 16] });
         let mut call = call.within(Duration::from_secs(3600));
         anyhow::ensure!(poll!(&mut call).is_pending(), "a call did not wait");
@@ -117,9 +117,9 @@ async fn waiting_calls(nodes: &[Node]) -> anyhow::Result<f64> {
     let waiting = join_all(calls);
     tokio::select! {
         _ = waiting => anyhow::bail!("a call was answered"),
-        come = timeout(node::PATIENCE, all_come.wait_for(|come| *come == WAITING)) => {
+        come = timeout(node::PEER_TIMEOUT, all_come.wait_for(|come| *come == OPEN_CALLS)) => {
             come.context("some calls do not come")??;
-            Ok((usage::resident()? - before) / WAITING as f64)
+            Ok((usage::resident()? - before) / OPEN_CALLS as f64)
         }
     }
 }
@@ -169,7 +169,7 @@ impl Kept {
                 sender.send(message).await.map_err(|error| error.without_value())?;
             }
             let taken = take(&mut without);
-            timeout(node::PATIENCE, taken).await.context("some messages do not come")??;
+            timeout(node::PEER_TIMEOUT, taken).await.context("some messages do not come")??;
         }
         sender.flush().await?;
         let ledger = sender.ledger();

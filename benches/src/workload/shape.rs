@@ -18,7 +18,7 @@ use crate::{Msg, Point, Side, clock, report::Report};
 pub(crate) const ONE_STOPPED: &str = "one stopped";
 
 /// Where the number of the sender is in the number of a message.
-const SENDER: u32 = 40;
+const SENDER_SHIFT: u32 = 40;
 
 /// Sends when it is told to, as the sender of that number.
 pub(crate) async fn send(
@@ -29,7 +29,7 @@ pub(crate) async fn send(
     println!("ready");
     tokio::task::spawn_blocking(|| crate::report::line(&mut stdin().lock(), "go")).await??;
     let mut report = Report::default();
-    for message in Source::numbered(point, number << SENDER) {
+    for message in Source::numbered(point, number << SENDER_SHIFT) {
         report.count += 1;
         report.sum = report.sum.wrapping_add(message.id);
         side.send(message).await?;
@@ -103,7 +103,7 @@ impl Orders {
     }
 
     fn accept(&mut self, message: &Msg) -> anyhow::Result<()> {
-        let (sender, number) = (message.id >> SENDER, message.id & ((1 << SENDER) - 1));
+        let (sender, number) = (message.id >> SENDER_SHIFT, message.id & ((1 << SENDER_SHIFT) - 1));
         let next = self.next.get_mut(sender as usize);
         let Some(next) = next else { anyhow::bail!("a message of sender {sender}") };
         let fits = if self.all { number == *next } else { number >= *next };
@@ -119,7 +119,8 @@ mod tests {
 
     #[test]
     fn order_is_of_each_sender() {
-        let message = |sender: u64, number| Msg { id: sender << SENDER | number, body: Vec::new() };
+        let message =
+            |sender: u64, number| Msg { id: sender << SENDER_SHIFT | number, body: Vec::new() };
         let mut all = Orders::new(2, true);
         for fits in [message(0, 0), message(1, 0), message(1, 1)] {
             all.accept(&fits).expect("in order");

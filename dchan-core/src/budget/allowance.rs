@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use super::{BLOCK, Budget, BudgetWaiter, MemoryReservation};
+use super::{BLOCK_BYTES, Budget, BudgetWaiter, MemoryReservation};
 
 /// The memory that one lane may use: a fixed minimum, plus its reservation from the node's budget. The lane's lock
 /// guards it.
@@ -57,7 +57,8 @@ impl Allowance {
     /// minimum keeps up to one spare block, unless other lanes wait for memory.
     pub(crate) fn on_less(&mut self, held: u64) {
         let needed = held.saturating_sub(Self::MINIMUM);
-        let spare = if needed == 0 || self.reservation.budget.is_contended() { 0 } else { BLOCK };
+        let spare =
+            if needed == 0 || self.reservation.budget.is_contended() { 0 } else { BLOCK_BYTES };
         self.reservation.shrink_to(needed + spare);
     }
 

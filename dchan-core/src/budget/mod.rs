@@ -23,9 +23,9 @@ use crate::metrics::RetainedMetrics;
 pub(crate) use allowance::Allowance;
 
 /// The size of a block, in bytes.
-const BLOCK: u64 = 64 * 1024;
+const BLOCK_BYTES: u64 = 64 * 1024;
 /// The smallest partial block that a waiting lane is granted.
-const WORTH: u64 = BLOCK / 4;
+const MIN_GRANT_BYTES: u64 = BLOCK_BYTES / 4;
 
 /// The memory that the lanes of a node share, in addition to each lane's minimum.
 #[derive(Debug)]
@@ -82,13 +82,13 @@ impl Budget {
     }
 
     /// Removes the first waiting lane from the queue, and reserves a block for it, or what is left of the budget.
-    /// `None` if no lane waits, or less than [`WORTH`] is left.
+    /// `None` if no lane waits, or less than [`MIN_GRANT_BYTES`] is left.
     fn next(self: &Arc<Self>) -> Option<(Weak<dyn BudgetWaiter>, MemoryReservation)> {
         let mut queue = self.queue.lock();
         if queue.is_empty() {
             return None;
         }
-        let bytes = self.take(WORTH)?;
+        let bytes = self.take(MIN_GRANT_BYTES)?;
         let reservation = MemoryReservation { budget: self.clone(), bytes };
         let waiter = queue.pop_front()?;
         self.waiting.store(queue.len(), SeqCst);
@@ -98,7 +98,7 @@ impl Budget {
     /// Reserves a block, or the rest of the budget if that is smaller. Returns the size, or `None` if it would be less
     /// than `least`.
     fn take(&self, least: u64) -> Option<u64> {
-        let left = |reserved: u64| self.total.saturating_sub(reserved).min(BLOCK);
+        let left = |reserved: u64| self.total.saturating_sub(reserved).min(BLOCK_BYTES);
         let more =
             |reserved: u64| Some(reserved + left(reserved)).filter(|_| left(reserved) >= least);
         self.reserved.fetch_update(SeqCst, SeqCst, more).ok().map(left)
@@ -117,7 +117,7 @@ impl Budget {
     /// have reserved now. It is called after memory is returned, and after a lane is queued: whichever comes last sees
     /// both.
     fn notify_if_free(&self, reserved: u64) {
-        if reserved + WORTH <= self.total && self.is_contended() {
+        if reserved + MIN_GRANT_BYTES <= self.total && self.is_contended() {
             self.freed.notify_one();
         }
     }

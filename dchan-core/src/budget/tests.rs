@@ -96,7 +96,7 @@ impl Lanes {
 
 #[test]
 fn all_lanes_together_hold_the_budget_and_their_minimum() {
-    let (total, size) = (10 * BLOCK, 1000);
+    let (total, size) = (10 * BLOCK_BYTES, 1000);
     let all = lanes(total, 20);
     for lane in &all.lanes {
         lane.fill(size);
@@ -120,10 +120,10 @@ fn all_lanes_together_hold_the_budget_and_their_minimum() {
 
 #[test]
 fn those_who_wait_have_a_block_in_turn() {
-    let all = lanes(4 * BLOCK, 4);
+    let all = lanes(4 * BLOCK_BYTES, 4);
     let (hog, others) = all.lanes.split_first().unwrap();
     hog.fill(1000);
-    assert!(hog.held() >= MINIMUM + 4 * BLOCK);
+    assert!(hog.held() >= MINIMUM + 4 * BLOCK_BYTES);
     others.iter().for_each(|lane| assert!(lane.fill(1000) > 0));
     others.iter().chain([hog]).for_each(|lane| lane.wait());
     hog.wait();
@@ -132,15 +132,15 @@ fn those_who_wait_have_a_block_in_turn() {
     assert!(all.turns().is_empty());
     // The messages of the first lane are taken. While others wait, it keeps no spare memory.
     for turn in 0..3 {
-        hog.free(BLOCK / 2);
-        hog.free(BLOCK / 2);
+        hog.free(BLOCK_BYTES / 2);
+        hog.free(BLOCK_BYTES / 2);
         assert_eq!(hog.fill(1000), 0);
         all.serve();
         assert_eq!(all.turns(), [turn + 1]);
         assert!(all.lanes[turn + 1].fill(1000) > 50);
     }
     hog.free(hog.held());
-    others[0].free(BLOCK);
+    others[0].free(BLOCK_BYTES);
     all.serve();
     assert_eq!(all.turns(), [0], "the hog comes last, and comes");
     assert!(!all.budget.is_contended());
@@ -148,27 +148,27 @@ fn those_who_wait_have_a_block_in_turn() {
 
 #[test]
 fn a_turn_that_is_not_needed_passes() {
-    let all = lanes(BLOCK, 4);
-    all.lanes[0].fill(BLOCK);
+    let all = lanes(BLOCK_BYTES, 4);
+    all.lanes[0].fill(BLOCK_BYTES);
     all.lanes[1..].iter().for_each(|lane| lane.wait());
     all.lanes[1].needs.store(false, SeqCst);
     let Lanes { budget, mut lanes, turns } = all;
     drop(lanes.remove(2));
     let all = Lanes { budget, lanes, turns };
-    all.lanes[0].free(2 * BLOCK);
+    all.lanes[0].free(2 * BLOCK_BYTES);
     all.serve();
     assert_eq!(all.turns(), [1, 3], "one has no need, one is gone");
-    assert_eq!(all.reserved(), BLOCK);
+    assert_eq!(all.reserved(), BLOCK_BYTES);
 }
 
 #[test]
 fn what_is_held_counts_even_if_there_was_no_room() {
-    let all = lanes(3 * BLOCK, 2);
-    let large = 10 * BLOCK;
+    let all = lanes(3 * BLOCK_BYTES, 2);
+    let large = 10 * BLOCK_BYTES;
     assert_eq!(all.lanes[0].fill(large), 1, "the size is not known before");
     assert_eq!(all.reserved(), large - MINIMUM);
     let mut reservation = MemoryReservation::new(all.budget.clone());
-    reservation.cover(BLOCK);
+    reservation.cover(BLOCK_BYTES);
     all.lanes[1].fill(1000);
     assert!(all.lanes[1].held() < MINIMUM + 1000, "nothing is left for others");
     all.lanes[1].wait();
@@ -176,12 +176,12 @@ fn what_is_held_counts_even_if_there_was_no_room() {
     all.serve();
     assert_eq!(all.turns(), [1]);
     reservation.shrink_to(10);
-    assert_eq!(all.reserved(), all.lanes[1].held() - MINIMUM + BLOCK + 10);
+    assert_eq!(all.reserved(), all.lanes[1].held() - MINIMUM + BLOCK_BYTES + 10);
 }
 
 #[test]
 fn a_lane_that_flows_alone_borrows_seldom() {
-    let all = lanes(100 * BLOCK, 1);
+    let all = lanes(100 * BLOCK_BYTES, 1);
     let lane = &all.lanes[0];
     let held = 3 * MINIMUM;
     {
@@ -191,8 +191,8 @@ fn a_lane_that_flows_alone_borrows_seldom() {
     }
     let reserved = all.reserved();
     for _ in 0..100 {
-        lane.state.lock().1 += BLOCK / 2;
-        lane.free(BLOCK / 2);
+        lane.state.lock().1 += BLOCK_BYTES / 2;
+        lane.free(BLOCK_BYTES / 2);
         assert_eq!(all.reserved(), reserved, "it keeps a block to spare");
     }
     lane.free(held - 1);

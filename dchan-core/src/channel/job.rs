@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Headers, Namespace, NodeId,
-    inbox::{Arrived, Body, DecodeError, JobBody, JobId},
+    inbox::{Arrived, Body, DecodeError, InboxJobId, JobBody},
     lane::{ErasedQueue, Outcome, ReceiptCell},
     router::{LocalItem, Values},
     spans::processing_job,
@@ -48,7 +48,7 @@ pub struct Job<T: Send + 'static> {
 /// Reports the outcome of a job. Dropping the guard before it has reported an outcome fails the job.
 struct JobGuard {
     shared: Arc<WorkerShared>,
-    id: JobId,
+    id: InboxJobId,
     flags: Flags,
     /// Only the owner of the job uses this. The lock exists to make the job `Sync`, which an `ErasedQueue` is not.
     return_parts: Mutex<ReturnParts>,
@@ -92,7 +92,7 @@ impl<T: Send + 'static> OpenJob<T> {
 /// confirmations, so for their jobs it resolves to `true` immediately.
 pub struct Done {
     shared: Arc<WorkerShared>,
-    id: JobId,
+    id: InboxJobId,
     /// The number of the report that carries the outcome. `None` if no sending node waits for it.
     report: Option<u64>,
 }
@@ -351,7 +351,7 @@ impl JobGuard {
 /// Shortens a reason to the length that can be reported.
 fn truncate_reason(reason: &dyn fmt::Display) -> String {
     let mut reason = reason.to_string();
-    let end = (0..=Report::REASON).rev().find(|end| reason.is_char_boundary(*end));
+    let end = (0..=Report::MAX_REASON_BYTES).rev().find(|end| reason.is_char_boundary(*end));
     reason.truncate(end.unwrap_or_default());
     reason
 }

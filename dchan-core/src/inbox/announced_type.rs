@@ -31,21 +31,21 @@ use crate::{
 
 /// The maximum size, in bytes, of all traces in this process that wait for their messages to be taken. A peer can open
 /// many lanes, so a limit is needed. Beyond it, messages of further types are refused.
-const MOST_WAITING: usize = 4 << 20;
+const MAX_PENDING_TRACE_BYTES: usize = 4 << 20;
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum size, in bytes, of all descriptions of type differences in this process. There may be many lanes, and a
 /// peer may have chosen the names. Beyond it, a description is dropped once the types are compared.
-const MOST_DIFFERENCES: usize = 1 << 20;
+const MAX_DIFFERENCE_BYTES: usize = 1 << 20;
 static DIFFERENCES: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum size, in bytes, of all schemas in this process. Beyond it, messages of newly announced types are
 /// refused.
-const MOST_SCHEMAS: usize = 64 << 20;
+const MAX_SCHEMA_BYTES: usize = 64 << 20;
 static SCHEMAS: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum length, in characters, of the explanation of why a message cannot be read.
-const LONGEST_WHY: usize = 400;
+const MAX_REASON_CHARS: usize = 400;
 
 /// Why a message is read without its schema, or refused.
 const NO_SCHEMA: &str = "its sender has not described its type, as nodes of version 0.3 describe only 8 types to a receiver";
@@ -130,7 +130,7 @@ impl AnnouncedTypes {
         let at = usize::from(message_type.number.wrapping_sub(1));
         if !message_type.trace.is_empty()
             && at <= self.known.len()
-            && message_type.number <= MessageType::MOST
+            && message_type.number <= MessageType::MAX_TYPES
         {
             self.known.truncate(at);
             self.known.push(Arc::new(tell(&message_type.trace)));
@@ -155,14 +155,14 @@ impl AnnouncedTypes {
         };
         let known = self.known.get(at).filter(|known| known.has_schema()).cloned();
         let now = known.unwrap_or_else(|| Arc::new(tell(true)));
-        if at == self.known.len() && announced.number <= MessageType::MOST {
+        if at == self.known.len() && announced.number <= MessageType::MAX_TYPES {
             self.known.push(now.clone());
         }
         // A number that is out of turn has an empty schema, by which no message can be read.
         if self.known.get(at).is_some_and(|known| Arc::ptr_eq(known, &now))
             && let DescribedBy::Schema(schema) = &now.described
         {
-            schema.extend(&announced.news, MOST_SCHEMAS);
+            schema.extend(&announced.news, MAX_SCHEMA_BYTES);
         }
         self.now = Some(now);
     }
@@ -176,7 +176,7 @@ impl AnnouncedTypes {
 impl AnnouncedType {
     /// Creates the type of message number `of`, which `trace` was made from, and of those that follow.
     pub(super) fn new(namespace: &Namespace, from: NodeId, of: u64, trace: &[u8]) -> Self {
-        let trace = Mutex::new(Counted::keep(trace, &WAITING, MOST_WAITING));
+        let trace = Mutex::new(Counted::keep(trace, &WAITING, MAX_PENDING_TRACE_BYTES));
         let described = DescribedBy::Trace(TracedType { of, trace, compared: OnceLock::new() });
         Self::described_by(namespace, from, described)
     }
@@ -310,8 +310,10 @@ impl SchemaType {
         matching: Matching,
     ) -> Result<Readable<T>, DecodeError> {
         if self.is_dropped.load(Ordering::Relaxed) {
-            let why =
-                format!("the schemas in this process take more than {} MiB", MOST_SCHEMAS >> 20);
+            let why = format!(
+                "the schemas in this process take more than {} MiB",
+                MAX_SCHEMA_BYTES >> 20
+            );
             return Err(DecodeError::Type(why));
         }
         Ok(self.received.decode_as(message, receiver, matching)?)
@@ -338,7 +340,7 @@ impl LastType {
     /// Keeps a type in place of the last one, unless all schemas together are too large.
     fn keep(&self, described: DescribedType) -> Arc<(DescribedType, SchemaMemory)> {
         let memory = SchemaMemory::default();
-        let has_room = memory.add(described.memory(), MOST_SCHEMAS);
+        let has_room = memory.add(described.memory(), MAX_SCHEMA_BYTES);
         let new = Arc::new((described, memory));
         *self.0.lock() = has_room.then(|| new.clone());
         new
@@ -347,7 +349,7 @@ impl LastType {
 
 impl From<Misfit> for DecodeError {
     fn from(misfit: Misfit) -> Self {
-        Self::Type(misfit.to_string().chars().take(LONGEST_WHY).collect())
+        Self::Type(misfit.to_string().chars().take(MAX_REASON_CHARS).collect())
     }
 }
 
@@ -381,7 +383,7 @@ impl TracedType {
         self.compared.get_or_init(|| {
             let text = |why: String| {
                 let why = ErrorChain(&DecodeError::Type(why)).to_string();
-                Counted::keep(why.as_bytes(), &DIFFERENCES, MOST_DIFFERENCES)
+                Counted::keep(why.as_bytes(), &DIFFERENCES, MAX_DIFFERENCE_BYTES)
             };
             let Some(trace) = self.trace.lock().take() else {
                 return Compared::Differs(text("too many types wait to be compared".into()));

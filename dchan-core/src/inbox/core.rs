@@ -17,7 +17,7 @@ use std::{
 
 use litemap::LiteMap;
 
-pub(crate) use self::work::{Arrived, JobBody, JobId, NextJob, Verdict};
+pub(crate) use self::work::{Arrived, InboxJobId, JobBody, NextJob, Verdict};
 use super::{
     Batch, Body, Inbox, LocalSender, QueueOutcomes, Source, Upstream,
     announced_type::AnnouncedTypes,

@@ -15,9 +15,9 @@ use crate::{JobId, Namespace, wire::NackReason};
 
 /// The number of completed jobs that are remembered. A healthy queue has stored their outcomes long before they are
 /// evicted.
-const DONE: usize = 64 * 1024;
+const MAX_DONE_JOBS: usize = 64 * 1024;
 /// The number of failed jobs that are remembered.
-const FAILED: usize = 1024;
+const MAX_FAILED_JOBS: usize = 1024;
 
 /// The queued jobs that workers in this process have finished most recently.
 #[derive(Debug, Default)]
@@ -90,8 +90,8 @@ impl QueueOutcomes {
     pub(crate) fn add(&self, job: StampedJob, nack: Option<NackReason>) {
         let (mut finished, job) = (self.all.0.lock(), (self.queue, job));
         match nack {
-            None => push(&mut finished.done, job, DONE),
-            Some(why) => push(&mut finished.failed, (job, why), FAILED),
+            None => push(&mut finished.done, job, MAX_DONE_JOBS),
+            Some(why) => push(&mut finished.failed, (job, why), MAX_FAILED_JOBS),
         }
     }
 }

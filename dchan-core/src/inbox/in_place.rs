@@ -12,12 +12,12 @@ use crate::wire::Records;
 
 /// Frames of at least this many bytes stay in place. Bulk data arrives in frames of 64 KiB, and a transport reads up to
 /// six times as much at a time.
-const LARGE: usize = 48 * 1024;
+const LARGE_FRAME_BYTES: usize = 48 * 1024;
 /// Smaller frames are always copied, which takes next to no time.
-const TINY: usize = 1024;
+const TINY_FRAME_BYTES: usize = 1024;
 /// The maximum number of medium-sized frames that stay in place. Each may keep a buffer of a few hundred KiB alive,
 /// although frames that were read together share one.
-const MOST: usize = 128;
+const MAX_FRAMES_IN_PLACE: usize = 128;
 
 /// Counts the medium-sized frames of a node that stay in their read buffers.
 #[derive(Debug, Default)]
@@ -29,9 +29,9 @@ impl InPlace {
     /// buffer in memory that it was read into.
     pub(super) fn keep_or_copy(&self, Records(bytes): Records, caught_up: bool) -> Records {
         Records(match bytes.len() {
-            LARGE.. => bytes,
+            LARGE_FRAME_BYTES.. => bytes,
             // Two threads may exceed the limit by one, which does no harm.
-            TINY.. if caught_up && self.count() < MOST => {
+            TINY_FRAME_BYTES.. if caught_up && self.count() < MAX_FRAMES_IN_PLACE => {
                 Bytes::from_owner(Counted { bytes, _count: self.0.clone() })
             }
             _ => Bytes::copy_from_slice(&bytes),
@@ -41,7 +41,7 @@ impl InPlace {
     /// Returns a part of a large message: in place if the part is large, as all but the last one are in general,
     /// otherwise copied. Copying all parts would not make large messages faster.
     pub(super) fn put_piece(piece: Bytes) -> Bytes {
-        if piece.len() < LARGE { Bytes::copy_from_slice(&piece) } else { piece }
+        if piece.len() < LARGE_FRAME_BYTES { Bytes::copy_from_slice(&piece) } else { piece }
     }
 
     /// How many frames stay in place though they are not large. Each may keep a whole read buffer in memory.
@@ -85,9 +85,10 @@ mod tests {
     #[test]
     fn so_many_keep_a_buffer_alive() {
         let (in_place, buffer) = (InPlace::default(), Bytes::from(vec![7; 64 * 1024]));
-        let left: Vec<_> =
-            (0..MOST).filter_map(|_| is_left(&in_place, &buffer, 5000, true)).collect();
-        assert_eq!((left.len(), in_place.count()), (MOST, MOST));
+        let left: Vec<_> = (0..MAX_FRAMES_IN_PLACE)
+            .filter_map(|_| is_left(&in_place, &buffer, 5000, true))
+            .collect();
+        assert_eq!((left.len(), in_place.count()), (MAX_FRAMES_IN_PLACE, MAX_FRAMES_IN_PLACE));
         assert!(is_left(&in_place, &buffer, 5000, true).is_none());
         // Something of a frame keeps all of it alive.
         let rest = left[0].0.slice(10..);

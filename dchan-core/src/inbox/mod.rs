@@ -35,10 +35,10 @@ use crate::{
 
 pub(crate) use self::{
     announced_type::{AnnouncedType, finish, log_difference},
-    core::{Arrived, Core, JobBody, JobId, Next, NextJob, State, Verdict},
+    core::{Arrived, Core, InboxJobId, JobBody, Next, NextJob, State, Verdict},
     finished::{AskedJobs, FinishedJobs, QueueOutcomes, StampedJob},
     in_place::InPlace,
-    missed::{MOST_STREAMS, MissedNotices, Stream},
+    missed::{MAX_STREAMS, MissedNotices, Stream},
     source::{AckUrgency, LocalSender, Source, Upstream},
     undecodable::{DecodeError, UndecodableMessages},
     undecodable_index::UndecodableIndex,
@@ -216,7 +216,7 @@ impl Inbox {
 
     /// Waits until the sending node has confirmed the outcome of a job, which is in the report `report`, or cannot
     /// confirm it any more. Returns whether the outcome counts: another worker may have finished the job before.
-    pub(crate) async fn has_counted(&self, job: JobId, report: u64) -> bool {
+    pub(crate) async fn has_counted(&self, job: InboxJobId, report: u64) -> bool {
         let mut verdict = None;
         self.wait_until(|core| {
             verdict = core.has_counted(job, report);

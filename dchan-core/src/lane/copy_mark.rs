@@ -3,7 +3,7 @@
 use super::ReceiptCell;
 
 /// The key of the mark among the sending node's header entries.
-const COPY: &str = "dchan.copy";
+const COPY_KEY: &str = "dchan.copy";
 
 /// Identifies the broadcast that a copy belongs to (protocol rules 40 and 42).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,12 +28,12 @@ impl CopyMark {
         if *is_late {
             mark += " late";
         }
-        receipt.add_node_entry(COPY, &mark);
+        receipt.add_node_entry(COPY_KEY, &mark);
     }
 
     /// Returns the mark of a copy, or `None` if it has none. An unmarked copy follows the previous copy in its lane.
     pub(crate) fn of(receipt: &ReceiptCell) -> Option<Self> {
-        let mark = receipt.node_entry(COPY)?;
+        let mark = receipt.node_entry(COPY_KEY)?;
         let mut parts = mark.split(' ');
         let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
         let (stream, number, time) = (number()?, number()?, number());
@@ -56,7 +56,7 @@ mod tests {
         }
         for damaged in ["", "7", "7 x", "-1 2", "7 10000000000000000"] {
             let receipt = ReceiptCell::patient();
-            receipt.add_node_entry(COPY, damaged);
+            receipt.add_node_entry(COPY_KEY, damaged);
             assert_eq!(CopyMark::of(&receipt), None, "{damaged:?}");
         }
     }

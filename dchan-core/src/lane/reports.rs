@@ -233,10 +233,13 @@ mod tests {
     #[test]
     fn many_long_reasons_go_in_several_reports() {
         let mut reports = Reports::default();
-        let reason = "r".repeat(Report::REASON);
+        let reason = "r".repeat(Report::MAX_REASON_BYTES);
         (0..100).for_each(|number| reports.add_nacked(number, NackReason::Refused(reason.clone())));
         let told: Vec<_> = std::iter::from_fn(|| reports.next_report(LANE)).collect();
-        assert!(told.iter().all(|report| report.held() <= MAX_REPORT_BYTES + 2 * Report::REASON));
+        assert!(
+            told.iter()
+                .all(|report| report.held() <= MAX_REPORT_BYTES + 2 * Report::MAX_REASON_BYTES)
+        );
         assert_eq!(told.iter().map(|report| report.nacked.len()).sum::<usize>(), 100);
     }
 

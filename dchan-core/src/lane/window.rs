@@ -59,13 +59,13 @@ pub(crate) struct Window {
 }
 
 /// The upper bound on capacities and requests, in bytes. It prevents sums from overflowing.
-const LARGEST: u64 = 1 << 40;
+const MAX_CAPACITY_BYTES: u64 = 1 << 40;
 /// The largest capacity in messages. With more, the list of undecodable messages might not fit into a frame.
-const MOST_MESSAGES: u64 = 100_000;
+const MAX_CAPACITY_MESSAGES: u64 = 100_000;
 /// The most messages that a frame can have.
-const MOST_IN_FRAME: u64 = (Frame::MAX / RECORD_HEADER) as u64;
+const MAX_MESSAGES_IN_FRAME: u64 = (Frame::MAX / RECORD_HEADER) as u64;
 /// A credit frame needs a byte for each message that may be unconfirmed, and less than 100 for the rest.
-const _: () = assert!(MOST_MESSAGES + MOST_IN_FRAME + 100 <= Frame::MAX as u64);
+const _: () = assert!(MAX_CAPACITY_MESSAGES + MAX_MESSAGES_IN_FRAME + 100 <= Frame::MAX as u64);
 
 /// The sending nodes to notify after credit was [distributed](Window::balance).
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -81,8 +81,8 @@ impl Window {
     pub(crate) fn new(capacity: Volume) -> Self {
         Self {
             capacity: Volume::new(
-                capacity.messages.clamp(1, MOST_MESSAGES),
-                capacity.bytes.clamp(1, LARGEST),
+                capacity.messages.clamp(1, MAX_CAPACITY_MESSAGES),
+                capacity.bytes.clamp(1, MAX_CAPACITY_BYTES),
             ),
             used: Volume::default(),
             stored: 0,
@@ -93,7 +93,7 @@ impl Window {
             tick: 0,
             asked_all: false,
             next_slot: 0,
-            largest: LARGEST,
+            largest: MAX_CAPACITY_BYTES,
             lends_places: false,
         }
     }
@@ -101,7 +101,7 @@ impl Window {
     /// Sets the size of the largest message that a sending node may request credit for, in bytes.
     #[must_use]
     pub(crate) fn largest(self, largest: u64) -> Self {
-        Self { largest: largest.min(LARGEST), ..self }
+        Self { largest: largest.min(MAX_CAPACITY_BYTES), ..self }
     }
 
     /// Returns the receiver's buffer capacity.

@@ -362,5 +362,5 @@ fn bytes_alone_are_asked_back_too() {
 
 #[test]
 fn whoever_reads_may_be_behind_by_what_the_inbox_and_a_frame_hold() {
-    assert_eq!(window(4, 400).max_unconfirmed(), 4 + MOST_IN_FRAME);
+    assert_eq!(window(4, 400).max_unconfirmed(), 4 + MAX_MESSAGES_IN_FRAME);
 }

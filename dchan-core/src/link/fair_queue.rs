@@ -2,8 +2,8 @@
 //!
 //! A lane that has just become ready goes before lanes that have had a turn and have more to send, like a new flow in
 //! FQ-CoDel (RFC 8290, section 4.2). It also does not need window space for a whole frame. A single message therefore
-//! overtakes bulk data. For each turn of the other lanes, new lanes may send [`AHEAD`] bytes first; beyond that they
-//! queue behind the others.
+//! overtakes bulk data. For each turn of the other lanes, new lanes may send [`PRIORITY_BYTES`] bytes first; beyond
+//! that they queue behind the others.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use super::flow::FRAME;
 /// How many bytes a lane may send in one turn.
 const QUANTUM: u64 = 64 * 1024;
 /// How many bytes new lanes may send first, for each turn of the other lanes.
-const AHEAD: i64 = 16 * 1024;
+const PRIORITY_BYTES: i64 = 16 * 1024;
 
 /// The round-robin queue of the lanes that have frames to send.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) struct SendTurn<L> {
 
 impl<L> FairQueue<L> {
     pub(super) fn new() -> Self {
-        Self { fresh: VecDeque::new(), others: VecDeque::new(), ahead: AHEAD }
+        Self { fresh: VecDeque::new(), others: VecDeque::new(), ahead: PRIORITY_BYTES }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -70,8 +70,8 @@ impl<L> FairQueue<L> {
 
     /// Ends a turn in which the lane sent `sent` bytes. `more`: the lane has more to send and is queued again.
     pub(super) fn done(&mut self, turn: SendTurn<L>, sent: usize, more: bool) {
-        let gone = if turn.first { -(sent as i64) } else { AHEAD };
-        self.ahead = (self.ahead + gone).min(AHEAD);
+        let gone = if turn.first { -(sent as i64) } else { PRIORITY_BYTES };
+        self.ahead = (self.ahead + gone).min(PRIORITY_BYTES);
         if self.ahead <= 0 {
             self.others.append(&mut self.fresh);
         }
@@ -79,7 +79,7 @@ impl<L> FairQueue<L> {
             self.others.push_back(turn.lane);
         }
         if self.others.is_empty() {
-            self.ahead = AHEAD;
+            self.ahead = PRIORITY_BYTES;
         }
     }
 }
@@ -143,7 +143,7 @@ mod tests {
             }
         }
         // What new lanes may send first, one message beyond that, and one regular turn.
-        let most = AHEAD / 1_000 + 2;
+        let most = PRIORITY_BYTES / 1_000 + 2;
         assert!(first <= (others + 1) * most, "{first} turns for {others} of the others");
     }
 

@@ -31,22 +31,22 @@ use crate::{
 
 /// The maximum number of queued control messages and frames. Most of them are responses to the peer, so a peer that
 /// sends requests without reading the responses is disconnected.
-const WAITING: usize = 64 * 1024;
+const MAX_QUEUED_FRAMES: usize = 64 * 1024;
 /// The maximum size of the queued control messages and frames: enough for a dozen of the largest responses.
-const WAITING_BYTES: usize = 64 << 20;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// The lower and upper bounds of the message backlog, as multiples of the flow control ceiling. Between them, the limit
-/// is the amount that the connection sends in [`WAITING_TIME`]. With less, ten thousand lanes would each send one
+/// is the amount that the connection sends in [`BACKLOG_TIME`]. With less, ten thousand lanes would each send one
 /// message at a time, which costs both nodes as much as sending several. With more, a slow connection would only get a
 /// longer queue.
-const WAITING_DATA: (u64, u64) = (4, 16);
-const WAITING_TIME: Duration = Duration::from_millis(100);
+const BACKLOG_BOUNDS: (u64, u64) = (4, 16);
+const BACKLOG_TIME: Duration = Duration::from_millis(100);
 
 /// Once this many lanes are waiting for their senders to yield, they are flushed at once. The senders may have
 /// thousands more lanes, and each would fill a buffer of its own.
-const LANES: usize = 128;
+const MAX_DEFERRED_LANES: usize = 128;
 
 /// With this many bytes waiting, which fill a frame, the sender is assumed to be sending in bulk.
-const FLOOD: u64 = 64 * 1024;
+const BULK_THRESHOLD_BYTES: u64 = 64 * 1024;
 
 /// A lane that has something to send.
 pub(crate) trait ReadyLane: Send + Sync {
@@ -113,7 +113,7 @@ impl Outbox {
             heard: AtomicBool::new(true),
             heard_several: AtomicBool::new(false),
             answers_several: AtomicBool::new(false),
-            backlog: Arc::new(Backlog::new(WAITING_DATA.0 * ceiling)),
+            backlog: Arc::new(Backlog::new(BACKLOG_BOUNDS.0 * ceiling)),
             features: OnceLock::new(),
             peer_view: AtomicU64::new(0),
         }
@@ -221,7 +221,7 @@ impl Outbox {
         queues.opening.push(lane);
         self.backlog.set_lanes(queues.lanes());
         let waiting = queues.opening.len();
-        if waiting == LANES {
+        if waiting == MAX_DEFERRED_LANES {
             queues.open();
             return std::mem::take(&mut queues.asleep);
         }
@@ -262,7 +262,7 @@ impl Outbox {
     pub(crate) fn send_waiting(&self) {
         self.queues.lock().open();
         // The writer yields several times, to collect a larger batch.
-        (0..=writer::GATHERS).for_each(|_| self.drive());
+        (0..=writer::MAX_GATHER_YIELDS).for_each(|_| self.drive());
     }
 
     /// Sets the writer of this connection. Only the first call has an effect.
@@ -275,7 +275,7 @@ impl Outbox {
     pub(crate) async fn flush_senders(&self) {
         loop {
             self.opened.notified().await;
-            if self.backlog.bytes() >= FLOOD || self.answers_several.load(Relaxed) {
+            if self.backlog.bytes() >= BULK_THRESHOLD_BYTES || self.answers_several.load(Relaxed) {
                 // Under load, a second yield lets another thread take this task, if one is idle: then one thread
                 // encodes and the other writes. And tasks that were woken together send together.
                 yield_now().await;
@@ -303,8 +303,8 @@ impl Outbox {
         let (mut plausible, now) = (true, self.began.elapsed());
         self.put(|queues| {
             plausible = queues.flow.on_received(total, now);
-            let (least, most) = WAITING_DATA;
-            let (leave, ceiling) = (queues.flow.leave_in(WAITING_TIME), queues.flow.ceiling());
+            let (least, most) = BACKLOG_BOUNDS;
+            let (leave, ceiling) = (queues.flow.leave_in(BACKLOG_TIME), queues.flow.ceiling());
             self.backlog.set_limit(leave.clamp(least * ceiling, most * ceiling));
         });
         plausible
@@ -322,7 +322,7 @@ impl Outbox {
         let mut queues = self.queues.lock();
         put(&mut queues);
         let ((count, bytes), unasked) = (queues.waiting(), queues.unasked);
-        if count > WAITING + unasked.0 || bytes > WAITING_BYTES + unasked.1 {
+        if count > MAX_QUEUED_FRAMES + unasked.0 || bytes > MAX_QUEUED_BYTES + unasked.1 {
             queues.overflow = true;
             queues.control.clear();
             queues.listed = 0;

@@ -12,7 +12,7 @@ use tokio::{sync::Notify, task::coop::consume_budget};
 
 use super::{
     Outbox, PeerHealth, ProtocolError, Side,
-    flow::TELL_AFTER,
+    flow::ACK_INTERVAL_BYTES,
     heartbeat_schedule::HeartbeatSchedule,
     liveness::Liveness,
     outbox::{ControlQueue, WakeReason},
@@ -28,10 +28,10 @@ use crate::{
 
 /// The writer yields after this many batches. It may be running on the task of a sender that has only one message,
 /// while other senders keep it busy.
-const TURNS: usize = 2;
+const BATCHES_PER_YIELD: usize = 2;
 
 /// The maximum number of frames, and of bytes, of control messages and credit that may overtake a pending batch.
-const IN_FRONT: (usize, usize) = (1024, 1 << 20);
+const MAX_OVERTAKING: (usize, usize) = (1024, 1 << 20);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -103,7 +103,7 @@ pub(crate) trait Endpoint: Send + Sync + 'static {
 
 /// The factor by which the heartbeat period of an idle connection is longer. A cluster may have hundreds of nodes that
 /// only listen.
-const IDLE: u32 = 8;
+const IDLE_HEARTBEAT_FACTOR: u32 = 8;
 
 /// The state of an established connection that its tasks share.
 #[derive(Clone)]
@@ -166,12 +166,12 @@ impl Session {
             }
             self.counters.received.add_messages(messages);
             self.outbox.on_messages_received(messages);
-            if arrived - told >= TELL_AFTER {
+            if arrived - told >= ACK_INTERVAL_BYTES {
                 told = arrived;
                 self.outbox.control(Control::Received(arrived));
             }
-            // A transport may always have more. Without this, a peer that floods this node would keep the thread, and the task
-            // could not be cancelled.
+            // A transport may always have more. Without this, a peer that floods this node would keep the thread, and
+            // the task could not be cancelled.
             consume_budget().await;
         }
     }
@@ -188,7 +188,7 @@ impl Session {
         let mut health = PeerHealth::Alive;
         loop {
             let is_idle = self.endpoint.is_idle();
-            schedule.set_period(if is_idle { period * IDLE } else { period });
+            schedule.set_period(if is_idle { period * IDLE_HEARTBEAT_FACTOR } else { period });
             let is_used = tokio::select! {
                 () = schedule.next(&self.activity.again, health != PeerHealth::Alive) => false,
                 () = self.endpoint.used().notified(), if is_idle => true,
@@ -252,7 +252,7 @@ impl Session {
             if !batch.is_empty() {
                 self.send(sink, &mut batch, &mut control_queue).await?;
                 turns += 1;
-                if turns == TURNS {
+                if turns == BATCHES_PER_YIELD {
                     turns = 0;
                     tokio::task::yield_now().await;
                 }
@@ -278,15 +278,15 @@ impl Session {
     }
 
     /// Sends a batch. Control messages and credit that are queued meanwhile go before the rest of it, up to
-    /// [`IN_FRONT`]. What is beyond stays in the outbox, whose limits disconnect a peer that sends requests and does
-    /// not read the answers.
+    /// [`MAX_OVERTAKING`]. What is beyond stays in the outbox, whose limits disconnect a peer that sends requests and
+    /// does not read the answers.
     async fn send(
         &self,
         sink: &mut dyn FrameSink,
         batch: &mut FrameBatch,
         control_queue: &mut ControlQueue,
     ) -> Result<(), DisconnectReason> {
-        let most = (batch.len() + IN_FRONT.0, batch.bytes() + IN_FRONT.1);
+        let most = (batch.len() + MAX_OVERTAKING.0, batch.bytes() + MAX_OVERTAKING.1);
         while !batch.is_empty() {
             let (frames, bytes) = (batch.len(), batch.bytes());
             let listens = frames < most.0 && bytes < most.1;

@@ -19,13 +19,13 @@ use super::{Peer, peer::Port, relay::Circuits};
 use crate::{Addr, Ask, Backoff, Connection, NodeId, link::Outbox, wire::Features};
 
 /// The prefix that distinguishes these requests from those of the membership.
-const MARK: &[u8] = b"\xff\xffdchan call back";
+const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan call back";
 /// The maximum number of nodes that are asked to forward a request.
-const MOST: usize = 3;
+const MAX_FORWARDERS: usize = 3;
 /// How long the peer has to dial this node, before the connection is relayed by the node that forwarded the request.
-const DIRECT: Duration = Duration::from_millis(500);
+const DIRECT_DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for the answer to a request.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to establish a connection in the reverse direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) enum CallBackRequest {
 impl CallBackRequest {
     /// Decodes a request. `None` for requests of the membership.
     pub(super) fn decode(question: &[u8]) -> Option<Self> {
-        let (kind, node) = question.strip_prefix(MARK)?.split_first()?;
+        let (kind, node) = question.strip_prefix(REQUEST_PREFIX)?.split_first()?;
         let node = NodeId(u64::from_le_bytes(node.try_into().ok()?));
         match kind {
             1 => Some(Self::Forward(node)),
@@ -48,13 +48,13 @@ impl CallBackRequest {
         }
     }
 
-    /// Encodes the request. It begins with [`MARK`], which requests of the membership do not have.
+    /// Encodes the request. It begins with [`REQUEST_PREFIX`], which requests of the membership do not have.
     fn encode(self) -> Bytes {
         let (kind, node) = match self {
             Self::Forward(node) => (1, node),
             Self::Dial(node) => (2, node),
         };
-        [MARK, &[kind], &node.0.to_le_bytes()].concat().into()
+        [REQUEST_PREFIX, &[kind], &node.0.to_le_bytes()].concat().into()
     }
 }
 
@@ -97,11 +97,11 @@ impl Peer {
     /// connection for a limited time, and logs the result.
     async fn ask_for_call_back_once(self: &Arc<Self>) {
         let Some(peers) = self.others.upgrade() else { return };
-        for through in peers.possible_relays(self.id, MOST) {
+        for through in peers.possible_relays(self.id, MAX_FORWARDERS) {
             if through.request_call_back(CallBackRequest::Forward(self.id)).await {
                 // It takes longer if packets are dropped without an answer, and messages wait.
                 let mut up = self.watch_up();
-                let is_up = timeout(DIRECT, up.wait_for(|up| *up != 0)).await.is_ok();
+                let is_up = timeout(DIRECT_DIAL_TIMEOUT, up.wait_for(|up| *up != 0)).await.is_ok();
                 if !is_up && self.connect_through(&through).await {
                     return;
                 }
@@ -151,7 +151,7 @@ impl Peer {
             return false;
         };
         let (reply, answered) = oneshot::channel();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
         self.send_request(Ask { to: self.id, at, body: request.encode(), deadline, reply });
         let answered = tokio::time::timeout_at(deadline, answered).await;
         matches!(answered, Ok(Ok(Ok(done))) if done == answer(true))

@@ -18,13 +18,13 @@ use crate::{
 };
 
 /// The maximum number of lanes from one peer to one receiver. A correct peer has one, plus a few that are closing.
-const TO_ONE: usize = 256;
+const MAX_LANES_PER_RECEIVER: usize = 256;
 /// The maximum size, in bytes, of the skipped-message lists kept for the closed lanes of one peer. The lists are short
 /// and are acknowledged quickly, unless the peer misbehaves.
-const LISTED: usize = 64 << 20;
+const MAX_SKIPPED_LIST_BYTES: usize = 64 << 20;
 
 /// The most lanes that are remembered after they were removed.
-const MOST_REMOVED: usize = 256;
+const MAX_REMOVED_LANES: usize = 256;
 
 /// The lanes on which a peer sends to this node, and tombstones of closed lanes until the peer acknowledges them.
 ///
@@ -90,8 +90,8 @@ impl InLanes {
     }
 
     /// The entry of a lane that the peer names in the connection `epoch`. `None` if the lane was never opened, or was
-    /// removed, for example as its end was confirmed, or if the process that opened it is gone: the next one may use the
-    /// same number.
+    /// removed, for example as its end was confirmed, or if the process that opened it is gone: the next one may use
+    /// the same number.
     pub(super) fn get(&self, epoch: Epoch, id: LaneId) -> Option<&InEntry> {
         self.entries.get(&id).filter(|_| self.is_current(epoch))
     }
@@ -100,12 +100,12 @@ impl InLanes {
     /// receivers, including closed ones whose end it has not confirmed.
     pub(super) fn check_room(&self, to: ReceiverId, most: usize) -> Result<(), ProtocolError> {
         let (all, there) = (self.entries.len(), self.live.get(&to).copied().unwrap_or(0));
-        if all < most && there < TO_ONE {
+        if all < most && there < MAX_LANES_PER_RECEIVER {
             return Ok(());
         }
         let what = format!(
             "a lane more than {all}, {there} of them to one receiver: expected at most {most}, and \
-             {TO_ONE} to one receiver"
+             {MAX_LANES_PER_RECEIVER} to one receiver"
         );
         Err(ProtocolError::new(Breach::TooManyLanes, what))
     }
@@ -139,7 +139,7 @@ impl InLanes {
     #[must_use]
     pub(super) fn end(&mut self, epoch: Epoch, closed: Closed) -> bool {
         if self.is_current(epoch) {
-            let fits = self.listed + closed.skipped.held() <= LISTED;
+            let fits = self.listed + closed.skipped.held() <= MAX_SKIPPED_LIST_BYTES;
             self.put(closed.lane, fits.then_some(InEntry::Over(closed)));
         }
         self.is_current(epoch)
@@ -155,11 +155,11 @@ impl InLanes {
     /// As [`forget`](Self::forget), and remembers the lane in this connection, as frames of it may be on their way.
     pub(super) fn remove(&mut self, epoch: Epoch, id: LaneId) {
         self.forget(epoch, id);
-        self.removed.truncate(MOST_REMOVED - 1);
+        self.removed.truncate(MAX_REMOVED_LANES - 1);
         self.removed.push_front(id);
     }
 
-    /// Whether the lane was [removed](Self::remove) in this connection. Only the last [`MOST_REMOVED`] are known.
+    /// Whether the lane was [removed](Self::remove) in this connection. Only the last [`MAX_REMOVED_LANES`] are known.
     pub(super) fn was_removed(&self, id: LaneId) -> bool {
         self.removed.contains(&id)
     }

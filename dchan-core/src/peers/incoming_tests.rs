@@ -265,7 +265,7 @@ async fn the_first_reports_of_a_connection_are_not_overtaken() {
     peer.outbox().unwrap().on_features(Features::OURS);
     let effects = inbox.with_deferred_effects(|core| {
         core.on_features(slot, 1, true);
-        core.settle_job(crate::inbox::JobId { slot, number: 0 }, Flags::default(), None, None);
+        core.settle_job(crate::inbox::InboxJobId { slot, number: 0 }, Flags::default(), None, None);
         core.take_effects(false)
     });
     let mut sent = written(&peer, &[LANE]);

@@ -33,12 +33,13 @@ use crate::{
 };
 
 /// The prefix that distinguishes these requests from those of the membership.
-const MARK: &[u8] = b"\xff\xffdchan relay";
+const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan relay";
 /// The maximum number of one peer's parcels that this node forwards at a time, so that they do not delay the
 /// membership's requests.
-const MOST: usize = 64;
+const MAX_RELAYED_PARCELS: usize = 64;
 /// The first and the longest pause between attempts to replace a relayed connection by a direct one.
-const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+const DIRECT_RETRY_BACKOFF: (Duration, Duration) =
+    (Duration::from_secs(2), Duration::from_secs(60));
 
 /// A request to relay frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,10 +77,10 @@ impl std::fmt::Debug for Circuits {
 impl RelayRequest {
     /// Decodes a request. `None` for requests of the membership, and for malformed ones, which it refuses.
     pub(super) fn decode(question: &Bytes) -> Option<Self> {
-        let rest = question.strip_prefix(MARK)?;
+        let rest = question.strip_prefix(REQUEST_PREFIX)?;
         let (kind, node) = (rest.first()?, rest.get(1..9)?);
         let node = NodeId(u64::from_le_bytes(node.try_into().ok()?));
-        let parcel = Parcel::decode(question.slice(MARK.len() + 9..))?;
+        let parcel = Parcel::decode(question.slice(REQUEST_PREFIX.len() + 9..))?;
         match kind {
             1 => Some(Self::Forward(node, parcel)),
             2 => Some(Self::Deliver(node, parcel)),
@@ -92,7 +93,7 @@ impl RelayRequest {
             Self::Forward(to, parcel) => (1, to, parcel),
             Self::Deliver(from, parcel) => (2, from, parcel),
         };
-        let mut bytes = BytesMut::from(MARK);
+        let mut bytes = BytesMut::from(REQUEST_PREFIX);
         bytes.put_u8(kind);
         bytes.put_u64_le(node.0);
         parcel.encode(&mut bytes);
@@ -174,7 +175,8 @@ impl Peer {
     pub(super) async fn replace_relayed(self: &Arc<Self>) {
         let epoch = self.epoch();
         let mut up = self.watch_up();
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1, self.shared.random());
+        let mut backoff =
+            Backoff::new(DIRECT_RETRY_BACKOFF.0, DIRECT_RETRY_BACKOFF.1, self.shared.random());
         while timeout(backoff.next_wait(), up.wait_for(|up| *up != epoch)).await.is_err() {
             if let Some(addr) = self.addr() {
                 // The connection that it makes ends this one.
@@ -237,5 +239,5 @@ impl Peer {
 
 /// The limit for the parcels of one peer that are passed on at a time.
 pub(super) fn places() -> Arc<tokio::sync::Semaphore> {
-    Arc::new(tokio::sync::Semaphore::new(MOST))
+    Arc::new(tokio::sync::Semaphore::new(MAX_RELAYED_PARCELS))
 }

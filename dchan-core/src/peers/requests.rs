@@ -20,11 +20,11 @@ const RESPONSE: u8 = 2;
 /// The peer has too many open requests.
 const BUSY: u8 = 3;
 /// There will be no answer.
-const NONE: u8 = 4;
+const NO_ANSWER: u8 = 4;
 /// The maximum number of request frames between two heartbeats on a connection that still counts as idle.
-const CALM: u32 = 8;
+const MAX_IDLE_FRAMES: u32 = 8;
 /// Set in the kind if more parts follow.
-const MORE: u8 = 0x80;
+const MORE_PARTS: u8 = 0x80;
 
 /// The open requests from and to one peer.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl RequestTable {
     /// Whether there were few requests since the last call, as from a node that only renews its lease. Raft sends ten
     /// per second.
     pub(super) fn is_calm(&mut self) -> bool {
-        std::mem::take(&mut self.recent) <= CALM
+        std::mem::take(&mut self.recent) <= MAX_IDLE_FRAMES
     }
 
     /// Fails all requests that were sent and not answered, as the connection is gone. Whether the peer has received
@@ -71,9 +71,9 @@ impl RequestTable {
         kind: u8,
         part: Bytes,
     ) -> Result<Option<Bytes>, ProtocolError> {
-        let more = kind & MORE != 0;
-        let kind = kind & !MORE;
-        if !(REQUEST..=NONE).contains(&kind) {
+        let more = kind & MORE_PARTS != 0;
+        let kind = kind & !MORE_PARTS;
+        if !(REQUEST..=NO_ANSWER).contains(&kind) {
             let what = format!("a request frame of unknown kind {kind}: expected 1 to 4");
             return Err(ProtocolError::new(Breach::Undecodable, what));
         }
@@ -218,7 +218,7 @@ impl Peer {
             peer.requests.lock().answering -= 1;
             match answer {
                 Some(answer) => outbox.frames(frames(id, RESPONSE, &answer)),
-                None => outbox.frames(frames(id, NONE, &Bytes::new())),
+                None => outbox.frames(frames(id, NO_ANSWER, &Bytes::new())),
             }
         });
     }
@@ -231,7 +231,7 @@ fn frames(id: u64, kind: u8, body: &Bytes) -> Vec<Frame> {
         let bytes = &body[at * CHUNK..((at + 1) * CHUNK).min(body.len())];
         let mut payload = BytesMut::with_capacity(HEADER + bytes.len());
         payload.put_u64_le(id);
-        payload.put_u8(if at + 1 < parts { kind | MORE } else { kind });
+        payload.put_u8(if at + 1 < parts { kind | MORE_PARTS } else { kind });
         payload.put_slice(bytes);
         Frame::new(LaneId::REQUESTS, payload.freeze())
     };
@@ -253,9 +253,9 @@ mod tests {
             let rank = Rank { attempt, dialler: NodeId(9) };
             peer.establish(&node.inner().shared.hello(1), rank).unwrap();
         }
-        peer.on_request_frame(1, part(7, REQUEST | MORE)).unwrap();
+        peer.on_request_frame(1, part(7, REQUEST | MORE_PARTS)).unwrap();
         peer.on_request_frame(2, part(8, REQUEST)).unwrap();
-        peer.on_request_frame(2, part(9, REQUEST | MORE)).unwrap();
+        peer.on_request_frame(2, part(9, REQUEST | MORE_PARTS)).unwrap();
         peer.on_request_frame(2, part(10, REQUEST)).unwrap_err();
         node.shutdown().await.unwrap();
     }

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The number of consecutive failures that opens the breaker.
-const MOST_FAILURES: u32 = 5;
+const FAILURE_THRESHOLD: u32 = 5;
 
 const PAUSES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
@@ -93,7 +93,7 @@ impl Breaker {
             return None;
         }
         record.failures = record.failures.saturating_add(count);
-        if record.failures < MOST_FAILURES {
+        if record.failures < FAILURE_THRESHOLD {
             return None;
         }
         record.pauses = record.pauses.saturating_add(1);

@@ -13,7 +13,7 @@ const FULL: u8 = 1;
 const CLOSED: u8 = 2;
 
 /// How often a full gate checks the budget again. Other channels may release memory without notifying this router.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a router accepts new messages. It is read for every message.
 #[derive(Debug, Default)]
@@ -61,7 +61,7 @@ impl Router {
             self.wake_first_in_line();
         }
         if is_full {
-            self.look_again_at(Instant::now() + LOOK_AGAIN);
+            self.look_again_at(Instant::now() + RECHECK_INTERVAL);
         }
     }
 }

@@ -24,13 +24,13 @@ use tracing::{Span, info, warn};
 use crate::LogLimit;
 
 /// The interval between two checks. It bounds how long I/O and timers can be stalled.
-const LOOK: Duration = Duration::from_millis(25);
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// The interval between two checks while all runtimes have been idle for a while and no message arrives.
-const REST: Duration = Duration::from_millis(500);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The watchdog switches to the idle interval after this many consecutive checks have found all runtimes idle.
-const IDLE: u32 = 40;
+const CHECKS_UNTIL_IDLE: u32 = 40;
 /// Shorter stalls are not logged.
-const LONG: Duration = Duration::from_secs(1);
+const MIN_LOGGED_STALL: Duration = Duration::from_secs(1);
 
 static WATCH: Watch = Watch {
     nodes: Mutex::new(Nodes { runtimes: Vec::new(), are_watched: false }),
@@ -141,7 +141,7 @@ fn end_rest() {
 
 impl Watched {
     /// Spawns a task if some threads of the runtime are blocked and others idle. Logs if all have been blocked for
-    /// [`LONG`]. Returns whether all are idle.
+    /// [`MIN_LOGGED_STALL`]. Returns whether all are idle.
     fn look(self: &Arc<Self>) -> bool {
         let mut threads = self.threads.lock();
         let (metrics, now) = (self.runtime.metrics(), Instant::now());
@@ -155,7 +155,7 @@ impl Watched {
         let busy = threads.all.iter().filter(|worker| worker.waits.is_multiple_of(2)).count();
         let (are_all_busy, is_idle) = (busy == threads.all.len(), busy == 0);
         let is_blocked = |worker: &Worker| {
-            worker.waits.is_multiple_of(2) && now.duration_since(worker.since) >= LOOK
+            worker.waits.is_multiple_of(2) && now.duration_since(worker.since) >= CHECK_INTERVAL
         };
         // A thread that runs many short tasks polls I/O and timers between them. Waking another thread in that case
         // would spread the tasks of a connection over several threads.
@@ -164,7 +164,7 @@ impl Watched {
             self.runtime.spawn(async move { (watched.unstick)() });
         }
         let since = threads.all.iter().map(|worker| worker.since).max();
-        let blocked_since = since.filter(|since| are_all_busy && now - *since >= LONG);
+        let blocked_since = since.filter(|since| are_all_busy && now - *since >= MIN_LOGGED_STALL);
         let before = std::mem::replace(&mut threads.blocked_since, blocked_since);
         let count = threads.all.len();
         drop(threads);
@@ -206,12 +206,12 @@ fn watch() {
         drop(runtimes);
         idle = if are_busy { 0 } else { idle + 1 };
         nodes = WATCH.nodes.lock();
-        if idle < IDLE {
-            WATCH.changed.wait_for(&mut nodes, LOOK);
+        if idle < CHECKS_UNTIL_IDLE {
+            WATCH.changed.wait_for(&mut nodes, CHECK_INTERVAL);
             continue;
         }
         WATCH.rests.store(true, Relaxed);
-        WATCH.changed.wait_for(&mut nodes, REST);
+        WATCH.changed.wait_for(&mut nodes, IDLE_CHECK_INTERVAL);
         if !WATCH.rests.swap(false, Relaxed) {
             idle = 0;
         }

@@ -9,8 +9,8 @@ use crate::Version;
 
 /// The number of low bits of [`Heartbeat::sent`] that hold a time in microseconds: enough for nine years. The other
 /// bits are features.
-const CLOCK: u32 = 48;
-const TIME: u64 = (1 << CLOCK) - 1;
+const CLOCK_BITS: u32 = 48;
+const CLOCK_MASK: u64 = (1 << CLOCK_BITS) - 1;
 
 /// Signals that a node is alive. It is the first message in each direction of a connection, and is repeated
 /// periodically.
@@ -34,19 +34,19 @@ impl Heartbeat {
         echo: Option<(u64, u64)>,
         version: Version,
     ) -> Self {
-        Self { sent: now & TIME | u64::from(features.bits()) << CLOCK, echo, version }
+        Self { sent: now & CLOCK_MASK | u64::from(features.bits()) << CLOCK_BITS, echo, version }
     }
 
     /// The features of the sending node.
     pub(crate) fn features(&self) -> Features {
-        Features::from_bits((self.sent >> CLOCK) as u16)
+        Features::from_bits((self.sent >> CLOCK_BITS) as u16)
     }
 
     /// The network round trip that this heartbeat completes, without the time that the peer held the echo. `now` is
     /// this node's clock in microseconds. `None` if it echoes nothing.
     pub(crate) fn round_trip(&self, now: u64) -> Option<Duration> {
         let (sent, held) = self.echo?;
-        let micros = (now & TIME).saturating_sub(sent & TIME).saturating_sub(held);
+        let micros = (now & CLOCK_MASK).saturating_sub(sent & CLOCK_MASK).saturating_sub(held);
         Some(Duration::from_micros(micros))
     }
 }
@@ -70,7 +70,7 @@ mod tests {
             7_000
         );
         // A time that is too large must not set feature bits.
-        let late = Heartbeat::new(10 << CLOCK, Features::default(), None, Version::default());
+        let late = Heartbeat::new(10 << CLOCK_BITS, Features::default(), None, Version::default());
         assert_eq!(late.features(), Features::default());
     }
 

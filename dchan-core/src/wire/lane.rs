@@ -69,7 +69,7 @@ pub(crate) struct MessageType {
 
 impl MessageType {
     /// The most types that are announced in one lane.
-    pub(crate) const MOST: u8 = 8;
+    pub(crate) const MAX_TYPES: u8 = 8;
 }
 
 /// The type of the messages that follow in this lane, until the next frame of this kind or a [`MessageType`].

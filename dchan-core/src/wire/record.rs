@@ -8,7 +8,7 @@ use crate::headers::HeaderBlock;
 /// The length of the header before each message in a data frame: 23 bits of length, 9 bits of flags.
 pub(crate) const RECORD_HEADER: usize = 4;
 /// The number of header bits that hold the length.
-const LENGTH: u32 = 23;
+const LENGTH_BITS: u32 = 23;
 
 /// The flags of a message, sent in the 9 highest bits of its record header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -36,14 +36,14 @@ impl Flags {
     /// has none.
     const WITHDRAWN: Flags = Flags::of_byte(0xf0);
 
-    /// The message is a copy of a broadcast, which no other receiver gets. It uses the bits that count attempts: a copy is
-    /// never [`AT_LEAST_ONCE`](Self::AT_LEAST_ONCE), and has none.
+    /// The message is a copy of a broadcast, which no other receiver gets. It uses the bits that count attempts: a copy
+    /// is never [`AT_LEAST_ONCE`](Self::AT_LEAST_ONCE), and has none.
     pub(crate) const COPY: Flags = Flags::of_byte(0x10);
 
     /// The position of the bits that count earlier attempts. Nodes of the first release ignore them.
-    const ATTEMPTS: u32 = 5;
+    const ATTEMPTS_SHIFT: u32 = 5;
     /// The highest number of attempts that can be counted.
-    pub(crate) const MOST_ATTEMPTS: u8 = 15;
+    pub(crate) const MAX_ATTEMPTS: u8 = 15;
 
     /// The flags in one byte, which are all but [`HEADERS`](Self::HEADERS).
     pub(crate) const fn of_byte(byte: u8) -> Self {
@@ -56,17 +56,17 @@ impl Flags {
     }
 
     /// How many times a receiver has started to process the message and did not finish. Counts up to
-    /// [`MOST_ATTEMPTS`](Self::MOST_ATTEMPTS).
+    /// [`MAX_ATTEMPTS`](Self::MAX_ATTEMPTS).
     pub(crate) fn attempts(self) -> u8 {
-        (self.0 >> Self::ATTEMPTS) as u8 & Self::MOST_ATTEMPTS
+        (self.0 >> Self::ATTEMPTS_SHIFT) as u8 & Self::MAX_ATTEMPTS
     }
 
     /// These flags with one more attempt counted.
     #[must_use]
     pub(crate) fn after_attempt(self) -> Flags {
-        let attempts = (self.attempts() + 1).min(Self::MOST_ATTEMPTS);
-        let others = self.0 & !(u16::from(Self::MOST_ATTEMPTS) << Self::ATTEMPTS);
-        Flags(others | (u16::from(attempts) << Self::ATTEMPTS))
+        let attempts = (self.attempts() + 1).min(Self::MAX_ATTEMPTS);
+        let others = self.0 & !(u16::from(Self::MAX_ATTEMPTS) << Self::ATTEMPTS_SHIFT);
+        Flags(others | (u16::from(attempts) << Self::ATTEMPTS_SHIFT))
     }
 
     /// These flags for a request that its sender withdraws before it is sent: the server settles it without running it.
@@ -116,7 +116,7 @@ pub(crate) fn withdraw_record(records: &mut [u8], nth: u64) {
 /// Writes the header of a record to the start of `at`. `len`: the length of the body, at most [`CHUNK`].
 pub(crate) fn put_record_header(at: &mut [u8], len: usize, flags: Flags) {
     debug_assert!(len <= CHUNK);
-    let word = (len as u32) | (u32::from(flags.0) << LENGTH);
+    let word = (len as u32) | (u32::from(flags.0) << LENGTH_BITS);
     at[..RECORD_HEADER].copy_from_slice(&word.to_le_bytes());
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn put_record_header(at: &mut [u8], len: usize, flags: Flags) {
 #[inline]
 fn record_header(records: &[u8]) -> Option<(Flags, usize)> {
     let word = u32::from_le_bytes(*records.first_chunk()?);
-    Some((Flags((word >> LENGTH) as u16), (word & ((1 << LENGTH) - 1)) as usize))
+    Some((Flags((word >> LENGTH_BITS) as u16), (word & ((1 << LENGTH_BITS) - 1)) as usize))
 }
 
 /// Validates the header block in front of a message, so that decoding it later cannot fail.
@@ -146,8 +146,8 @@ pub(crate) struct Record {
 pub(crate) struct Records(pub(crate) Bytes);
 
 impl Records {
-    /// Checks that there are `expected` records, and at least one, that no body is longer than [`CHUNK`], that they fill
-    /// the frame exactly, and that their headers can be decoded. Returns the total size of their bodies.
+    /// Checks that there are `expected` records, and at least one, that no body is longer than [`CHUNK`], that they
+    /// fill the frame exactly, and that their headers can be decoded. Returns the total size of their bodies.
     pub(crate) fn check(&self, expected: u32) -> Result<u64, WireError> {
         let (mut at, mut found, all) = (0, 0u32, &self.0[..]);
         while let Some((flags, len)) = all.get(at..).and_then(record_header) {

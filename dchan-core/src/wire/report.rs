@@ -66,7 +66,7 @@ pub(crate) struct Counted {
 
 impl Report {
     /// The longest reason that is sent, in bytes.
-    pub(crate) const REASON: usize = 1000;
+    pub(crate) const MAX_REASON_BYTES: usize = 1000;
 
     /// Downgrades the report for a peer that has announced `features`. An older peer retries delayed jobs at once.
     pub(crate) fn for_peer(mut self, features: super::Features) -> Self {

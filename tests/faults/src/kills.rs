@@ -19,10 +19,10 @@ const NAME: &str = "n";
 const WINDOW: u64 = 100;
 
 /// Nobody waits for longer when a peer is gone.
-const SOON: Duration = busy(Duration::from_secs(1), 2);
+const MAX_DISRUPTION: Duration = busy(Duration::from_secs(1), 2);
 
 /// All are back by then when all were killed.
-const ALL_BACK: Duration = busy(Duration::from_secs(3), 4);
+const MAX_RESTART_TIME: Duration = busy(Duration::from_secs(3), 4);
 
 /// A limit. Programs that are not optimized, as tests of a machine that is busy with others, get more.
 const fn busy(limit: Duration, times: u32) -> Duration {
@@ -62,7 +62,7 @@ pub async fn leader(over: Over, form: Form) -> Score {
     stage.well(Instant::now()).await;
     let score = stage.score("leader killed", vec![heal]).await;
     assert_eq!(score.unknown, 0, "both ends live");
-    score.within("the channel stood still", pause, SOON)
+    score.within("the channel stood still", pause, MAX_DISRUPTION)
 }
 
 /// Two of three founders are killed: what is open flows on, opening waits and says so. Healed when it
@@ -90,7 +90,7 @@ pub async fn quorum(over: Over, form: Form) -> Score {
     stage.well(restarted).await;
     let score = stage.score("two of three founders killed", vec![heal]).await;
     assert_eq!(score.unknown, 0, "both ends live");
-    score.within("the channel stood still", pause, SOON)
+    score.within("the channel stood still", pause, MAX_DISRUPTION)
 }
 
 /// A receiver is killed: another one goes on at once. Healed when it does: the longest time in which it
@@ -108,7 +108,7 @@ pub async fn receiver(over: Over, form: Form) -> Score {
     stage.well(restarted).await;
     let score = stage.score("receiver killed", vec![pause]).await;
     assert!(score.unknown <= WINDOW, "{score}");
-    score.within("the other receiver got nothing", pause, SOON)
+    score.within("the other receiver got nothing", pause, MAX_DISRUPTION)
 }
 
 /// A receiver is killed for good: once the time of its lanes is over, the fate of each message is known,
@@ -156,7 +156,7 @@ pub async fn frozen(over: Over, form: Form) -> Score {
     stage.well(thawed).await;
     let score = stage.score("receiver frozen for 4 s", vec![heal]).await;
     assert_eq!(score.unknown, 0, "both ends live");
-    score.within("it was chosen", heal, SOON)
+    score.within("it was chosen", heal, MAX_DISRUPTION)
 }
 
 /// A sender is killed: what its receiver had is delivered, without a gap, and its successor starts
@@ -221,7 +221,7 @@ pub async fn all(over: Over, form: Form) -> Score {
     stage.well(begun).await;
     let score = stage.score("all killed at once", vec![heal]).await;
     assert_eq!(score.unknown, 0, "{score}");
-    score.within("they were not back", heal, ALL_BACK)
+    score.within("they were not back", heal, MAX_RESTART_TIME)
 }
 
 /// Again and again one or two of all nodes are killed, whichever, and started again soon. Healed when

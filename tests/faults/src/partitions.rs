@@ -17,7 +17,7 @@ const ALL: std::ops::RangeInclusive<usize> = 0..=OTHER;
 const NAME: &str = "n";
 
 /// Longer than it takes to be given up as a connection, and to be taken off the list.
-const LONG: Duration = Duration::from_secs(4);
+const LONG_PARTITION: Duration = Duration::from_secs(4);
 
 /// Longer than any break but one.
 fn tempo() -> Tempo {
@@ -92,7 +92,7 @@ fn pairs() -> impl Iterator<Item = (usize, usize)> {
 pub async fn minority(over: Over, form: Form) -> Score {
     let play = Play::begin(over, tempo(), &form).await;
     play.part(|at| play.is_in_minority(at));
-    sleep(LONG).await;
+    sleep(LONG_PARTITION).await;
     play.stage.not_listed(play.follower, play.leader).await;
     play.stage.more(RECEIVER, 200).await;
     play.stage.more(OTHER, 200).await;
@@ -104,7 +104,7 @@ pub async fn minority(over: Over, form: Form) -> Score {
 pub async fn leader(over: Over, form: Form) -> Score {
     let play = Play::begin(over, tempo(), &form).await;
     play.part(|at| at == play.leader);
-    sleep(LONG).await;
+    sleep(LONG_PARTITION).await;
     play.stage.not_listed(play.follower, play.leader).await;
     play.stage.more(RECEIVER, 200).await;
     play.stage.more(OTHER, 200).await;
@@ -119,11 +119,11 @@ pub async fn one_way(over: Over, form: Form) -> Score {
     for to in [play.follower, SENDER] {
         play.stage.black_hole(play.leader, to);
     }
-    sleep(LONG).await;
+    sleep(LONG_PARTITION).await;
     heal.push(play.heal().await);
     for (from, to) in [(SENDER, RECEIVER), (RECEIVER, SENDER)] {
         play.stage.black_hole(from, to);
-        sleep(LONG).await;
+        sleep(LONG_PARTITION).await;
         play.stage.more(OTHER, 200).await;
         heal.push(play.heal().await);
     }

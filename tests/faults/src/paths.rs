@@ -26,9 +26,9 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::Switch;
 
 /// A message of the channel that fills the path, in bytes.
-const BULK: usize = 60 * 1024;
+const BULK_MESSAGE_BYTES: usize = 60 * 1024;
 /// How long it fills it before anything is measured.
-const FILLING: Duration = Duration::from_secs(2);
+const FILL_TIME: Duration = Duration::from_secs(2);
 /// How many pings are measured, and how long to wait between two.
 const PINGS: u64 = 50;
 const PAUSE: Duration = Duration::from_millis(50);
@@ -117,7 +117,7 @@ async fn measure_between([a, b, c]: &[Host; 3]) -> anyhow::Result<Measured> {
 
     let before = c.node.metrics().list.status.term;
     let filling = AbortOnDropHandle::new(a.runtime.spawn(fill(bulk.clone())));
-    sleep(FILLING).await;
+    sleep(FILL_TIME).await;
     let (bytes, since) = (taken.load(Relaxed), Instant::now());
     let opening = c.run(open(c.node.clone()));
     let (beside, openings) = tokio::try_join!(a.run(pings(ping.clone())), opening)?;
@@ -134,7 +134,7 @@ async fn measure_between([a, b, c]: &[Host; 3]) -> anyhow::Result<Measured> {
 }
 
 async fn fill(sender: Sender<Bytes>) {
-    let message = Bytes::from(vec![7; BULK]);
+    let message = Bytes::from(vec![7; BULK_MESSAGE_BYTES]);
     // It goes on until it is aborted.
     while sender.send(message.clone()).await.is_ok() {}
 }

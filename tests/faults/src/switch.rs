@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use nix::sched::{CloneFlags, setns};
 
 /// Where packets go that are to be lost: nobody has that address.
-const NOBODY: &str = "02:ff:ff:ff:ff:ff";
+const BLACKHOLE_MAC: &str = "02:ff:ff:ff:ff:ff";
 
 /// Network namespaces that are joined by a bridge, in a namespace of its own: nothing outside is
 /// touched. Dropped, it takes them down.
@@ -96,7 +96,7 @@ impl Switch {
     ///
     /// The kernel refuses.
     pub fn black_hole(&self, from: usize, to: usize) -> anyhow::Result<()> {
-        self.lead(from, to, NOBODY)
+        self.lead(from, to, BLACKHOLE_MAC)
     }
 
     /// Ends that, both ways.

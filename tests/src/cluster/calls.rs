@@ -25,9 +25,9 @@ const SERVICE: &str = "order";
 const CLIENTS: usize = 2;
 const SERVERS: usize = 2;
 /// How many calls of a client wait for an answer at most.
-const OPEN: usize = 64;
+const MAX_OPEN_CALLS: usize = 64;
 /// How long a client waits for the servers.
-const SOON: Duration = Duration::from_secs(30);
+const SERVERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The client, and the number of the call.
 type Asked = (usize, u64);
@@ -75,7 +75,7 @@ pub async fn calls_keep_their_order(cluster: &Cluster) -> Outcome {
 /// Makes the calls of one client, from one task.
 async fn call(cluster: &Cluster, node: &Node, at: usize) -> Outcome {
     let client: Client<Asked, Asked> = node.client(SERVICE).await.expect("the client opens");
-    let waited = timeout(SOON, client.wait_for_servers(SERVERS)).await;
+    let waited = timeout(SERVERS_TIMEOUT, client.wait_for_servers(SERVERS)).await;
     ensure!(waited.is_ok(), "client {at} does not reach the servers");
     let mut chance = Rng::with_seed(cluster.seed.wrapping_add(at as u64));
     let mut open = FuturesUnordered::new();
@@ -91,7 +91,7 @@ async fn call(cluster: &Cluster, node: &Node, at: usize) -> Outcome {
             };
             open.push(async move { (number, timeout(patience, call).await.ok()) });
         }
-        if open.len() == OPEN
+        if open.len() == MAX_OPEN_CALLS
             && let Some((number, answer)) = open.next().await
         {
             check((at, number), answer)?;

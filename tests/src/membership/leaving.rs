@@ -18,7 +18,7 @@ use crate::{
 /// M-STATUS-1: `status` never waits. It reports a quorum only if a leader with a majority has answered recently, and
 /// reports the loss of the quorum within seconds of a network partition.
 pub async fn m_status_1(fixture: &dyn MembershipFixture) -> Outcome {
-    const SECONDS: Duration = Duration::from_secs(10);
+    const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
     let world = World::new(fixture);
     let members = world.founders().await?;
     let quorum = |member: &Member| member.membership.status().quorum;
@@ -31,7 +31,7 @@ pub async fn m_status_1(fixture: &dyn MembershipFixture) -> Outcome {
         if fixture.needs_quorum() {
             eventually("a node that is cut off knows it", || !quorum(cut)).await?;
             let took = since.elapsed();
-            ensure!(took <= SECONDS, "it took {took:?} to see that there is no quorum");
+            ensure!(took <= DETECTION_TIMEOUT, "it took {took:?} to see that there is no quorum");
             let others = || members.iter().all(|m| m.place == cut.place || quorum(m));
             eventually("the others have a quorum", others).await?;
             sleep(Duration::from_millis(500)).await;
@@ -75,16 +75,17 @@ pub async fn m_leave_1(fixture: &dyn MembershipFixture) -> Outcome {
 }
 
 async fn leaves(others: &[Member], member: Member, dropped: bool) -> Outcome {
-    const LEAVE: Duration = Duration::from_secs(10);
+    const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
     let (id, receivers) = (member.me.id, [1, 2].map(|counter| member.receiver(counter)));
     member.apply(&receivers.map(|receiver| receiver.comes())).await?;
     all_see(others, "its receivers", |view| receivers[1].is_in(view)).await?;
     if dropped {
-        let _dropped = some_polls(member.membership.leave(LEAVE), fastrand::usize(1..20)).await;
+        let _dropped =
+            some_polls(member.membership.leave(LEAVE_TIMEOUT), fastrand::usize(1..20)).await;
     }
     // Called again it does what is left to do.
     for _ in 0..2 {
-        bounded("leave", member.membership.leave(LEAVE)).await??;
+        bounded("leave", member.membership.leave(LEAVE_TIMEOUT)).await??;
     }
     let gone = |view: &dchan_core::View| {
         !view.nodes.contains_key(&id) && !receivers.iter().any(|receiver| receiver.is_in(view))

@@ -13,7 +13,7 @@ use tokio::{
 
 use super::fixture::Life;
 use crate::{
-    bounded::{BOUNDED, bounded},
+    bounded::{BOUNDED_TIME, bounded},
     cluster::{Cluster, Spot},
     failure::{Failure, Outcome},
 };
@@ -67,7 +67,7 @@ impl Member {
     /// Waits until the view here is as it should be.
     pub(super) async fn sees(&self, what: &str, is: impl Fn(&View) -> bool) -> Outcome {
         let mut view = self.membership.view();
-        match timeout(BOUNDED, view.wait_for(|view| is(view))).await {
+        match timeout(BOUNDED_TIME, view.wait_for(|view| is(view))).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Failure(format!("the view ended before it showed {what}"))),
             Err(_) => {

@@ -62,14 +62,14 @@ async fn alone(fixture: &dyn MembershipFixture) -> Outcome {
 
 /// One that finds a cluster, and gives up at any point of its way into it.
 async fn joining(fixture: &dyn MembershipFixture) -> Outcome {
-    const LEAVE: Duration = Duration::from_secs(5);
+    const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
     let world = World::new(fixture);
     let members = world.founders().await?;
     for millis in [0..1, 1..30, 30..100, 100..300] {
         let mut newcomer = world.newcomer().await?;
         let patience = Duration::from_millis(fastrand::u64(millis));
         let started = timeout(patience, newcomer.start()).await;
-        let left = bounded("leave", newcomer.membership.leave(LEAVE)).await?;
+        let left = bounded("leave", newcomer.membership.leave(LEAVE_TIMEOUT)).await?;
         ensure!(left.is_ok(), "start was dropped after {patience:?} ({started:?}): {left:?}");
         let id = newcomer.me.id;
         // Not now, and not later either.

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// A `send` that waits for so long waits for its reader.
-pub(super) const BLOCKED: Duration = Duration::from_millis(500);
+pub(super) const BLOCKED_AFTER: Duration = Duration::from_millis(500);
 
 /// A listener and one connection to it.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ pub(super) async fn fill(
     limit: usize,
     frame: impl Fn(usize) -> Frame,
 ) -> Outcome<usize> {
-    fill_for(BLOCKED, sink, limit, frame).await
+    fill_for(BLOCKED_AFTER, sink, limit, frame).await
 }
 
 /// The same, and says how long `send` may wait until it is dropped.

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use super::{
     TransportFixture,
-    pair::{BLOCKED, Pair, Role, any_frame, fill, fill_for, is_alive, meet},
+    pair::{BLOCKED_AFTER, Pair, Role, any_frame, fill, fill_for, is_alive, meet},
     script::{Checker, Script},
 };
 use crate::{
@@ -16,12 +16,12 @@ use crate::{
 };
 
 /// The most that may be taken without a reader, in bytes.
-const BOUND: usize = 32 << 20;
+const MAX_BUFFERED_BYTES: usize = 32 << 20;
 /// The size of the payloads that fill a connection.
 const SIZE: usize = 64 * 1024;
 /// How long a reader rests. The rule has no bound; this is longer than the usual timeouts of writers, which
 /// are of up to 5 seconds.
-const REST: Duration = Duration::from_secs(6);
+const READER_PAUSE: Duration = Duration::from_secs(6);
 
 /// T-BATCH-1: Given a non-empty batch, `send` takes at least one frame or fails. It takes whole frames, the oldest of
 /// each lane first, and leaves the remaining frames in the batch in their original order.
@@ -172,9 +172,9 @@ async fn flushes_after_a_dropped_send(
     role: Role,
     believes: bool,
 ) -> Outcome {
-    let script = Script { lanes: 2, per_lane: BOUND / SIZE, sizes: &[SIZE] };
+    let script = Script { lanes: 2, per_lane: MAX_BUFFERED_BYTES / SIZE, sizes: &[SIZE] };
     let (mut from, mut to, _listener) = Pair::new(fixture).await?.by(role);
-    let taken = fill(&mut from.sink, 2 * BOUND, |at| script.frame(at)).await?;
+    let taken = fill(&mut from.sink, 2 * MAX_BUFFERED_BYTES, |at| script.frame(at)).await?;
     // A flush may be dropped as well.
     let flushed = some_polls(from.sink.send(&mut FrameBatch::new()), 2).await.transpose()?;
     let is_flushed = flushed.is_some() || believes && from.sink.is_flushed();
@@ -200,14 +200,15 @@ async fn flushes_after_a_dropped_send(
 /// T-BACK-1: A reader that stops reading blocks its writer (backpressure). `send` waits after at most 32 MiB, even if
 /// the data consists of tens of thousands of small frames, and continues when the reader resumes. It never times out.
 pub async fn t_back_1(fixture: &dyn TransportFixture) -> Outcome {
-    let large = Script { lanes: 2, per_lane: BOUND / SIZE, sizes: &[SIZE] };
+    let large = Script { lanes: 2, per_lane: MAX_BUFFERED_BYTES / SIZE, sizes: &[SIZE] };
     // These take more memory than their bytes, which a library may count against the peer.
     let small = Script { lanes: 2, per_lane: 15_000, sizes: &[8] };
     // At the same time, as most of it is waiting.
-    let [one, other] = Role::BOTH.map(|role| waits_for_its_reader(fixture, role, large, REST));
+    let [one, other] =
+        Role::BOTH.map(|role| waits_for_its_reader(fixture, role, large, READER_PAUSE));
     tokio::try_join!(one, other)?;
     for role in Role::BOTH {
-        waits_for_its_reader(fixture, role, small, BLOCKED).await?;
+        waits_for_its_reader(fixture, role, small, BLOCKED_AFTER).await?;
     }
     Ok(())
 }
@@ -221,7 +222,11 @@ async fn waits_for_its_reader(
     let (mut from, mut to, _listener) = Pair::new(fixture).await?.by(role);
     let (size, all) = (script.sizes[0], script.total() * script.sizes[0]);
     let taken = fill_for(rest, &mut from.sink, all, |at| script.frame(at)).await?;
-    ensure!(taken * size <= BOUND, "{} bytes were taken without a reader", taken * size);
+    ensure!(
+        taken * size <= MAX_BUFFERED_BYTES,
+        "{} bytes were taken without a reader",
+        taken * size
+    );
     let sending = async {
         let mut batch = FrameBatch::new();
         (taken..script.total()).for_each(|at| batch.push(script.frame(at)));

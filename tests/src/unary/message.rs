@@ -5,7 +5,7 @@ use tonic::Status;
 /// The longest message, in bytes.
 pub(super) const MAX_BYTES: usize = 512 * 1024;
 /// A message is complete from so many bytes of payload on. It has at most one frame more.
-const FULL: usize = 256 * 1024;
+const FULL_MESSAGE_BYTES: usize = 256 * 1024;
 /// The most frames in a message: empty ones take room in memory, though hardly any on the wire.
 const MAX_FRAMES: usize = 4096;
 
@@ -46,7 +46,7 @@ impl Numbers {
     /// The next message: as much of the batch as fits. The batch is not empty.
     pub(super) fn pack(&mut self, batch: &mut FrameBatch) -> Message {
         let (mut frames, mut bytes) = (Vec::new(), 0);
-        while bytes < FULL && frames.len() < MAX_FRAMES {
+        while bytes < FULL_MESSAGE_BYTES && frames.len() < MAX_FRAMES {
             let Some(Frame { lane, payload, last }) = batch.pop() else { break };
             bytes += payload.len();
             frames.push(WireFrame { lane: lane.0, payload, last });

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 /// How long the last answers may take to go out.
-const GOODBYE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The tasks of one connection: HTTP/2, and the calls that it works on. Both halves hold them; with the
 /// second half they end.
@@ -42,7 +42,7 @@ impl Drop for Tasks {
             && let Ok(runtime) = Handle::try_current()
         {
             let all = async move { while set.join_next().await.is_some() {} };
-            runtime.spawn(timeout(GOODBYE, all));
+            runtime.spawn(timeout(CLOSE_TIMEOUT, all));
         }
         // Otherwise the set goes here, and takes its tasks and their socket with it.
     }

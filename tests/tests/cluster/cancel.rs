@@ -19,7 +19,7 @@ dchan_conformance::cluster_tests![
 ];
 
 /// How many polls are tried: no function here needs more.
-const MOST: usize = 6;
+const MAX_POLLS: usize = 6;
 /// What the receiver has room for.
 const CAPACITY: u64 = 4;
 
@@ -83,11 +83,11 @@ async fn sends_are_dropped(cluster: Arc<Cluster>) {
     let mut pair = Pair::new(&cluster).await;
     let (mut receiver, mut round) = (None, 0);
     // Until it is full, however long it takes until the first is through.
-    while round < MOST * 6 || pair.next < CAPACITY {
-        assert!(round < MOST * 500, "no more than {} are accepted", pair.next);
-        let polls = round % MOST;
+    while round < MAX_POLLS * 6 || pair.next < CAPACITY {
+        assert!(round < MAX_POLLS * 500, "no more than {} are accepted", pair.next);
+        let polls = round % MAX_POLLS;
         // Without a receiver, with one that has room, and with a full one.
-        if round == MOST * 2 {
+        if round == MAX_POLLS * 2 {
             receiver = Some(pair.receiver().await);
         }
         let sent = match round % 3 {
@@ -111,8 +111,8 @@ async fn sends_are_dropped(cluster: Arc<Cluster>) {
 async fn reservations_are_dropped(cluster: Arc<Cluster>) {
     let mut pair = Pair::new(&cluster).await;
     let mut receiver = pair.receiver().await;
-    for round in 0..MOST * 5 {
-        let polls = round % MOST;
+    for round in 0..MAX_POLLS * 5 {
+        let polls = round % MAX_POLLS;
         let sender = pair.sender.clone();
         if let Steps::Ready(permit) = after_polls(polls, sender.reserve()).await {
             let permit = permit.unwrap();
@@ -141,8 +141,8 @@ async fn receives_are_dropped(cluster: Arc<Cluster>) {
         let entry = Entry { handle, number, rerouted: false, redelivered: false };
         log.lock().push(entry);
     };
-    for round in 0..MOST * 6 {
-        let polls = round % MOST;
+    for round in 0..MAX_POLLS * 6 {
+        let polls = round % MAX_POLLS;
         if round % 2 == 0 {
             // What is on its way still has taken all the room.
             if pair.oracle.accepted() == pair.oracle.received() + CAPACITY {
@@ -178,7 +178,7 @@ async fn receives_are_dropped(cluster: Arc<Cluster>) {
 async fn waits_are_dropped(cluster: Arc<Cluster>) {
     let mut pair = Pair::new(&cluster).await;
     let mut receiver = pair.receiver().await;
-    for polls in 0..MOST {
+    for polls in 0..MAX_POLLS {
         let mut receipt = pair.sender.send_tracked(pair.message()).await.unwrap();
         pair.accepted(true);
         assert_eq!(after_polls(polls, receipt.taken()).await, Steps::Dropped);
@@ -196,7 +196,7 @@ async fn waits_are_dropped(cluster: Arc<Cluster>) {
 
 async fn opens_are_dropped(cluster: Arc<Cluster>) {
     let pair = Pair::new(&cluster).await;
-    for polls in 0..MOST {
+    for polls in 0..MAX_POLLS {
         for node in [&pair.a, &pair.b] {
             drop(
                 after_polls(
@@ -220,7 +220,7 @@ async fn opens_are_dropped(cluster: Arc<Cluster>) {
 
 async fn hand_backs_are_dropped(cluster: Arc<Cluster>) {
     let mut pair = Pair::new(&cluster).await;
-    for polls in 0..MOST {
+    for polls in 0..MAX_POLLS {
         let mut receiver = pair.receiver().await;
         for _ in 0..4 {
             pair.sender.send(pair.message()).await.unwrap();
@@ -238,7 +238,7 @@ async fn hand_backs_are_dropped(cluster: Arc<Cluster>) {
 }
 
 async fn shutdowns_are_dropped(cluster: Arc<Cluster>) {
-    for polls in 0..MOST {
+    for polls in 0..MAX_POLLS {
         let mut pair = Pair::new(&cluster).await;
         let mut receiver = pair.receiver().await;
         for _ in 0..2 {

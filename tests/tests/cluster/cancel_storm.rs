@@ -23,7 +23,7 @@ dchan_conformance::cluster_tests![cancellations_under_load];
 /// What each receiver has room for.
 const CAPACITY: usize = 8;
 /// How long an operation is waited for at most, before it is dropped.
-const LONGEST: Duration = Duration::from_millis(3);
+const MAX_CANCEL_DELAY: Duration = Duration::from_millis(3);
 const NAMES: [&str; 3] = ["n0", "n1", "n2"];
 
 /// What all tasks of a storm share.
@@ -47,7 +47,7 @@ impl Storm {
 
     fn impatience(&self) -> Impatience {
         let task = self.tasks.fetch_add(1, Ordering::Relaxed);
-        Impatience::new(self.seed.wrapping_add(task << 32), LONGEST)
+        Impatience::new(self.seed.wrapping_add(task << 32), MAX_CANCEL_DELAY)
     }
 
     /// It goes on until enough was dropped, and enough was not: hardly anything is in time on a busy
@@ -97,7 +97,7 @@ impl Sending {
         let accepted = match impatience.chance().u8(..6) {
             0 => sender.try_send(message).is_ok(),
             1 => {
-                let time = LONGEST.mul_f64(impatience.chance().f64());
+                let time = MAX_CANCEL_DELAY.mul_f64(impatience.chance().f64());
                 let sending = sender.send_timeout(message, time);
                 impatience.run(sending).await.ready().is_some_and(|sent| sent.is_ok())
             }
@@ -120,7 +120,7 @@ impl Sending {
                 Some(receipt) => {
                     let mut receipt = receipt.unwrap();
                     let _soon = impatience.run(receipt.taken()).await;
-                    let _later = impatience.run(receipt.taken_within(LONGEST)).await;
+                    let _later = impatience.run(receipt.taken_within(MAX_CANCEL_DELAY)).await;
                     true
                 }
                 None => false,

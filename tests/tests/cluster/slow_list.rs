@@ -25,7 +25,7 @@ dchan_conformance::cluster_tests![
 ];
 
 /// How long an open is waited for at most, before it is dropped.
-const LONGEST: Duration = Duration::from_millis(40);
+const MAX_CANCEL_DELAY: Duration = Duration::from_millis(40);
 
 /// A node whose list is slow.
 struct Slow {
@@ -119,7 +119,7 @@ async fn many_open_at_once(cluster: Arc<Cluster>) {
     let sending = oracle.send(&sender, 0, 0..500, |n| n as usize);
     let open_some = |seed: u64| {
         let (b, oracle, mut impatience) =
-            (b.clone(), oracle.clone(), Impatience::new(seed, LONGEST));
+            (b.clone(), oracle.clone(), Impatience::new(seed, MAX_CANCEL_DELAY));
         let (least, mut opened) = (cluster.kind.scale(200, 20), 0);
         async move {
             // On a busy machine hardly any of so few is through in time.

@@ -3,7 +3,7 @@
 use fastrand::Rng;
 
 /// The longest input: what matters happens in short ones.
-const MOST: usize = 8 * 1024;
+const MAX_INPUT_BYTES: usize = 8 * 1024;
 
 /// Something of the corpus with a few things wrong.
 pub(crate) fn mutation(corpus: &[Vec<u8>], chance: &mut Rng) -> Vec<u8> {
@@ -11,7 +11,7 @@ pub(crate) fn mutation(corpus: &[Vec<u8>], chance: &mut Rng) -> Vec<u8> {
     for _ in 0..chance.usize(1..=8) {
         change(&mut bytes, corpus, chance);
     }
-    bytes.truncate(MOST);
+    bytes.truncate(MAX_INPUT_BYTES);
     bytes
 }
 

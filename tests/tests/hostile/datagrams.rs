@@ -25,17 +25,17 @@ dchan_conformance::datagram_tests![
 ];
 
 /// How long a handshake may take in these tests.
-const HANDSHAKE: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Datagrams of a kind.
-const MANY: usize = 3000;
+const DATAGRAMS_PER_KIND: usize = 3000;
 /// So many may be in their handshake before the others must prove their address.
-const TRUSTED: usize = 32;
+const MAX_UNVALIDATED_HANDSHAKES: usize = 32;
 /// The least that a client's first datagram has, in bytes.
 const INITIAL: usize = 1200;
 const PROTOCOL: &[u8] = b"dchan-quic/1";
 
 async fn pair(cluster: &Cluster) -> Pair {
-    Pair::start_with(cluster, |config| config.times.handshake = HANDSHAKE).await
+    Pair::start_with(cluster, |config| config.times.handshake = HANDSHAKE_TIMEOUT).await
 }
 
 /// Sends datagrams, not faster than the other side can read.
@@ -60,7 +60,7 @@ async fn noise_is_not_even_answered(cluster: Arc<Cluster>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut chance = fastrand::Rng::with_seed(cluster.seed);
     // The high bits say what a packet is: these are none.
-    let noise = (0..MANY).map(|_| {
+    let noise = (0..DATAGRAMS_PER_KIND).map(|_| {
         let len = chance.usize(0..1500);
         let mut bytes = random(&mut chance, len);
         bytes.first_mut().into_iter().for_each(|first| *first &= 0x3f);
@@ -78,7 +78,7 @@ async fn what_looks_like_quic_is_none(cluster: Arc<Cluster>) {
     let pair = pair(&cluster).await;
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut chance = fastrand::Rng::with_seed(cluster.seed);
-    let packets = (0..MANY).map(|at| {
+    let packets = (0..DATAGRAMS_PER_KIND).map(|at| {
         let len = [INITIAL, 100, 20, 7][chance.usize(..4)];
         let mut bytes = random(&mut chance, len);
         // Version 1, negotiation, one from the past, and any; lengths of ids that fit, and not.
@@ -90,7 +90,7 @@ async fn what_looks_like_quic_is_none(cluster: Arc<Cluster>) {
     });
     throw(&socket, pair.door(), packets).await;
     // Short headers of connections that nobody has.
-    let packets = (0..MANY).map(|_| {
+    let packets = (0..DATAGRAMS_PER_KIND).map(|_| {
         let mut bytes = random(&mut chance, 100);
         bytes[0] = 0x40 | bytes[0] & 0x3f;
         bytes
@@ -129,7 +129,7 @@ async fn datagrams_that_are_sent_again(cluster: Arc<Cluster>) {
     let mut chance = fastrand::Rng::with_seed(cluster.seed);
     // The very same, from one place and from many.
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    throw(&socket, pair.door(), (0..MANY).map(|_| first.clone())).await;
+    throw(&socket, pair.door(), (0..DATAGRAMS_PER_KIND).map(|_| first.clone())).await;
     for _ in 0..50 {
         let elsewhere = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         throw(&elsewhere, pair.door(), std::iter::once(first.clone())).await;
@@ -137,7 +137,7 @@ async fn datagrams_that_are_sent_again(cluster: Arc<Cluster>) {
     // Cut off anywhere, and with a bit that is wrong.
     let cut_off = (0..first.len()).map(|at| first[..at].to_vec());
     throw(&socket, pair.door(), cut_off).await;
-    let flipped = (0..MANY).map(|_| {
+    let flipped = (0..DATAGRAMS_PER_KIND).map(|_| {
         let mut bytes = first.clone();
         bytes[chance.usize(..first.len())] ^= 1 << chance.u8(..8);
         bytes
@@ -151,7 +151,8 @@ async fn datagrams_that_are_sent_again(cluster: Arc<Cluster>) {
 
 async fn handshakes_that_nobody_ends(cluster: Arc<Cluster>) {
     // A datagram of the decent node may be lost among so many, and QUIC repeats the first ones after a second.
-    let pair = Pair::start_with(&cluster, |config| config.times.handshake = 10 * HANDSHAKE).await;
+    let pair =
+        Pair::start_with(&cluster, |config| config.times.handshake = 10 * HANDSHAKE_TIMEOUT).await;
     // More than there are places: each is told apart by its id.
     let firsts = first_datagrams(&pair.transport(), 600).await;
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -172,13 +173,13 @@ async fn who_does_not_come_from_where_it_says_takes_no_place_from_others() {
     let transport: Arc<dyn Transport> = Arc::new(QuicTransport::new());
     let mut listener = transport.listen(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
     let at = listener.local_addr();
-    let firsts = first_datagrams(&transport, 2 * TRUSTED).await;
+    let firsts = first_datagrams(&transport, 2 * MAX_UNVALIDATED_HANDSHAKES).await;
     // What it is answered is not heard.
     let elsewhere = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut begun = Vec::new();
     for first in firsts {
         elsewhere.send_to(&first, at.as_str()).await.unwrap();
-        if begun.len() < TRUSTED {
+        if begun.len() < MAX_UNVALIDATED_HANDSHAKES {
             let mut ready = timeout(PATIENCE, listener.accept()).await.unwrap().unwrap().ready;
             assert!((&mut ready).now_or_never().is_none());
             begun.push(ready);

@@ -24,7 +24,7 @@ dchan_conformance::cluster_tests![
 ];
 
 /// How long those who never speak may stay, if nobody else comes.
-const SILENT: Duration = Duration::from_secs(30);
+const SILENT_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn strangers_hear_what_does_not_fit(cluster: Arc<Cluster>) {
     let pair = Pair::start(&cluster).await;
@@ -139,7 +139,7 @@ async fn of_two_processes_with_one_id_the_first_stays(cluster: Arc<Cluster>) {
 async fn those_who_never_speak_keep_nobody_out(cluster: Arc<Cluster>) {
     let pair = Pair::start_with(&cluster, |config| {
         config.limits.handshakes = 16;
-        config.times.handshake = SILENT;
+        config.times.handshake = SILENT_PEER_TIMEOUT;
     });
     let pair = pair.await;
     let transport = pair.transport();
@@ -161,7 +161,7 @@ async fn those_who_never_speak_keep_nobody_out(cluster: Arc<Cluster>) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
-    assert!(started.elapsed() < SILENT / 2, "after {:?}", started.elapsed());
+    assert!(started.elapsed() < SILENT_PEER_TIMEOUT / 2, "after {:?}", started.elapsed());
     until("who made room is counted", || pair.seen(Breach::Late) > 0).await;
     drop((adversary, silent));
     pair.finish().await;

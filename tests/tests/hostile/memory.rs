@@ -44,7 +44,7 @@ const LARGEST: usize = MESSAGE / PART * PART;
 const LANES: usize = 2000;
 const HANDSHAKES: usize = 64;
 /// What the honest pair, the runtime and the test itself hold now and not then.
-const REST: usize = 2 * MIB;
+const SLACK_BYTES: usize = 2 * MIB;
 /// Frames that may wait for a peer that does not read, and what each costs: the answer, a place in a
 /// queue that doubles, and the question.
 const UNREAD: (usize, usize) = (64 * KIB, 512);
@@ -99,7 +99,7 @@ async fn attack(cluster: Cluster) {
     let pair = Pair::start_with(&cluster, set).await;
     let receiver = pair.b.receiver::<Message>("bait").capacity_bytes(CAPACITY).await.unwrap();
     pair.carry_on().await;
-    let once = connection(kind) + REST;
+    let once = connection(kind) + SLACK_BYTES;
     let watch = async |what: &str, most: usize, attack| measure(kind, what, most, attack).await;
     watch("a frame of 4 GiB is announced", once, Box::pin(announced(&pair, &receiver))).await;
     watch("parts without end", once + CAPACITY + MESSAGE, Box::pin(parts(&pair, &receiver))).await;
@@ -112,7 +112,7 @@ async fn attack(cluster: Cluster) {
         watch("answers that nobody reads", most, Box::pin(unread(&pair, question))).await;
         watch("answers about lanes", most, Box::pin(unread(&pair, lost_lane))).await;
     }
-    let most = REST + 4 * HANDSHAKES * handshake(kind);
+    let most = SLACK_BYTES + 4 * HANDSHAKES * handshake(kind);
     watch("handshakes that nobody ends", most, Box::pin(half_open(kind, &pair))).await;
     drop(receiver);
     pair.finish().await;

@@ -26,12 +26,12 @@ dchan_conformance::stream_tests![
 ];
 
 /// How long a handshake may take in these tests.
-const HANDSHAKE: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stranger waits to be thrown out.
-const THROWN_OUT: Duration = Duration::from_secs(20);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn pair(cluster: &Cluster) -> Pair {
-    Pair::start_with(cluster, |config| config.times.handshake = HANDSHAKE).await
+    Pair::start_with(cluster, |config| config.times.handshake = HANDSHAKE_TIMEOUT).await
 }
 
 /// Sends bytes, and waits until the other side hangs up. What it said.
@@ -50,7 +50,7 @@ async fn hung_up(mut socket: TcpStream) -> Vec<u8> {
             heard.extend_from_slice(&buffer[..read]);
         }
     };
-    timeout(THROWN_OUT, reading).await.expect("a stranger is thrown out");
+    timeout(DISCONNECT_TIMEOUT, reading).await.expect("a stranger is thrown out");
     heard
 }
 
@@ -130,11 +130,12 @@ async fn one_byte_at_a_time_is_too_slow(cluster: Arc<Cluster>) {
             if write.write_all(&[byte]).await.is_err() {
                 return;
             }
-            tokio::time::sleep(HANDSHAKE / 5).await;
+            tokio::time::sleep(HANDSHAKE_TIMEOUT / 5).await;
         }
     });
     let mut heard = Vec::new();
-    let _reset = timeout(THROWN_OUT, read.read_to_end(&mut heard)).await.expect("it is thrown out");
+    let _reset =
+        timeout(DISCONNECT_TIMEOUT, read.read_to_end(&mut heard)).await.expect("it is thrown out");
     pair.sees(Breach::Late, 1).await;
     dribbling.abort();
     pair.finish().await;

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// As long as it takes at most until a node that is cut off says so, with the times of these tests.
-const NOTICED: Duration = Duration::from_secs(5);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn is_ready(node: &Node) -> bool {
     let Health { live, ready, reasons, .. } = node.health();
@@ -32,7 +32,7 @@ fn lacks_quorum(node: &Node) -> bool {
 }
 
 async fn soon(what: &str, is: impl Fn() -> bool) {
-    let waited = tokio::time::timeout(NOTICED, until(what, is)).await;
+    let waited = tokio::time::timeout(DETECTION_TIMEOUT, until(what, is)).await;
     assert!(waited.is_ok(), "took too long until {what}");
 }
 
@@ -74,7 +74,7 @@ async fn a_follower_that_is_cut_off_is_not_ready_until_it_is_back() {
             cluster.black_hole(cut, other);
             cluster.black_hole(other, cut);
         }
-        let deadline = tokio::time::Instant::now() + NOTICED;
+        let deadline = tokio::time::Instant::now() + DETECTION_TIMEOUT;
         while !lacks_quorum(&nodes[cut]) {
             assert!(is_ready(&nodes[leads]) && is_ready(&nodes[stays]), "a majority is enough");
             assert!(tokio::time::Instant::now() < deadline);

@@ -12,8 +12,8 @@ use super::{
 };
 
 /// The lines of one kind that a minute may have.
-const A_MINUTE: usize = 5;
-const MORE: &str = "similar log lines were suppressed";
+const LINES_PER_MINUTE: usize = 5;
+const SUPPRESSED_TEXT: &str = "similar log lines were suppressed";
 
 #[tokio::test(start_paused = true)]
 async fn a_link_that_flaps_is_told_of_and_then_summed_up() {
@@ -42,11 +42,11 @@ async fn a_link_that_flaps_is_told_of_and_then_summed_up() {
             assert_eq!(told[0], "peer up");
             assert!(told[1].starts_with("peer down: "), "{told:#?}");
             assert_eq!(told[2], "peer up");
-            let minutes = told.iter().filter(|line| *line == MORE).count();
+            let minutes = told.iter().filter(|line| *line == SUPPRESSED_TEXT).count();
             assert!((1..=2).contains(&minutes), "{told:#?}");
-            assert!(told.len() <= (minutes + 1) * (A_MINUTE + 1), "{told:#?}");
+            assert!(told.len() <= (minutes + 1) * (LINES_PER_MINUTE + 1), "{told:#?}");
             let last = lines.last().unwrap();
-            assert_eq!((last.message.as_str(), last.field("up")), (MORE, Some("true")));
+            assert_eq!((last.message.as_str(), last.field("up")), (SUPPRESSED_TEXT, Some("true")));
             // Nothing is lost of what happened: it is written, or counted.
             let written = told.iter().filter(|line| line.starts_with("peer ")).count() as u64;
             let held: u64 = lines.iter().map(|line| line.number("suppressed")).sum();
@@ -125,16 +125,16 @@ async fn a_port_that_is_scanned_leaves_a_few_lines_and_a_number() {
     until("all are counted", || failed() == 1000).await;
     tokio::time::sleep(Duration::from_secs(90)).await;
     let refused = capture.saying("connection closed: its handshake failed");
-    assert_eq!(refused.len(), A_MINUTE);
+    assert_eq!(refused.len(), LINES_PER_MINUTE);
     let of_scanner = |line: &super::capture::Line| line.field("from") == Some("s:1");
     assert!(refused.iter().all(|line| line.level == Level::INFO && of_scanner(line)));
-    let summed = capture.saying(MORE);
+    let summed = capture.saying(SUPPRESSED_TEXT);
     assert_eq!((summed.len(), summed[0].number("suppressed")), (1, 995));
     assert_eq!(summed[0].field("kind"), Some("unfinished"));
     stop(node).await;
     let told = story(&capture.lines());
     assert_eq!((told[0].as_str(), told.last().unwrap().as_str()), ("node started", "node stopped"));
-    assert_eq!(told.len(), 2 + A_MINUTE + 1, "{told:#?}");
+    assert_eq!(told.len(), 2 + LINES_PER_MINUTE + 1, "{told:#?}");
 }
 
 /// The founders connect to more nodes than a minute has lines for, before these are in the membership view.
@@ -142,7 +142,7 @@ async fn a_port_that_is_scanned_leaves_a_few_lines_and_a_number() {
 async fn a_cluster_that_starts_well_warns_of_nothing() {
     let (capture, _guard) = Capture::start();
     run(memory(), |cluster| async move {
-        let spots: Vec<_> = (0..A_MINUTE + 3).map(|_| cluster.spot()).collect();
+        let spots: Vec<_> = (0..LINES_PER_MINUTE + 3).map(|_| cluster.spot()).collect();
         let nodes = super::founders::start_all(&cluster, &spots).await;
         tokio::time::sleep(Duration::from_secs(180)).await;
         let mut warnings = capture.lines();

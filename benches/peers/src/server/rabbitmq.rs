@@ -9,9 +9,9 @@ use super::{command, free_port, is_on_path};
 
 const SERVER: &str = "rabbitmq-server";
 /// Where Debian has it. What is on the PATH there runs as a service only.
-const OF_DEBIAN: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
+const DEBIAN_SERVER_PATH: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 /// What tells Erlang where its nodes are. RabbitMQ does not start without it.
-const NAMES: &str = "epmd";
+const PORT_MAPPER: &str = "epmd";
 
 /// A server with its data in a temporary directory.
 pub(crate) struct RabbitMqServer {
@@ -23,7 +23,7 @@ pub(crate) struct RabbitMqServer {
 impl RabbitMqServer {
     /// Which program is not there, if one is missing.
     pub(crate) fn lacks() -> Option<String> {
-        let missing = [SERVER, NAMES].into_iter().find(|program| !is_on_path(program))?;
+        let missing = [SERVER, PORT_MAPPER].into_iter().find(|program| !is_on_path(program))?;
         Some(format!("there is no {missing} on the PATH"))
     }
 
@@ -31,9 +31,10 @@ impl RabbitMqServer {
     pub(crate) fn start() -> anyhow::Result<(Self, String)> {
         let dir = tempfile::tempdir()?;
         let [names_port, node_port, port] = [free_port()?, free_port()?, free_port()?];
-        let mut names = command(NAMES);
+        let mut names = command(PORT_MAPPER);
         names.args(["-address", "127.0.0.1", "-port", &names_port.to_string()]);
-        let program = if Path::new(OF_DEBIAN).is_file() { OF_DEBIAN } else { SERVER };
+        let program =
+            if Path::new(DEBIAN_SERVER_PATH).is_file() { DEBIAN_SERVER_PATH } else { SERVER };
         let mut server = command(program);
         server
             .arg("-noinput")

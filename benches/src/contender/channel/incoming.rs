@@ -3,7 +3,7 @@ use dchan::{Node, Receiver, Worker};
 use crate::Msg;
 
 /// How many jobs a worker has at a time: as many as short ones want.
-const AT_ONCE: usize = 1000;
+const WORKER_SLOTS: usize = 1000;
 
 /// What takes the messages of a channel.
 #[allow(clippy::large_enum_variant, reason = "each process has one")]
@@ -19,7 +19,7 @@ impl Incoming {
     }
 
     pub(super) async fn worker(node: &Node, name: &str) -> anyhow::Result<Self> {
-        Ok(Self::Worker(node.worker(name).at_once(AT_ONCE).await?))
+        Ok(Self::Worker(node.worker(name).at_once(WORKER_SLOTS).await?))
     }
 
     pub(super) async fn recv(&mut self) -> anyhow::Result<Option<Msg>> {

@@ -5,7 +5,7 @@ use dchan::{MemoryNetwork, Node};
 use tokio::sync::oneshot;
 
 use super::{
-    BACK, THERE,
+    FORWARD_CHANNEL, RETURN_CHANNEL,
     end::{End, Leave, Way},
     incoming::Incoming,
     sender,
@@ -40,13 +40,13 @@ impl Contender for Local {
     async fn listen(&self, setup: &Setup, _: &[String], ready: Ready) -> anyhow::Result<End> {
         let addr = node::any_addr()?;
         let node = node::start(MemoryNetwork::new(1).transport(&addr), &addr, &[]).await?;
-        let receiver = Some(Incoming::receiver(&node, THERE).await?);
+        let receiver = Some(Incoming::receiver(&node, FORWARD_CHANNEL).await?);
         let (done, is_done) = oneshot::channel();
         *self.other.lock().unwrap_or_else(PoisonError::into_inner) =
             Some((node.clone(), Leave::AfterTheOther(is_done)));
         ready.say(node.addr());
         let sender = match setup.both_ways {
-            true => Some(sender(&node, BACK, 1).await?),
+            true => Some(sender(&node, RETURN_CHANNEL, 1).await?),
             false => None,
         };
         Ok(End {
@@ -64,10 +64,10 @@ impl Contender for Local {
         let other = self.other.lock().unwrap_or_else(PoisonError::into_inner).take();
         let (node, leave) = other.context("there is no receiver")?;
         let receiver = match setup.both_ways {
-            true => Some(Incoming::receiver(&node, BACK).await?),
+            true => Some(Incoming::receiver(&node, RETURN_CHANNEL).await?),
             false => None,
         };
-        let sender = Some(sender(&node, THERE, 1).await?);
+        let sender = Some(sender(&node, FORWARD_CHANNEL, 1).await?);
         Ok(End { node, sender, way: Way::Plain, receiver, stalled: None, answering: None, leave })
     }
 }

@@ -15,8 +15,8 @@ pub(super) use local::Local;
 pub(crate) use over::Over;
 
 /// The names of the channels there and back.
-const THERE: &str = "there";
-const BACK: &str = "back";
+const FORWARD_CHANNEL: &str = "there";
+const RETURN_CHANNEL: &str = "back";
 
 async fn sender(node: &Node, namespace: &str, receivers: usize) -> anyhow::Result<Sender<Msg>> {
     let sender = node.sender(namespace).await?;

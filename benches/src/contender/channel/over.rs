@@ -5,7 +5,7 @@ use dchan::{Addr, MemoryNetwork, Node, Pick, Sender, Transport};
 use tokio::sync::oneshot;
 
 use super::{
-    BACK, THERE,
+    FORWARD_CHANNEL, RETURN_CHANNEL,
     end::{End, Leave, Way},
     incoming::Incoming,
     sender,
@@ -141,7 +141,7 @@ impl Over {
         name: &str,
         receivers: usize,
     ) -> anyhow::Result<Sender<Msg>> {
-        if self.streams_answers && name == THERE {
+        if self.streams_answers && name == FORWARD_CHANNEL {
             let senders = node.client(SENDERS).await?;
             senders.wait_for_servers(1).await?;
             return Ok(senders.call(()).await?);
@@ -192,8 +192,10 @@ impl Contender for Over {
                 let answer = move |()| std::future::ready(Sender::clone(&sender));
                 (Incoming::Receiver(receiver), Some(node.serve(SENDERS, answer).await?))
             }
-            false if may_miss => (Incoming::Receiver(node.receiver(THERE).may_miss().await?), None),
-            false => (self.incoming(&node, THERE).await?, None),
+            false if may_miss => {
+                (Incoming::Receiver(node.receiver(FORWARD_CHANNEL).may_miss().await?), None)
+            }
+            false => (self.incoming(&node, FORWARD_CHANNEL).await?, None),
         };
         let stalled = match self.beside_a_stalled_one {
             true => Some(node.receiver(STALLED).await?),
@@ -201,7 +203,7 @@ impl Contender for Over {
         };
         ready.say(node.addr());
         let sender = match setup.both_ways {
-            true => Some(self.sender(&node, BACK, setup.senders).await?),
+            true => Some(self.sender(&node, RETURN_CHANNEL, setup.senders).await?),
             false => None,
         };
         let way = self.way;
@@ -211,10 +213,10 @@ impl Contender for Over {
     async fn connect(&self, setup: &Setup, to: &[String]) -> anyhow::Result<End> {
         let node = self.join(to).await?;
         let receiver = match setup.both_ways {
-            true => Some(self.incoming(&node, BACK).await?),
+            true => Some(self.incoming(&node, RETURN_CHANNEL).await?),
             false => None,
         };
-        let sender = Some(self.sender(&node, THERE, setup.receivers).await?);
+        let sender = Some(self.sender(&node, FORWARD_CHANNEL, setup.receivers).await?);
         if self.beside_a_stalled_one {
             push_into_stalled(&node, setup).await?;
         }

@@ -8,14 +8,14 @@ use super::Receiver;
 use crate::{
     NodeId,
     channel::decode::Item,
-    inbox::{MOST_STREAMS, Stream},
+    inbox::{MAX_STREAMS, Stream},
     lane::{CopyMark, ReceiptCell, SlotId},
 };
 
 /// Tracks which broadcasts a receiver has received.
 #[derive(Debug, Default)]
 pub(super) struct BroadcastTracker {
-    /// The stream of each lane. Beyond [`MOST_STREAMS`] entries, the oldest lanes are forgotten.
+    /// The stream of each lane. Beyond [`MAX_STREAMS`] entries, the oldest lanes are forgotten.
     lanes: BTreeMap<SlotId, Stream>,
     /// The number of the next broadcast of each stream.
     next: BTreeMap<Stream, u64>,
@@ -61,7 +61,7 @@ impl BroadcastTracker {
             self.skip_to(stream, next);
             self.next.entry(stream).or_insert(next);
         }
-        if self.lanes.len() > MOST_STREAMS
+        if self.lanes.len() > MAX_STREAMS
             && let Some((_, oldest)) = self.lanes.pop_first()
             && !self.lanes.values().any(|stream| *stream == oldest)
         {
@@ -167,10 +167,10 @@ mod tests {
     #[test]
     fn peers_cannot_make_it_grow_without_bound() {
         let mut copies = BroadcastTracker::default();
-        for stream in 0..3 * MOST_STREAMS as u64 {
+        for stream in 0..3 * MAX_STREAMS as u64 {
             copies.on_marked(stream / 2, NodeId(1), mark(stream, u64::MAX));
             copies.on_marked(stream / 2, NodeId(1), mark(stream, 0));
         }
-        assert!(copies.lanes.len() <= MOST_STREAMS && copies.next.len() <= MOST_STREAMS);
+        assert!(copies.lanes.len() <= MAX_STREAMS && copies.next.len() <= MAX_STREAMS);
     }
 }

@@ -40,13 +40,13 @@ fn a_type_whose_schema_has_no_room_is_refused() {
 #[test]
 fn a_type_whose_number_is_out_of_turn_is_refused() {
     let (mut types, matching) = (AnnouncedTypes::default(), FieldMatching::new(false));
-    for number in 1..=MessageType::MOST {
+    for number in 1..=MessageType::MAX_TYPES {
         announce(&mut types, number + 1);
         next(&types, &matching).unwrap_err();
         announce(&mut types, number);
         assert_eq!(next(&types, &matching), Ok(7));
     }
-    announce(&mut types, MessageType::MOST + 1);
+    announce(&mut types, MessageType::MAX_TYPES + 1);
     next(&types, &matching).unwrap_err();
 }
 

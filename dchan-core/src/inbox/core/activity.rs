@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::{Arrived, Core, JobId};
+use super::{Arrived, Core, InboxJobId};
 use crate::wire::NackReason;
 
 /// Start times are recorded only for workers with at most this many slots. Workers with more are assumed to run short
 /// jobs, for which the cost outweighs the benefit.
-const MOST_TIMED: u64 = 64;
+const MAX_TIMED_SLOTS: u64 = 64;
 
 /// The job outcomes of a worker, and the jobs that it is running.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(crate) struct Activity {
 /// A job that the application has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Begun {
-    place: JobId,
+    place: InboxJobId,
     pub(crate) id: crate::JobId,
     pub(crate) at: Instant,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Begun {
 impl Activity {
     /// Starts recording the start times of jobs, unless the worker has many slots.
     pub(super) fn note_times(&mut self, places: u64) {
-        self.begun = (places <= MOST_TIMED).then(Vec::new);
+        self.begun = (places <= MAX_TIMED_SLOTS).then(Vec::new);
     }
 
     /// Does not note when jobs begin.
@@ -53,7 +53,7 @@ impl Activity {
     }
 
     /// Records the outcome of a job. `nack`: why it was not finished.
-    pub(super) fn on_settled(&mut self, job: JobId, nack: Option<&NackReason>) {
+    pub(super) fn on_settled(&mut self, job: InboxJobId, nack: Option<&NackReason>) {
         match nack {
             None => {
                 self.done += 1;

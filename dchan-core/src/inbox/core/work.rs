@@ -66,14 +66,14 @@ pub(super) struct Work {
 /// Identifies a job within an inbox, by its lane and its number in that lane. Applications see a
 /// [`JobId`](crate::JobId) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct JobId {
+pub(crate) struct InboxJobId {
     pub(crate) slot: SlotId,
     pub(crate) number: u64,
 }
 
 /// A job for the application.
 pub(crate) struct Arrived {
-    pub(crate) id: JobId,
+    pub(crate) id: InboxJobId,
     /// The id that the job has for applications, unless its receipt has one from an earlier attempt.
     pub(crate) first_id: crate::JobId,
     pub(crate) from: NodeId,
@@ -211,7 +211,7 @@ impl Core {
     /// Removes the next job, and frees its bytes of buffer capacity.
     fn take_out_job(&mut self) -> Option<Arrived> {
         let batch = self.queue.front_mut()?;
-        let (id, from) = (JobId { slot: batch.slot, number: batch.first }, batch.from);
+        let (id, from) = (InboxJobId { slot: batch.slot, number: batch.first }, batch.from);
         let announced_type =
             batch.announced_type.as_ref().filter(|announced_type| !announced_type.fits()).cloned();
         let (flags, bytes, body) = batch.pop()?;
@@ -249,12 +249,12 @@ impl Core {
     /// node waits for the outcome.
     pub(crate) fn settle_job(
         &mut self,
-        JobId { slot, number }: JobId,
+        InboxJobId { slot, number }: InboxJobId,
         flags: Flags,
         nack: Option<NackReason>,
         value: Option<Body>,
     ) -> Option<u64> {
-        self.activity.on_settled(JobId { slot, number }, nack.as_ref());
+        self.activity.on_settled(InboxJobId { slot, number }, nack.as_ref());
         let lane = self.lanes.get_mut(&slot)?;
         lane.work.open = lane.work.open.saturating_sub(1);
         lane.work.remember(number, nack.as_ref(), self.finished.as_ref());

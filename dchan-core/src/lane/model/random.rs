@@ -12,7 +12,7 @@ use super::{Faults, Kind, Mutation, Rules, Step, Volume, World};
 use crate::wire::CHUNK;
 
 /// The number of steps within which a model without faults must become quiescent.
-const PATIENCE: usize = 40_000;
+const MAX_STEPS_TO_REST: usize = 40_000;
 
 fn rules(rng: &mut Rng, harm: bool) -> Rules {
     let some = |rng: &mut Rng, most: u8| if rng.bool() { rng.u8(0..=most) } else { 0 };
@@ -127,7 +127,7 @@ fn walk(seed: u64, harm: bool) -> Result<usize, String> {
     while let Some(step) = permits(&world) {
         go(&mut world, step)?;
     }
-    for _ in 0..PATIENCE {
+    for _ in 0..MAX_STEPS_TO_REST {
         let Some(step) = choose(&world, &rules, rng, false) else {
             world.check_rest(&rules);
             return match &world.violation {
@@ -138,7 +138,7 @@ fn walk(seed: u64, harm: bool) -> Result<usize, String> {
         go(&mut world, step)?;
         steps += 1;
     }
-    Err(format!("no rest after {PATIENCE} steps\n{:?}", brief(&rules)))
+    Err(format!("no rest after {MAX_STEPS_TO_REST} steps\n{:?}", brief(&rules)))
 }
 
 /// A step that ends the first permit, if there is one.
@@ -209,7 +209,7 @@ fn crowd(seed: u64, workers: bool) -> Result<(), String> {
     // Within this number of steps, each waiting node must get credit.
     let turn = 600 * rules.senders;
     let mut waits = vec![0; rules.senders];
-    for at in 0..PATIENCE {
+    for at in 0..MAX_STEPS_TO_REST {
         if rng.u8(0..20) == 0 && at < 2_000 {
             let mut steps = Vec::new();
             permit_steps(&world, &mut steps);
@@ -237,7 +237,7 @@ fn crowd(seed: u64, workers: bool) -> Result<(), String> {
     while let Some(step) = permits(&world) {
         world.apply(&rules, step);
     }
-    for _ in 0..PATIENCE {
+    for _ in 0..MAX_STEPS_TO_REST {
         let Some(step) = choose(&world, &rules, rng, false) else {
             world.check_rest(&rules);
             return world.violation.map_or(Ok(()), Err);

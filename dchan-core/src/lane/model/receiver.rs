@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{
     super::{Arrival, ArrivalBody, Inbound, LaneFault, SlotId, Volume, Window},
     Epoch, Faults, Mutation, Rules, Step, World,
-    sender::{MAX, read},
+    sender::{MAX_MESSAGE_BYTES, read},
     worker::{CONTROL, Work},
 };
 use crate::{
@@ -173,7 +173,11 @@ impl World {
         let grants = receiver.window.balance();
         let Some(credit) = receiver.credit(key) else { return };
         let draining = receiver.state == State::Draining;
-        self.say(r, key.0, &Control::Resumed(Resumed { next_frame, largest: MAX, credit }));
+        self.say(
+            r,
+            key.0,
+            &Control::Resumed(Resumed { next_frame, largest: MAX_MESSAGE_BYTES, credit }),
+        );
         if is_worker {
             self.introduce_worker(r, key);
         }
@@ -311,7 +315,8 @@ impl Receiver {
                 }
             }
             LaneFrame::Chunk(header, chunk) => {
-                let complete = lane.inbound.on_chunk(epoch, &header, chunk, MAX, admit)?;
+                let complete =
+                    lane.inbound.on_chunk(epoch, &header, chunk, MAX_MESSAGE_BYTES, admit)?;
                 complete.flatten().into_iter().for_each(|arrival| self.deliver(key, arrival));
             }
             LaneFrame::Want(want) if lane.inbound.is_attached(epoch) => {

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The size of the largest message that is allowed.
-pub(super) const MAX: u64 = 16 << 20;
+pub(super) const MAX_MESSAGE_BYTES: u64 = 16 << 20;
 
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Sender {
@@ -147,7 +147,7 @@ impl World {
             assigned.push(stray.id);
             let Stray { flags, pieces, receipt, .. } = stray;
             let requeued = Requeued::encoded(flags, pieces, receipt);
-            state.out.accept_requeued(&requeued, MAX).unwrap();
+            state.out.accept_requeued(&requeued, MAX_MESSAGE_BYTES).unwrap();
             return;
         }
         let (id, kind) = (sender.next as u32, rules.script[sender.next]);
@@ -159,7 +159,7 @@ impl World {
             writer.write(&bytes);
             Ok(())
         };
-        state.out.accept(flags, &mut receipt, MAX, encode).unwrap();
+        state.out.accept(flags, &mut receipt, MAX_MESSAGE_BYTES, encode).unwrap();
         assigned.push(id);
         sender.next += 1;
     }

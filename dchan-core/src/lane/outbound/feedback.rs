@@ -8,7 +8,7 @@ use crate::{
 
 /// The maximum credit that a receiver may grant beyond what was sent, both in messages and in bytes. It prevents sums
 /// of credit from overflowing.
-const MOST_CREDIT: u64 = 1 << 42;
+const MAX_CREDIT: u64 = 1 << 42;
 
 impl Outbound {
     /// Handles the answer to `Attach`: frames that have not arrived become unsent again, and the lane gets new credit
@@ -74,7 +74,7 @@ impl Outbound {
             ("bytes granted", credit.limit_bytes, granted.bytes, used.bytes),
         ];
         for (what, found, before, used) in limits {
-            let expected = used.saturating_add(MOST_CREDIT);
+            let expected = used.saturating_add(MAX_CREDIT);
             if found > expected {
                 return Err(LaneFault::Credit { what, expected, found });
             }

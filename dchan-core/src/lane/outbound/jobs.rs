@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The maximum number of jobs that a lane remembers as finished first by another worker.
-const MOST_ELSEWHERE: usize = 1000;
+const MAX_DONE_ELSEWHERE: usize = 1000;
 
 /// The jobs that have arrived at a worker and are not settled yet.
 #[derive(Debug, Default)]
@@ -309,7 +309,7 @@ impl Outbound {
     fn on_done_elsewhere(&mut self, jobs: Vec<u64>) {
         if let Some(Jobs { done_elsewhere, .. }) = self.jobs.as_deref_mut() {
             done_elsewhere.extend(jobs);
-            while done_elsewhere.len() > MOST_ELSEWHERE {
+            while done_elsewhere.len() > MAX_DONE_ELSEWHERE {
                 done_elsewhere.pop_first();
             }
         }

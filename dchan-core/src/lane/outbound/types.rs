@@ -3,7 +3,7 @@
 //!
 //! A receiver that supports schemas gets a [schema](crate::codec::schema), which is extended whenever a message needs
 //! more of it. The extension is sent immediately before the frame of that message, and retransmitted with it. A message
-//! carries its own schema if its type needs field names, or if the lane has used up its [`MessageType::MOST`] type
+//! carries its own schema if its type needs field names, or if the lane has used up its [`MessageType::MAX_TYPES`] type
 //! numbers.
 //!
 //! Other receivers get a [trace](crate::codec::trace) of the type. It is sent before the first frame that starts with a
@@ -33,7 +33,7 @@ struct UnknownType;
 
 struct DeadLetterType;
 
-struct DescribedType;
+struct SelfDescribingMarker;
 
 /// The message types that have been announced to the receiver of a lane.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ impl SentTypes {
 
     /// Whether a type was announced, or can be.
     fn has_number_for(&self, of: TypeId) -> bool {
-        self.announced.len() < MessageType::MOST.into() || self.position(of).is_some()
+        self.announced.len() < MessageType::MAX_TYPES.into() || self.position(of).is_some()
     }
 }
 
@@ -171,7 +171,7 @@ impl Outbound {
         let at = known.unwrap_or(self.types.announced.len()) as u8;
         let frame = if of == SentType::of_described() {
             LaneFrame::TypeSchema(TypeSchema { number: 0, news: Bytes::new() })
-        } else if at == MessageType::MOST {
+        } else if at == MessageType::MAX_TYPES {
             LaneFrame::MessageType(MessageType { number: 0, trace: Bytes::new() })
         } else if self.types.with_schemas {
             // What the receiver must know is added once the message is encoded.
@@ -241,7 +241,8 @@ impl Outbound {
         runs.push_back((self.accepted.messages.saturating_sub(1), of));
     }
 
-    /// The type of the unsettled message `number`. `None` if it is not known. `frame`: the frame that the message is in.
+    /// The type of the unsettled message `number`. `None` if it is not known. `frame`: the frame that the message is
+    /// in.
     pub(super) fn type_of(&self, number: u64, frame: &SentFrame) -> Option<SentType> {
         let runs = &self.types.runs;
         let at = runs.partition_point(|(first, _)| *first <= number).checked_sub(1)?;
@@ -279,6 +280,6 @@ impl SentType {
 
     /// Stands for the type of all messages that begin with their schema.
     pub(crate) fn of_described() -> TypeId {
-        TypeId::of::<DescribedType>()
+        TypeId::of::<SelfDescribingMarker>()
     }
 }

@@ -14,10 +14,10 @@ use crate::{
 };
 
 /// The key of the entry that holds the job's id, which stays the same across attempts.
-const JOB: &str = "dchan.job";
+const JOB_KEY: &str = "dchan.job";
 /// The key of the entry that marks a job as stored in a queue until it is done. Workers remember the outcomes of such
 /// jobs. The value is the [stamp](ReceiptCell::stamp) in hexadecimal, or empty.
-const QUEUED: &str = "dchan.queued";
+const QUEUED_KEY: &str = "dchan.queued";
 
 impl ReceiptCell {
     /// Creates a receipt that brings headers to a lane, and that nothing else needs.
@@ -83,23 +83,26 @@ impl ReceiptCell {
 
     /// Returns the id that the job got in its first attempt, or `None` during that attempt.
     pub(crate) fn job(&self) -> Option<JobId> {
-        self.read_node_entry(JOB, str::parse)?.ok()
+        self.read_node_entry(JOB_KEY, str::parse)?.ok()
     }
 
     /// Sets the id of the job, unless it has one from an earlier attempt.
     pub(crate) fn set_job(&self, id: JobId) {
-        self.add_node_entry(JOB, &id.to_string());
+        self.add_node_entry(JOB_KEY, &id.to_string());
     }
 
     /// Marks the job as one that a queue keeps until it is done.
     pub(crate) fn set_queued(&self, stamp: Option<u64>) {
-        self.add_node_entry(QUEUED, &stamp.map_or_else(String::new, |stamp| format!("{stamp:x}")));
+        self.add_node_entry(
+            QUEUED_KEY,
+            &stamp.map_or_else(String::new, |stamp| format!("{stamp:x}")),
+        );
     }
 
     /// Returns the number that distinguishes a queued job from earlier and later jobs with the same id. Returns `None`
     /// if no queue stores the job, and `Some(None)` if its queue assigned no stamp.
     pub(crate) fn stamp(&self) -> Option<Option<u64>> {
-        self.read_node_entry(QUEUED, |stamp| u64::from_str_radix(stamp, 16).ok())
+        self.read_node_entry(QUEUED_KEY, |stamp| u64::from_str_radix(stamp, 16).ok())
     }
 
     /// Whether a queue keeps the job until it is done.

@@ -7,19 +7,19 @@ use bytes::BytesMut;
 use crate::Frame;
 
 /// The size of a lane's first buffer: small, so that ten thousand idle lanes cost little.
-const MIN: usize = 1024;
+const FIRST_BUFFER_BYTES: usize = 1024;
 /// The size of the second buffer, used once frames no longer fit into the first. The step is large, because each growth
 /// copies the open frame and discards the smaller buffers.
-const GROWN: usize = 16 * 1024;
+const SECOND_BUFFER_BYTES: usize = 16 * 1024;
 /// The maximum size of a buffer, which is that of the largest frame. Sizes double until they reach it.
-pub(super) const MAX: usize = Frame::MAX;
+pub(super) const MAX_BUFFER_BYTES: usize = Frame::MAX;
 /// The maximum number of pooled buffers: enough buffers of the largest size to fill a receiver's default capacity.
 /// Memory that is returned to the operating system would have to be mapped again, page by page.
-const KEPT: usize = 64;
+const MAX_POOLED_BUFFERS: usize = 64;
 /// After a small message, the writable area grows by the current size of the frame, up to this many bytes, so that it
 /// need not grow for every message. The limit is small, because an idle lane must not touch memory that it does not
 /// use.
-const STEP: usize = 256;
+const MAX_EXTEND_BYTES: usize = 256;
 
 /// The current buffer, from which frames are split off in sequence, and a pool of earlier buffers for reuse.
 #[derive(Debug, Default)]
@@ -59,13 +59,13 @@ impl Arena {
     #[cold]
     pub(super) fn extend_writable(&mut self, needed: usize, keep: usize) {
         self.ensure_capacity(needed, keep);
-        self.extend_writable_to(needed + keep.min(STEP));
+        self.extend_writable_to(needed + keep.min(MAX_EXTEND_BYTES));
     }
 
     /// Writes `bytes` after the first `keep` bytes, where too few are writable. `next`: how many more are needed soon.
     pub(super) fn put(&mut self, keep: usize, bytes: &[u8], next: usize) {
         let needed = keep + bytes.len();
-        if bytes.len() < STEP {
+        if bytes.len() < MAX_EXTEND_BYTES {
             self.extend_writable(needed, keep);
             self.buf[keep..needed].copy_from_slice(bytes);
         } else {
@@ -99,10 +99,10 @@ impl Arena {
     /// A separate buffer for a frame of any size: the open frame stays where it is. It must be passed to
     /// [`take_filled`](Self::take_filled).
     pub(super) fn largest_buffer(&mut self) -> BytesMut {
-        while self.size < MAX {
+        while self.size < MAX_BUFFER_BYTES {
             self.enlarge();
         }
-        self.new_buffer(MAX)
+        self.new_buffer(MAX_BUFFER_BYTES)
     }
 
     /// Cuts off the frame in a [`largest_buffer`](Self::largest_buffer), and keeps the rest of the buffer.
@@ -125,7 +125,7 @@ impl Arena {
 
     /// Whether the arena holds more memory than an idle lane needs.
     pub(super) fn is_large(&self) -> bool {
-        self.size > MIN || !self.retired.is_empty() || !self.free.is_empty()
+        self.size > FIRST_BUFFER_BYTES || !self.retired.is_empty() || !self.free.is_empty()
     }
 
     /// Frees all memory. There must be no open frame.
@@ -140,7 +140,7 @@ impl Arena {
             return;
         }
         self.buf.truncate(keep);
-        self.size = self.size.max(MIN);
+        self.size = self.size.max(FIRST_BUFFER_BYTES);
         // A frame that began near the end of a buffer does not show that buffers are too small, nor does a frame of one
         // message.
         if keep > self.size / 2 && needed > self.size {
@@ -176,11 +176,11 @@ impl Arena {
         BytesMut::with_capacity(size)
     }
 
-    /// Keeps the unused end of a buffer for the time when its frames are settled, unless [`KEPT`] buffers are kept
-    /// already.
+    /// Keeps the unused end of a buffer for the time when its frames are settled, unless [`MAX_POOLED_BUFFERS`] buffers
+    /// are kept already.
     fn retire(&mut self, mut end: BytesMut) {
         end.clear();
-        if self.retired.len() + self.free.len() < KEPT {
+        if self.retired.len() + self.free.len() < MAX_POOLED_BUFFERS {
             self.retired.push_back(end);
         }
     }
@@ -188,7 +188,7 @@ impl Arena {
     /// At least doubles the size of new buffers, as frames have outgrown it, and discards the smaller ones.
     #[cold]
     fn enlarge(&mut self) {
-        self.size = (self.size * 2).clamp(GROWN, MAX);
+        self.size = (self.size * 2).clamp(SECOND_BUFFER_BYTES, MAX_BUFFER_BYTES);
         self.retired.clear();
         self.free.clear();
     }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The minimum number of writable bytes at the start of a message, so that a small message need not extend the buffer.
-const ROOM: usize = 64;
+const MIN_WRITABLE_BYTES: usize = 64;
 
 /// Writes the encoding of one message. The message is committed by [`finish`](Self::finish). A writer that is dropped
 /// earlier, after an error or a panic in the user's `Serialize`, leaves the buffer unchanged.
@@ -50,8 +50,8 @@ impl<'a> RecordWriter<'a> {
     pub(super) fn begin(buffer: &'a mut SendBuffer, max: u64) -> Self {
         let start = if buffer.filled == 0 { HEADER } else { buffer.filled };
         let at = start + RECORD_HEADER;
-        if buffer.arena.writable_len() < at + ROOM {
-            buffer.arena.extend_writable(at + ROOM, buffer.filled);
+        if buffer.arena.writable_len() < at + MIN_WRITABLE_BYTES {
+            buffer.arena.extend_writable(at + MIN_WRITABLE_BYTES, buffer.filled);
         }
         let end = buffer.arena.writable_len().min(at + CHUNK);
         Self { buffer, start, at, end, spilled: Vec::new(), beyond: 0, max, unlimited: 0 }
@@ -85,7 +85,7 @@ impl<'a> RecordWriter<'a> {
     fn write_more(&mut self, bytes: &[u8]) {
         let len = self.len() + bytes.len() as u64;
         if self.beyond == 0 && len <= CHUNK as u64 {
-            self.buffer.arena.put(self.at, bytes, RECORD_HEADER + ROOM);
+            self.buffer.arena.put(self.at, bytes, RECORD_HEADER + MIN_WRITABLE_BYTES);
             self.at += bytes.len();
             self.end = self.buffer.arena.writable_len().min(self.start + RECORD_HEADER + CHUNK);
             return;

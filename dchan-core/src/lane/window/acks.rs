@@ -1,6 +1,6 @@
 //! Delayed acknowledgements: decides when taken messages must be reported to their sending nodes.
 
-use super::{MOST_IN_FRAME, SlotId, Window, slot::Slot};
+use super::{MAX_MESSAGES_IN_FRAME, SlotId, Window, slot::Slot};
 use crate::lane::Volume;
 
 impl Window {
@@ -33,6 +33,6 @@ impl Window {
     /// The most messages that a correct sending node can send before it confirms an earlier report. Each frame confirms
     /// what the node knows, and it is never granted more than the capacity beyond that.
     pub(crate) fn max_unconfirmed(&self) -> u64 {
-        self.capacity.messages + MOST_IN_FRAME
+        self.capacity.messages + MAX_MESSAGES_IN_FRAME
     }
 }

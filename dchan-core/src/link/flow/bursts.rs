@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::bytes_in;
 
 /// A burst is remembered for at least this many rounds, and for fewer than twice as many.
-const ROUNDS: u32 = 5;
+const HISTORY_ROUNDS: u32 = 5;
 
 /// A windowed maximum of the burst size over the last rounds.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Bursts {
     /// By how many bytes the confirmations are ahead of the path's rate.
     ahead: u64,
     confirmed_at: Duration,
-    /// Of the current period of [`ROUNDS`], and of the one before it.
+    /// Of the current period of [`HISTORY_ROUNDS`], and of the one before it.
     largest: [u64; 2],
     rounds: u32,
 }
@@ -40,7 +40,7 @@ impl Bursts {
 
     /// Records the end of a round.
     pub(super) fn on_round(&mut self) {
-        self.rounds = (self.rounds + 1) % ROUNDS;
+        self.rounds = (self.rounds + 1) % HISTORY_ROUNDS;
         if self.rounds == 0 {
             self.largest = [0, self.largest[0]];
         }

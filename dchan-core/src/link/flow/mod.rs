@@ -26,21 +26,21 @@ use round_trip::RoundTrip;
 pub(super) const FRAME: u64 = 68 * 1024;
 /// The minimum and initial window. With a single frame, nothing would be in flight while the peer's acknowledgement
 /// travels back, and the measured rate would be too low.
-const LEAST: u64 = 2 * FRAME;
+const MIN_WINDOW: u64 = 2 * FRAME;
 /// Received data is acknowledged in steps of this many bytes. Larger steps do not speed up large messages.
-pub(crate) const TELL_AFTER: u64 = 16 * 1024;
+pub(crate) const ACK_INTERVAL_BYTES: u64 = 16 * 1024;
 /// The window while the path's queue is being drained. It allows one frame beyond the data that the peer has not
 /// acknowledged yet. Otherwise the frame would wait for the acknowledgement, and the acknowledgement for more data.
-const DRY: u64 = FRAME + TELL_AFTER;
+const DRAIN_WINDOW: u64 = FRAME + ACK_INTERVAL_BYTES;
 /// The acceptable queuing delay, like the target in CoDel (RFC 8289). On short paths it exceeds the round-trip time,
 /// and covers the latency of task scheduling.
-const QUEUE: Duration = Duration::from_millis(5);
+const TARGET_QUEUE_DELAY: Duration = Duration::from_millis(5);
 /// The number of maximum-size bursts that the window allows for: one is held up behind a gap, and one lets the rate
 /// grow.
-const BURSTS: u64 = 2;
+const BURSTS_IN_WINDOW: u64 = 2;
 /// The allowance for bursts grows the window to at most this multiple of the bandwidth-delay product. With 5% packet
 /// loss in each direction, data takes up to five round trips, and the rate can grow only if the window allows more.
-const MOST_ROUND_TRIPS: u32 = 8;
+const MAX_WINDOW_ROUND_TRIPS: u32 = 8;
 
 /// The flow control state of one connection. All times are relative to the start of the connection.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Flow {
         Self {
             sent: 0,
             received: 0,
-            window: LEAST.min(ceiling),
+            window: MIN_WINDOW.min(ceiling),
             ceiling,
             bursts: Bursts::default(),
             rate: Rate::default(),
@@ -96,7 +96,8 @@ impl Flow {
     /// Returns the batch size in bytes; the frame that reaches it ends the batch. A transport may deliver a batch as a
     /// whole, which on a slow path would look like data that was [held up](bursts).
     pub(crate) fn at_once(&self) -> usize {
-        usize::try_from(self.leave_in(QUEUE).max(TELL_AFTER)).unwrap_or(usize::MAX)
+        usize::try_from(self.leave_in(TARGET_QUEUE_DELAY).max(ACK_INTERVAL_BYTES))
+            .unwrap_or(usize::MAX)
     }
 
     /// Records that data was sent.
@@ -149,14 +150,17 @@ impl Flow {
         let (rate, round_trip) = (self.rate.highest(), self.round_trip.least());
         let (Some(rate), Some(round_trip)) = (rate, round_trip) else { return };
         let (gain, frames) = self.round_trip.gain(Duration::from_micros(FRAME * 1_000_000 / rate));
-        let window = self.leave_in(round_trip.mul_f64(gain) + QUEUE).saturating_add(frames * FRAME);
+        let window = self
+            .leave_in(round_trip.mul_f64(gain) + TARGET_QUEUE_DELAY)
+            .saturating_add(frames * FRAME);
         let window = if self.round_trip.is_draining() {
-            window.max(DRY)
+            window.max(DRAIN_WINDOW)
         } else {
-            let most = self.leave_in(round_trip * MOST_ROUND_TRIPS).saturating_add(FRAME);
+            let most = self.leave_in(round_trip * MAX_WINDOW_ROUND_TRIPS).saturating_add(FRAME);
             let batch = FRAME.saturating_add(self.at_once() as u64);
-            let held_up = self.bursts.largest().saturating_sub(batch).saturating_mul(BURSTS);
-            let even = window.max(LEAST);
+            let held_up =
+                self.bursts.largest().saturating_sub(batch).saturating_mul(BURSTS_IN_WINDOW);
+            let even = window.max(MIN_WINDOW);
             even.saturating_add(held_up).min(most).max(even)
         };
         self.window = window.min(self.ceiling);

@@ -7,9 +7,9 @@
 use std::{collections::VecDeque, time::Duration};
 
 /// Frames that are closer than this, in bytes, count as one piece.
-const GRAIN: u64 = 16 * 1024;
+const PIECE_BYTES: u64 = 16 * 1024;
 /// The number of rounds for which a rate is remembered, so that one disturbed round does not change the estimate.
-const ROUNDS: usize = 3;
+const HISTORY_ROUNDS: usize = 3;
 
 /// Estimates the delivery rate of a path, in bytes per second.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub(super) struct Rate {
     /// Up to this position the sender had nothing more to send.
     idle_until: Option<u64>,
     /// The highest rates of this round and of the ones before it.
-    rounds: [u64; ROUNDS],
+    rounds: [u64; HISTORY_ROUNDS],
     /// This round ends when a piece that is sent after this position has arrived.
     round_ends: u64,
     /// This round has a sample that was limited by the path, not by the sender.
@@ -63,7 +63,7 @@ impl Rate {
             (self.first_sent, self.arrived_at) = (now, now);
         }
         let end = from + bytes;
-        if self.pieces.back().is_none_or(|last| end - last.end >= GRAIN) {
+        if self.pieces.back().is_none_or(|last| end - last.end >= PIECE_BYTES) {
             let Self { first_sent, arrived_at, .. } = *self;
             let idle = self.idle_until.is_some();
             self.pieces.push_back(Piece {

@@ -3,20 +3,20 @@
 
 use std::time::Duration;
 
-use super::QUEUE;
+use super::TARGET_QUEUE_DELAY;
 
 /// The minimum round-trip time expires if no sample confirms it for this long. Either the path has changed, or this
 /// node keeps a standing queue on it.
-const FORGET: Duration = Duration::from_secs(10);
-/// Replaces [`FORGET`] once the rate has halved. On a path whose latency has grown, the window is too small, and
-/// following the rate would shrink it further.
-const FORGET_SLOWED: Duration = Duration::from_secs(1);
+const MIN_RTT_EXPIRY: Duration = Duration::from_secs(10);
+/// Replaces [`MIN_RTT_EXPIRY`] once the rate has halved. On a path whose latency has grown, the window is too small,
+/// and following the rate would shrink it further.
+const MIN_RTT_EXPIRY_IF_SLOWED: Duration = Duration::from_secs(1);
 /// After the minimum has expired, the window is reduced until a sample is short again. If none is, the window stays
 /// reduced for twice the last round-trip time, and at least for this long. That covers several heartbeats, as one may
 /// be queued behind a frame.
-const DRAIN: Duration = Duration::from_secs(1);
+const MIN_DRAIN_TIME: Duration = Duration::from_secs(1);
 /// The window is never reduced for longer, even if the clock jumped and a round trip seems to have taken an hour.
-const LONGEST_DRAIN: Duration = FORGET;
+const MAX_DRAIN_TIME: Duration = MIN_RTT_EXPIRY;
 
 /// The minimum round-trip time over the last seconds, and the state of draining.
 #[derive(Debug, Default)]
@@ -92,7 +92,7 @@ impl RoundTrip {
         }
         let least = *self.least.get_or_insert(took);
         // An acceptable queue is no reason to drain it.
-        if took <= least + least / 8 + QUEUE {
+        if took <= least + least / 8 + TARGET_QUEUE_DELAY {
             self.least = Some(least.min(took));
             self.on_seen(rate, now);
         } else if self.draining {
@@ -104,14 +104,15 @@ impl RoundTrip {
             self.draining = true;
             // Round trips from before the path has changed say nothing about it.
             self.recent = Recent { began: now, least: [None; 2] };
-            self.drains_until = now + (took * 2).clamp(DRAIN, LONGEST_DRAIN);
+            self.drains_until = now + (took * 2).clamp(MIN_DRAIN_TIME, MAX_DRAIN_TIME);
             self.rounds = [None; 2];
         }
     }
 
     /// Whether the path may have changed since a round trip was as short as the shortest one.
     fn is_outdated(&self, now: Duration) -> bool {
-        now.saturating_sub(self.seen) > FORGET || now.saturating_sub(self.steady) > FORGET_SLOWED
+        now.saturating_sub(self.seen) > MIN_RTT_EXPIRY
+            || now.saturating_sub(self.steady) > MIN_RTT_EXPIRY_IF_SLOWED
     }
 
     /// Records that the shortest round trip is up to date, which ends draining.
@@ -126,7 +127,7 @@ impl RoundTrip {
 impl Recent {
     /// Records a round trip. Those from long ago are forgotten.
     fn add(&mut self, took: Duration, now: Duration) {
-        if now.saturating_sub(self.began) > FORGET / 3 {
+        if now.saturating_sub(self.began) > MIN_RTT_EXPIRY / 3 {
             self.began = now;
             self.least = [None, self.least[0]];
         }

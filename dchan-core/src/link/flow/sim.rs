@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use fastrand::Rng;
 
-use super::{FRAME, Flow, TELL_AFTER};
+use super::{ACK_INTERVAL_BYTES, FRAME, Flow};
 
 /// The length of a frame.
 const LEN: u64 = 66_000;
@@ -25,8 +25,8 @@ pub(super) struct Sim {
     pub(super) delay: Duration,
     /// The share of packets that are lost. The transport repeats them, and delivers what follows only then.
     pub(super) loss: f64,
-    /// What the transport sends at most, in bytes per second, and the factor by which this grows with each round trip in
-    /// which data waits for it.
+    /// What the transport sends at most, in bytes per second, and the factor by which this grows with each round trip
+    /// in which data waits for it.
     pub(super) pace: f64,
     pub(super) pace_growth: f64,
     paced_until: Duration,
@@ -199,7 +199,7 @@ impl Sim {
     }
 
     /// Lets the peer read the frames that have arrived. It answers heartbeats, and confirms data after each
-    /// [`TELL_AFTER`] bytes.
+    /// [`ACK_INTERVAL_BYTES`] bytes.
     fn arrive(&mut self) {
         while self.flying.front().is_some_and(|(at, _)| *at <= self.now) {
             match self.flying.pop_front().unwrap().1 {
@@ -213,7 +213,7 @@ impl Sim {
                 }
             }
         }
-        if self.received - self.told >= TELL_AFTER {
+        if self.received - self.told >= ACK_INTERVAL_BYTES {
             self.told = self.received;
             self.answer(Back::Received(self.told));
         }

@@ -16,22 +16,22 @@ fn secs(secs: u64) -> Duration {
 #[test]
 fn nothing_goes_beyond_the_window() {
     let mut flow = Flow::new(CEILING);
-    assert_eq!(flow.available(0), LEAST);
+    assert_eq!(flow.available(0), MIN_WINDOW);
     assert_eq!(flow.available(FRAME), FRAME);
-    assert_eq!(flow.available(LEAST + 1), 0);
-    flow.on_sent(LEAST + 10, millis(1));
+    assert_eq!(flow.available(MIN_WINDOW + 1), 0);
+    flow.on_sent(MIN_WINDOW + 10, millis(1));
     assert_eq!(flow.available(0), 0);
-    assert!(!flow.on_received(LEAST + 11, millis(2)), "more than was sent");
+    assert!(!flow.on_received(MIN_WINDOW + 11, millis(2)), "more than was sent");
     assert_eq!(flow.available(0), 0, "a lie opens nothing");
-    assert!(flow.on_received(LEAST + 10, millis(2)));
+    assert!(flow.on_received(MIN_WINDOW + 10, millis(2)));
     assert!(flow.available(0) >= FRAME);
 }
 
 /// Flow control that drains its queue: with little traffic, no round trip was as short as the shortest one for a while.
 fn draining(took: Duration) -> Flow {
     let mut flow = Flow::new(CEILING);
-    flow.on_sent(LEAST, Duration::ZERO);
-    assert!(flow.on_received(LEAST, secs(1)));
+    flow.on_sent(MIN_WINDOW, Duration::ZERO);
+    assert!(flow.on_received(MIN_WINDOW, secs(1)));
     flow.on_heartbeat(millis(1), secs(1));
     flow.on_heartbeat(took, secs(12));
     assert!(flow.round_trip.is_draining());
@@ -51,7 +51,7 @@ fn round_trips_that_vary_by_less_than_a_queue_are_all_short() {
 #[test]
 fn what_the_peer_does_not_tell_of_yet_holds_nothing_up() {
     let mut flow = draining(millis(50));
-    flow.on_sent(TELL_AFTER - 1, secs(12));
+    flow.on_sent(ACK_INTERVAL_BYTES - 1, secs(12));
     assert!(flow.available(0) >= FRAME);
     flow.on_sent(2, secs(12));
     assert_eq!(flow.available(0), FRAME - 1, "the peer will tell");
@@ -62,7 +62,7 @@ fn a_clock_that_jumps_does_not_leave_the_window_small() {
     let mut flow = draining(secs(3600));
     flow.on_heartbeat(millis(50), secs(23));
     assert!(!flow.round_trip.is_draining());
-    assert!(flow.window >= LEAST);
+    assert!(flow.window >= MIN_WINDOW);
 }
 
 #[test]

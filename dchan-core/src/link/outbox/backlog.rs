@@ -15,7 +15,7 @@ use std::sync::atomic::{
 };
 
 /// Once this many lanes have data to send, a full backlog also blocks lanes with an empty send buffer.
-const LANES: usize = 512;
+const MAX_ACTIVE_LANES: usize = 512;
 
 /// Lock-free counters of the unsent bytes and active lanes of one connection.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Backlog {
         // Above half the limit, blocked lanes have priority: new messages would use the capacity that they are waiting
         // for.
         let full = bytes > most || bytes > most / 2 && self.blocked_lanes.load(SeqCst) > 0;
-        full && (waits || self.lanes.load(Relaxed) >= LANES)
+        full && (waits || self.lanes.load(Relaxed) >= MAX_ACTIVE_LANES)
     }
 
     /// Whether at most half of the limit waits, so that blocked lanes can accept messages again.
@@ -75,8 +75,8 @@ impl Backlog {
         self.bytes.fetch_add(now.wrapping_sub(before), SeqCst);
     }
 
-    /// Sets how many lanes have something to send. From [`LANES`] on, a full backlog also blocks lanes in which nothing
-    /// waits.
+    /// Sets how many lanes have something to send. From [`MAX_ACTIVE_LANES`] on, a full backlog also blocks lanes in
+    /// which nothing waits.
     pub(super) fn set_lanes(&self, lanes: usize) {
         self.lanes.store(lanes, Relaxed);
     }
@@ -89,7 +89,7 @@ impl Backlog {
     /// For tests: blocks each lane as if very many had something to send.
     #[cfg(test)]
     pub(crate) fn crowd(&self) {
-        self.set_lanes(LANES);
+        self.set_lanes(MAX_ACTIVE_LANES);
     }
 
     /// How many bytes wait in all lanes together, apart from lanes that lack the credit to send.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::{Frame, LaneId, wire::Control};
 
 /// The typical size of a control message, in bytes.
-const CONTROL: usize = 32;
+const TYPICAL_CONTROL_BYTES: usize = 32;
 
 /// Control messages and credit that the writer is about to send. The writer reuses the memory.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(crate) struct ControlQueue {
 
 impl ControlQueue {
     /// Memory for more entries than this is not kept.
-    const KEPT: usize = 1024;
+    const MAX_KEPT_CAPACITY: usize = 1024;
 
     /// Whether neither control messages nor credit wait to be sent.
     pub(crate) fn is_empty(&self) -> bool {
@@ -28,7 +28,7 @@ impl ControlQueue {
     /// large.
     pub(crate) fn clear(&mut self) {
         self.credit_due.clear();
-        if self.credit_due.capacity().max(self.controls.capacity()) > Self::KEPT {
+        if self.credit_due.capacity().max(self.controls.capacity()) > Self::MAX_KEPT_CAPACITY {
             *self = Self::default();
         }
     }
@@ -36,7 +36,7 @@ impl ControlQueue {
     /// Removes the control messages, and encodes them into as few frames as possible. A large message gets a frame of
     /// its own. Lanes in `credit_due` are left out: the caller has added their credit to the messages.
     pub(crate) fn frames(&mut self) -> impl Iterator<Item = Frame> {
-        let room = (CONTROL * self.controls.len()).min(Frame::MAX / 2);
+        let room = (TYPICAL_CONTROL_BYTES * self.controls.len()).min(Frame::MAX / 2);
         let mut payload = Vec::with_capacity(room);
         std::iter::from_fn(move || {
             while let Some(control) = self.controls.pop_front() {

@@ -12,9 +12,9 @@ use super::{ControlQueue, Outbox, Queues, ReadyLane};
 use crate::FrameBatch;
 
 /// The target size of a batch, in bytes.
-const BATCH: usize = 256 * 1024;
+const BATCH_BYTES: usize = 256 * 1024;
 /// How often the writer yields, at most, to collect more credit.
-pub(super) const GATHERS: usize = 8;
+pub(super) const MAX_GATHER_YIELDS: usize = 8;
 
 /// Why the writer stopped waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl Outbox {
             return;
         }
         let mut known = 0;
-        for _ in 0..GATHERS {
+        for _ in 0..MAX_GATHER_YIELDS {
             let credit_due = self.queues.lock().credit_due_alone();
             if credit_due <= known {
                 return;
@@ -137,7 +137,7 @@ impl Outbox {
         let mut messages = 0;
         let mut queues = self.queues.lock();
         queues.take_control(control_queue);
-        while batch.bytes() < BATCH
+        while batch.bytes() < BATCH_BYTES
             && let Some(frame) = queues.frames.pop()
         {
             if frame.lane.is_data() {
@@ -147,7 +147,7 @@ impl Outbox {
         }
         let before = batch.bytes();
         let full = before.saturating_add(queues.flow.at_once());
-        while batch.bytes() < BATCH {
+        while batch.bytes() < BATCH_BYTES {
             let more = (batch.bytes() - before) as u64;
             let room = if batch.bytes() < full { queues.flow.available(more) } else { 0 };
             let Some(turn) = queues.ready.next(room) else {
@@ -228,11 +228,14 @@ mod tests {
     #[tokio::test]
     async fn credit_of_receivers_that_take_in_turn_goes_together() {
         assert_eq!(taken(2, 1).await, [1]);
-        assert_eq!(taken(GATHERS, GATHERS as u64).await, [GATHERS]);
+        assert_eq!(taken(MAX_GATHER_YIELDS, MAX_GATHER_YIELDS as u64).await, [MAX_GATHER_YIELDS]);
         assert_eq!(taken(1, 3).await, [1; 3], "there may be no more to come");
         let many = taken(100, 100).await;
-        assert!(many.len() <= 100 / GATHERS + 1, "{many:?}");
-        assert!(many.iter().all(|at_a_time| *at_a_time <= GATHERS + 1), "not for ever: {many:?}");
+        assert!(many.len() <= 100 / MAX_GATHER_YIELDS + 1, "{many:?}");
+        assert!(
+            many.iter().all(|at_a_time| *at_a_time <= MAX_GATHER_YIELDS + 1),
+            "not for ever: {many:?}"
+        );
     }
 
     #[tokio::test]
@@ -246,7 +249,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_has_much_to_say_of_lanes_when_a_connection_begins_is_not_cut_off() {
-        let (outbox, many) = (Outbox::new(1, 1 << 20), super::super::WAITING);
+        let (outbox, many) = (Outbox::new(1, 1 << 20), super::super::MAX_QUEUED_FRAMES);
         let word = || Frame::new(LaneId::FIRST, vec![0].into());
         outbox.begin(vec![Control::Bye; many], (0..2 * many).map(|_| word()).collect());
         outbox.frames((0..many).map(|_| word()));
@@ -271,7 +274,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_has_one_frame_on_a_slow_path_and_is_full_on_a_fast_one() {
-        for (millis, expected) in [(1000, 1..FRAME), (1, BATCH as u64..2 * BATCH as u64)] {
+        for (millis, expected) in
+            [(1000, 1..FRAME), (1, BATCH_BYTES as u64..2 * BATCH_BYTES as u64)]
+        {
             let (outbox, lane) = (Outbox::new(1, 1 << 20), Arc::new(Bulk));
             outbox.queues.lock().ready.push(lane);
             let (mut total, mut most) = (0, 0);

@@ -113,7 +113,7 @@ impl<T> OpenSender<T> {
     ///
     /// All senders of a channel on one node must use the same value.
     pub fn attempts(mut self, attempts: u8) -> Self {
-        self.rules.attempts = Some(attempts.clamp(1, Flags::MOST_ATTEMPTS));
+        self.rules.attempts = Some(attempts.clamp(1, Flags::MAX_ATTEMPTS));
         self
     }
 

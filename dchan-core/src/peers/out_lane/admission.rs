@@ -4,10 +4,10 @@ use super::OutLaneState;
 use crate::{lane::Volume, wire::Notice};
 
 /// A lane updates its connection's backlog once its unsent bytes have grown by this much, or by half if that is more.
-const NOTE: u64 = 4096;
+const BACKLOG_UPDATE_BYTES: u64 = 4096;
 
 /// How many broadcast copies may wait for credit in a lane to a receiver that is allowed to miss broadcasts.
-const MISSABLE: Volume = Volume { messages: 1000, bytes: 64 * 1024 };
+const MAX_MISSABLE_COPIES: Volume = Volume { messages: 1000, bytes: 64 * 1024 };
 
 /// The result of [`OutLaneState::count_credit`]. Valid until the lane changes, except by messages that use this credit.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,7 +88,8 @@ impl OutLaneState {
     /// lane may have all of it, and return it when asked.
     pub(crate) fn admit_missable_or_ask(&mut self) -> bool {
         let lacks_credit = self.admission() == Err(Missing::Credit);
-        if lacks_credit && self.lane.is_open() && self.lane.unsent().is_within(MISSABLE) {
+        if lacks_credit && self.lane.is_open() && self.lane.unsent().is_within(MAX_MISSABLE_COPIES)
+        {
             self.lane.request_credit();
             return true;
         }
@@ -125,7 +126,8 @@ impl OutLaneState {
         let counted = self.slot.count_unsent(self.lane.unsent_bytes());
         let held = self.lane.held();
         let granted = held.saturating_add(self.lane.granted_bytes());
-        let below = granted.min(self.allowance.limit()).min(held + NOTE.max(counted / 2));
+        let below =
+            granted.min(self.allowance.limit()).min(held + BACKLOG_UPDATE_BYTES.max(counted / 2));
         let messages = self.admission().unwrap_or(0);
         self.counted = CountedCredit { messages, below };
         messages

@@ -19,9 +19,9 @@ pub(crate) const LATE_JOBS_KEPT: Duration = Duration::from_secs(3600);
 
 /// The maximum number of jobs, per peer, that are remembered as abandoned while a worker had them. It applies both on
 /// the sending node and on the worker's node.
-pub(super) const MOST: usize = 10_000;
+pub(super) const MAX_LATE_JOBS: usize = 10_000;
 /// The maximum number of jobs in one message.
-pub(super) const IN_ONE: usize = 1000;
+pub(super) const MAX_JOBS_PER_MESSAGE: usize = 1000;
 
 /// The jobs that were finished here after their lane was abandoned, by lane and number, each with the sending node's
 /// verdict on whether it counts (protocol rule 26). If there are too many, the jobs of the oldest lanes are forgotten
@@ -32,13 +32,13 @@ pub(in crate::peers) struct LateOutcomes(BTreeMap<(LaneId, u64), Option<bool>>);
 impl LateOutcomes {
     /// Adds finished jobs of a lane: the last ones, if there are too many. Returns the messages that report them.
     pub(in crate::peers) fn add(&mut self, lane: LaneId, jobs: &RangeSet<u64>) -> Vec<LateDone> {
-        let newest = jobs.iter().rev().flat_map(|run| run.clone().rev()).take(MOST);
+        let newest = jobs.iter().rev().flat_map(|run| run.clone().rev()).take(MAX_LATE_JOBS);
         let mut jobs: Vec<u64> = newest.collect();
         jobs.reverse();
         for job in &jobs {
             self.0.entry((lane, *job)).or_default();
         }
-        while self.0.len() > MOST {
+        while self.0.len() > MAX_LATE_JOBS {
             self.0.pop_first();
         }
         messages(lane, &jobs).collect()
@@ -257,7 +257,7 @@ impl Peer {
 }
 
 fn messages(lane: LaneId, jobs: &[u64]) -> impl Iterator<Item = LateDone> {
-    jobs.chunks(IN_ONE).map(move |jobs| LateDone { lane, jobs: jobs.to_vec() })
+    jobs.chunks(MAX_JOBS_PER_MESSAGE).map(move |jobs| LateDone { lane, jobs: jobs.to_vec() })
 }
 
 #[cfg(test)]

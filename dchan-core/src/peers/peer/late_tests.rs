@@ -124,10 +124,10 @@ fn the_oldest_lanes_are_forgotten() {
     let mut late = LateOutcomes::default();
     late.add(LANE, &[3..4, 8..10].into_iter().collect());
     let all = late.add(LaneId(18), &std::iter::once(0..u64::MAX).collect());
-    assert_eq!(late.0.len(), MOST);
+    assert_eq!(late.0.len(), MAX_LATE_JOBS);
     assert!(!late.contains(LANE, 3) && late.contains(LaneId(18), u64::MAX - 1));
-    assert!(all.iter().all(|message| message.jobs.len() <= IN_ONE));
-    assert_eq!(all.iter().map(|message| message.jobs.len()).sum::<usize>(), MOST);
+    assert!(all.iter().all(|message| message.jobs.len() <= MAX_JOBS_PER_MESSAGE));
+    assert_eq!(all.iter().map(|message| message.jobs.len()).sum::<usize>(), MAX_LATE_JOBS);
     assert!(late.is_decided(LANE, 3) && !late.take(LANE, 3), "it does not count");
 }
 

@@ -10,7 +10,7 @@ use rangemap::RangeSet;
 
 use super::{
     Peer,
-    late::{IN_ONE, MOST},
+    late::{MAX_JOBS_PER_MESSAGE, MAX_LATE_JOBS},
 };
 use crate::{
     LaneId,
@@ -21,8 +21,8 @@ use crate::{
 };
 
 /// The most lanes whose settled jobs are remembered, and the most runs of such jobs in one lane.
-const MOST_LANES: usize = 100;
-const MOST_RUNS: usize = 1000;
+const MAX_LANES: usize = 100;
+const MAX_RUNS: usize = 1000;
 
 /// The outcomes of the jobs in ended lanes to workers. If there are too many, the jobs of the oldest lanes are
 /// forgotten and do not count.
@@ -54,12 +54,12 @@ impl LostJobs {
         for (number, receipt) in jobs {
             let job = LostJob::Open(owner.clone(), Arc::downgrade(&receipt));
             self.jobs.insert((lane, number), job);
-            if self.jobs.len() > MOST {
+            if self.jobs.len() > MAX_LATE_JOBS {
                 self.jobs.pop_first();
             }
         }
-        self.settled.insert(lane, settled.iter().rev().take(MOST_RUNS).cloned().collect());
-        if self.settled.len() > MOST_LANES {
+        self.settled.insert(lane, settled.iter().rev().take(MAX_RUNS).cloned().collect());
+        if self.settled.len() > MAX_LANES {
             self.settled.pop_first();
         }
     }
@@ -181,7 +181,7 @@ impl Peer {
     }
 
     fn say_counted(&self, epoch: Epoch, lane: LaneId, jobs: &[u64], counts: bool) {
-        for jobs in jobs.chunks(IN_ONE).map(<[u64]>::to_vec) {
+        for jobs in jobs.chunks(MAX_JOBS_PER_MESSAGE).map(<[u64]>::to_vec) {
             self.control_in(epoch, Control::Counted(Counted { lane, jobs, counts }));
         }
     }
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn the_oldest_lanes_are_forgotten() {
-        const JOBS: u64 = 2 * MOST_RUNS as u64;
+        const JOBS: u64 = 2 * MAX_RUNS as u64;
         let (oldest, newest) = (LaneId(16), LaneId(216));
         let owner: Weak<dyn LaneOwner> = Weak::<Router>::new();
         let receipt = Arc::new(ReceiptCell::patient());
@@ -205,8 +205,8 @@ mod tests {
             let jobs = (0..JOBS).map(|at| (2 * at + 1, receipt.clone())).collect();
             lost.add(LaneId(lane), &owner, jobs, &settled);
         }
-        assert_eq!((lost.jobs.len(), lost.settled.len()), (MOST, MOST_LANES));
-        assert!(lost.settled.values().all(|runs| runs.iter().count() == MOST_RUNS));
+        assert_eq!((lost.jobs.len(), lost.settled.len()), (MAX_LATE_JOBS, MAX_LANES));
+        assert!(lost.settled.values().all(|runs| runs.iter().count() == MAX_RUNS));
         assert!(lost.open((oldest, 1)).is_none() && lost.open((newest, 1)).is_some());
         let (open, last) = (2 * JOBS - 1, 2 * JOBS - 2);
         let counted = |lane| [0, open, last].map(|number| lost.has_counted(lane, number));

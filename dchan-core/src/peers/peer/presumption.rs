@@ -24,10 +24,10 @@ use crate::{
 ///
 /// After it, a single refused connection is enough, because operating systems rate-limit their reports of a closed UDP
 /// port (Linux to one per second and host).
-const SILENT: Duration = Duration::from_secs(1);
+const MIN_SILENCE: Duration = Duration::from_secs(1);
 /// The additional wait for a response after a refusal within the first second. The host itself may have disappeared
 /// since: a container ends with its process.
-const UNANSWERED: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between two dials of a silent peer whose connection still exists.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -72,7 +72,7 @@ impl Presumption {
     /// Presumes the peer gone if a dial was refused and the peer has been silent for long enough. Returns true the first
     /// time.
     fn presume(&mut self, now: Instant) -> bool {
-        let is_silent = self.silent_since.is_some_and(|since| now >= since + SILENT);
+        let is_silent = self.silent_since.is_some_and(|since| now >= since + MIN_SILENCE);
         is_silent && self.was_refused && !std::mem::replace(&mut self.is_gone, true)
     }
 
@@ -80,7 +80,7 @@ impl Presumption {
     /// silent, or if it is presumed gone already.
     fn due(&self, now: Instant) -> Option<Duration> {
         let since = self.silent_since.filter(|_| !self.is_gone)?;
-        Some((since + SILENT).duration_since(now)).filter(|wait| !wait.is_zero())
+        Some((since + MIN_SILENCE).duration_since(now)).filter(|wait| !wait.is_zero())
     }
 
     /// Since when nothing has come from the peer. `None` if it was heard lately, or was never connected or dialled.
@@ -156,7 +156,7 @@ impl Peer {
         if let Some(due) = due {
             let peer = self.clone();
             self.shared.spawn_until_stopped(async move {
-                sleep(due + UNANSWERED).await;
+                sleep(due + ANSWER_TIMEOUT).await;
                 peer.presume_gone();
             });
         }
@@ -388,7 +388,7 @@ mod tests {
             // With an open connection: up to a second until the peer is suspect, and half a second for the refusals.
             let most = if stands { 1600 } else { 1100 };
             timeout(Duration::from_millis(most), presumed).await.expect("in time");
-            assert!(killed.elapsed() >= SILENT);
+            assert!(killed.elapsed() >= MIN_SILENCE);
             assert_eq!(owner.0.lock().len(), 1, "its owner is told, once");
             drop((receiver, b));
             let _astray = a.shutdown().await;

@@ -25,7 +25,7 @@ const PARCEL_HEADER: usize = 24;
 const FRAME_HEADER: usize = 13;
 
 /// A parcel of this size accepts no further frame.
-const FULL: usize = 128 * 1024;
+const FULL_PARCEL_BYTES: usize = 128 * 1024;
 
 impl Parcel {
     pub(super) fn encode(&self, to: &mut BytesMut) {
@@ -50,7 +50,7 @@ impl Parcel {
 /// Moves frames from the front of a batch into the content of a parcel: at least one, if there is any.
 pub(super) fn put_frames(batch: &mut FrameBatch) -> Bytes {
     let mut content = BytesMut::new();
-    while content.len() < FULL
+    while content.len() < FULL_PARCEL_BYTES
         && let Some(frame) = batch.pop()
     {
         content.reserve(FRAME_HEADER + frame.payload.len());

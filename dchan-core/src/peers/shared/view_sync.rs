@@ -20,7 +20,7 @@ use crate::{NodeId, Version};
 
 /// How long broadcasts wait for a version. This node may be cut off from the founders, and a peer may name a version
 /// that does not exist.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// At this number of peers, the entries that no broadcast waits for are purged.
 const PURGE_AT: usize = 1024;
@@ -56,7 +56,7 @@ pub(crate) struct AwaitedView {
 
 impl AwaitedView {
     fn new(version: Version) -> Self {
-        Self { version, deadline: Instant::now() + TIMEOUT }
+        Self { version, deadline: Instant::now() + VIEW_TIMEOUT }
     }
 }
 

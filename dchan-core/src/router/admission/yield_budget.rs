@@ -10,9 +10,9 @@ use std::cell::Cell;
 /// of the throughput for messages of 1 KiB. With three, receivers of 16-byte messages have to wait. Spread over many
 /// lanes, the budget is one to three MiB.
 const BUDGET: u32 = 256;
-const FILLED_FRAME: u32 = BUDGET / 2;
+const FILLED_FRAME_COST: u32 = BUDGET / 2;
 /// The credit of a lane with unsent messages is counted again after about 4 KiB.
-const COUNTED_CREDIT: u32 = 1;
+const CREDIT_COUNT_COST: u32 = 1;
 
 thread_local! {
     static USED: Cell<u32> = const { Cell::new(0) };
@@ -20,13 +20,13 @@ thread_local! {
 
 /// Charges the yield budget of this thread for a frame that a message has filled.
 pub(in crate::router) fn on_filled_frame() {
-    USED.set(USED.get().saturating_add(FILLED_FRAME));
+    USED.set(USED.get().saturating_add(FILLED_FRAME_COST));
 }
 
 /// Charges the yield budget of this thread for counting the credit of a lane. Call this only if the lane has unsent
 /// messages, so that a lone message costs nothing.
 pub(super) fn on_credit_counted() {
-    USED.set(USED.get().saturating_add(COUNTED_CREDIT));
+    USED.set(USED.get().saturating_add(CREDIT_COUNT_COST));
 }
 
 /// Returns whether this thread has used up its budget for sending, so that the calling task must yield before its next

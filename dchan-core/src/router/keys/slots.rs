@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::{lane::Key, router::Route};
 
 /// How many bits of [`Slot::known`] are the position of the lane.
-const POSITION: u32 = 16;
+const POSITION_BITS: u32 = 16;
 
 /// The state of a hash slot that senders read.
 #[derive(Default)]
@@ -27,8 +27,8 @@ impl Slot {
     #[inline]
     pub(super) fn position(&self, version: u64) -> Option<usize> {
         let known = self.known.load(Ordering::Acquire);
-        let position = usize::try_from(known % (1 << POSITION)).ok();
-        position.filter(|_| known >> POSITION == version)
+        let position = usize::try_from(known % (1 << POSITION_BITS)).ok();
+        position.filter(|_| known >> POSITION_BITS == version)
     }
 
     /// Gives the slot a lane. It had none, the same one, or has [left](Self::leave) the other. `known`: the version of
@@ -39,8 +39,9 @@ impl Slot {
             self.end.store(0, Ordering::Relaxed);
             self.lane.store(address, Ordering::Release);
         }
-        let known = known.filter(|(_, position)| *position < 1 << POSITION);
-        let known = known.map_or(0, |(version, position)| version << POSITION | position as u64);
+        let known = known.filter(|(_, position)| *position < 1 << POSITION_BITS);
+        let known =
+            known.map_or(0, |(version, position)| version << POSITION_BITS | position as u64);
         self.known.store(known, Ordering::Release);
     }
 

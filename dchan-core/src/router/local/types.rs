@@ -42,7 +42,7 @@ impl LocalLane {
         } else {
             core.describe_local(self.slot, trace.as_ref()?)?
         };
-        types.truncate(usize::from(MessageType::MOST) - 1);
+        types.truncate(usize::from(MessageType::MAX_TYPES) - 1);
         types.push_front((*of, described.clone()));
         Some(described)
     }

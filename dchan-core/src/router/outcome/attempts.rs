@@ -48,10 +48,11 @@ pub(crate) struct Pauses {
 }
 
 /// The default backoff. With it, 15 attempts outlast an outage of five minutes.
-const PAUSES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+const DEFAULT_PAUSES: Pauses =
+    Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
 /// The longest pause that a worker can ask for.
-const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 3600);
+const MAX_REQUESTED_PAUSE: Duration = Duration::from_secs(24 * 3600);
 
 /// The most dead letters that may wait for a receiver, and their bytes. Beyond that the oldest are dropped.
 const MAX_LETTERS: (usize, u64) = (1000, 16 << 20);
@@ -225,12 +226,12 @@ impl Router {
                 (0, reason, None)
             }
             Failure::Failed(reason, asked) => {
-                (limit.unwrap_or(Flags::MOST_ATTEMPTS), reason, Some(asked))
+                (limit.unwrap_or(Flags::MAX_ATTEMPTS), reason, Some(asked))
             }
             Failure::Lost { at_worker } => {
                 // The end of a plain receiver's process does not mean that the message was its cause, so it counts
                 // only if the sender has set a limit.
-                let usual = if at_worker { Flags::MOST_ATTEMPTS } else { u8::MAX };
+                let usual = if at_worker { Flags::MAX_ATTEMPTS } else { u8::MAX };
                 (limit.unwrap_or(usual), "the process that had it is gone".into(), None)
             }
             // That was no attempt.
@@ -250,13 +251,17 @@ impl Router {
             return Next::Never(GivenUp::failed(message, reason));
         }
         let Some(asked) = asked else { return Next::Now(message) };
-        let usual = rules.and_then(|rules| rules.pauses).unwrap_or(PAUSES).after(failures);
+        let usual = rules.and_then(|rules| rules.pauses).unwrap_or(DEFAULT_PAUSES).after(failures);
         let pause = if self.is_closed() { Duration::ZERO } else { asked.unwrap_or(usual) };
-        let failed = Failed { message, at: from, reason, others_first: PAUSES.after(failures) };
+        let failed =
+            Failed { message, at: from, reason, others_first: DEFAULT_PAUSES.after(failures) };
         if pause.is_zero() {
             return Next::Now(failed.into_requeued(Instant::now()));
         }
-        Next::Later(failed, Pause { time: pause.min(LONGEST_PAUSE), is_exact: asked.is_some() })
+        Next::Later(
+            failed,
+            Pause { time: pause.min(MAX_REQUESTED_PAUSE), is_exact: asked.is_some() },
+        )
     }
 
     /// Settles messages that get no other attempt, and sends them as dead letters if the policy says so. The state must

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The minimum interval between two checks of the round-trip times. Heartbeats measure them about as often.
-const PAUSE: Duration = Duration::from_millis(250);
+const REORDER_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Router {
     /// The lanes that accept new messages, in the order in which senders see them.
@@ -43,7 +43,7 @@ pub(crate) async fn follow_round_trips(router: Weak<Router>, shared: &Shared) {
         let Some(router) = router.upgrade() else { return };
         router.reorder();
         drop(router);
-        sleep(PAUSE).await;
+        sleep(REORDER_INTERVAL).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use dchan_core::Ledger;
 use tokio::time::{Instant, sleep};
 
-use super::{LOOK_AGAIN, PATIENCE, Stage, eventually};
+use super::{POLL_INTERVAL, Stage, WAIT_TIMEOUT, eventually};
 use crate::{Order, Score};
 
 /// How long an endless flow waits after each message. Programs that are not optimized would be busy with
@@ -64,7 +64,7 @@ impl Stage {
     /// receiver has in hand may be counted twice.
     pub async fn arrived(&mut self, at: usize, namespace: &str, handle: u32, count: u64) {
         let notes = self.notes(at);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             // Counted first: what is received meanwhile is counted once.
             let taken = notes.numbers_of(handle).len() as u64;
@@ -125,7 +125,7 @@ impl Stage {
             flows.into_iter().map(|(_, flow)| (flow.seat, flow.namespace)).collect();
         let mut ledgers = Vec::new();
         for (at, namespace) in senders {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + WAIT_TIMEOUT;
             let ledger = loop {
                 let ledger = self.ledger(at, &namespace).await;
                 if ledger.in_flight == 0 {
@@ -150,9 +150,9 @@ impl Stage {
         }
         // Receivers tell of a message before it counts as taken, each by a pipe of its own: what is there
         // already may be read after what the sender says.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.oracle.judge(&ledgers).lost() > 0 && Instant::now() < deadline {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         Score::new(fault, self.over, &self.oracle.judge(&ledgers), heal)
     }

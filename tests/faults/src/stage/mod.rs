@@ -23,13 +23,13 @@ use crate::{
 };
 
 /// How long a stage waits for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How often a stage says what it waits for.
-const SAY_AFTER: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often it looks whether that has happened.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A cluster of actors. The nodes are known by their seats: 0, 1, 2…
 pub struct Stage {
@@ -189,13 +189,13 @@ impl Stage {
 /// Waits until something is so. It says why it is not.
 pub(crate) async fn eventually(is: impl Fn() -> Result<(), String>) {
     let begun = Instant::now();
-    let mut say = begun + SAY_AFTER;
+    let mut say = begun + REPORT_INTERVAL;
     while let Err(reason) = is() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain: {reason}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "waited in vain: {reason}");
         if Instant::now() > say {
             tracing::warn!(reason, "waiting for {:.0?}", begun.elapsed());
-            say += SAY_AFTER;
+            say += REPORT_INTERVAL;
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -23,7 +23,7 @@ use tokio::{
 use super::{beast::Beast, council::Council};
 
 /// How long it takes to find the council.
-const SEARCH: Duration = Duration::from_millis(50);
+const SEARCH_TIME: Duration = Duration::from_millis(50);
 
 /// A node's membership of a [`Council`], broken in one way.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Member {
 
 impl Inner {
     async fn join(&self, context: Context) -> Result<(), MembershipError> {
-        sleep(SEARCH).await;
+        sleep(SEARCH_TIME).await;
         let me = context.me;
         let (boot, incarnation) = (me.boot, me.incarnation);
         let entry = NodeEntry { addr: me.addr, boot, incarnation, tags: me.tags };

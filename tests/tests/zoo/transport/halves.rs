@@ -16,7 +16,7 @@ pub(crate) type Shared = Arc<Mutex<()>>;
 pub(crate) const GARBAGE: &[u8] = b"garbage";
 
 /// How long [`Beast::GivesUpWaitingSends`] waits for a reader.
-const PATIENCE: Duration = Duration::from_secs(4);
+const READER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Breaks a connection's halves.
 pub(crate) fn wrap(beast: Beast, lock: &Shared, connection: Connection) -> Connection {
@@ -152,7 +152,7 @@ impl FrameSink for BrokenSink {
                 self.inner().send(batch).await
             }
             Beast::GivesUpWaitingSends => {
-                let sent = timeout(PATIENCE, self.inner().send(batch)).await;
+                let sent = timeout(READER_TIMEOUT, self.inner().send(batch)).await;
                 let broken = || TransportError::new(ErrorKind::Broken, "send to", &self.peer);
                 sent.unwrap_or_else(|_| Err(broken()))
             }

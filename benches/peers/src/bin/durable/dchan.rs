@@ -6,7 +6,7 @@ use dchan::{Node, Queue};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::system::{self, IN_HAND, SIZE};
+use crate::system::{self, SIZE, WORKER_PREFETCH};
 
 /// A job as a program would have one.
 #[derive(Serialize, Deserialize)]
@@ -76,7 +76,7 @@ pub(crate) struct Worker {
 impl Worker {
     pub(crate) async fn open(at: &str, queue: &str) -> anyhow::Result<Self> {
         let node = Node::builder("127.0.0.1:0").founders([at]).join().start().await?;
-        let mails = node.worker(queue).at_once(IN_HAND.into()).await?;
+        let mails = node.worker(queue).at_once(WORKER_PREFETCH.into()).await?;
         Ok(Self { node, mails })
     }
 }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// How long jobs may take to be done. Then some are lost.
-const PATIENCE: Duration = Duration::from_secs(120);
+const JOBS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A system that was started.
 pub(crate) struct Running {
@@ -57,7 +57,7 @@ impl Running {
             anyhow::ensure!(stored == most, "{name} has {stored} of {most} jobs");
         }
         let queue = format!("through-{rep}");
-        let rate = timeout(PATIENCE, self.through(&queue, most)).await;
+        let rate = timeout(JOBS_TIMEOUT, self.through(&queue, most)).await;
         let rate = rate.with_context(|| format!("{name} has lost jobs"))?;
         report.add("push, worker, done", &name, rate?);
         Ok(())
@@ -68,7 +68,7 @@ impl Running {
         let queue = self.system.queue(name).await?;
         let mut worker = Working::start(self.name, &self.system.address(), name, jobs).await?;
         let start = Instant::now();
-        let pushed = push(&queue, 64, jobs, start + PATIENCE);
+        let pushed = push(&queue, 64, jobs, start + JOBS_TIMEOUT);
         tokio::try_join!(pushed, worker.next_line())?;
         while queue.len().await? > 0 {
             sleep(Duration::from_millis(1)).await;

@@ -16,7 +16,7 @@ use tokio::{io::AsyncWriteExt, process::Child};
 
 use crate::{
     server,
-    system::{self, IN_HAND, number_of, to_bytes},
+    system::{self, WORKER_PREFETCH, number_of, to_bytes},
 };
 
 pub(crate) const SERVER: &str = "nats-server";
@@ -94,10 +94,10 @@ impl Worker {
         let client = server::connect(|| async_nats::connect(at)).await?;
         let stream = jetstream::new(client.clone()).get_stream(queue).await?;
         let durable_name = Some("workers".to_owned());
-        let max_ack_pending = IN_HAND.into();
+        let max_ack_pending = WORKER_PREFETCH.into();
         let config = pull::Config { durable_name, max_ack_pending, ..pull::Config::default() };
         let jobs = stream.create_consumer(config).await?.messages().await?;
-        Ok(Self { client, incoming: jobs.ready_chunks(IN_HAND.into()) })
+        Ok(Self { client, incoming: jobs.ready_chunks(WORKER_PREFETCH.into()) })
     }
 }
 

@@ -14,7 +14,7 @@ use lapin::{
 
 use crate::{
     server::{self, rabbitmq::RabbitMqServer},
-    system::{self, IN_HAND, number_of, to_bytes},
+    system::{self, WORKER_PREFETCH, number_of, to_bytes},
 };
 
 /// The delivery mode of messages that are stored.
@@ -96,10 +96,10 @@ impl Worker {
     pub(crate) async fn open(at: &str, queue: &str) -> anyhow::Result<Self> {
         let connection = connect(at).await?;
         let channel = connection.create_channel().await?;
-        channel.basic_qos(IN_HAND, BasicQosOptions::default()).await?;
+        channel.basic_qos(WORKER_PREFETCH, BasicQosOptions::default()).await?;
         let options = BasicConsumeOptions::default();
         let jobs = channel.basic_consume(queue.into(), "".into(), options, FieldTable::default());
-        Ok(Self { connection, incoming: jobs.await?.ready_chunks(IN_HAND.into()) })
+        Ok(Self { connection, incoming: jobs.await?.ready_chunks(WORKER_PREFETCH.into()) })
     }
 }
 

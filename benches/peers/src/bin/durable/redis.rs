@@ -9,7 +9,7 @@ use tokio::process::Child;
 
 use crate::{
     server,
-    system::{self, IN_HAND, number_of, to_bytes},
+    system::{self, WORKER_PREFETCH, number_of, to_bytes},
 };
 
 pub(crate) const SERVER: &str = "redis-server";
@@ -100,7 +100,13 @@ impl Worker {
 impl system::Worker for Worker {
     async fn work(&mut self) -> anyhow::Result<Vec<u64>> {
         let mut read = cmd("XREADGROUP");
-        read.arg("GROUP").arg(GROUP).arg("worker").arg("COUNT").arg(IN_HAND).arg("BLOCK").arg(0);
+        read.arg("GROUP")
+            .arg(GROUP)
+            .arg("worker")
+            .arg("COUNT")
+            .arg(WORKER_PREFETCH)
+            .arg("BLOCK")
+            .arg(0);
         read.arg("STREAMS").arg(&self.queue).arg(">");
         let reply: StreamReadReply = read.query_async(&mut self.connection).await?;
         let entries: Vec<_> = reply.keys.into_iter().flat_map(|stream| stream.ids).collect();

@@ -13,7 +13,7 @@ use crate::{
 /// The bytes of a job.
 pub(crate) const SIZE: usize = 100;
 /// How many jobs a worker has in hand at most.
-pub(crate) const IN_HAND: u16 = 1000;
+pub(crate) const WORKER_PREFETCH: u16 = 1000;
 
 /// A server that runs, or a node with a disk.
 #[async_trait]

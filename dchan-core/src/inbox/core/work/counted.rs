@@ -12,7 +12,7 @@ use super::{Settling, Work};
 use crate::{
     LaneId,
     inbox::{
-        JobId, Source, Upstream,
+        InboxJobId, Source, Upstream,
         core::{Core, InLane},
     },
     lane::SlotId,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The maximum number of lanes, and of jobs, whose outcomes are remembered as not counted.
-const MOST: usize = 1024;
+const MAX_UNCOUNTED: usize = 1024;
 
 /// The job outcomes that their sending nodes have not counted.
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(in crate::inbox::core) struct Uncounted {
     /// Removed lanes with such outcomes. Newest first.
     lanes: VecDeque<RemovedLane>,
     /// Jobs that another worker had finished before. Newest first.
-    jobs: VecDeque<JobId>,
+    jobs: VecDeque<InboxJobId>,
 }
 
 /// A removed lane with outcomes that do not count, unless its sending node has said otherwise since.
@@ -104,7 +104,7 @@ impl Core {
 
     /// Whether the outcome of a job, which is in the report `report`, counts for the sending node. `None` if that has
     /// not confirmed it yet. A node that does not settle by number confirms nothing: its jobs always count.
-    pub(crate) fn has_counted(&self, job: JobId, report: u64) -> Option<Verdict> {
+    pub(crate) fn has_counted(&self, job: InboxJobId, report: u64) -> Option<Verdict> {
         if self.uncounted.jobs.contains(&job) {
             return Some(Verdict::Known(false));
         }
@@ -132,7 +132,7 @@ impl Core {
             && let Some(last_counted) = work.reports.last_counted()
         {
             let upstream = Arc::downgrade(upstream);
-            self.uncounted.lanes.truncate(MOST - 1);
+            self.uncounted.lanes.truncate(MAX_UNCOUNTED - 1);
             self.uncounted.lanes.push_front(RemovedLane {
                 slot,
                 last_counted,
@@ -145,15 +145,15 @@ impl Core {
     /// Records that another worker had finished these jobs before, so that they do not count here.
     pub(crate) fn on_done_elsewhere(&mut self, slot: SlotId, jobs: &[u64]) {
         for number in jobs {
-            self.uncounted.jobs.truncate(MOST - 1);
-            self.uncounted.jobs.push_front(JobId { slot, number: *number });
+            self.uncounted.jobs.truncate(MAX_UNCOUNTED - 1);
+            self.uncounted.jobs.push_front(InboxJobId { slot, number: *number });
         }
     }
 }
 
 impl Uncounted {
     /// Whether the outcome of a job counts whose lane was removed.
-    fn verdict(&self, job: JobId, report: u64) -> Verdict {
+    fn verdict(&self, job: InboxJobId, report: u64) -> Verdict {
         let lane = self.lanes.iter().find(|lane| lane.slot == job.slot);
         let Some(lane) = lane.filter(|lane| report > lane.last_counted) else {
             return Verdict::Known(true);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Core, JobBody, JobId, Work};
+use super::{Core, InboxJobId, JobBody, Work};
 use crate::{
     inbox::{Batch, Body, QueueOutcomes, Source, StampedJob},
     lane::{ReceiptCell, detach_headers},
@@ -25,7 +25,7 @@ impl Core {
     }
 
     /// Records that a job has left the inbox.
-    pub(super) fn on_begun(&mut self, job: JobId, body: &JobBody) {
+    pub(super) fn on_begun(&mut self, job: InboxJobId, body: &JobBody) {
         let Some(id) = body.receipt().as_deref().and_then(queued_id) else { return };
         if let Some(lane) = self.lanes.get_mut(&job.slot)
             && matches!(lane.source, Source::Remote { .. })

@@ -6,7 +6,7 @@ use rangemap::RangeSet;
 use super::*;
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
-    inbox::{Inbox, JobId, Upstream},
+    inbox::{Inbox, InboxJobId, Upstream},
     lane::Volume,
     wire::{Attach, Closed, Credit, Flags, ReceiverKind, Resumed},
 };
@@ -55,7 +55,7 @@ fn worker() -> (std::sync::Arc<Inbox>, Source, Attach) {
 }
 
 fn done(core: &mut Core, slot: SlotId, number: u64) -> u64 {
-    core.settle_job(JobId { slot, number }, Flags::default(), None, None).unwrap()
+    core.settle_job(InboxJobId { slot, number }, Flags::default(), None, None).unwrap()
 }
 
 /// The confirmation of a report covers all before it. So after a break these must have been repeated first.
