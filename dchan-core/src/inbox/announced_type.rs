@@ -212,8 +212,8 @@ impl AnnouncedType {
         matches!(self.described, DescribedBy::Message(_))
     }
 
-    /// Decodes message `number` as the type of the receiver, which is the only one that has this type. `matching`: that
-    /// of the receiver's node.
+    /// Decodes message `number` as the receiver's type. Only one receiver uses this announced type. `matching` is the
+    /// field matching setting of the receiver's node.
     pub(crate) fn decode<T: DeserializeOwned>(
         &self,
         number: u64,
@@ -337,7 +337,7 @@ impl LastType {
         described.0.received.decode_as(message, receiver, matching)
     }
 
-    /// Keeps a type in place of the last one, unless all schemas together are too large.
+    /// Caches a type instead of the previous one, unless the schemas of this process would exceed their limit.
     fn keep(&self, described: DescribedType) -> Arc<(DescribedType, SchemaMemory)> {
         let memory = SchemaMemory::default();
         let has_room = memory.add(described.memory(), MAX_SCHEMA_BYTES);

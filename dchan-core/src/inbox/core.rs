@@ -47,9 +47,9 @@ pub(crate) struct Core {
     state: State,
     /// The largest message, without entries of its sending node.
     max_message: u64,
-    /// The receiver is told of sending nodes that were lost.
+    /// Whether lost sending nodes are reported to the receiver.
     report_lost: bool,
-    /// Lost nodes that the receiver has not been told of.
+    /// Lost nodes that have not been reported to the receiver yet.
     lost: VecDeque<NodeId>,
     senders: done::Senders,
     /// Lanes with taken messages whose report is [scheduled](Self::ack_soon).
@@ -70,7 +70,7 @@ pub(crate) struct Core {
     excess: u64,
     /// Broadcasts do not wait for this receiver.
     may_miss: bool,
-    /// The worker was told to take no new jobs, and to finish those that it has.
+    /// The worker is draining: it finishes its current jobs, and takes no new ones.
     takes_no_jobs: bool,
     /// The jobs are requests: see [`answer_calls`](Self::answer_calls).
     answers_calls: bool,
@@ -167,14 +167,15 @@ impl Effect {
     }
 }
 
-/// The most bytes of a message whose value and headers may have `max`.
+/// Returns the maximum size of a message including the sending node's entries, given the limit `max` for its value and
+/// headers.
 fn with_node_entries(max: u64) -> u64 {
     max.saturating_add(HeaderBlock::NODE as u64)
 }
 
 impl Core {
-    /// An open inbox without lanes. `capacity`: how much may wait or be in flight, from all lanes together.
-    /// `report_lost`: the receiver is told of sending nodes that were lost.
+    /// Creates an open inbox without lanes. `capacity` limits the buffered and in-flight messages of all lanes
+    /// together. With `report_lost`, lost sending nodes are reported to the receiver.
     pub(crate) fn new(
         inbox: Weak<Inbox>,
         capacity: Volume,
@@ -212,8 +213,8 @@ impl Core {
         }
     }
 
-    /// Makes this the inbox of a worker. `capacity` limits the number of jobs that are stored, processed or on their
-    /// way, and the bytes of those that have not begun. No lane may be open yet.
+    /// Makes this the inbox of a worker. `capacity` limits the number of jobs that are buffered, running or in transit,
+    /// and the bytes of the jobs that have not started. Call this before any lane is opened.
     pub(crate) fn work(&mut self, capacity: Volume) {
         let largest = with_node_entries(self.max_message);
         self.window = Window::new(capacity).largest(largest).lends_places();

@@ -24,9 +24,9 @@ const MAX_FRAMES_IN_PLACE: usize = 128;
 pub(crate) struct InPlace(Arc<()>);
 
 impl InPlace {
-    /// Returns the messages of a frame as they are stored: in place if it is large, copied if it is tiny. Other frames stay
-    /// in place if no other message waits in the inbox (`caught_up`), and few of them do so already: each keeps the whole
-    /// buffer in memory that it was read into.
+    /// Returns the messages of a frame for storage. A large frame stays in place, and a tiny one is copied. A
+    /// medium-sized frame stays in place if the inbox is empty (`caught_up`) and few others already do, because each
+    /// keeps its whole read buffer alive.
     pub(super) fn keep_or_copy(&self, Records(bytes): Records, caught_up: bool) -> Records {
         Records(match bytes.len() {
             LARGE_FRAME_BYTES.. => bytes,
@@ -38,8 +38,8 @@ impl InPlace {
         })
     }
 
-    /// Returns a part of a large message: in place if the part is large, as all but the last one are in general,
-    /// otherwise copied. Copying all parts would not make large messages faster.
+    /// Returns a chunk of a large message for storage. It stays in place if it is large, which usually holds for all
+    /// chunks but the last, and is copied otherwise. Copying all chunks would not speed up large messages.
     pub(super) fn put_piece(piece: Bytes) -> Bytes {
         if piece.len() < LARGE_FRAME_BYTES { Bytes::copy_from_slice(&piece) } else { piece }
     }

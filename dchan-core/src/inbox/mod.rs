@@ -105,7 +105,7 @@ pub(crate) struct Batch {
 /// The content of a [`Batch`].
 pub(crate) enum Body {
     Records(Records),
-    /// One message in pieces: a large one, or one that had another receiver before.
+    /// One message in pieces: a large message, or a rerouted one.
     Single {
         flags: Flags,
         pieces: Vec<Bytes>,
@@ -127,8 +127,9 @@ impl Inbox {
         (self.namespace.clone(), self.id)
     }
 
-    /// Creates an inbox. `capacity`: how much may wait or be in flight, from all lanes together. `report_lost`: the
-    /// receiver is told of sending nodes that were lost. `undecodable`: that of the other receivers of the channel.
+    /// Creates an inbox. `capacity` limits the buffered and in-flight messages of all lanes together. With
+    /// `report_lost`, lost sending nodes are reported to the receiver. `undecodable` is the counter shared with the
+    /// channel's other receivers.
     pub(crate) fn new(
         id: ReceiverId,
         namespace: Namespace,
@@ -202,8 +203,9 @@ impl Inbox {
         next
     }
 
-    /// Closes the inbox of a worker, as its node shuts down. Jobs that have not begun are returned to their senders:
-    /// those in the inbox now, and those that the worker has removed when it is asked for the next one.
+    /// Closes the inbox of a worker during a graceful shutdown. Jobs that have not started return to their senders.
+    /// Jobs in the inbox return now, and jobs that the worker has already removed return when it is asked for its next
+    /// job.
     pub(crate) fn return_jobs(&self) {
         self.returns_jobs.store(true, Ordering::Relaxed);
         self.with(Core::return_jobs);

@@ -46,11 +46,11 @@ pub(crate) trait Upstream: Send + Sync {
     /// Reports jobs that are done, of a lane that was given up. Does nothing if the process that opened the lane is
     /// gone. `epoch`: the last connection of the lane. Called with the lock of the inbox.
     fn done_late(&self, epoch: Epoch, lane: LaneId, jobs: &RangeSet<u64>);
-    /// Whether a job was reported by [`done_late`](Self::done_late), and the sending node may still say, or has said,
-    /// whether it counts. Called with the lock of the inbox.
+    /// Whether a job was reported by [`done_late`](Self::done_late), and the sending node's verdict on it is pending or
+    /// has arrived. Called with the lock of the inbox.
     fn is_late(&self, lane: LaneId, job: u64) -> bool;
-    /// Waits until the sending node has said whether such a job counts, and connects to it if necessary. Without an answer
-    /// for too long the job does not count, and is not reported again.
+    /// Waits for the sending node's verdict on whether a late job counts, and connects to that node if necessary. After
+    /// a timeout the job does not count, and is not reported again.
     fn counts_late(self: Arc<Self>, lane: LaneId, job: u64) -> BoxFuture<'static, bool>;
     /// Schedules [`Inbox::flush_acks`] for the next heartbeat. Returns `false` if there is no connection, and so no
     /// node to tell.

@@ -42,8 +42,8 @@ impl UndecodableMessages {
 }
 
 impl Inbox {
-    /// Counts a message from the node `peer` that cannot be decoded, and logs it, unless its channel had enough lines
-    /// lately. The caller settles the message.
+    /// Counts an undecodable message from the node `peer`, and logs it, subject to the channel's log rate limit. The
+    /// caller settles the message.
     pub(crate) fn on_undecodable(&self, peer: NodeId, why: &DecodeError) {
         self.undecodable.count.fetch_add(1, Ordering::Relaxed);
         let Some(held) = self.undecodable.log.pass("undecodable") else { return };

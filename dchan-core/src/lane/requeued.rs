@@ -75,7 +75,7 @@ pub(crate) trait Encodable {
     fn trace(&self) -> Vec<u8>;
 }
 
-/// What is known of a value that was encoded into a lane.
+/// Information about a value that was encoded into a lane.
 pub(crate) struct Encoded {
     /// Values with the same calls of `serde` have the same shape.
     pub(crate) shape: u64,
@@ -248,7 +248,7 @@ impl Requeued {
         (self.destination, self.free_at) = (lasting.unwrap_or_default(), None);
     }
 
-    /// Whether the type of the message can be told without reference to another one.
+    /// Whether the message's type can be determined without reference to another message.
     pub(crate) fn describes_itself(&self) -> bool {
         let is_described = |sent_type: &SentType| {
             let has_schema = || SentSchema::find(sent_type.of).is_some();

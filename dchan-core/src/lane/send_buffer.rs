@@ -162,7 +162,7 @@ pub(super) struct SendBuffer {
     frames: VecDeque<UnsentFrame>,
     /// Announces the type of the next message, if that is another one. Sent right before the open frame.
     pub(super) type_frame: Option<Box<Bytes>>,
-    /// The largest message that the receiver accepts, in bytes, if it has said so.
+    /// The largest message that the receiver accepts, in bytes, once it has announced that.
     pub(super) largest: Option<u64>,
 }
 

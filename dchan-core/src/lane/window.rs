@@ -34,7 +34,7 @@ pub(crate) type SlotId = u64;
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Window {
     capacity: Volume,
-    /// What all lanes use together.
+    /// The credit in use by all lanes together.
     used: Volume,
     /// The bytes that have arrived and are not taken.
     stored: u64,
@@ -62,7 +62,7 @@ pub(crate) struct Window {
 const MAX_CAPACITY_BYTES: u64 = 1 << 40;
 /// The largest capacity in messages. With more, the list of undecodable messages might not fit into a frame.
 const MAX_CAPACITY_MESSAGES: u64 = 100_000;
-/// The most messages that a frame can have.
+/// The maximum number of messages in a frame.
 const MAX_MESSAGES_IN_FRAME: u64 = (Frame::MAX / RECORD_HEADER) as u64;
 /// A credit frame needs a byte for each message that may be unconfirmed, and less than 100 for the rest.
 const _: () = assert!(MAX_CAPACITY_MESSAGES + MAX_MESSAGES_IN_FRAME + 100 <= Frame::MAX as u64);
@@ -392,7 +392,7 @@ impl Window {
         self.credit_waiters.retain(|id| slots.contains_key(id));
     }
 
-    /// What all lanes use together.
+    /// Returns the credit in use by all lanes together.
     #[cfg(test)]
     pub(crate) fn used(&self) -> Volume {
         self.used

@@ -50,8 +50,8 @@ impl<L> FairQueue<L> {
         queue.push_back(lane);
     }
 
-    /// Whether a lane may send now. `room`: how many bytes flow control allows. A new lane needs any room, the others
-    /// need enough for a full frame.
+    /// Whether a lane may send now. `room` is the number of bytes that flow control allows. A new lane needs only one
+    /// byte, and the others need a full frame.
     pub(super) fn has_next(&self, room: u64) -> bool {
         let needed = if self.fresh.is_empty() { FRAME } else { 1 };
         !self.is_empty() && room >= needed

@@ -31,8 +31,8 @@ impl Liveness {
         Self { quiet: 0, suspect_after, dead_after: beats(dead).max(suspect_after + 1) }
     }
 
-    /// Judges the peer after each heartbeat period of this node. `heard`: the peer has sent something in that period.
-    /// `is_idle`: periods are longer, and two without a frame make the peer suspect.
+    /// Evaluates the peer after each heartbeat period of this node. `heard` means that the peer sent something in that
+    /// period. With `is_idle`, periods are longer, and two of them without a frame make the peer suspect.
     pub(crate) fn on_heartbeat(&mut self, heard: bool, is_idle: bool) -> PeerHealth {
         self.quiet = if heard { 0 } else { self.quiet + 1 };
         let (suspect_after, dead_after) =

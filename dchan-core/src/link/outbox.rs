@@ -232,8 +232,8 @@ impl Outbox {
         false
     }
 
-    /// Records that so many frames have arrived together from the peer. After several, credit for it waits to be sent
-    /// with more; after any, the next lone message is sent at once.
+    /// Records how many frames arrived from the peer in one batch. After several, credit for the peer is held back for
+    /// batching. After any, the next lone message is sent at once.
     pub(crate) fn on_frames_received(&self, frames: usize) {
         self.heard.store(true, Relaxed);
         self.heard_several.store(frames > 1, Relaxed);

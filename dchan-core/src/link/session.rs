@@ -95,9 +95,8 @@ pub(crate) trait Endpoint: Send + Sync + 'static {
     fn is_idle(&self) -> bool;
     /// Notified when a channel starts to use the connection.
     fn used(&self) -> &Notify;
-    /// Adds to `told` what the peer must learn of these incoming lanes: their credit, and the outcomes of their jobs.
-    /// The caller must send it, as it counts as reported from now on. Lanes that are not in this connection are left
-    /// out.
+    /// Appends the credit and job outcomes of these incoming lanes to `told`. The caller must send them, because they
+    /// count as reported from now on. Lanes that are not attached to this connection are skipped.
     fn credit(&self, epoch: Epoch, lanes: &[LaneId], told: &mut VecDeque<Control>);
 }
 
@@ -143,7 +142,7 @@ impl Session {
     /// violates the protocol.
     pub(crate) async fn read(self, mut stream: Box<dyn FrameStream>) -> DisconnectReason {
         let mut batch = FrameBatch::new();
-        // Bytes of data that have arrived, and how many of them the peer was told of.
+        // The data bytes that have arrived, and how many of them were acknowledged.
         let (mut arrived, mut told) = (0, 0);
         loop {
             match stream.recv(&mut batch).await {
@@ -232,8 +231,8 @@ impl Session {
         }
     }
 
-    /// Sends everything that is put in the outbox, until the connection fails or the outbox is
-    /// [finished](Outbox::finish). The listening end starts when it has heard the peer.
+    /// Sends the contents of the outbox, until the connection fails or the outbox is [finished](Outbox::finish). The
+    /// listening side starts after the first frame from the peer.
     async fn write_all(
         &self,
         sink: &mut dyn FrameSink,
@@ -257,8 +256,8 @@ impl Session {
                     tokio::task::yield_now().await;
                 }
             }
-            // Flushes the transport before waiting, unless there is something new to send: the rest may belong to a
-            // lane that is blocked while other lanes could go on.
+            // Flush the transport before waiting, unless there is something new to send: the unflushed data may belong
+            // to a blocked lane, while other lanes could make progress.
             if !sink.is_flushed() && !self.outbox.has_work() {
                 tokio::select! {
                     biased;

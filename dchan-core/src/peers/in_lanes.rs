@@ -23,7 +23,7 @@ const MAX_LANES_PER_RECEIVER: usize = 256;
 /// and are acknowledged quickly, unless the peer misbehaves.
 const MAX_SKIPPED_LIST_BYTES: usize = 64 << 20;
 
-/// The most lanes that are remembered after they were removed.
+/// The maximum number of removed lanes that are remembered.
 const MAX_REMOVED_LANES: usize = 256;
 
 /// The lanes on which a peer sends to this node, and tombstones of closed lanes until the peer acknowledges them.

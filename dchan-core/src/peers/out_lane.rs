@@ -122,7 +122,7 @@ impl OutLaneState {
         !self.slot.suspended && self.lane.is_attached()
     }
 
-    /// Returns whether the lane waited for room in its connection, and stops waiting.
+    /// Returns whether the lane was blocked by its connection's backlog, and clears that state.
     #[cfg(test)]
     pub(crate) fn stops_waiting(&mut self) -> bool {
         std::mem::take(&mut self.slot.waits_for_room)

@@ -76,7 +76,7 @@ pub(crate) struct Peer {
     idle_lanes: Mutex<Vec<Weak<OutLane>>>,
     /// Lanes that were ended because the peer does not know them or rejected them.
     not_found: Mutex<Vec<Arc<OutLane>>>,
-    /// Notified when the peer has said whether [late](InLanes::late) jobs count.
+    /// Notified when the peer's verdict on [late](InLanes::late) jobs arrives.
     late_answered: Changes,
     pub(super) counters: Arc<PeerCounters>,
     /// Limits log lines that this peer can cause.
@@ -84,7 +84,7 @@ pub(crate) struct Peer {
     span: Span,
 }
 
-/// What the lock of a peer guards.
+/// The mutable state of a peer, which its lock guards.
 #[derive(Default)]
 pub(super) struct PeerState {
     /// Where the peer can be dialled, if this node knows that.
@@ -104,12 +104,12 @@ pub(super) struct PeerState {
     pub(super) brief_connections: u32,
     /// The lanes to receivers of the peer.
     pub(super) outs: BTreeMap<LaneId, Arc<OutLane>>,
-    /// Lanes that were given up while there was no connection. The peer has yet to be told.
+    /// Lanes that were abandoned while there was no connection. The peer has not been notified yet.
     given_up: BTreeMap<LaneId, (Namespace, ReceiverId)>,
     lost_jobs: LostJobs,
     /// The peer is silent, and its lanes accept no new messages.
     suspect: bool,
-    /// There was no connection for so long that all lanes were given up.
+    /// The peer was disconnected for long enough that all lanes were abandoned.
     lost: bool,
     /// The transport has verified the peer's certificate.
     pub(super) is_verified: bool,
@@ -144,7 +144,8 @@ struct LastHeartbeat {
     round_trip: Option<Duration>,
     /// The peer's clock when it was sent, and this node's clock when it arrived.
     last: Option<(u64, u64)>,
-    /// Whether it, and the last one to the peer, said that the connection is [idle](Features::IDLE).
+    /// Whether the last heartbeat from the peer, and the last one to it, marked the connection as
+    /// [idle](Features::IDLE).
     is_idle: (bool, bool),
 }
 
@@ -333,7 +334,7 @@ impl Peer {
         self.state.lock().hello.as_ref().map(|hello| hello.boot)
     }
 
-    /// What the peer has said of itself in its last handshake.
+    /// Returns the peer's identity from its last handshake.
     pub(super) fn info(&self) -> Option<PeerInfo> {
         self.state.lock().hello.as_ref().map(info_of)
     }
@@ -440,7 +441,7 @@ impl Peer {
     }
 }
 
-/// What the membership is told of a peer, from the `Hello` of its last handshake.
+/// Converts the `Hello` of a peer's last handshake into the description that the membership gets.
 pub(super) fn info_of(hello: &Hello) -> PeerInfo {
     let Hello { node: id, boot, incarnation, addr, cluster, .. } = hello.clone();
     PeerInfo { id, boot, incarnation, addr, cluster }

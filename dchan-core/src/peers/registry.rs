@@ -72,8 +72,8 @@ impl Peers {
         Some(self.peer(id, None))
     }
 
-    /// Whether a process is the last one of its node that this node was connected to, and is not presumed gone. Always
-    /// true for this process, and false for one that was never connected.
+    /// Whether `process` is the last process of its node that this node was connected to, and is not presumed gone.
+    /// Always `true` for this process, and `false` for a process that was never connected.
     pub(crate) fn may_live(&self, node: NodeId, process: Boot) -> bool {
         let peer = self.map.lock().get(&node).cloned();
         let may_live = |peer: Arc<Peer>| {
@@ -82,8 +82,7 @@ impl Peers {
         process == self.shared.me.boot || peer.is_some_and(may_live)
     }
 
-    /// Waits until a process is presumed gone, or another one has taken its place. One that was never connected may still
-    /// start.
+    /// Waits until a process is presumed gone or has been replaced. A process that was never connected may still start.
     pub(crate) async fn replaced_or_gone(&self, node: NodeId, process: Boot) {
         let is_gone = |peer: Arc<Peer>| {
             peer.info().is_some_and(|info| info.boot != process || peer.is_presumed_gone())
@@ -107,7 +106,7 @@ impl Peers {
         self.until(|| !self.may_live(node, process)).await;
     }
 
-    /// For how long nothing has come from a node. Zero if it was heard lately, or was never connected or dialled.
+    /// Returns how long a node has been silent. Returns zero if it is not silent, or was never connected or dialled.
     pub(crate) fn silence_of(&self, node: NodeId) -> std::time::Duration {
         let peer = self.map.lock().get(&node).cloned();
         peer.and_then(|peer| peer.silence()).unwrap_or_default()
@@ -152,8 +151,8 @@ impl Peers {
         self.map.lock().values().cloned().collect()
     }
 
-    /// Removes peers that are neither in the membership view nor [in use](Peer::is_in_use). Keeps those that other
-    /// tasks still refer to, and returns whether there are any: then call this again soon.
+    /// Removes peers that are neither in the membership view nor [in use](Peer::is_in_use). Peers that other tasks
+    /// still refer to are kept. Returns whether there are any, in which case the caller should retry soon.
     pub(crate) fn forget_idle(&self) -> bool {
         let view = self.shared.view.borrow().clone();
         let (mut gone, mut held) = (Vec::new(), false);

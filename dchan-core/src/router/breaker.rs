@@ -71,7 +71,7 @@ impl Failing {
 }
 
 impl Breaker {
-    /// Counts failures of a receiver that has `done` so many jobs. Returns the pause that begins with them, if one does.
+    /// Counts failures of a receiver that has completed `done` jobs. Returns the pause that they trigger, if any.
     fn on_failures(
         &self,
         receiver: ReceiverId,
@@ -151,7 +151,7 @@ impl Router {
         }
     }
 
-    /// Records that so many jobs have failed at this worker, which has `done` others so far. The state must not be
+    /// Records that `count` jobs have failed at this worker, which has completed `done` others. The state must not be
     /// locked.
     pub(super) fn on_jobs_failed(&self, worker: ReceiverId, count: u32, done: u64) {
         if count > 0 && !self.namespace.is_service() {

@@ -19,7 +19,7 @@ use crate::{
     lane::{Encodable, Encoded, Passed, PassedObjects, RecordWriter},
 };
 
-/// What a user's `Serialize` is called for on this thread.
+/// The reason why this thread is calling a user's `Serialize`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     /// It is not called.

@@ -37,7 +37,7 @@ use crate::{
 pub(crate) struct LocalLane {
     inbox: Arc<Inbox>,
     slot: SlotId,
-    /// What the ids of its jobs are calculated from.
+    /// The origin from which the ids of its jobs are derived.
     job_origin: JobOrigin,
     router: Weak<Router>,
     /// Messages of credit that permits hold.

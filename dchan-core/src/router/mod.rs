@@ -80,7 +80,7 @@ pub(crate) struct Router {
     requeued: AtomicUsize,
     /// The position of the next lane in turn, modulo their number.
     next: AtomicUsize,
-    /// The most bytes that a message may have.
+    /// The size limit of a message, in bytes.
     pub(crate) max_message: u64,
     gate: Gate,
     taps: Taps,
@@ -167,7 +167,7 @@ impl Route {
     }
 }
 
-/// What the lock of a router guards: its lanes, the messages that have none, and the ledgers of lanes that have ended.
+/// The mutable state of a router: its lanes, the messages without a lane, and the ledgers of ended lanes.
 struct State {
     /// The lanes that accept new messages. Sorted, so that a run can be repeated exactly.
     lanes: BTreeMap<ReceiverId, Route>,

@@ -21,7 +21,7 @@ use super::{Route, Router, State};
 use crate::lane::Ledger;
 
 impl Router {
-    /// What has become of the messages that were accepted here.
+    /// Returns the outcomes of the messages that this router has accepted.
     pub(crate) fn ledger(&self) -> Ledger {
         self.sync_local();
         let state = self.state.lock();

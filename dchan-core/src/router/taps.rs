@@ -56,7 +56,8 @@ impl Router {
         }
     }
 
-    /// Encodes a copy of a message that is about to be sent. `None` if it cannot be encoded, so that nobody gets it.
+    /// Encodes a copy of a message that is about to be sent. Returns `None` if it cannot be encoded; the taps then miss
+    /// it.
     #[cold]
     pub(crate) fn copy_for_taps<T: Serialize + Send + 'static>(
         &self,
@@ -67,7 +68,7 @@ impl Router {
         let described = value.describe()?;
         let sent_type = SentType { of: SentType::of_described(), trace: None };
         let pieces = vec![described.prefix().into(), described.message.into()];
-        // Not the receipt of the message itself: that tells what has become of the message, and not of copies.
+        // The copy gets its own receipt, because the original one reports the outcome of the message itself.
         let headers = message.receipt.as_ref().map(|receipt| receipt.headers().clone());
         let headers = headers.filter(|headers| !headers.is_empty());
         let receipt = headers.map(|headers| Arc::new(ReceiptCell::for_headers(headers)));

@@ -199,7 +199,7 @@ pub(crate) struct Credit {
     /// All messages below this number are settled: taken by the application, or listed in `skipped`. At a worker that
     /// sends [`Report`]s they have only arrived.
     pub(crate) settled: u64,
-    /// How many messages the sending node may send in all, less those that it has returned in [`Want`](super::Want).
+    /// The total number of messages that the sending node may send, less the credit returned in [`Want`](super::Want).
     pub(crate) limit_messages: u64,
     /// The same in bytes. Messages that are not sent in parts may exceed this by one [`CHUNK`](super::CHUNK) in all.
     pub(crate) limit_bytes: u64,

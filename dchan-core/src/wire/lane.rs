@@ -68,7 +68,7 @@ pub(crate) struct MessageType {
 }
 
 impl MessageType {
-    /// The most types that are announced in one lane.
+    /// The maximum number of types that are announced in one lane.
     pub(crate) const MAX_TYPES: u8 = 8;
 }
 

@@ -16,7 +16,7 @@ const MAX_TIMED_SLOTS: u64 = 64;
 pub(crate) struct Activity {
     pub(crate) done: u64,
     pub(crate) failed: u64,
-    /// How many have failed since the last one that was done.
+    /// The number of consecutive failures since the last completed job.
     pub(crate) failed_in_row: u64,
     /// Why the last failed job has failed.
     pub(crate) last_failure: Option<Arc<str>>,
@@ -94,7 +94,7 @@ impl Core {
         self.activity.unreadable = Some(reason);
     }
 
-    /// How many jobs the application has, which excludes those that wait here.
+    /// Returns the number of jobs that the application is running. Buffered jobs are not included.
     pub(crate) fn begun_jobs(&self) -> u64 {
         let waiting: u64 = self.queue.iter().map(|batch| batch.count).sum();
         self.jobs_in_hand().saturating_sub(waiting)

@@ -23,7 +23,7 @@ impl Core {
         if let Some(lane) = self.lanes.get_mut(&slot).filter(|lane| lane.inbound.is_attached(epoch))
         {
             let reclaims = lane.work.take_reclaim();
-            // The credit says which jobs have arrived, and new reports may only name those.
+            // The credit acknowledges the arrival of jobs, and new reports may name only acknowledged jobs.
             due.push(Control::Credit(self.credit_of(slot, id)));
             due.extend(reclaims.then_some(Control::Reclaim(id)));
         }

@@ -69,8 +69,8 @@ impl Core {
             return;
         }
         lane.work.return_forgotten(|number| upstream.is_late(id, number));
-        // In the same step as the switch to the new connection (protocol rule 11): otherwise the sending node would
-        // repeat a frame of the old one that was accepted in between.
+        // This must be atomic with the switch to the new connection (protocol rule 11). Otherwise the sending node
+        // would retransmit a frame of the old connection that was accepted in between.
         let next_frame = lane.inbound.next_frame();
         let wants = attach.wanting && state == State::Open;
         self.window.attach(slot, wants && !self.is_worker);
@@ -136,10 +136,10 @@ impl Core {
         }
     }
 
-    /// Ends a lane whose sending node is gone, was unreachable for too long, has given the lane up or has violated the
-    /// protocol. Stored messages are still delivered, jobs that are finished from now on are
-    /// [late](Upstream::done_late), and a receiver that wants to know of lost nodes is told. `tell`: the node may ask
-    /// later how the lane ended.
+    /// Ends a lane whose sending node is gone, was unreachable for too long, has abandoned the lane or has violated the
+    /// protocol. Buffered messages are still delivered, jobs that finish from now on are [late](Upstream::done_late),
+    /// and the loss is reported to the receiver if it asked for that. `tell` means that the node may later ask how the
+    /// lane ended.
     pub(crate) fn sender_lost(&mut self, slot: SlotId, tell: bool) {
         let Some(lane) = self.lanes.get_mut(&slot) else { return };
         lane.inbound.abandon();

@@ -178,7 +178,8 @@ impl Core {
         excess == 0 || self.queue.iter().map(|batch| batch.count).sum::<u64>() > excess
     }
 
-    /// What a worker gets when its node has stopped: an error only if it was not allowed to finish its jobs.
+    /// Returns the result for a worker whose node has stopped. It is an error only if the worker was not allowed to
+    /// finish its jobs.
     fn end_of_jobs(&self) -> NextJob {
         if self.takes_no_jobs { NextJob::Closed } else { NextJob::Stopped }
     }

@@ -75,9 +75,9 @@ impl Outbound {
         Ok(requeued)
     }
 
-    /// Ends the lane without an answer from its receiver: the receiver does not know the lane, its process is gone, or
-    /// it was unreachable for too long. Returns the messages that were not sent, and those that may be delivered twice.
-    /// The outcome of the others is unknown (protocol rule 23).
+    /// Ends the lane without a response from its receiver, because the receiver does not know the lane, its process is
+    /// gone, or it was unreachable for too long. Returns the unsent messages and the at-least-once messages. The
+    /// outcome of the others is unknown (protocol rule 23).
     pub(crate) fn abort(&mut self) -> Vec<Requeued> {
         let sent = self.sent.messages;
         let mut requeued = Vec::new();

@@ -66,7 +66,8 @@ impl Outbound {
         true
     }
 
-    /// How many more bytes the lane has credit for, with those of permits and without those that it has returned.
+    /// Returns the remaining byte credit. It includes the credit of permits, and excludes credit that the lane has
+    /// returned.
     pub(crate) fn granted_bytes(&self) -> u64 {
         self.limits.total().bytes.saturating_sub(self.accepted.bytes)
     }

@@ -174,7 +174,7 @@ impl Outbound {
         } else if at == MessageType::MAX_TYPES {
             LaneFrame::MessageType(MessageType { number: 0, trace: Bytes::new() })
         } else if self.types.with_schemas {
-            // What the receiver must know is added once the message is encoded.
+            // The schema entries that the receiver needs are added once the message is encoded.
             LaneFrame::TypeSchema(TypeSchema { number: at + 1, news: Bytes::new() })
         } else {
             let trace = if known.is_some() { Vec::new() } else { trace() };
@@ -273,7 +273,7 @@ impl SentType {
         SentSchema::find(self.of).map(|schema| schema.describe(message))
     }
 
-    /// What precedes a message of this type if it brings its schema. `None` if that is not known.
+    /// Returns the prefix of a message of this type that carries its own schema, or `None` if the schema is unknown.
     pub(crate) fn schema_prefix(&self) -> Option<Bytes> {
         SentSchema::find(self.of).map(|schema| schema.prefix().into())
     }

@@ -91,7 +91,7 @@ impl ReceiptCell {
         self.add_node_entry(JOB_KEY, &id.to_string());
     }
 
-    /// Marks the job as one that a queue keeps until it is done.
+    /// Marks the job as stored in a queue until it is done.
     pub(crate) fn set_queued(&self, stamp: Option<u64>) {
         self.add_node_entry(
             QUEUED_KEY,

@@ -27,7 +27,7 @@ const MAX_EXTEND_BYTES: usize = 256;
 #[repr(C)]
 pub(super) struct Arena {
     // The fields used for every message come first, so that they share cache lines: see `OutLane`.
-    /// The open frame, and room behind it for more messages and for the next frames.
+    /// The open frame, followed by free space for more messages and frames.
     buf: BytesMut,
     /// The capacity of `buf` before the first frame was cut off.
     buf_size: usize,
@@ -133,8 +133,8 @@ impl Arena {
         *self = Self::default();
     }
 
-    /// Ensures that the buffer has room for `needed` bytes in total, in a new one if necessary. The first `keep` bytes
-    /// stay as they are. They are copied: sending them as a frame of their own instead would not be faster.
+    /// Ensures that the buffer can hold `needed` bytes in total, switching to a new buffer if necessary. The first
+    /// `keep` bytes are preserved by copying; sending them as a separate frame would not be faster.
     fn ensure_capacity(&mut self, needed: usize, keep: usize) {
         if self.buf.capacity() >= needed {
             return;

@@ -26,7 +26,7 @@ pub(crate) struct RecordWriter<'a> {
     spilled: Vec<UnsentFrame>,
     /// How many bytes were written since the message became a large one.
     beyond: u64,
-    /// The most bytes that the message may have.
+    /// The size limit of the message, in bytes.
     max: u64,
     /// How many bytes of the message count towards no limit.
     unlimited: u64,

@@ -30,8 +30,9 @@ impl Window {
             .is_some_and(|slot| slot.has_unsent_ack() && slot.acked.messages < slot.flush_below)
     }
 
-    /// The most messages that a correct sending node can send before it confirms an earlier report. Each frame confirms
-    /// what the node knows, and it is never granted more than the capacity beyond that.
+    /// Returns the maximum number of messages that a correct sending node can send before it confirms an earlier
+    /// report. Each frame confirms what the node knows, and the node is never granted more than the capacity beyond
+    /// that.
     pub(crate) fn max_unconfirmed(&self) -> u64 {
         self.capacity.messages + MAX_MESSAGES_IN_FRAME
     }

@@ -101,7 +101,7 @@ impl Slot {
         self.acked.messages != self.taken.messages
     }
 
-    /// Whether so many taken messages are unreported that the report does not wait for a heartbeat.
+    /// Whether enough taken messages are unacknowledged to send an acknowledgement before the next heartbeat.
     pub(super) fn has_full_ack_batch(&self) -> bool {
         let unacked = self.taken.saturating_sub(self.acked);
         self.has_unsent_ack()

@@ -83,7 +83,7 @@ impl Flow {
         self.window
     }
 
-    /// The most bytes to which the [window](Self::window) can grow.
+    /// Returns the upper bound of the [window](Self::window), in bytes.
     pub(crate) fn ceiling(&self) -> u64 {
         self.ceiling
     }

@@ -11,7 +11,7 @@ const TYPICAL_CONTROL_BYTES: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct ControlQueue {
     pub(crate) controls: VecDeque<Control>,
-    /// Incoming lanes whose sending node must be told of new credit.
+    /// Incoming lanes whose new credit must be sent to their sending node.
     pub(crate) credit_due: Vec<LaneId>,
 }
 

@@ -20,7 +20,7 @@ pub(super) struct Queues {
     pub(super) control: VecDeque<Control>,
     /// The size of the lists in `control`, in bytes.
     pub(super) listed: usize,
-    /// Incoming lanes whose sending node must be told of new credit.
+    /// Incoming lanes whose new credit must be sent to their sending node.
     pub(super) credit_due: Vec<LaneId>,
     /// Complete frames: requests, answers, and final frames of closed lanes.
     pub(super) frames: FrameBatch,

@@ -131,8 +131,8 @@ impl Outbox {
     }
 
     /// Moves control messages and credit to `control_queue`, which must be empty, and fills the batch: complete frames
-    /// first, then lanes in turn. Then notifies blocked lanes if there is room for them. Returns how many messages end
-    /// in the frames that came from lanes.
+    /// first, then lanes in turn. Then notifies blocked lanes if the backlog has shrunk enough. Returns the number of
+    /// messages that end in the frames from lanes.
     pub(crate) fn fill(&self, control_queue: &mut ControlQueue, batch: &mut FrameBatch) -> u64 {
         let mut messages = 0;
         let mut queues = self.queues.lock();

@@ -29,8 +29,8 @@ pub(crate) enum Missing {
 }
 
 impl OutLaneState {
-    /// Returns for how many new messages the lane has credit, if it may accept one now, or else what it lacks. Memory
-    /// and room in the connection may be used up before that credit.
+    /// Returns the number of new messages that the lane has credit for, or the missing resource if it cannot accept one
+    /// now. Memory or backlog space may run out before that credit does.
     pub(crate) fn admission(&self) -> Result<u64, Missing> {
         let credit = if self.slot.suspended { 0 } else { self.lane.credit() };
         if credit == 0 {
@@ -101,7 +101,7 @@ impl OutLaneState {
         self.copied.on_copy(self.lane.accepted());
     }
 
-    /// The number of the message after the last one that is no copy of a broadcast.
+    /// Returns the number that follows the last message other than a broadcast copy.
     pub(crate) fn end_of_others(&self) -> u64 {
         self.copied.end_of_others(self.lane.accepted().messages)
     }

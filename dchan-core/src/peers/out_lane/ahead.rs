@@ -11,8 +11,8 @@ pub(crate) struct Ahead {
     pub(crate) next: Semaphore,
     /// How many senders that wait for any receiver had been served when the last message went ahead. 0: none did.
     pub(crate) line_served: AtomicU64,
-    /// The number of the broadcast after the last one that has gone into the lane. 0: none did. Changed under the lock of
-    /// the router's state.
+    /// One more than the number of the last broadcast that entered the lane, or 0 if there was none. It is changed
+    /// under the lock of the router's state.
     pub(crate) next_copy: AtomicU64,
     /// The receiver may have missed the last broadcast. Changed under the same lock.
     pub(crate) has_missed: AtomicBool,

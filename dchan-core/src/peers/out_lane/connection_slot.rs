@@ -19,14 +19,14 @@ pub(super) struct ConnectionSlot {
     pub(super) queued: bool,
     /// The peer has been silent for `times.suspect`: the lane accepts no new messages.
     pub(super) suspended: bool,
-    /// The outbox has reported room for this lane: its next message is accepted, even if other lanes have filled the
-    /// connection again.
+    /// The outbox has unblocked this lane. Its next message is accepted even if other lanes have filled the backlog
+    /// again.
     admitted: bool,
     backlog: Option<Arc<Backlog>>,
     outbox: Weak<Outbox>,
     /// The unsent bytes of this lane that are counted in `backlog`.
     counted: u64,
-    /// The lane waits for the outbox to report room.
+    /// The lane is waiting for the outbox to unblock it.
     pub(super) waits_for_room: bool,
     /// The last [`Notice::View`] that the peer has got in this lane, or has not needed.
     told_view: Version,
@@ -41,7 +41,7 @@ impl ConnectionSlot {
         Self { epoch: outbox.epoch, outbox: Arc::downgrade(outbox), backlog, ..Self::default() }
     }
 
-    /// Whether so much waits for the connection that the lane must not accept a message. Always false for the next
+    /// Whether the connection's backlog is too large for the lane to accept a message. Always `false` for the first
     /// message after [`on_room`](Self::on_room).
     pub(super) fn is_full(&self) -> bool {
         let is_full = |backlog: &Arc<Backlog>| backlog.is_full_for(self.queued);
@@ -59,8 +59,8 @@ impl ConnectionSlot {
         self.counted
     }
 
-    /// Marks the lane as queued, with so many unsent bytes. Returns the outbox to which the caller must add it. `None`:
-    /// there is no connection, and nothing has changed.
+    /// Marks the lane as queued, with `unsent` bytes. Returns the outbox that the caller must add it to. Without a
+    /// connection, returns `None` and changes nothing.
     pub(super) fn queue(&mut self, unsent: u64) -> Option<Arc<Outbox>> {
         let outbox = self.outbox.upgrade()?;
         self.queued = true;
@@ -68,8 +68,8 @@ impl ConnectionSlot {
         Some(outbox)
     }
 
-    /// Records that the outbox has taken frames. `more`: the lane stays in the queue, with so many unsent bytes.
-    /// Returns how many bytes were counted before.
+    /// Records that the outbox has taken frames. With `more`, the lane stays queued, with `unsent` bytes. Returns the
+    /// number of bytes that were counted before.
     pub(super) fn on_polled(&mut self, more: bool, unsent: u64) -> u64 {
         self.queued = more;
         std::mem::replace(&mut self.counted, unsent)
@@ -95,7 +95,7 @@ impl ConnectionSlot {
         }
     }
 
-    /// Asks the outbox to call [`ReadyLane::on_room`] when the connection has room.
+    /// Asks the outbox to call [`ReadyLane::on_room`] when the backlog has shrunk.
     pub(super) fn wait_for_room(&mut self, lane: Weak<dyn ReadyLane>) {
         if !std::mem::replace(&mut self.waits_for_room, true)
             && let Some(outbox) = self.outbox.upgrade()
@@ -104,13 +104,12 @@ impl ConnectionSlot {
         }
     }
 
-    /// Records that the connection has room: it does not hold up the next message, even if other lanes fill it before.
+    /// Records that the backlog has shrunk. It will not block the next message, even if other lanes fill it first.
     pub(super) fn on_room(&mut self) {
         (self.waits_for_room, self.admitted) = (false, true);
     }
 
-    /// Records that a message was accepted, or promised to a permit. The next one is accepted only if the connection
-    /// has room again.
+    /// Records that a message was accepted, or promised to a permit. The backlog limit applies again to the next one.
     #[inline]
     pub(super) fn on_credit_used(&mut self) {
         self.admitted = false;

@@ -97,13 +97,13 @@ impl Peer {
         Ok(Established { epoch, outbox, cancel })
     }
 
-    /// Attaches the lanes that this node sends on to a new connection, and ends those that lead to another process.
-    /// Also queues the ends of lanes, in both directions, that the peer may not have heard of.
+    /// Attaches the outgoing lanes to a new connection, and ends those that lead to another process. Also queues the
+    /// closing messages of lanes, in both directions, that the peer may have missed.
     fn reattach_lanes(self: &Arc<Self>, outbox: &Arc<Outbox>) {
         let (lanes, given_up, boot) = {
             let mut state = self.state.lock();
             let boot = state.hello.as_ref().map(|hello| hello.boot);
-            // Kept until the peer answers, as this connection may break before it hears of them.
+            // Kept until the peer responds, because this connection may break before the message arrives.
             state.given_up.retain(|_, (_, receiver)| Some(receiver.boot) == boot);
             (state.outs.values().cloned().collect::<Vec<_>>(), state.given_up.clone(), boot)
         };
@@ -305,8 +305,8 @@ impl Peer {
         self.shared.idle.notify_one();
     }
 
-    /// [Aborts](Self::abort_lane) a lane whose receiver may still exist, and lets its router open a new one to it. A
-    /// peer that may know the lane is told at once if it is connected, and in each connection until it answers.
+    /// [Aborts](Self::abort_lane) a lane whose receiver may still exist, and lets its router open a new one. If the
+    /// peer may know the lane, it is notified at once if connected, and on each new connection until it responds.
     pub(crate) fn give_up_lane(&self, lane: &Arc<OutLane>) {
         let (namespace, was_announced) =
             lane.read(|out| (out.lane.namespace.clone(), out.lane.was_announced()));

@@ -122,9 +122,8 @@ impl Peer {
         self.retire_incoming();
     }
 
-    /// Records what a heartbeat says: the features, which this node's workers must know, and the round trip and the
-    /// version of the membership view, which are published to the membership. Ignores heartbeats of earlier
-    /// connections.
+    /// Records the contents of a heartbeat. The features go to this node's workers, and the round-trip time and the
+    /// view version are published to the membership. Heartbeats of earlier connections are ignored.
     pub(super) fn on_heartbeat(&self, epoch: Epoch, heartbeat: &Heartbeat) {
         let now = self.shared.now_micros();
         let round_trip = heartbeat.round_trip(now);

@@ -172,9 +172,9 @@ impl Peer {
         lane
     }
 
-    /// Removes a lane without an answer from its receiver, which is gone or unreachable, or does not know the lane.
-    /// Unsettled messages return to the router if they were not sent or may be delivered twice. The outcome of the
-    /// others is unknown. The peer is not told.
+    /// Removes a lane without a response from its receiver, which is gone, is unreachable or does not know the lane.
+    /// Unsent and at-least-once messages return to the router. The outcome of the other unsettled messages is unknown.
+    /// The peer is not notified.
     pub(super) fn abort_lane(&self, lane: &Arc<OutLane>) {
         self.remove_out_lane(lane.id);
         self.take_back_all(lane, Outbound::abort);

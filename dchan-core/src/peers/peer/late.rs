@@ -58,7 +58,7 @@ impl LateOutcomes {
         lanes
     }
 
-    /// Records whether jobs count, unless that was said before. Returns those that are not late.
+    /// Records the verdict on jobs that have none yet. Returns the jobs that are not late.
     pub(in crate::peers) fn answer(
         &mut self,
         lane: LaneId,
@@ -220,8 +220,8 @@ impl Peer {
         }
     }
 
-    /// Waits until the peer has said whether a late job counts, and dials it if there is no connection. Without an
-    /// answer in time the job does not count, and is not reported again.
+    /// Waits for the peer's verdict on whether a late job counts, and dials the peer if necessary. After a timeout the
+    /// job does not count, and is not reported again.
     pub(in crate::peers) async fn late_counts(self: Arc<Self>, lane: LaneId, job: u64) -> bool {
         let is_decided = || self.incoming.lock().late.is_decided(lane, job);
         if !is_decided() {

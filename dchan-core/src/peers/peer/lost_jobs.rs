@@ -20,7 +20,7 @@ use crate::{
     wire::{Control, Counted, Features, LateDone, Report},
 };
 
-/// The most lanes whose settled jobs are remembered, and the most runs of such jobs in one lane.
+/// The maximum number of lanes whose settled jobs are remembered, and of runs of such jobs in one lane.
 const MAX_LANES: usize = 100;
 const MAX_RUNS: usize = 1000;
 
@@ -30,7 +30,7 @@ const MAX_RUNS: usize = 1000;
 pub(super) struct LostJobs {
     /// Jobs that the worker had, by lane and number.
     jobs: BTreeMap<(LaneId, u64), LostJob>,
-    /// Jobs that were settled before their lane ended. The worker may not have heard of that.
+    /// Jobs that were settled before their lane ended. The worker may have missed the acknowledgement.
     settled: BTreeMap<LaneId, RangeSet<u64>>,
 }
 

@@ -11,7 +11,7 @@ impl Peer {
         self.counters.round_trips.lock().smoothed
     }
 
-    /// For how long nothing has come from the peer. `None` if it was heard lately, or was never connected or dialled.
+    /// Returns how long the peer has been silent, or `None` if it is not silent, or was never connected or dialled.
     pub(crate) fn silence(&self) -> Option<Duration> {
         self.state.lock().presumption.silent_since().map(|since| since.elapsed())
     }

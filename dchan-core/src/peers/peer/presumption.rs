@@ -34,8 +34,8 @@ const PROBE_PAUSE: Duration = Duration::from_millis(250);
 /// The evidence that a peer is gone: its silence and refused connections.
 #[derive(Debug, Default)]
 pub(in crate::peers) struct Presumption {
-    /// Since when nothing has come from the peer, and nothing has answered in its place. `None` if the peer was heard
-    /// lately, or was never connected or dialled.
+    /// The start of the current silence, in which neither the peer nor anything else at its address has responded.
+    /// `None` if the peer is not silent, or was never connected or dialled.
     silent_since: Option<Instant>,
     /// A dial was refused since then.
     was_refused: bool,
@@ -83,7 +83,8 @@ impl Presumption {
         Some((since + MIN_SILENCE).duration_since(now)).filter(|wait| !wait.is_zero())
     }
 
-    /// Since when nothing has come from the peer. `None` if it was heard lately, or was never connected or dialled.
+    /// Returns the start of the current silence, or `None` if the peer is not silent, or was never connected or
+    /// dialled.
     pub(super) fn silent_since(&self) -> Option<Instant> {
         self.silent_since
     }

@@ -32,7 +32,7 @@ pub(crate) struct ViewSync {
     opened: AtomicU64,
     /// The version that all routers have.
     applied: AtomicU64,
-    /// The same, for those that wait.
+    /// The same version, for tasks that wait for it.
     changes: watch::Sender<Version>,
     /// The highest version that a peer has named. While the routers have it, a broadcast takes no lock here.
     highest_required: AtomicU64,

@@ -11,8 +11,9 @@ use crate::{
 };
 
 impl Router {
-    /// Puts messages with keys into the lanes to their receivers, as far as these accept them: with credit or one
-    /// message ahead of it, in turn with the senders in line. Returns what became of those that no longer wait.
+    /// Moves keyed messages into the lanes of their receivers, as far as the lanes accept them: with credit or one
+    /// message ahead of it, taking turns with the senders in line. Returns the results for the messages that stopped
+    /// waiting.
     pub(in crate::router) fn place_keyed(&self, state: &mut State) -> Vec<Placed> {
         for key in self.keys.settled.take() {
             state.requeued.keyed_mut().end_job(key, &self.keys.settled);

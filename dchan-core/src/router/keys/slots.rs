@@ -45,8 +45,8 @@ impl Slot {
         self.known.store(known, Ordering::Release);
     }
 
-    /// Has the slot leave its lane if all messages of the slot are settled there. The caller holds the lock of the lane,
-    /// in which all messages below the number `settled` are settled, and `open` are not.
+    /// Releases the slot from its lane if all its messages there are settled. The caller holds the lock of the lane, in
+    /// which all messages below `settled` are settled and `open` messages are not.
     fn leave(&self, settled: u64, open: u64) -> bool {
         let may_leave = open == 0 || settled >= self.end.load(Ordering::Relaxed);
         if may_leave {

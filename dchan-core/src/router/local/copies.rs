@@ -18,8 +18,8 @@ impl LocalLane {
         self.kind
     }
 
-    /// Whether the receiver has room for a copy that it may miss. If the lane has no credit, requests some: other lanes
-    /// may have all of it, and not use it. For the lock, see [`admit_copy_or_ask`](Self::admit_copy_or_ask).
+    /// Whether the receiver has buffer capacity for a copy that it may miss. Requests credit if the lane has none,
+    /// because other lanes may hold all of it unused. For the lock, see [`admit_copy_or_ask`](Self::admit_copy_or_ask).
     pub(in crate::router) fn admit_missable_or_ask(&self) -> bool {
         self.inbox.with_deferred_effects(|core| {
             if self.free(core) == 0 {
@@ -68,7 +68,7 @@ impl LocalLane {
         })
     }
 
-    /// The number of the message after the last one that is no copy of a broadcast.
+    /// Returns the number that follows the last message other than a broadcast copy.
     pub(in crate::router) fn end_of_others(&self) -> u64 {
         self.inbox
             .read(|core| self.copied.lock().end_of_others(core.local_received(self.slot).messages))

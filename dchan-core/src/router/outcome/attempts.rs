@@ -54,7 +54,7 @@ const DEFAULT_PAUSES: Pauses =
 /// The longest pause that a worker can ask for.
 const MAX_REQUESTED_PAUSE: Duration = Duration::from_secs(24 * 3600);
 
-/// The most dead letters that may wait for a receiver, and their bytes. Beyond that the oldest are dropped.
+/// The maximum number and bytes of dead letters that may wait for a receiver. Beyond that, the oldest are dropped.
 const MAX_LETTERS: (usize, u64) = (1000, 16 << 20);
 
 impl Policy {
@@ -66,7 +66,7 @@ impl Policy {
 }
 
 impl Pauses {
-    /// The pause after so many failures.
+    /// Returns the pause after `failures` failures.
     pub(in crate::router) fn after(self, failures: u8) -> Duration {
         self.first.saturating_mul(1 << failures.saturating_sub(1).min(30)).min(self.longest)
     }
@@ -89,12 +89,12 @@ enum Hopeless {
     Left,
     /// Another worker has finished it: see [`settle_late`](Router::settle_late).
     Done,
-    /// Its queue, which was told why, will send it again.
+    /// Its queue has been notified of the failure, and will send it again.
     BackInQueue,
     /// No worker has begun it, and its queue will send it again.
     Recalled,
-    /// Its worker is lost, and its queue was told so. The receipt stays open, as the worker may still report the job as
-    /// done.
+    /// Its worker is lost, and its queue has been notified. The receipt stays open, because the worker may still report
+    /// the job as done.
     LostByWorker,
 }
 
@@ -264,8 +264,8 @@ impl Router {
         )
     }
 
-    /// Settles messages that get no other attempt, and sends them as dead letters if the policy says so. The state must
-    /// not be locked, as another router gets these.
+    /// Settles messages that are not retried, and sends them as dead letters if the policy has a dead-letter channel.
+    /// The state must not be locked, because another router receives them.
     pub(in crate::router) fn give_up(&self, given_up: Vec<GivenUp>) {
         for GivenUp { message, why } in given_up {
             let (outcome, reason) = match why {

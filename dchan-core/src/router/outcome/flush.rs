@@ -17,7 +17,7 @@ use crate::{
 #[derive(Default)]
 pub(in crate::router) struct Flushes(Vec<Arc<Mutex<Flush>>>);
 
-/// What a flush waits for.
+/// The messages that one flush is waiting for.
 struct Flush {
     /// The lanes that had messages.
     lanes: Vec<LaneTarget>,

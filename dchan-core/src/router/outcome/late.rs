@@ -11,9 +11,9 @@ use crate::{
 };
 
 impl Router {
-    /// Settles the jobs with these receipts, which a worker has finished after its lane had ended. No worker gets those
-    /// that wait for one, unless they have a key. If another worker has a job, that stays in flight until it is settled
-    /// there, too. Returns for each job whether it was not settled before.
+    /// Settles the jobs with these receipts, which a worker finished after its lane had ended. Jobs that are still
+    /// waiting for a worker are not redelivered, unless they have a key. A job that another worker already has stays in
+    /// flight until it is settled there too. Returns for each job whether this was its first outcome.
     pub(in crate::router) fn settle_late(&self, receipts: &[Arc<ReceiptCell>]) -> Vec<bool> {
         let wanted: BTreeSet<_> = receipts.iter().map(Arc::as_ptr).collect();
         let is_done = |message: &Requeued| {

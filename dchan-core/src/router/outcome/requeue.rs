@@ -129,8 +129,8 @@ impl Router {
         self.place_requeued();
     }
 
-    /// Spawns a task that looks at the messages without a lane again at the time `until`, when some may go to another
-    /// receiver or have waited long enough. Does nothing if another task will do so by then.
+    /// Spawns a task that re-examines the messages without a lane at the time `until`, when some may be due or may go
+    /// to another receiver. Does nothing if another task will do so by then.
     pub(in crate::router) fn look_again_at(&self, until: Instant) {
         let mut next = self.next_look.lock();
         if next.is_some_and(|next| next <= until) {

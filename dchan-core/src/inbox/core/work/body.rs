@@ -20,7 +20,7 @@ pub(crate) enum JobBody {
 }
 
 impl JobBody {
-    /// What the message shares with its sender in this process, or has brought besides its value: a receipt and headers.
+    /// Returns the receipt, which the message shares with a local sender, or which holds the headers of a remote one.
     pub(crate) fn receipt(&self) -> Option<Arc<ReceiptCell>> {
         match self {
             Self::Record(_) => None,

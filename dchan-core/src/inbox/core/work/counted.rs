@@ -48,8 +48,8 @@ pub(crate) enum Verdict {
 }
 
 impl Work {
-    /// Records that the lane was given up, by this node or by the sending one. Returns the finished jobs whose report was
-    /// not confirmed: these are late, as those that are finished from now on.
+    /// Records that this node or the sending node has abandoned the lane. Returns the finished jobs whose report was
+    /// not acknowledged. They are late, like all jobs that finish from now on.
     #[must_use]
     pub(in crate::inbox::core) fn lose(&mut self) -> RangeSet<u64> {
         let is_first = !std::mem::replace(&mut self.lost, true);

@@ -147,7 +147,7 @@ impl Outbound {
 }
 
 impl SentTypes {
-    /// Has the whole schema of the last type announced.
+    /// Schedules the announcement of the whole schema of the last type.
     fn require_all(&mut self, last: &mut LastShape) {
         if self.with_schemas {
             self.needs = usize::MAX;

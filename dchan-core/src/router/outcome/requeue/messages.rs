@@ -42,18 +42,18 @@ impl RequeuedMessages {
         }
     }
 
-    /// Has all messages looked at again: each may have got its first receiver, or lost the last.
+    /// Schedules another pass over all messages, because each may have gained its first receiver or lost its last.
     pub(in crate::router) fn on_lanes_changed(&mut self) {
         self.has_changed = true;
         self.keyed.on_lanes_changed();
     }
 
-    /// Whether messages or lanes have changed since all messages were looked at.
+    /// Whether messages or lanes have changed since the last full pass.
     pub(super) fn has_changed(&self) -> bool {
         self.has_changed
     }
 
-    /// Records that all messages were looked at, and none can be assigned before something changes.
+    /// Records a full pass, after which no message can be assigned until something changes.
     pub(super) fn on_looked_at(&mut self) {
         self.has_changed = false;
     }
