@@ -335,10 +335,10 @@ impl Calls {
 
     /// Waits until the answer receiver of a process has capacity for a response, and sends it. Gives up under the same
     /// conditions as [`tell`](Self::tell).
-    async fn tell_in_line<T: Serialize + Send + 'static>(
+    async fn tell_in_line(
         &self,
         router: &Arc<Router>,
-        message: &mut Outgoing<Response<T>>,
+        message: &mut Outgoing,
         node: NodeId,
         process: Boot,
         deadline: Option<Instant>,
@@ -394,7 +394,9 @@ impl Answer {
     ) -> (Status, Option<T>) {
         match self {
             Self::Encoded(status, body) => {
-                (status, channel::decode::<Option<T>>(&body, host).unwrap_or_default())
+                let mut answer = None::<Option<T>>;
+                channel::decode(&mut answer, &body, host);
+                (status, answer.flatten())
             }
             Self::Announced(status, response, announced_type) => {
                 let matching = host.field_matching();

@@ -307,7 +307,7 @@ where
     fn sent(
         &self,
         assigned: Result<OpenCall, Unassigned>,
-        message: &Outgoing<Request<Req>>,
+        message: &Outgoing<Option<Request<Req>>>,
     ) -> Result<OpenCall, CallError> {
         assigned.map_err(|why| match why {
             Unassigned::Faulty => {
@@ -324,7 +324,7 @@ where
     /// out or there was no server for a while. The inner result is an error if no lane can accept the request.
     async fn wait_for_room(
         &self,
-        message: &mut Outgoing<Request<Req>>,
+        message: &mut Outgoing<Option<Request<Req>>>,
         attempt: &CallSettings,
         destination: &Destination,
     ) -> Result<Result<OpenCall, Unassigned>, CallError> {

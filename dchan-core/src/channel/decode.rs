@@ -1,14 +1,19 @@
 //! Decodes the messages of a batch.
 
-use std::{future::Future, marker::PhantomData, sync::Arc};
+use std::{
+    any::{Any, TypeId},
+    future::Future,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::HostNode;
 use crate::{
-    Namespace, NodeId, codec,
-    inbox::{AnnouncedType, Batch, Body, DecodeError, finish, log_difference},
+    Namespace, NodeId,
+    codec::schema::DecodeSlot,
+    inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference, report_renamed},
     lane::{Encodable, ErasedQueue, ReceiptCell, detach_headers, take_headers},
     router::{LocalItem, Values},
     wire::{Flags, Record, Records},
@@ -18,27 +23,27 @@ use crate::{
 const MAX_SPARE_QUEUE_BYTES: usize = 16 * 1024;
 
 /// The batch that a receiver is processing.
-pub(super) struct DecodedBatch<T> {
+pub(super) struct DecodedBatch {
     pub(super) slot: u64,
     pub(super) from: NodeId,
     /// The number of the first message in its lane.
     first: u64,
     /// The size of all its messages.
     bytes: u64,
-    items: Items<T>,
+    items: Items,
     /// The type that the sending node announced, unless it is known to be compatible.
     announced_type: Option<Arc<AnnouncedType>>,
     /// Why the last message could not be decoded.
     error: Option<DecodeError>,
 }
 
-enum Items<T> {
+enum Items {
     Records(Records),
     /// Records whose type may be incompatible.
     Unverified(Records),
     Single(Single),
-    /// A [`Values<T>`].
-    Values(Box<dyn ErasedQueue>, PhantomData<fn() -> T>),
+    /// [`Values`] of the receiver's type.
+    Values(Box<dyn ErasedQueue>),
     /// Values from a sender in this process whose type differs from the receiver's.
     Foreign(ForeignValues),
 }
@@ -63,20 +68,48 @@ struct Single {
     returned: bool,
 }
 
-/// A message that was removed from a batch.
-pub(super) struct Item<T> {
-    /// `None` if it cannot be decoded.
-    pub(super) value: Option<T>,
+/// The variable that a receiver puts the next message into. It is the only part of receiving that depends on the type.
+pub(super) trait ValueSlot: DecodeSlot {
+    /// Moves the first value of a queue of the same type into the variable, and returns the rest of its item.
+    fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>>;
+    fn clear(&mut self);
+}
+
+impl<T: DeserializeOwned + 'static> ValueSlot for Option<T> {
+    fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>> {
+        if let Some(values) = Values::<T>::of_mut(queue)
+            && let Some(LocalItem { value, bytes, flags, receipt }) = values.0.pop_front()
+        {
+            *self = Some(value);
+            return Some(LocalItem { value: (), bytes, flags, receipt });
+        }
+        None
+    }
+
+    fn clear(&mut self) {
+        *self = None;
+    }
+}
+
+/// A message that was removed from a batch. Its value is in the [`ValueSlot`].
+pub(super) struct Item {
+    /// `false` if the message cannot be decoded, so that the slot is empty.
+    pub(super) is_decoded: bool,
     pub(super) flags: Flags,
     pub(super) bytes: u64,
     pub(super) receipt: Option<Arc<ReceiptCell>>,
 }
 
-impl<T: Send + 'static> DecodedBatch<T> {
+impl DecodedBatch {
     /// Prepares a batch from the inbox. This decodes nothing yet, and only decides whether the type of each message
     /// must be checked first. With `settles_on_next`, messages that were returned to the application may still go back
-    /// to their sender.
-    pub(super) fn new(batch: Batch, namespace: &Namespace, settles_on_next: bool) -> Self {
+    /// to their sender. `own_values` identifies [`Values`] of the receiver's type.
+    pub(super) fn new(
+        batch: Batch,
+        namespace: &Namespace,
+        settles_on_next: bool,
+        own_values: TypeId,
+    ) -> Self {
         let Batch { slot, from, first, bytes, body, announced_type, .. } = batch;
         let announced_type = match announced_type {
             Some(announced_type) => Some(announced_type).filter(|announced| !announced.fits()),
@@ -93,8 +126,8 @@ impl<T: Send + 'static> DecodedBatch<T> {
                 first.for_each(|first| detach_headers(&mut flags, first, &mut receipt));
                 Items::Single(Single { flags, pieces, bytes, receipt, returned: false })
             }
-            Body::Values(queue) if Values::<T>::of(&*queue).is_some() => {
-                Items::Values(queue, PhantomData)
+            Body::Values(queue) if (&*queue as &dyn Any).type_id() == own_values => {
+                Items::Values(queue)
             }
             Body::Values(queue) => Items::Foreign(ForeignValues {
                 queue,
@@ -107,30 +140,34 @@ impl<T: Send + 'static> DecodedBatch<T> {
     }
 
     /// Whether at most one message may be returned to the application before it is settled.
+    #[inline]
     pub(super) fn is_one_by_one(&self) -> bool {
         matches!(self.items, Items::Foreign(..))
     }
 
     /// Whether all messages were removed, so that the receiver needs the next batch.
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         match &self.items {
             Items::Records(records) | Items::Unverified(records) => records.0.is_empty(),
             Items::Single(single) => single.returned,
-            Items::Values(queue, _) => {
-                Values::<T>::of(&**queue).is_none_or(|values| values.0.is_empty())
-            }
-            Items::Foreign(values) => values.queue.len() == 0,
+            Items::Values(queue) | Items::Foreign(ForeignValues { queue, .. }) => queue.len() == 0,
         }
     }
-}
 
-impl<T: DeserializeOwned + Send + 'static> DecodedBatch<T> {
     /// Decodes the next message if the batch holds records of a compatible type. Returns `None` for other batches, at
     /// the end of the batch, and for a message with headers.
-    #[inline(always)]
-    pub(super) fn next_record(&mut self, host: &Arc<dyn HostNode>) -> Option<Item<T>> {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn next_record(
+        &mut self,
+        slot: &mut dyn ValueSlot,
+        host: &Arc<dyn HostNode>,
+    ) -> Option<Item> {
         match &mut self.items {
-            Items::Records(records) => records.take(|flags, body| decode(flags, body, None, host)),
+            Items::Records(records) => records.take(
+                #[cfg_attr(not(debug_assertions), inline(always))]
+                |flags, body| decode(slot, flags, body, None, host),
+            ),
             _ => None,
         }
     }
@@ -139,52 +176,48 @@ impl<T: DeserializeOwned + Send + 'static> DecodedBatch<T> {
     #[inline(never)]
     pub(super) fn next(
         &mut self,
+        slot: &mut dyn ValueSlot,
         reassembly: &mut ReassemblyBuffer,
         host: &Arc<dyn HostNode>,
-    ) -> Option<Item<T>> {
+    ) -> Option<Item> {
         let (announced_type, first) = (self.announced_type.as_deref(), self.first);
         match &mut self.items {
             Items::Records(records) => {
                 let Record { mut flags, mut body } = records.next()?;
                 let bytes = body.len() as u64;
                 let receipt = take_headers(&mut flags, &mut body);
-                Some(Item { bytes, ..decode(flags, &body, receipt, host) })
+                Some(Item { bytes, ..decode(slot, flags, &body, receipt, host) })
             }
             Items::Unverified(records) => {
                 if announced_type.is_none_or(AnnouncedType::fits) {
                     self.items = Items::Records(std::mem::take(records));
-                    return self.next(reassembly, host);
+                    return self.next(slot, reassembly, host);
                 }
                 let Record { mut flags, mut body } = records.next()?;
                 let bytes = body.len() as u64;
                 let receipt = take_headers(&mut flags, &mut body);
-                let decoded = decode_as(announced_type, first, flags, &body, host);
-                let value = decoded.map_err(|why| self.error = Some(why)).ok();
-                Some(Item { value, flags, bytes, receipt })
+                let decoded = decode_as(slot, announced_type, first, flags, &body, host);
+                let is_decoded = decoded.map_err(|why| self.error = Some(why)).is_ok();
+                Some(Item { is_decoded, flags, bytes, receipt })
             }
             Items::Single(Single { returned: true, .. }) => None,
             Items::Single(Single { flags, pieces, bytes, receipt, returned }) => {
                 *returned = true;
                 let (flags, bytes, receipt) = (*flags, *bytes, receipt.clone());
-                let decode = |body: &[u8]| decode_as(announced_type, first, flags, body, host);
+                let decode =
+                    |body: &[u8]| decode_as(slot, announced_type, first, flags, body, host);
                 let decoded = reassembly.join(pieces, decode);
-                let value = decoded.map_err(|why| self.error = Some(why)).ok();
-                Some(Item { value, flags, bytes, receipt })
+                let is_decoded = decoded.map_err(|why| self.error = Some(why)).is_ok();
+                Some(Item { is_decoded, flags, bytes, receipt })
             }
-            Items::Values(queue, _) => {
-                Values::<T>::of_mut(&mut **queue)?.0.pop_front().map(|item| Item {
-                    value: Some(item.value),
-                    flags: item.flags,
-                    bytes: item.bytes.into(),
-                    receipt: item.receipt,
-                })
+            Items::Values(queue) => {
+                let LocalItem { bytes, flags, receipt, .. } = slot.pop_from(&mut **queue)?;
+                Some(Item { is_decoded: true, flags, bytes: bytes.into(), receipt })
             }
-            Items::Foreign(values) => values.next(host, &mut self.error),
+            Items::Foreign(values) => values.next(slot, host, &mut self.error),
         }
     }
-}
 
-impl<T: Send + 'static> DecodedBatch<T> {
     /// Why the last message could not be decoded.
     pub(super) fn error(&self) -> DecodeError {
         self.error.clone().unwrap_or(DecodeError::Value)
@@ -198,7 +231,7 @@ impl<T: Send + 'static> DecodedBatch<T> {
                 (records.clone().map(|record| record.body.len() as u64).sum(), None)
             }
             Items::Single(single) => (0, single.receipt.take()),
-            Items::Values(queue, _) => (queue.bytes(), None),
+            Items::Values(queue) => (queue.bytes(), None),
             // The message that caused the panic is still in the queue.
             Items::Foreign(ForeignValues { queue, .. }) => {
                 let lost = queue.pop();
@@ -210,10 +243,10 @@ impl<T: Send + 'static> DecodedBatch<T> {
 
     /// Puts the most recently removed messages back. Messages from another process stay in `messages`, because the
     /// sending node still has them.
-    pub(super) fn put_back(&mut self, messages: &mut Vec<LocalItem<T>>) {
+    pub(super) fn put_back<T: 'static>(&mut self, messages: &mut Vec<LocalItem<T>>) {
         match &mut self.items {
             Items::Single(single) => single.returned &= messages.is_empty(),
-            Items::Values(queue, _) => {
+            Items::Values(queue) => {
                 if let Some(Values(values)) = Values::<T>::of_mut(&mut **queue) {
                     messages.drain(..).rev().for_each(|message| values.push_front(message));
                 }
@@ -237,9 +270,8 @@ impl<T: Send + 'static> DecodedBatch<T> {
 
     /// Returns the empty queue of values for reuse. `None` if there is none, or if it is too large.
     pub(super) fn into_spare(self) -> Option<Box<dyn ErasedQueue>> {
-        let Items::Values(queue, _) = self.items else { return None };
-        let room = Values::<T>::of(&*queue)?.0.capacity() * size_of::<LocalItem<T>>();
-        (room <= MAX_SPARE_QUEUE_BYTES).then_some(queue)
+        let Items::Values(queue) = self.items else { return None };
+        (queue.allocated() <= MAX_SPARE_QUEUE_BYTES).then_some(queue)
     }
 
     /// Returns the messages that were not removed, so that they can go back to their sender. Their number and size are
@@ -251,7 +283,7 @@ impl<T: Send + 'static> DecodedBatch<T> {
             Items::Single(Single { returned: false, flags, pieces, receipt, .. }) => {
                 Body::Single { flags, pieces, receipt }
             }
-            Items::Values(queue, _) | Items::Foreign(ForeignValues { queue, .. }) => {
+            Items::Values(queue) | Items::Foreign(ForeignValues { queue, .. }) => {
                 Body::Values(queue)
             }
             Items::Single(_) => Body::Records(Records::default()),
@@ -262,16 +294,17 @@ impl<T: Send + 'static> DecodedBatch<T> {
 
 impl ForeignValues {
     /// Decodes the next message as the receiver's type. The item has no value if the message is incompatible.
-    fn next<T: DeserializeOwned>(
+    fn next(
         &mut self,
+        slot: &mut dyn ValueSlot,
         host: &Arc<dyn HostNode>,
         error: &mut Option<DecodeError>,
-    ) -> Option<Item<T>> {
+    ) -> Option<Item> {
         // The message stays in the queue during the conversion, because user code may panic.
-        let converted = convert(self.queue.first()?, &self.namespace, host);
+        let converted = convert(slot, self.queue.first()?, &self.namespace, host);
         let (flags, sent) = self.queue.pop()?;
-        let value = converted.map_err(|why| *error = Some(why)).ok();
-        let item = Item { value, flags, bytes: sent.bytes(), receipt: sent.receipt() };
+        let is_decoded = converted.map_err(|why| *error = Some(why)).is_ok();
+        let item = Item { is_decoded, flags, bytes: sent.bytes(), receipt: sent.receipt() };
         self.last = Some(sent).filter(|_| self.keeps_last);
         Some(item)
     }
@@ -304,44 +337,48 @@ impl ReassemblyBuffer {
 
 /// Decodes one message. `host` opens the senders in it. If decoding fails, the item has no value, and the caller
 /// settles it as undecodable.
-#[inline]
-fn decode<T: DeserializeOwned>(
+#[cfg_attr(not(debug_assertions), inline(always))]
+fn decode(
+    slot: &mut dyn ValueSlot,
     flags: Flags,
     body: &[u8],
     receipt: Option<Arc<ReceiptCell>>,
     host: &Arc<dyn HostNode>,
-) -> Item<T> {
-    Item { value: super::decode(body, host), flags, bytes: body.len() as u64, receipt }
+) -> Item {
+    Item { is_decoded: super::decode(slot, body, host), flags, bytes: body.len() as u64, receipt }
 }
 
 /// Decodes a message as the receiver's type. `announced_type` is the sender's type, unless that is known to be
 /// compatible. `number` is the number of this message, or of an earlier message of the same type.
-pub(super) fn decode_as<T: DeserializeOwned>(
+pub(super) fn decode_as(
+    slot: &mut dyn DecodeSlot,
     announced_type: Option<&AnnouncedType>,
     number: u64,
     flags: Flags,
     message: &[u8],
     host: &Arc<dyn HostNode>,
-) -> Result<T, DecodeError> {
+) -> Result<(), DecodeError> {
     super::passed::decode_by(host, || match announced_type {
-        Some(announced_type) => announced_type.decode(number, message, host.field_matching()),
+        Some(announced_type) => announced_type.decode(slot, number, message, host.field_matching()),
         // The lane must announce such a message. Plain postcard would mistake its schema for the value.
         None if flags.has(Flags::DESCRIBED) => Err(DecodeError::Value),
-        None => codec::decode(message).ok_or(DecodeError::Value),
+        None => slot.decode_plain(message).then_some(()).ok_or(DecodeError::Value),
     })
 }
 
 /// Converts a value from this process to a type that differs from its sender's. `namespace` is the channel, for the
 /// log. `host` opens the senders in the value.
-pub(super) fn convert<T: DeserializeOwned>(
+pub(super) fn convert(
+    slot: &mut dyn DecodeSlot,
     value: &dyn Encodable,
     namespace: &Namespace,
     host: &Arc<dyn HostNode>,
-) -> Result<T, DecodeError> {
+) -> Result<(), DecodeError> {
     let described = value.describe().ok_or(DecodeError::Value)?;
     let matching = host.field_matching();
-    let read = super::passed::decode_by(host, || described.decode(matching.allowed()))?;
-    Ok(finish(read, namespace, host.process().0, matching))
+    let renamed = super::passed::decode_by(host, || described.decode(slot, matching.allowed()))?;
+    report_renamed(renamed, namespace, host.process().0, matching);
+    Ok(())
 }
 
 /// Like [`convert`], for the answer to a call of the service `namespace`. Logs how the types differ.
@@ -350,11 +387,11 @@ pub(crate) fn convert_answer<T: DeserializeOwned>(
     namespace: &Namespace,
     host: &Arc<dyn HostNode>,
 ) -> Option<T> {
-    let converted = convert(answer, namespace, host);
-    if let Err(error @ DecodeError::Type(_)) = &converted {
+    let mut converted = None;
+    if let Err(error @ DecodeError::Type(_)) = &convert(&mut converted, answer, namespace, host) {
         log_difference(namespace, host.process().0, error);
     }
-    converted.ok()
+    converted
 }
 
 /// Runs a future to completion on this thread. Panics in async code, as tokio's `block_on` does.

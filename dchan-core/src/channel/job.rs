@@ -258,30 +258,35 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
         let Arrived { id, first_id, from, flags, body, is_here, announced_type, .. } = arrived;
         let receipt = body.receipt();
         let announced_type = announced_type.as_deref();
-        let decode = |body: &[u8]| decode_as(announced_type, id.number, flags, body, &shared.node);
+        let mut value = None;
+        let mut decode = |body: &[u8]| {
+            decode_as(&mut value, announced_type, id.number, flags, body, &shared.node)
+        };
         let (decoded, return_parts) = match body {
             JobBody::Record(body) => (catch(|| decode(&body)), ReturnParts::Nothing),
             JobBody::Pieces(pieces, receipt) => {
-                let value = catch(|| reassembly.join(&pieces, decode));
+                let decoded = catch(|| reassembly.join(&pieces, decode));
                 let whole = || ReturnParts::Whole(Body::Single { flags, pieces, receipt });
-                (value, if is_here { whole() } else { ReturnParts::Nothing })
+                (decoded, if is_here { whole() } else { ReturnParts::Nothing })
             }
             JobBody::Value(mut queue) => {
                 match Values::<T>::of_mut(&mut *queue).and_then(|values| values.0.pop_front()) {
-                    Some(LocalItem { value, bytes, receipt, .. }) => {
-                        (Ok(value), ReturnParts::Value(queue, bytes, receipt))
+                    Some(LocalItem { value: sent, bytes, receipt, .. }) => {
+                        value = Some(sent);
+                        (Ok(()), ReturnParts::Value(queue, bytes, receipt))
                     }
                     // The sender uses a different Rust type, which may still have a compatible encoding.
                     None => {
                         let (sent, namespace) = (queue.first(), &shared.inbox.namespace);
-                        let convert = |sent| catch(|| convert(sent, namespace, &shared.node));
-                        let value = sent.map_or(Err(DecodeError::Value), convert);
-                        (value, ReturnParts::Whole(Body::Values(queue)))
+                        let convert =
+                            |sent| catch(|| convert(&mut value, sent, namespace, &shared.node));
+                        let converted = sent.map_or(Err(DecodeError::Value), convert);
+                        (converted, ReturnParts::Whole(Body::Values(queue)))
                     }
                 }
             }
         };
-        let value = match decoded {
+        let value = match decoded.and(value.ok_or(DecodeError::Value)) {
             Ok(value) => value,
             Err(why) => {
                 shared.inbox.on_undecodable(from, &why);

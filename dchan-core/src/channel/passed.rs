@@ -9,10 +9,10 @@ use std::{
     sync::Arc,
 };
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de, de::DeserializeOwned, ser};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use super::{HostNode, Sender};
-use crate::{Boot, Namespace, NodeId, ReceiverId, codec, router};
+use crate::{Boot, Namespace, NodeId, ReceiverId, codec::schema::DecodeSlot, router};
 
 /// The encoding of a sender in a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -44,25 +44,25 @@ thread_local! {
     static LACKS_HOST: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Decodes a message. `host` opens the senders in it.
+/// Decodes a message into `slot`, and returns whether that has succeeded. `host` opens the senders in it.
 ///
 /// The first attempt does not set `host`: few messages contain senders, and the others should not pay for them.
-#[inline]
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], host: &Arc<dyn HostNode>) -> Option<T> {
-    codec::decode(bytes).or_else(|| decode_with_senders(bytes, host))
+#[cfg_attr(not(debug_assertions), inline(always))]
+pub(crate) fn decode(slot: &mut dyn DecodeSlot, bytes: &[u8], host: &Arc<dyn HostNode>) -> bool {
+    slot.decode_plain(bytes) || decode_with_senders(slot, bytes, host)
 }
 
 /// Decodes a message again, with `host`, if [`decode`] has just failed because there are senders in it. Otherwise
-/// returns `None`.
+/// returns `false`.
 #[cold]
-fn decode_with_senders<T: DeserializeOwned>(bytes: &[u8], host: &Arc<dyn HostNode>) -> Option<T> {
-    again_with(host, || codec::decode(bytes)).flatten()
+fn decode_with_senders(slot: &mut dyn DecodeSlot, bytes: &[u8], host: &Arc<dyn HostNode>) -> bool {
+    again_with(host, || slot.decode_plain(bytes)) == Some(true)
 }
 
 /// Like [`decode`], with a custom function that decodes the message.
 pub(crate) fn decode_by<T, E>(
     host: &Arc<dyn HostNode>,
-    decode: impl Fn() -> Result<T, E>,
+    mut decode: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
     decode().or_else(|why| again_with(host, decode).unwrap_or(Err(why)))
 }

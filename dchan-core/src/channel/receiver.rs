@@ -5,8 +5,10 @@ mod item_limit;
 mod options;
 
 use std::{
+    any::TypeId,
     fmt,
     future::poll_fn,
+    marker::PhantomData,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -25,6 +27,7 @@ use crate::{
     Headers, Namespace, NodeId, ReceiverId,
     inbox::{AckUrgency, Inbox},
     lane::{ReceiptCell, Volume},
+    router::Values,
     spans::processing,
     trace_context,
     wire::Flags,
@@ -42,10 +45,19 @@ use crate::{
 /// A receiver is also a [`Stream`] of the results of [`recv`](Self::recv). The stream ends when the receiver is closed
 /// or the node has stopped.
 pub struct Receiver<T: Send + 'static> {
+    raw: RawReceiver,
+    message: PhantomData<fn() -> T>,
+}
+
+/// A receiver without its message type, so that its code is compiled once. It puts each message into a
+/// [`ValueSlot`](super::decode::ValueSlot).
+pub(crate) struct RawReceiver {
     inbox: Arc<Inbox>,
     node: Arc<dyn HostNode>,
     settings: Settings,
-    batch: Option<DecodedBatch<T>>,
+    /// Identifies [`Values`] of the message type.
+    own_values: TypeId,
+    batch: Option<DecodedBatch>,
     /// The messages of `batch` that are settled.
     consumed: Volume,
     /// How many messages of `batch` were returned to the application.
@@ -53,7 +65,7 @@ pub struct Receiver<T: Send + 'static> {
     /// Messages of `batch` that were returned to the application and that the next call acknowledges, oldest first.
     unacked: Vec<Unacked>,
     /// A message of `batch` that cannot be decoded. The next call returns the error.
-    undecodable: Option<Item<T>>,
+    undecodable: Option<Item>,
     /// Whether the next poll must consume one unit of tokio's task budget. This is done once per batch, because single
     /// messages are too cheap to count.
     yield_due: bool,
@@ -79,6 +91,13 @@ pub(crate) struct Settings {
 struct Unacked {
     bytes: u64,
     flags: Flags,
+    receipt: Option<Arc<ReceiptCell>>,
+}
+
+/// What is known of a delivered message besides its value.
+struct Metadata {
+    flags: Flags,
+    from: NodeId,
     receipt: Option<Arc<ReceiptCell>>,
 }
 
@@ -110,43 +129,31 @@ pub struct Delivery<T> {
 impl<T: Send + 'static> fmt::Debug for Receiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Receiver")
-            .field("id", &self.inbox.id)
-            .field("namespace", &self.inbox.namespace)
+            .field("id", &self.raw.inbox.id)
+            .field("namespace", &self.raw.inbox.namespace)
             .finish()
     }
 }
 
 impl<T: Send + 'static> Receiver<T> {
-    /// Creates a receiver for the messages in `inbox`. Unless the channel is private, the caller then registers it in
-    /// the membership view, so that senders find it.
-    pub(crate) fn new(inbox: Arc<Inbox>, node: Arc<dyn HostNode>, settings: Settings) -> Self {
-        Self {
-            inbox,
-            node,
-            settings,
-            batch: None,
-            consumed: Volume::default(),
-            returned: 0,
-            unacked: Vec::new(),
-            undecodable: None,
-            yield_due: true,
-            urgency: AckUrgency::None,
-            caught_up: false,
-            has_told_stop: false,
-            reassembly: ReassemblyBuffer::default(),
-            options: None,
-            copies: None,
-        }
+    /// Gives a receiver its message type. It must have been created with [`values_type`](Self::values_type).
+    pub(crate) fn new(raw: RawReceiver) -> Self {
+        Self { raw, message: PhantomData }
+    }
+
+    /// Identifies the queues in which senders of this process pass values of the type `T`.
+    pub(crate) fn values_type() -> TypeId {
+        TypeId::of::<Values<T>>()
     }
 
     /// Returns the name of the channel.
     pub fn namespace(&self) -> &Namespace {
-        &self.inbox.namespace
+        &self.raw.inbox.namespace
     }
 
     /// Returns the id of this receiver in the membership view.
     pub fn id(&self) -> ReceiverId {
-        self.inbox.id
+        self.raw.inbox.id
     }
 
     /// Stops accepting new messages.
@@ -154,8 +161,8 @@ impl<T: Send + 'static> Receiver<T> {
     /// Messages that are already in flight still arrive. To drain them, call [`recv`](Self::recv) until it returns
     /// `None`. The receiver is removed from the membership view in the background.
     pub fn close(&mut self) {
-        self.inbox.with(|core| core.close());
-        self.node.unregister_receiver(&self.inbox);
+        self.raw.inbox.with(|core| core.close());
+        self.raw.node.unregister_receiver(&self.raw.inbox);
     }
 
     /// Closes the receiver and hands all messages that the application has not received back to their senders, which
@@ -172,8 +179,8 @@ impl<T: Send + 'static> Receiver<T> {
     #[doc(alias = "nack")]
     #[doc(alias = "requeue")]
     pub async fn hand_back(mut self) {
-        self.hand_back_rest();
-        self.node.receiver_unregistered(&self.inbox).await;
+        self.raw.hand_back_rest();
+        self.raw.node.receiver_unregistered(&self.raw.inbox).await;
     }
 
     /// Closes the receiver like [`hand_back`](Self::hand_back), and also hands back received messages that the
@@ -192,7 +199,7 @@ impl<T: Send + 'static> Receiver<T> {
     /// The messages in `untaken` are handed back when this method is called, before the future is polled. The removal
     /// from the membership view continues in the background.
     pub fn hand_back_with(mut self, untaken: Vec<T>) -> impl Future<Output = Vec<T>> {
-        let taken = self.hand_back_untaken(untaken);
+        let taken = self.raw.hand_back_untaken(untaken);
         async move {
             self.hand_back().await;
             taken
@@ -218,8 +225,8 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     ///
     /// This method is cancel safe. If the future is dropped before it completes, no message has been received.
     pub async fn recv(&mut self) -> Result<Option<T>, RecvError> {
-        self.yield_to_local_sender().await;
-        poll_fn(|cx| self.poll_with_budget(cx, |value, _, _, _| value)).await
+        self.raw.yield_to_local_sender().await;
+        poll_fn(|cx| self.poll_recv(cx)).await
     }
 
     /// Waits for the next message like [`recv`](Self::recv), and returns it with its headers and other [`Delivery`]
@@ -233,12 +240,13 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     ///
     /// This method is cancel safe. If the future is dropped before it completes, no message has been received.
     pub async fn recv_delivery(&mut self) -> Result<Option<Delivery<T>>, RecvError> {
-        self.yield_to_local_sender().await;
-        let next = poll_fn(|cx| self.poll_with_budget(cx, Delivery::new)).await?;
-        Ok(next.map(|delivery| Delivery {
-            missed: self.take_missed_before(),
+        self.raw.yield_to_local_sender().await;
+        let mut value = None;
+        let next = poll_fn(|cx| self.raw.poll_with_budget(cx, &mut value)).await?;
+        Ok(value.zip(next).map(|(value, metadata)| Delivery {
+            missed: self.raw.take_missed_before(),
             channel: trace_context::is_used().then(|| self.namespace().clone()),
-            ..delivery
+            ..Delivery::new(value, metadata)
         }))
     }
 
@@ -269,11 +277,11 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         let Some(first) = self.recv().await? else { return Ok(0) };
         buffer.push(first);
         let before = buffer.len() - 1;
-        if self.skips_unreadable() {
+        if self.raw.skips_unreadable() {
             // If decoding panics here, the next call skips the message.
-            let _rest = self.catch_decoding(|receiver| receiver.take_rest(buffer, limit - 1));
+            let _rest = self.raw.catch_decoding(|receiver| receiver.take_rest(buffer, limit - 1));
         } else {
-            self.take_rest(buffer, limit - 1);
+            self.raw.take_rest(buffer, limit - 1);
         }
         Ok(buffer.len() - before)
     }
@@ -285,15 +293,15 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     /// Returns a [`TryRecvError`] if no message is available, if the receiver is closed, or for any reason for which
     /// [`recv`](Self::recv) fails.
     pub fn try_recv(&mut self) -> Result<T, TryRecvError> {
-        self.settle_unacked();
-        let next = match self.options {
-            None => self.poll_with(None, |value, _, _, _| value),
-            Some(_) => self.try_with_options(),
+        self.raw.settle_unacked();
+        let mut value = None;
+        let next = match self.raw.options {
+            None => self.raw.poll_with(None, &mut value),
+            Some(_) => self.raw.try_with_options(&mut value),
         };
         match next {
             Poll::Pending => Err(TryRecvError::Empty),
-            Poll::Ready(Ok(Some(value))) => Ok(value),
-            Poll::Ready(Ok(None)) => Err(TryRecvError::Closed),
+            Poll::Ready(Ok(_)) => value.ok_or(TryRecvError::Closed),
             Poll::Ready(Err(error)) => Err(error.into()),
         }
     }
@@ -310,13 +318,23 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     pub fn blocking_recv(&mut self) -> Result<Option<T>, RecvError> {
         block_on(self.recv())
     }
+
+    #[inline]
+    fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, RecvError>> {
+        let mut value = None;
+        match self.raw.poll_with_budget(cx, &mut value) {
+            Poll::Ready(Ok(_)) => Poll::Ready(Ok(value)),
+            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+            Poll::Pending => Poll::Pending,
+        }
+    }
 }
 
 impl<T> Delivery<T> {
     /// Combines a message with its origin. The flags show whether it was first sent to another receiver, and the
     /// receipt holds the headers.
     #[inline]
-    fn new(value: T, flags: Flags, from: NodeId, receipt: Option<Arc<ReceiptCell>>) -> Self {
+    fn new(value: T, Metadata { flags, from, receipt }: Metadata) -> Self {
         let (rerouted, redelivered) = (flags.has(Flags::REROUTED), flags.has(Flags::REDELIVERED));
         let headers = receipt.map(|receipt| receipt.headers().clone()).unwrap_or_default();
         Self { value, from, rerouted, redelivered, missed: 0, headers, channel: None }
@@ -345,16 +363,46 @@ impl<T: DeserializeOwned + Send + 'static> Stream for Receiver<T> {
     /// Yields the results of `recv`. The stream ends after it has yielded [`RecvError::NodeStopped`].
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.has_told_stop {
+        if this.raw.has_told_stop {
             return Poll::Ready(None);
         }
-        let next = ready!(this.poll_with_budget(cx, |value, _, _, _| value));
-        this.has_told_stop = matches!(next, Err(RecvError::NodeStopped));
+        let next = ready!(this.poll_recv(cx));
+        this.raw.has_told_stop = matches!(next, Err(RecvError::NodeStopped));
         Poll::Ready(next.transpose())
     }
 }
 
-impl<T: Send + 'static> Drop for Receiver<T> {
+impl RawReceiver {
+    /// Creates a receiver for the messages in `inbox`. Unless the channel is private, the caller then registers it in
+    /// the membership view, so that senders find it. `own_values` is [`Receiver::values_type`].
+    pub(crate) fn new(
+        inbox: Arc<Inbox>,
+        node: Arc<dyn HostNode>,
+        settings: Settings,
+        own_values: TypeId,
+    ) -> Self {
+        Self {
+            inbox,
+            node,
+            settings,
+            own_values,
+            batch: None,
+            consumed: Volume::default(),
+            returned: 0,
+            unacked: Vec::new(),
+            undecodable: None,
+            yield_due: true,
+            urgency: AckUrgency::None,
+            caught_up: false,
+            has_told_stop: false,
+            reassembly: ReassemblyBuffer::default(),
+            options: None,
+            copies: None,
+        }
+    }
+}
+
+impl Drop for RawReceiver {
     fn drop(&mut self) {
         // The most recently returned messages count as taken: the application has seen them, so they must not be
         // rerouted to another receiver.

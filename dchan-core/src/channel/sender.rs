@@ -108,9 +108,10 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Routes messages with equal keys to the same receiver, in order.
-    pub(crate) fn set_key(&mut self, key_of: KeyOf<T>) {
-        self.key_of = Some(key_of);
+    /// Changes the message type of a new sender. `key_of` computes the key of each message.
+    pub(crate) fn with_type<U>(self, key_of: Option<KeyOf<U>>) -> Sender<U> {
+        let Self { router, guard, flags, keeps_last, failures, .. } = self;
+        Sender { router, guard, flags, key_of, keeps_last, failures, message: PhantomData }
     }
 
     /// Retains the last broadcast for receivers that are opened later.

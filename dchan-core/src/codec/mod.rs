@@ -8,6 +8,7 @@
 //! only.
 
 mod de;
+mod erased;
 mod matching;
 mod path;
 pub(crate) mod schema;
@@ -86,7 +87,7 @@ where
 /// Returns the encoded size of a value in bytes.
 #[inline]
 pub(crate) fn size<T: Serialize + ?Sized>(value: &T) -> Result<u64, EncodeError> {
-    encode(value, postcard::ser_flavors::Size::default()).map(|size| size as u64)
+    Ok(encode_shaped(value, postcard::ser_flavors::Size::default())?.0 as u64)
 }
 
 /// Decodes a postcard value from an untrusted source. Returns `None` if it cannot be decoded, is nested more than 128

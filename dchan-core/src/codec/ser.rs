@@ -53,7 +53,7 @@ impl<F: Flavor> Output<F> {
 
     /// Encodes a whole value. Also fails if its `Serialize` ignores that a part has failed: the receiver would decode the
     /// next part in its place.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn encode<T: Serialize + ?Sized>(
         mut self,
         value: &T,
@@ -73,7 +73,7 @@ impl<F: Flavor> Output<F> {
     }
 
     /// Writes something with postcard.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn put<'a, R>(
         &'a mut self,
         put: impl FnOnce(&'a mut postcard::Serializer<F>) -> postcard::Result<R>,
@@ -90,7 +90,7 @@ impl<F: Flavor> Output<F> {
 
 impl<'a, F: Flavor> Encoder<'a, F> {
     /// Starts a value that contains others. Fails beyond [`MAX_DEPTH`].
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn enter(self) -> Result<Self, Failed> {
         match self.depth.checked_sub(1) {
             Some(depth) => Ok(Self { depth, ..self }),
@@ -99,18 +99,18 @@ impl<'a, F: Flavor> Encoder<'a, F> {
     }
 
     /// Encodes a part of this value.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn part<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Shape, Failed> {
         let encoded = value.serialize(Encoder { output: &mut *self.output, depth: self.depth });
         encoded.map_err(|Failed| self.output.fail(postcard::Error::SerdeSerCustom.into()))
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn parts(self, shape: shape::Parts) -> Result<Parts<'a, F>, Failed> {
         Ok(Parts { of: self.enter()?, shape })
     }
 
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn elements(self, shape: shape::Parts, len: Option<usize>) -> Result<Elements<'a, F>, Failed> {
         let (elements, left) = (Sequence::default(), len.unwrap_or_default());
         Ok(Elements { of: self.enter()?, shape, elements, key: 0, left })
@@ -119,7 +119,7 @@ impl<'a, F: Flavor> Encoder<'a, F> {
 
 impl<F: Flavor> Elements<'_, F> {
     /// Fails if the length was wrong: formats with names do without it, and postcard does not.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn finish(self) -> Result<Shape, Failed> {
         if self.left != 0 {
             return Err(self.of.output.fail(WRONG_LENGTH));
@@ -133,7 +133,7 @@ macro_rules! flat {
         $(
             // A program that sends a type in several ways has several callers. The compiler would then leave a call for
             // each field.
-            #[inline(always)]
+            #[cfg_attr(not(debug_assertions), inline(always))]
             fn $name(self, value: $type) -> Result<Shape, Failed> {
                 self.output.put(|to| to.$name(value))?;
                 Ok(const { Shape::leaf(Leaf::$leaf) })
@@ -328,13 +328,13 @@ macro_rules! parts {
                 type Ok = Shape;
                 type Error = Failed;
 
-                #[inline(always)]
+                #[cfg_attr(not(debug_assertions), inline(always))]
                 fn $name<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
                     self.shape = self.shape.with(self.of.part(value)?);
                     Ok(())
                 }
 
-                #[inline(always)]
+                #[cfg_attr(not(debug_assertions), inline(always))]
                 fn end(self) -> Result<Shape, Failed> {
                     Ok(self.shape.end())
                 }
@@ -350,7 +350,7 @@ macro_rules! named_parts {
                 type Ok = Shape;
                 type Error = Failed;
 
-                #[inline(always)]
+                #[cfg_attr(not(debug_assertions), inline(always))]
                 fn serialize_field<T: Serialize + ?Sized>(
                     &mut self,
                     key: &'static str,
@@ -367,7 +367,7 @@ macro_rules! named_parts {
                     Err(self.of.output.fail(EncodeError::LeftOut(key)))
                 }
 
-                #[inline(always)]
+                #[cfg_attr(not(debug_assertions), inline(always))]
                 fn end(self) -> Result<Shape, Failed> {
                     Ok(self.shape.end())
                 }

@@ -11,7 +11,7 @@ const FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// The shape of a value. It is never 0, so that a result with one fits into a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Shape(NonZeroU64);
+pub(crate) struct Shape(NonZeroU64);
 
 /// The shape of a value with parts, while these are added.
 #[derive(Clone, Copy)]

@@ -21,9 +21,9 @@ use super::DecodeError;
 use crate::{
     LogLimit, Namespace, NodeId,
     codec::{
-        self, FieldMatching, Matching,
-        schema::{DescribedType, Misfit, Readable, ReceivedType, split_described},
-        trace::{TypeMatch, compare},
+        FieldMatching, Matching,
+        schema::{DecodeSlot, DescribedType, Misfit, ReceivedType, split_described},
+        trace::TypeMatch,
     },
     log::ErrorChain,
     wire::{MessageType, TypeSchema},
@@ -212,19 +212,21 @@ impl AnnouncedType {
         matches!(self.described, DescribedBy::Message(_))
     }
 
-    /// Decodes message `number` as the receiver's type. Only one receiver uses this announced type. `matching` is the
-    /// field matching setting of the receiver's node.
-    pub(crate) fn decode<T: DeserializeOwned>(
+    /// Decodes message `number` into `slot`. Only one receiver uses this announced type. `matching` is the field
+    /// matching setting of the receiver's node.
+    pub(crate) fn decode(
         &self,
+        slot: &mut dyn DecodeSlot,
         number: u64,
         message: &[u8],
         matching: &FieldMatching,
-    ) -> Result<T, DecodeError> {
+    ) -> Result<(), DecodeError> {
         if let DescribedBy::Trace(traced) = &self.described {
-            traced.compare::<T>(number, message);
+            traced.compare(slot, number, message);
         }
-        let read = self.read(message, 0, matching.allowed())?;
-        Ok(finish(read, &self.namespace, self.from, matching))
+        let renamed = self.read(slot, message, 0, matching.allowed())?;
+        report_renamed(renamed, &self.namespace, self.from, matching);
+        Ok(())
     }
 
     /// As [`decode`](Self::decode), for an answer of `service`. Each client may have a type of its own.
@@ -234,8 +236,10 @@ impl AnnouncedType {
         service: &Namespace,
         matching: &FieldMatching,
     ) -> Result<T, DecodeError> {
-        let read = self.read(message, number_of::<T>(), matching.allowed())?;
-        Ok(finish(read, service, self.from, matching))
+        let mut answer = None;
+        let renamed = self.read(&mut answer, message, number_of::<T>(), matching.allowed())?;
+        report_renamed(renamed, service, self.from, matching);
+        answer.ok_or(DecodeError::Value)
     }
 
     /// Decodes the envelope of an answer, whose fields are the same in all versions.
@@ -243,27 +247,31 @@ impl AnnouncedType {
         &self,
         message: &[u8],
     ) -> Option<T> {
-        self.read(message, number_of::<T>(), Matching::Name).ok().map(|read| read.value)
+        let mut envelope = None;
+        self.read(&mut envelope, message, number_of::<T>(), Matching::Name).ok()?;
+        envelope
     }
 
     /// Decodes a message. `receiver`: see [`ReceivedType::decode_as`].
-    fn read<T: DeserializeOwned>(
+    fn read(
         &self,
+        slot: &mut dyn DecodeSlot,
         message: &[u8],
         receiver: u64,
         matching: Matching,
-    ) -> Result<Readable<T>, DecodeError> {
+    ) -> Result<Option<String>, DecodeError> {
         let renamed = match &self.described {
-            DescribedBy::Schema(schema) => return schema.decode(message, receiver, matching),
-            DescribedBy::Message(last) => return Ok(last.decode(message, receiver, matching)?),
+            DescribedBy::Schema(schema) => return schema.decode(slot, message, receiver, matching),
+            DescribedBy::Message(last) => {
+                return Ok(last.decode(slot, message, receiver, matching)?);
+            }
             DescribedBy::Trace(traced) => traced.renamed()?,
             DescribedBy::Nothing => Some(NO_SCHEMA.into()),
         };
         match renamed {
             Some(why) if matching == Matching::Name => Err(DecodeError::Type(why)),
-            renamed => {
-                Ok(Readable { value: codec::decode(message).ok_or(DecodeError::Value)?, renamed })
-            }
+            renamed if slot.decode_plain(message) => Ok(renamed),
+            _ => Err(DecodeError::Value),
         }
     }
 
@@ -272,7 +280,7 @@ impl AnnouncedType {
     pub(crate) fn rejects<T: DeserializeOwned>(&self, number: u64, message: &[u8]) -> bool {
         let DescribedBy::Trace(traced) = &self.described else { return false };
         let was_compared = traced.compared.get().is_some();
-        traced.compare::<T>(number, message);
+        traced.compare(&None::<T>, number, message);
         let Err(why) = traced.renamed() else { return false };
         if !was_compared {
             log_difference(&self.namespace, self.from, &why);
@@ -303,12 +311,13 @@ impl SchemaType {
         }
     }
 
-    fn decode<T: DeserializeOwned>(
+    fn decode(
         &self,
+        slot: &mut dyn DecodeSlot,
         message: &[u8],
         receiver: u64,
         matching: Matching,
-    ) -> Result<Readable<T>, DecodeError> {
+    ) -> Result<Option<String>, DecodeError> {
         if self.is_dropped.load(Ordering::Relaxed) {
             let why = format!(
                 "the schemas in this process take more than {} MiB",
@@ -316,25 +325,26 @@ impl SchemaType {
             );
             return Err(DecodeError::Type(why));
         }
-        Ok(self.received.decode_as(message, receiver, matching)?)
+        Ok(slot.decode_as(&self.received, message, receiver, matching)?)
     }
 }
 
 impl LastType {
     /// Decodes a message that begins with its schema, as [`ReceivedType::decode_as`].
-    fn decode<T: DeserializeOwned>(
+    fn decode(
         &self,
+        slot: &mut dyn DecodeSlot,
         message: &[u8],
         receiver: u64,
         matching: Matching,
-    ) -> Result<Readable<T>, Misfit> {
+    ) -> Result<Option<String>, Misfit> {
         let (announced, message) = split_described(message)?;
         let last = self.0.lock().clone().filter(|last| *last.0.announced == *announced);
         let described = match last {
             Some(last) => last,
             None => self.keep(DescribedType::new(announced)?),
         };
-        described.0.received.decode_as(message, receiver, matching)
+        slot.decode_as(&described.0.received, message, receiver, matching)
     }
 
     /// Caches a type instead of the previous one, unless the schemas of this process would exceed their limit.
@@ -353,21 +363,19 @@ impl From<Misfit> for DecodeError {
     }
 }
 
-/// Returns a message that was read. Records and logs fields that were matched by their position. `peer`: the node that
-/// has sent it.
-pub(crate) fn finish<T>(
-    Readable { value, renamed }: Readable<T>,
+/// Records and logs the fields of a message that were matched by their position, if any were. `peer` is the sending node.
+pub(crate) fn report_renamed(
+    renamed: Option<String>,
     namespace: &Namespace,
     peer: NodeId,
     matching: &FieldMatching,
-) -> T {
+) {
     if let Some(why) = renamed
         && let Some(held) = matching.on_position(namespace, peer, &why)
     {
         let (why, suppressed) = (DecodeError::Type(why), held.lines());
         warn!(%peer, %namespace, why = %ErrorChain(&why), suppressed, "sender and receiver have other names in their types");
     }
-    value
 }
 
 impl fmt::Debug for AnnouncedType {
@@ -379,7 +387,7 @@ impl fmt::Debug for AnnouncedType {
 impl TracedType {
     /// Compares the type with `T`, unless that was done before. `message`: the encoding of message `number`. The first
     /// call needs the message that the trace was made from: if it is another one, the type counts as fitting.
-    fn compare<T: DeserializeOwned>(&self, number: u64, message: &[u8]) {
+    fn compare(&self, slot: &dyn DecodeSlot, number: u64, message: &[u8]) {
         self.compared.get_or_init(|| {
             let text = |why: String| {
                 let why = ErrorChain(&DecodeError::Type(why)).to_string();
@@ -392,7 +400,7 @@ impl TracedType {
                 return Compared::Fits;
             }
             // If decoding panics here, it will panic again where that is handled.
-            match catch_unwind(AssertUnwindSafe(|| compare::<T>(&trace.bytes, message))) {
+            match catch_unwind(AssertUnwindSafe(|| slot.compare(&trace.bytes, message))) {
                 Ok(TypeMatch::Fits) | Err(_) => Compared::Fits,
                 Ok(TypeMatch::Renamed(why)) => Compared::Renamed(text(why)),
                 Ok(TypeMatch::Differs(why)) => Compared::Differs(text(why)),

@@ -34,7 +34,7 @@ use crate::{
 };
 
 pub(crate) use self::{
-    announced_type::{AnnouncedType, finish, log_difference},
+    announced_type::{AnnouncedType, log_difference, report_renamed},
     core::{Arrived, Core, InboxJobId, JobBody, Next, NextJob, State, Verdict},
     finished::{AskedJobs, FinishedJobs, QueueOutcomes, StampedJob},
     in_place::InPlace,

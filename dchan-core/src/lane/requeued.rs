@@ -14,7 +14,7 @@ use super::{Destination, Key, Outcome, PassedObjects, ReceiptCell, RecordWriter,
 use crate::{
     codec::{
         EncodeError,
-        schema::{Described, SentSchema},
+        schema::{Described, SentSchema, Serializable},
     },
     wire::{Flags, NackReason, RECORD_HEADER},
 };
@@ -66,13 +66,12 @@ pub(crate) enum RequeuedBody {
     Value(Box<dyn ErasedValue>),
 }
 
-/// A value of unknown type, for a receiver in this process that expects another type.
-pub(crate) trait Encodable {
-    /// Encodes the value, and describes its type. Keep the value until the encoding is decoded: nothing else keeps the
-    /// senders in it. `None` if it cannot be encoded.
-    fn describe(&self) -> Option<Described>;
-    /// Describes the type of the value for a receiver that knows no schemas.
-    fn trace(&self) -> Vec<u8>;
+/// The value of a message, without its type.
+pub(crate) trait Encodable: Serializable {
+    /// Identifies the type.
+    fn sent_type(&self) -> TypeId;
+    /// Appends the value to a lane with postcard, and returns its shape.
+    fn encode_into(&self, writer: &mut RecordWriter<'_>) -> Result<u64, EncodeError>;
 }
 
 /// Information about a value that was encoded into a lane.
@@ -116,6 +115,8 @@ pub(crate) trait ErasedQueue: Any + Send {
     fn first(&self) -> Option<&dyn Encodable>;
     /// The encoded size of all values in bytes, as it is counted in an inbox.
     fn bytes(&self) -> u64;
+    /// The memory that the queue has allocated, in bytes.
+    fn allocated(&self) -> usize;
     /// Removes the first value, and returns it in a queue of its own.
     fn pop(&mut self) -> Option<(Flags, Box<dyn ErasedQueue>)>;
     /// Puts a value back that was removed by [`pop`](Self::pop).

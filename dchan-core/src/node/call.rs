@@ -180,7 +180,7 @@ where
     fn into_future(self) -> Self::IntoFuture {
         self.node.inner().clone().opening(async move {
             let mut opens = self.node.sender::<Request<Req>>(service(&self.name)?.as_str());
-            opens.choice = self.choice;
+            opens.options.choice = self.choice;
             Ok(Client::new(&self.name, opens.await?, self.node.inner().calls.clone()))
         })
     }

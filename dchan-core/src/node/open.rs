@@ -3,7 +3,10 @@
 mod receiver;
 mod sender;
 
-use std::pin::Pin;
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -11,11 +14,33 @@ pub(super) use self::receiver::CAPACITY;
 pub use self::{receiver::OpenReceiver, sender::OpenSender};
 use super::{Inner, Node};
 use crate::{
-    channel::{OpenError, Receiver, Sender, Settings},
+    channel::{OpenError, RawReceiver, Receiver, Sender, Settings},
     timers::in_runtime,
 };
 
 pub(super) type Opening<T> = Pin<Box<dyn Future<Output = Result<T, OpenError>> + Send>>;
+
+/// Adds the message type to an end when it is open. The compiler takes much less time for this than for an async block.
+struct Typed<R, F> {
+    opening: Opening<R>,
+    add_type: Option<F>,
+}
+
+impl<R, T, F: FnOnce(R) -> T + Unpin> Future for Typed<R, F> {
+    type Output = Result<T, OpenError>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.get_mut();
+        match this.opening.as_mut().poll(cx) {
+            Poll::Ready(Ok(raw)) => {
+                let add_type = this.add_type.take().expect("a future is ready only once");
+                Poll::Ready(Ok(add_type(raw)))
+            }
+            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+            Poll::Pending => Poll::Pending,
+        }
+    }
+}
 
 impl Node {
     /// Creates a private channel, which has no name that other nodes could look up.
@@ -47,7 +72,9 @@ impl Node {
     {
         let (router, inbox) = self.guard.open_private();
         let settings = Settings { settle_on_next: false };
-        let mut receiver = Receiver::new(inbox, self.guard.clone(), settings);
+        let raw =
+            RawReceiver::new(inbox, self.guard.clone(), settings, Receiver::<T>::values_type());
+        let mut receiver = Receiver::new(raw);
         if let Some(time) = self.inner().shared.config.times.item {
             receiver.item_within(time);
         }

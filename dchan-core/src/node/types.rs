@@ -6,7 +6,7 @@ use super::Node;
 use crate::{
     Misfit, Namespace, StoredMessage,
     codec::{PositionalMatch, schema::decode_by},
-    inbox::finish,
+    inbox::report_renamed,
 };
 
 impl Node {
@@ -33,6 +33,7 @@ impl Node {
     ) -> Result<T, Misfit> {
         let matching = &self.inner().field_matching;
         let read = decode_by(&message.schema, &message.value, matching.allowed())?;
-        Ok(finish(read, queue, self.id(), matching))
+        report_renamed(read.renamed, queue, self.id(), matching);
+        Ok(read.value)
     }
 }

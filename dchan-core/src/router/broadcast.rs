@@ -48,7 +48,7 @@ impl Router {
     /// receivers that come later get this one, too, unless there is a newer one.
     pub(crate) async fn broadcast<T: Serialize + Clone + Send + 'static>(
         &self,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing<Option<T>>,
         keeps_last: bool,
     ) -> Result<usize, Unassigned> {
         message.check_not_encoding()?;
@@ -100,7 +100,7 @@ impl Router {
     /// process that an earlier call has made. `first_new`: lanes from this id on are left out until they are answered.
     fn put_copies<T: Serialize + Clone + Send + 'static>(
         &self,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing<Option<T>>,
         bytes: u32,
         values: &mut Vec<T>,
         keeps_last: bool,
@@ -134,7 +134,7 @@ impl Router {
     fn put_all<T: Serialize + Send + 'static>(
         &self,
         state: &mut State,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing<Option<T>>,
         bytes: u32,
         mark: CopyMark,
         values: &mut Vec<T>,
@@ -162,16 +162,13 @@ impl Router {
             let receipt = route.receipt_for_copy(mark, headers.as_ref());
             let is_put = match route {
                 Route::Remote(lane) => self.copy_to(lane, message, receipt),
-                Route::Local(lane) => values.pop().is_some_and(|value| {
-                    let item = LocalItem { value, bytes, flags: Flags::COPY, receipt };
-                    match lane.put_copy(item) {
-                        Ok(()) => true,
-                        Err(refused) => {
-                            values.push(refused.value);
-                            false
-                        }
-                    }
-                }),
+                Route::Local(lane) => {
+                    let mut value = values.pop();
+                    let item = LocalItem { value: (), bytes, flags: Flags::COPY, receipt };
+                    let is_put = value.is_some() && lane.put_copy(&mut value, item).is_ok();
+                    values.extend(value);
+                    is_put
+                }
             };
             if is_put {
                 route.on_copied(mark);
@@ -183,13 +180,13 @@ impl Router {
 
     /// Encodes a copy into a lane to another process. Each lane needs an encoding of its own, as it follows the senders
     /// in the message. Returns `false` if the lane accepts none, or sets the `fault` of the message.
-    fn copy_to<T: Serialize + Send + 'static>(
+    fn copy_to(
         &self,
         lane: &Arc<OutLane>,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
         mut receipt: Option<Arc<ReceiptCell>>,
     ) -> bool {
-        let Some(value) = &message.value else { return false };
+        let Some(value) = message.value.get() else { return false };
         let copied = lane.update(|out| {
             if !out.lane.is_open() {
                 return Ok(false);

@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::{
     codec::{
         self, EncodeError,
-        schema::{self, Described, SentSchema},
+        schema::{self, ByteCount, ByteSink, Described, SentSchema},
     },
     lane::{Encodable, Encoded, Passed, PassedObjects, RecordWriter},
 };
@@ -72,26 +72,25 @@ fn take_all() -> Box<PassedObjects> {
 
 /// Appends the encoding of a value to a lane.
 #[inline]
-pub(super) fn encode<T: Serialize>(
-    value: &T,
+pub(super) fn encode(
+    value: &dyn Encodable,
     writer: &mut RecordWriter<'_>,
 ) -> Result<Encoded, EncodeError> {
     let _encoding = Encoding::begin(Purpose::Sending);
-    let message = PhantomData::<fn(&T)>;
-    let encoded = codec::encode_shaped(value, OfType { writer, message });
+    let encoded = value.encode_into(writer);
     // Also if the value could not be encoded: they must not belong to the next one.
     let passed = take_passed();
-    encoded.map(|((), shape)| Encoded { shape, passed })
+    encoded.map(|shape| Encoded { shape, passed })
 }
 
 /// Appends a value to a lane, preceded by its schema, and written with names if its type needs them. Returns the
 /// [objects](Encoded::passed) in it.
 #[cold]
-pub(super) fn encode_described<T: Serialize + 'static>(
-    value: &T,
+pub(super) fn encode_described(
+    value: &dyn Encodable,
     writer: &mut RecordWriter<'_>,
 ) -> Result<Option<Box<PassedObjects>>, EncodeError> {
-    let schema = SentSchema::of(TypeId::of::<T>());
+    let schema = SentSchema::of(value.sent_type());
     if !schema.is_named() {
         match learn(value, &schema) {
             Ok(shape) => return encode_behind_schema(value, shape, &schema, writer),
@@ -101,31 +100,30 @@ pub(super) fn encode_described<T: Serialize + 'static>(
     }
     let _encoding = Encoding::begin(Purpose::Sending);
     writer.write(&schema::named_prefix());
-    let encoded = schema::names::encode(value, OfType { writer, message: PhantomData::<fn(&T)> });
+    let encoded = value.write_named(writer);
     let passed = take_passed();
     encoded.map(|()| passed)
 }
 
 /// Extends a schema by what a value shows, and returns the shape of the value.
-fn learn<T: Serialize>(value: &T, schema: &SentSchema) -> Result<u64, EncodeError> {
+fn learn(value: &dyn Encodable, schema: &SentSchema) -> Result<u64, EncodeError> {
     let _encoding = Encoding::begin(Purpose::Inspecting);
-    let (_, shape) = codec::encode_shaped(value, postcard::ser_flavors::Size::default())?;
+    let shape = value.write_plain(&mut ByteCount::default())?;
     schema.needs(value, shape).map(|_| shape)
 }
 
 /// Appends a schema, and a value whose `shape` it describes.
-fn encode_behind_schema<T: Serialize>(
-    value: &T,
+fn encode_behind_schema(
+    value: &dyn Encodable,
     shape: u64,
     schema: &SentSchema,
     writer: &mut RecordWriter<'_>,
 ) -> Result<Option<Box<PassedObjects>>, EncodeError> {
     writer.write(&schema.prefix());
     let _encoding = Encoding::begin(Purpose::Sending);
-    // Not by `encode`: with a second caller, the compiler would not inline that into the first.
-    let encoded = codec::encode_shaped(value, writer);
+    let encoded = value.encode_into(writer);
     let passed = take_passed();
-    if encoded?.1 != shape {
+    if encoded? != shape {
         schema.begin_names();
         return Err(EncodeError::Varies("its `Serialize` makes other calls each time"));
     }
@@ -135,9 +133,9 @@ fn encode_behind_schema<T: Serialize>(
 /// How much of the schema of its type a receiver must know for a value of this shape. Learns from the value if the shape
 /// is new.
 #[cold]
-pub(super) fn needs<T: Serialize + 'static>(value: &T, shape: u64) -> Result<usize, EncodeError> {
+pub(super) fn needs(value: &dyn Encodable, shape: u64) -> Result<usize, EncodeError> {
     let _encoding = Encoding::begin(Purpose::Inspecting);
-    SentSchema::of(TypeId::of::<T>()).needs(value, shape)
+    SentSchema::of(value.sent_type()).needs(value, shape)
 }
 
 /// A writer for messages of one type. The compiler inlines what writes a number only if it has few callers: without this
@@ -167,39 +165,70 @@ impl<M> Flavor for OfType<'_, '_, M> {
 
 /// Describes the type of a value, so that the receiver can compare it with its own.
 #[cold]
-pub(super) fn trace<T: Serialize>(value: &T) -> Vec<u8> {
+pub(super) fn trace(value: &dyn Encodable) -> Vec<u8> {
     let _encoding = Encoding::begin(Purpose::Inspecting);
-    codec::trace::trace(value)
+    value.record_trace()
 }
 
 /// The encoded size of a value that stays in this process. Returns an error if the value cannot be encoded, as other
 /// processes could not get it.
 #[inline]
-pub(super) fn size<T: Serialize>(value: &T) -> Result<u64, EncodeError> {
+pub(super) fn size(value: &dyn Encodable) -> Result<u64, EncodeError> {
     let _encoding = Encoding::begin(Purpose::Inspecting);
-    match codec::size(value) {
+    match value.plain_size() {
         Err(why) if why.needs_names() => size_with_names(value),
         size => size,
     }
 }
 
 #[cold]
-fn size_with_names<T: Serialize>(value: &T) -> Result<u64, EncodeError> {
-    let size = schema::names::encode(value, postcard::ser_flavors::Size::default());
-    size.map(|size| size as u64)
+fn size_with_names(value: &dyn Encodable) -> Result<u64, EncodeError> {
+    let mut size = ByteCount::default();
+    value.write_named(&mut size).map(|()| size.0)
 }
 
 impl<T: Serialize + 'static> Encodable for T {
-    fn describe(&self) -> Option<Described> {
+    fn sent_type(&self) -> TypeId {
+        TypeId::of::<T>()
+    }
+
+    fn encode_into(&self, writer: &mut RecordWriter<'_>) -> Result<u64, EncodeError> {
+        #[cfg(not(debug_assertions))]
+        let message = PhantomData::<fn(&T)>;
+        // A debug build inlines nothing, so all types can share the code.
+        #[cfg(debug_assertions)]
+        let message = PhantomData::<()>;
+        match codec::encode_shaped(self, OfType { writer, message }) {
+            Ok(((), shape)) => Ok(shape),
+            Err(why) => Err(why),
+        }
+    }
+}
+
+impl dyn Encodable + '_ {
+    /// Encodes the value, and describes its type. Keep the value until the encoding is decoded: nothing else keeps the
+    /// senders in it. Returns `None` if it cannot be encoded.
+    pub(crate) fn describe(&self) -> Option<Described> {
         let encode = || {
             let _encoding = Encoding::begin(Purpose::Inspecting);
-            Described::new(self, &SentSchema::of(TypeId::of::<T>())).ok()
+            Described::new(self, &SentSchema::of(self.sent_type())).ok()
         };
         catch_unwind(AssertUnwindSafe(encode)).ok().flatten()
     }
 
-    fn trace(&self) -> Vec<u8> {
+    /// Describes the type of the value for a receiver that knows no schemas.
+    pub(crate) fn trace(&self) -> Vec<u8> {
         catch_unwind(AssertUnwindSafe(|| trace(self))).unwrap_or_default()
+    }
+}
+
+impl ByteSink for RecordWriter<'_> {
+    fn put_byte(&mut self, byte: u8) {
+        self.write(&[byte]);
+    }
+
+    fn put_bytes(&mut self, bytes: &[u8]) {
+        self.write(bytes);
     }
 }
 

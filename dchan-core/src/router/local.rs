@@ -13,16 +13,13 @@ use std::{
     },
 };
 
-use parking_lot::Mutex;
-use serde::Serialize;
-
 use self::{handle::Handle, types::LocalTypes};
 use super::{
-    LocalItem, Router, Values,
+    LocalItem, Router,
     admission::Claim,
     keys::KeySlot,
     outcome::{Account, TrackedMessage},
-    values::body_of,
+    values::{Payload, body_of},
 };
 use crate::{
     NodeId, ReceiverId,
@@ -32,6 +29,7 @@ use crate::{
     peers::Ahead,
     wire::ReceiverKind,
 };
+use parking_lot::Mutex;
 
 /// The lane from all senders of a channel to a receiver in the same process.
 pub(crate) struct LocalLane {
@@ -202,14 +200,16 @@ impl LocalLane {
         self.inbox.with(Core::on_local_permit_released);
     }
 
-    /// Puts a message into the inbox, and counts it in the same step. Returns it if there is no credit, if the receiver
+    /// Puts a message into the inbox, and counts it in the same step. Returns its `item` and leaves its
+    /// `value` if there is no credit, if the receiver
     /// accepts no more messages, or if the `slot` of its key has another lane.
-    pub(super) fn put<T: Serialize + Send + 'static>(
+    pub(super) fn put(
         &self,
-        item: LocalItem<T>,
+        value: &mut dyn Payload,
+        item: LocalItem<()>,
         credit: CreditSource,
         slot: Option<KeySlot<'_>>,
-    ) -> Result<(), LocalItem<T>> {
+    ) -> Result<(), LocalItem<()>> {
         let address = std::ptr::from_ref(self).addr();
         self.inbox.with(|core| {
             let admits = match credit {
@@ -223,7 +223,7 @@ impl LocalLane {
             if !admits || !core.takes_local(self.slot) {
                 return Err(item);
             }
-            self.append(core, item);
+            self.append(core, value, item);
             if let Some(slot) = slot {
                 let mut account = self.account.lock();
                 account.hold_key(self.leads_to_worker(), slot.key());
@@ -234,7 +234,7 @@ impl LocalLane {
     }
 
     /// Puts a value into the inbox, which accepts it, and counts it. `core`: the state of the inbox, which is locked.
-    fn append<T: Serialize + Send + 'static>(&self, core: &mut Core, item: LocalItem<T>) {
+    fn append(&self, core: &mut Core, value: &mut dyn Payload, item: LocalItem<()>) {
         {
             let mut account = self.account.lock();
             account.ledger.accepted += 1;
@@ -242,15 +242,11 @@ impl LocalLane {
             account.add(self.leads_to_worker(), Outcome::NoReceiver, needed);
         }
         core.put_local(self.slot, item.bytes.into(), None, |last, spare| {
-            if let Some(Body::Values(queue)) = last
-                && let Some(Values(values)) = Values::of_mut(&mut **queue)
-            {
-                values.push_back(item);
-                return None;
-            }
-            let mut values = Values::from_spare(spare.take());
-            values.0.push_back(item);
-            Some(Body::Values(values))
+            let last = match last {
+                Some(Body::Values(queue)) => Some(&mut **queue),
+                _ => None,
+            };
+            value.enqueue(item, last, spare).map(Body::Values)
         });
     }
 

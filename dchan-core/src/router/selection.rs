@@ -8,8 +8,6 @@ mod reserved;
 
 use std::sync::atomic::Ordering;
 
-use serde::Serialize;
-
 pub(crate) use self::{
     open_call::OpenCall,
     outgoing::{Outgoing, receipt_for},
@@ -32,10 +30,7 @@ pub(crate) enum Unassigned {
 impl Router {
     /// Puts a message into the next lane in turn that has credit beyond what waiting messages need.
     #[inline]
-    pub(crate) fn assign<T: Serialize + Send + 'static>(
-        &self,
-        message: &mut Outgoing<T>,
-    ) -> Result<(), Unassigned> {
+    pub(crate) fn assign(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         message.check_not_encoding()?;
         self.gate.check()?;
         let found = self.first_lane(|route, claim| self.put(route, message, claim));
@@ -44,20 +39,14 @@ impl Router {
 
     /// Puts a message into a lane, and waits in line until one has credit. Returns an error only if the router is
     /// closed, or if no lane can accept the message.
-    pub(crate) async fn assign_in_line<T: Serialize + Send + 'static>(
-        &self,
-        message: &mut Outgoing<T>,
-    ) -> Result<(), Unassigned> {
+    pub(crate) async fn assign_in_line(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         let found = self.first_lane_in_line(|route, claim| self.put(route, message, claim)).await;
         if found.is_none() { Err(Unassigned::Closed) } else { message.result(found) }
     }
 
     /// As [`assign`](Self::assign), for a sender that does not wait in line if it gets [`Unassigned::Full`]. Then also
     /// requests what lanes lack to accept the messages that wait.
-    pub(crate) fn assign_now<T: Serialize + Send + 'static>(
-        &self,
-        message: &mut Outgoing<T>,
-    ) -> Result<(), Unassigned> {
+    pub(crate) fn assign_now(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         let assigned = self.assign(message);
         if assigned == Err(Unassigned::Full) {
             self.ask_for_credit();
@@ -67,10 +56,10 @@ impl Router {
 
     /// Puts a message into a lane to a receiver of `destination` that has credit. Returns `Full` whenever other messages
     /// wait: one task may have sent both, and rely on their order.
-    pub(crate) fn assign_to<T: Serialize + Send + 'static>(
+    pub(crate) fn assign_to(
         &self,
         destination: &Destination,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
     ) -> Result<OpenCall, Unassigned> {
         message.check_not_encoding()?;
         if self.is_closed() {
@@ -112,10 +101,10 @@ impl Router {
     /// Waits until a receiver of `destination` has credit, and puts a request into its lane. The call counts as open
     /// there until the result is dropped. Only a request for any receiver waits in line. One for a single receiver may
     /// go [ahead of the credit](Self::put_ahead). Returns [`Unassigned::Full`] if there is no lane to that receiver.
-    pub(crate) async fn assign_to_in_line<T: Serialize + Send + 'static>(
+    pub(crate) async fn assign_to_in_line(
         &self,
         destination: &Destination,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
     ) -> Result<OpenCall, Unassigned> {
         let mut put = |route: &Route, claim| self.put_to(destination, route, message, claim);
         let found = match destination {
@@ -154,11 +143,11 @@ impl Router {
 
     /// Puts a message into a lane if that leads to a receiver of `destination` and has credit. Returns the call, which
     /// counts as open in this lane until it is dropped.
-    fn put_to<T: Serialize + Send + 'static>(
+    fn put_to(
         &self,
         destination: &Destination,
         route: &Route,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
         claim: Claim,
     ) -> Option<OpenCall> {
         let may_have = destination.includes(route.receiver());

@@ -8,14 +8,12 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use parking_lot::Mutex;
-use serde::Serialize;
-
 use super::{Route, Router, selection::Outgoing};
 use crate::{
-    lane::{Encodable, ReceiptCell, Requeued, RequeuedBody, SentType},
+    lane::{ReceiptCell, Requeued, RequeuedBody, SentType},
     wire::Flags,
 };
+use parking_lot::Mutex;
 
 /// Whether a channel is tapped, and the router for the copies.
 #[derive(Default)]
@@ -59,11 +57,8 @@ impl Router {
     /// Encodes a copy of a message that is about to be sent. Returns `None` if it cannot be encoded; the taps then miss
     /// it.
     #[cold]
-    pub(crate) fn copy_for_taps<T: Serialize + Send + 'static>(
-        &self,
-        message: &Outgoing<T>,
-    ) -> Option<Box<Requeued>> {
-        let value = message.value.as_ref()?;
+    pub(crate) fn copy_for_taps(&self, message: &Outgoing) -> Option<Box<Requeued>> {
+        let value = message.value.get()?;
         // Each copy brings its schema, as it goes to many lanes. Nodes without schemas have no taps.
         let described = value.describe()?;
         let sent_type = SentType { of: SentType::of_described(), trace: None };

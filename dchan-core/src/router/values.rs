@@ -1,7 +1,12 @@
 //! Stores unencoded values in an inbox, for delivery within one process.
+//!
+//! The generic functions here are compiled for each message type, so they use loops and patterns instead of the adapters
+//! of iterators and `Option`.
+
+#![expect(clippy::question_mark, reason = "each `?` is two more functions for each message type")]
 
 use std::{
-    any::{Any, TypeId},
+    any::Any,
     collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
@@ -33,29 +38,27 @@ pub(crate) struct LocalItem<T> {
 }
 
 impl<T: 'static> Values<T> {
-    /// Casts a queue of unknown type. `None` if its values are not of type `T`.
-    #[inline]
-    pub(crate) fn of(queue: &dyn ErasedQueue) -> Option<&Self> {
-        (queue as &dyn Any).downcast_ref()
-    }
-
     /// Casts a queue of unknown type, to change it. `None` if its values are not of type `T`.
     #[inline]
     pub(crate) fn of_mut(queue: &mut dyn ErasedQueue) -> Option<&mut Self> {
         (queue as &mut dyn Any).downcast_mut()
     }
 
-    /// Returns an empty queue: `spare`, if that is of this type.
-    pub(super) fn from_spare(spare: Option<Box<dyn ErasedQueue>>) -> Box<Self> {
-        spare
-            .and_then(|queue| (queue as Box<dyn Any>).downcast().ok())
-            .unwrap_or_else(|| Box::new(Self(VecDeque::new())))
+    /// Creates a queue with one value.
+    fn with_one(item: LocalItem<T>) -> Box<Self> {
+        let mut values = VecDeque::with_capacity(1);
+        values.push_back(item);
+        Box::new(Self(values))
     }
 }
 
 impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
-    fn into_requeued(self: Box<Self>) -> Vec<Requeued> {
-        self.0.into_iter().map(requeued_value).collect()
+    fn into_requeued(mut self: Box<Self>) -> Vec<Requeued> {
+        let mut requeued = Vec::with_capacity(self.0.len());
+        while let Some(item) = self.0.pop_front() {
+            requeued.push(requeued_value(item));
+        }
+        requeued
     }
 
     fn len(&self) -> usize {
@@ -63,34 +66,108 @@ impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
     }
 
     fn first(&self) -> Option<&dyn Encodable> {
-        self.0.front().map(|item| &item.value as &dyn Encodable)
+        let Some(item) = self.0.front() else { return None };
+        Some(&item.value)
     }
 
     fn bytes(&self) -> u64 {
-        self.0.iter().map(|item| u64::from(item.bytes)).sum()
+        let (mut bytes, mut at) = (0, 0);
+        while let Some(item) = self.0.get(at) {
+            (bytes, at) = (bytes + u64::from(item.bytes), at + 1);
+        }
+        bytes
+    }
+
+    fn allocated(&self) -> usize {
+        self.0.capacity() * size_of::<LocalItem<T>>()
     }
 
     fn pop(&mut self) -> Option<(Flags, Box<dyn ErasedQueue>)> {
-        let item = self.0.pop_front()?;
-        Some((item.flags, Box::new(Self(VecDeque::from([item])))))
+        let Some(item) = self.0.pop_front() else { return None };
+        Some((item.flags, Self::with_one(item)))
     }
 
-    fn push_front(&mut self, popped: Box<dyn ErasedQueue>) {
-        if let Ok(popped) = (popped as Box<dyn Any>).downcast::<Self>() {
-            popped.0.into_iter().rev().for_each(|item| self.0.push_front(item));
+    fn push_front(&mut self, mut popped: Box<dyn ErasedQueue>) {
+        if let Some(Self(popped)) = Self::of_mut(&mut *popped)
+            && let Some(item) = popped.pop_front()
+        {
+            self.0.push_front(item);
         }
     }
 
     fn receipt(&self) -> Option<Arc<ReceiptCell>> {
-        self.0.front()?.receipt.clone()
+        let Some(item) = self.0.front() else { return None };
+        item.receipt.clone()
+    }
+}
+
+/// The value of an [`Outgoing`](super::Outgoing) message. It is the only part of sending that depends on the type, so the
+/// router is compiled once.
+pub(crate) trait Payload: Send {
+    /// Returns the value, or `None` once it has been moved out.
+    fn get(&self) -> Option<&dyn Encodable>;
+    /// Moves the value to the end of the queue `last`, if that has its type. Otherwise returns another queue with the
+    /// value, which is `spare` if possible. `rest` is the value's item.
+    fn enqueue(
+        &mut self,
+        rest: LocalItem<()>,
+        last: Option<&mut dyn ErasedQueue>,
+        spare: &mut Option<Box<dyn ErasedQueue>>,
+    ) -> Option<Box<dyn ErasedQueue>>;
+    /// Moves the value into a message that needs a lane. Returns `None` if it has been moved out before.
+    fn requeue(&mut self, rest: LocalItem<()>) -> Option<Requeued>;
+}
+
+impl<T: Serialize + Send + 'static> Payload for Option<T> {
+    fn get(&self) -> Option<&dyn Encodable> {
+        let Some(value) = self else { return None };
+        Some(value)
+    }
+
+    fn enqueue(
+        &mut self,
+        LocalItem { bytes, flags, receipt, .. }: LocalItem<()>,
+        last: Option<&mut dyn ErasedQueue>,
+        spare: &mut Option<Box<dyn ErasedQueue>>,
+    ) -> Option<Box<dyn ErasedQueue>> {
+        let Some(value) = self.take() else { unreachable!("a value goes into one lane only") };
+        let item = LocalItem { value, bytes, flags, receipt };
+        if let Some(last) = last
+            && let Some(Values(values)) = Values::of_mut(last)
+        {
+            values.push_back(item);
+            return None;
+        }
+        if let Some(mut spare) = spare.take()
+            && let Some(Values(values)) = Values::of_mut(&mut *spare)
+        {
+            values.push_back(item);
+            return Some(spare);
+        }
+        Some(Values::with_one(item))
+    }
+
+    fn requeue(
+        &mut self,
+        LocalItem { bytes, flags, receipt, .. }: LocalItem<()>,
+    ) -> Option<Requeued> {
+        let Some(value) = self.take() else { return None };
+        Some(requeued_value(LocalItem { value, bytes, flags, receipt }))
     }
 }
 
 /// Turns a value into a message that needs a lane.
 pub(super) fn requeued_value<T: Serialize + Send + 'static>(item: LocalItem<T>) -> Requeued {
-    let body = RequeuedBody::Value(Box::new(Value(item.value, item.bytes)));
-    let sent_type = Some(SentType { of: TypeId::of::<T>(), trace: None });
-    Requeued { sent_type, ..Requeued::new(item.flags, body, item.receipt) }
+    requeued_erased(Box::new(Value(item.value, item.bytes)), item.flags, item.receipt)
+}
+
+fn requeued_erased(
+    value: Box<dyn ErasedValue>,
+    flags: Flags,
+    receipt: Option<Arc<ReceiptCell>>,
+) -> Requeued {
+    let sent_type = Some(SentType { of: value.value().sent_type(), trace: None });
+    Requeued { sent_type, ..Requeued::new(flags, RequeuedBody::Value(value), receipt) }
 }
 
 /// A value without a lane, and its encoded size.
@@ -104,18 +181,18 @@ impl<T: Serialize + Send + 'static> ErasedValue for Value<T> {
     /// Encodes the value into a lane. A panic of the user's `Serialize` becomes an error: the task that sent the value
     /// is not on this thread, and other tasks must not suffer from it.
     fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError> {
-        catch(|| encode(&self.0, writer))
+        catch(encode, &self.0, writer)
     }
 
     fn needs(&self, shape: u64) -> Result<usize, EncodeError> {
-        catch(|| needs(&self.0, shape))
+        catch(needs, &self.0, shape)
     }
 
     fn encode_described(
         &self,
         writer: &mut RecordWriter<'_>,
     ) -> Result<Option<Box<PassedObjects>>, EncodeError> {
-        catch(|| encode_described(&self.0, writer))
+        catch(encode_described, &self.0, writer)
     }
 
     fn size(&self) -> u64 {
@@ -128,12 +205,17 @@ impl<T: Serialize + Send + 'static> ErasedValue for Value<T> {
         receipt: Option<Arc<ReceiptCell>>,
     ) -> Box<dyn ErasedQueue> {
         let Self(value, bytes) = *self;
-        Box::new(Values(VecDeque::from([LocalItem { value, bytes, flags, receipt }])))
+        Values::with_one(LocalItem { value, bytes, flags, receipt })
     }
 }
 
-fn catch<R>(run: impl FnOnce() -> Result<R, EncodeError>) -> Result<R, EncodeError> {
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or(Err(EncodeError::Panicked))
+/// Calls `run` with a value and an argument, and turns a panic into an error.
+fn catch<A, R>(
+    run: fn(&dyn Encodable, A) -> Result<R, EncodeError>,
+    value: &dyn Encodable,
+    argument: A,
+) -> Result<R, EncodeError> {
+    catch_unwind(AssertUnwindSafe(|| run(value, argument))).unwrap_or(Err(EncodeError::Panicked))
 }
 
 /// The content of a requeued message for an inbox in this process, and its size in bytes.

@@ -35,12 +35,6 @@ impl OpenSpan {
         Self((!span.is_disabled()).then(|| Box::new(span)))
     }
 
-    /// Whether there is a span.
-    #[inline]
-    pub(crate) fn is_some(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// The span, if there is one.
     #[inline]
     pub(crate) fn as_ref(&self) -> Option<&Span> {

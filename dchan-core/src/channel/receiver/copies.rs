@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::DeserializeOwned;
-
-use super::Receiver;
+use super::{RawReceiver, Receiver};
 use crate::{
     NodeId,
     channel::decode::Item,
@@ -78,23 +76,24 @@ impl<T: Send + 'static> Receiver<T> {
     /// Broadcasts missed after the last received message are included once the sending node learns that this receiver
     /// has taken all of its messages. That takes one round trip plus up to one heartbeat (250 ms).
     pub fn take_missed(&mut self) -> u64 {
-        if let Some(copies) = &mut self.copies {
-            self.inbox
+        if let Some(copies) = &mut self.raw.copies {
+            self.raw
+                .inbox
                 .missed
                 .take()
                 .into_iter()
                 .for_each(|(stream, next)| copies.skip_to(stream, next));
         }
-        self.take_missed_before()
-    }
-
-    /// Like [`take_missed`](Self::take_missed), but excludes broadcasts missed after the last received message.
-    pub(super) fn take_missed_before(&mut self) -> u64 {
-        self.copies.as_mut().map_or(0, |copies| std::mem::take(&mut copies.missed))
+        self.raw.take_missed_before()
     }
 }
 
-impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
+impl RawReceiver {
+    /// Like [`take_missed`](Receiver::take_missed), but excludes broadcasts missed after the last received message.
+    pub(super) fn take_missed_before(&mut self) -> u64 {
+        self.copies.as_mut().map_or(0, |copies| std::mem::take(&mut copies.missed))
+    }
+
     /// Counts a copy without a receipt, which follows the last one of its lane.
     #[cold]
     pub(super) fn count_copy(&mut self) {
@@ -104,7 +103,8 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     }
 
     /// Counts a message if it is a copy with a receipt. Returns whether to deliver the message to the application.
-    pub(super) fn needs(&mut self, item: &Item<T>) -> bool {
+    #[inline]
+    pub(super) fn needs(&mut self, item: &Item) -> bool {
         let Some(receipt) = item.receipt.as_deref().filter(|_| item.flags.is_copy()) else {
             return true;
         };

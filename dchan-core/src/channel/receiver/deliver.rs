@@ -7,21 +7,20 @@ use std::{
 
 use serde::de::DeserializeOwned;
 
-use super::{Receiver, Unacked};
+use super::{Metadata, RawReceiver, Unacked};
 use crate::{
     NodeId, RecvError,
-    channel::decode::{DecodedBatch, Item},
+    channel::decode::{DecodedBatch, Item, ValueSlot},
     inbox::{AckUrgency, Batch, DecodeError, Next, State},
     lane::{Outcome, ReceiptCell, Volume},
     router::LocalItem,
     timers::on_delivery,
-    wire::Flags,
 };
 
 /// If a batch from a sender in this process has fewer messages than this, the receiver is outpacing the sender.
 const SMALL_BATCH_LEN: u64 = 32;
 
-impl<T: Send + 'static> Receiver<T> {
+impl RawReceiver {
     /// Settles the messages that `recv` has returned, hands all other messages back to their senders, and closes the
     /// receiver.
     pub(super) fn hand_back_rest(&mut self) {
@@ -37,7 +36,7 @@ impl<T: Send + 'static> Receiver<T> {
     ///
     /// Returns the messages of `untaken` that are already taken. If that is all of them, the receiver may still be
     /// open, and the caller must close it.
-    pub(super) fn hand_back_untaken(&mut self, mut untaken: Vec<T>) -> Vec<T> {
+    pub(super) fn hand_back_untaken<T: 'static>(&mut self, mut untaken: Vec<T>) -> Vec<T> {
         let opened = self.unacked.split_off(self.unacked.len().saturating_sub(untaken.len()));
         let last = untaken.split_off(untaken.len() - opened.len());
         if last.is_empty() {
@@ -130,7 +129,7 @@ impl<T: Send + 'static> Receiver<T> {
 
     /// Acknowledges taken messages immediately if `urgency` requires it, and otherwise later in a batch. If the current
     /// batch is empty, settles it and begins the next one.
-    #[inline(always)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn send_ack(&mut self, urgency: AckUrgency) {
         if self.undecodable.is_none() && self.batch.as_ref().is_none_or(DecodedBatch::is_empty) {
             self.end_batch(urgency);
@@ -162,7 +161,8 @@ impl<T: Send + 'static> Receiver<T> {
     fn begin(&mut self, batch: Batch) {
         on_delivery();
         let settles_on_next = self.settings.settle_on_next;
-        self.batch = Some(DecodedBatch::new(batch, &self.inbox.namespace, settles_on_next));
+        self.batch =
+            Some(DecodedBatch::new(batch, &self.inbox.namespace, settles_on_next, self.own_values));
         (self.consumed, self.returned) = (Volume::default(), 0);
         self.yield_due = true;
     }
@@ -184,80 +184,89 @@ impl Unacked {
     }
 }
 
-impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
+impl RawReceiver {
     /// Appends up to `most` further messages that have already arrived to `buffer`. Stops at the end of the batch,
     /// because fast senders could otherwise keep this running indefinitely.
-    pub(super) fn take_rest(&mut self, buffer: &mut Vec<T>, most: usize) {
+    pub(super) fn take_rest<T: DeserializeOwned + 'static>(
+        &mut self,
+        buffer: &mut Vec<T>,
+        most: usize,
+    ) {
         for _ in 0..most {
-            let next = if self.returned > 0 { self.next_of_batch() } else { None };
+            let mut next = None;
+            if self.returned > 0 {
+                self.next_of_batch(&mut next);
+            }
             let Some(value) = next else { return };
             buffer.push(value);
         }
     }
 
-    /// Returns the next message of the batch without settling earlier ones.
+    /// Puts the next message of the batch into `slot` without settling earlier ones.
     ///
-    /// Returns `None` at the end of the batch, if its messages must be settled [one by
-    /// one](DecodedBatch::is_one_by_one), or if they were handed back to their senders. Also returns `None` for an
+    /// Leaves `slot` empty at the end of the batch, if its messages must be settled [one by
+    /// one](DecodedBatch::is_one_by_one), or if they were handed back to their senders. Also leaves it empty for an
     /// undecodable message, whose error the next call of [`poll_with`](Self::poll_with) returns.
-    fn next_of_batch(&mut self) -> Option<T> {
-        let batch = self.batch.as_mut().filter(|batch| !batch.is_one_by_one())?;
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn next_of_batch(&mut self, slot: &mut dyn ValueSlot) {
+        let Some(batch) = self.batch.as_mut().filter(|batch| !batch.is_one_by_one()) else {
+            return;
+        };
         if batch.is_empty() {
-            return None;
+            return;
         }
         // Check this before removing the message: if everything was handed back to the senders in the meantime, a local
         // value must still be in the batch.
         self.returned += 1;
         if !self.inbox.begin_delivery(self.returned) {
-            self.discard_batch();
-            return None;
+            return self.discard_batch();
         }
-        let item =
-            batch.next_record(&self.node).or_else(|| batch.next(&mut self.reassembly, &self.node));
-        let (item, from) = (item?, batch.from);
+        let item = batch
+            .next_record(slot, &self.node)
+            .or_else(|| batch.next(slot, &mut self.reassembly, &self.node));
+        let (Some(item), from) = (item, batch.from) else { return };
         if !self.needs(&item) {
-            let _left_out = self.deliver(item, from, |_, _, _, _| ());
-            return None;
+            return self.leave_out(item, from, slot);
         }
-        if item.value.is_none() {
+        if !item.is_decoded {
             self.returned -= 1;
             self.inbox.begin_delivery(self.returned);
             self.undecodable = Some(item);
-            return None;
+            return;
         }
-        self.deliver(item, from, |value, _, _, _| value).ok()
+        let _only_fails_if_undecodable = self.deliver(item, from);
     }
 
     /// Like [`poll_with`](Self::poll_with), but first settles earlier messages, and respects tokio's task budget and
     /// the receiver's options.
-    #[inline]
-    pub(super) fn poll_with_budget<R>(
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn poll_with_budget(
         &mut self,
         cx: &mut Context<'_>,
-        make: impl Fn(T, Flags, NodeId, Option<Arc<ReceiptCell>>) -> R,
-    ) -> Poll<Result<Option<R>, RecvError>> {
+        slot: &mut dyn ValueSlot,
+    ) -> Poll<Result<Option<Metadata>, RecvError>> {
         self.settle_unacked();
         if self.yield_due {
             ready!(tokio::task::coop::poll_proceed(cx)).made_progress();
             self.yield_due = false;
         }
         if self.options.is_some() {
-            return self.poll_with_options(cx, make);
+            return self.poll_with_options(cx, slot);
         }
-        self.poll_with(Some(cx.waker()), make)
+        self.poll_with(Some(cx.waker()), slot)
     }
 
-    /// Polls for the next message, and returns the result of `make` for it, its flags, its sending node and its
-    /// receipt. Earlier messages must be [settled](Self::settle_unacked). `waker` is woken when a message arrives.
+    /// Polls for the next message, and puts its value into `slot`, which stays empty unless the result is `Some`.
+    /// Earlier messages must be [settled](Self::settle_unacked). `waker` is woken when a message arrives.
     ///
-    /// The closure is passed down to the decoder, because returning a message through several result types would copy
-    /// it each time. Inlining is forced, because the compiler would not inline a function with several callers.
-    #[inline(always)]
-    pub(super) fn poll_with<R>(
+    /// Optimized builds inline this into each caller, where the compiler knows the type of the slot and calls its
+    /// decoder directly.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn poll_with(
         &mut self,
         waker: Option<&Waker>,
-        make: impl Fn(T, Flags, NodeId, Option<Arc<ReceiptCell>>) -> R,
-    ) -> Poll<Result<Option<R>, RecvError>> {
+        slot: &mut dyn ValueSlot,
+    ) -> Poll<Result<Option<Metadata>, RecvError>> {
         loop {
             let undecodable = self.undecodable.is_some();
             if let Some(batch) =
@@ -269,24 +278,22 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
                     continue;
                 }
                 let from = batch.from;
-                // Separate from the code below: if both wrote to one variable, the message would be copied once more.
-                if !undecodable && let Some(item) = batch.next_record(&self.node) {
-                    return Poll::Ready(self.deliver(item, from, make).map(Some));
+                // The most common case needs none of the checks below.
+                if !undecodable && let Some(item) = batch.next_record(slot, &self.node) {
+                    return Poll::Ready(self.deliver(item, from).map(Some));
                 }
                 let item = if undecodable {
                     self.undecodable.take()
                 } else {
-                    batch.next(&mut self.reassembly, &self.node)
+                    batch.next(slot, &mut self.reassembly, &self.node)
                 };
                 if let Some(item) = item {
                     if !undecodable && !self.needs(&item) {
-                        // This duplicate or stale broadcast counts as taken: the application already received it or a
-                        // newer one.
-                        let _left_out = self.deliver(item, from, |_, _, _, _| ());
+                        self.leave_out(item, from, slot);
                         self.settle_unacked();
                         continue;
                     }
-                    return Poll::Ready(self.deliver(item, from, make).map(Some));
+                    return Poll::Ready(self.deliver(item, from).map(Some));
                 }
             }
             match self.next_batch(waker) {
@@ -296,6 +303,13 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
                 Poll::Pending => return Poll::Pending,
             }
         }
+    }
+
+    /// Drops a duplicate or stale broadcast. It counts as taken: the application already received it or a newer one.
+    #[cold]
+    fn leave_out(&mut self, item: Item, from: NodeId, slot: &mut dyn ValueSlot) {
+        let _need_not_be_decodable = self.deliver(item, from);
+        slot.clear();
     }
 
     /// Ends the batch after the inbox has handed its messages back to their senders. Values from this process, which
@@ -328,22 +342,17 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         })
     }
 
-    /// Returns a decoded message. The message is taken now or, with `settle_on_next`, at the next call. An item without
+    /// Accounts for a decoded message. The message is taken now or, with `settle_on_next`, at the next call. An item without
     /// a value becomes an error.
-    #[inline(always)]
-    fn deliver<R>(
-        &mut self,
-        item: Item<T>,
-        from: NodeId,
-        make: impl FnOnce(T, Flags, NodeId, Option<Arc<ReceiptCell>>) -> R,
-    ) -> Result<R, RecvError> {
-        let Item { value, flags, bytes, receipt } = item;
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn deliver(&mut self, item: Item, from: NodeId) -> Result<Metadata, RecvError> {
+        let Item { is_decoded, flags, bytes, receipt } = item;
         if flags.is_copy() && receipt.is_none() {
             self.count_copy();
         }
-        let Some(value) = value else {
+        if !is_decoded {
             return Err(self.reject(bytes, receipt, from));
-        };
+        }
         if self.settings.settle_on_next {
             self.unacked.push(Unacked { bytes, flags, receipt: receipt.clone() });
         } else {
@@ -354,7 +363,7 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
             }
             self.send_ack(flags.into());
         }
-        Ok(make(value, flags, from, receipt))
+        Ok(Metadata { flags, from, receipt })
     }
 }
 

@@ -52,8 +52,10 @@ async fn what_is_handed_back_between_two_messages_of_a_call_goes_elsewhere() {
         assert_eq!(first.recv().await.unwrap(), Some(0));
         let mut second = b.receiver::<u64>("n").await.unwrap();
         sender.wait_for_receivers(2).await.unwrap();
-        first.inbox.hand_back_all();
-        assert_eq!(first.next_of_batch(), None);
+        first.raw.inbox.hand_back_all();
+        let mut next = None::<u64>;
+        first.raw.next_of_batch(&mut next);
+        assert_eq!(next, None);
         for number in 1..5 {
             assert_eq!(second.recv().await.unwrap(), Some(number));
         }
@@ -70,7 +72,7 @@ async fn what_counted_as_taken_when_all_was_handed_back_is_returned() {
     let [a, b] = nodes(["a:1", "b:1"]).await;
     for from in [&a, &b] {
         let (sender, mut receiver) = with_five(from, &a).await;
-        let inbox = receiver.inbox.clone();
+        let inbox = receiver.raw.inbox.clone();
         while inbox.queued().messages < 5 {
             sleep(Duration::from_millis(1)).await;
         }
@@ -78,7 +80,7 @@ async fn what_counted_as_taken_when_all_was_handed_back_is_returned() {
         let mut other = b.receiver::<u64>("n").await.unwrap();
         sender.wait_for_receivers(2).await.unwrap();
         // The receiver has announced the next message, and has not checked yet whether it may return it.
-        let next = receiver.returned + 1;
+        let next = receiver.raw.returned + 1;
         assert!(inbox.begin_delivery(next));
         let may_return = |count| inbox.with(|core| core.may_return(count));
         assert!(may_return(next), "whoever hands everything back will count it");
@@ -141,7 +143,7 @@ async fn an_empty_queue_of_values_is_filled_again_unless_it_is_large() {
     let sender = a.sender::<u64>("n").await.unwrap();
     let other = a.sender::<String>("n").await.unwrap();
     sender.wait_for_receivers(1).await.unwrap();
-    let inbox = receiver.inbox.clone();
+    let inbox = receiver.raw.inbox.clone();
     let has_spare = || inbox.with(|core| core.has_spare());
     for round in 0..3 {
         assert_eq!(has_spare(), round > 0);
@@ -196,7 +198,7 @@ async fn a_message_whose_decoding_panics_is_told_as_undecodable_and_no_other_com
         for number in 0..=last {
             sender.send(Fragile(number)).await.unwrap();
         }
-        while first.inbox.queued().messages <= last {
+        while first.raw.inbox.queued().messages <= last {
             sleep(Duration::from_millis(1)).await;
         }
         let (mut got, mut panics) = (Vec::new(), 0);

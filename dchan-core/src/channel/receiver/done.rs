@@ -22,7 +22,7 @@ impl<T: Send + 'static> Receiver<T> {
     ///
     /// Call this method once, before the first `recv`. Senders that were lost before the call are not reported.
     pub fn close_when_done(&mut self) {
-        self.inbox.with(|core| core.close_when_done());
+        self.raw.inbox.with(|core| core.close_when_done());
     }
 }
 

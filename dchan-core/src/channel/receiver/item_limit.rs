@@ -54,7 +54,7 @@ impl<T: Send + 'static> Receiver<T> {
     /// timeout. Time that the application spends between calls does not count. However, if a waiting call is cancelled,
     /// for example in `select!`, its timer keeps running.
     pub fn item_within(&mut self, time: Duration) {
-        let limit = ItemLimit::new(time, self.node.runtime().clone());
-        self.options.get_or_insert_default().item_limit = Some(limit);
+        let limit = ItemLimit::new(time, self.raw.node.runtime().clone());
+        self.raw.options.get_or_insert_default().item_limit = Some(limit);
     }
 }

@@ -2,14 +2,11 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::Arc,
     task::{Context, Poll, Waker, ready},
 };
 
-use serde::de::DeserializeOwned;
-
-use super::{Receiver, item_limit::ItemLimit};
-use crate::{NodeId, RecvError, lane::ReceiptCell, wire::Flags};
+use super::{Metadata, RawReceiver, Receiver, item_limit::ItemLimit};
+use crate::{RecvError, channel::decode::ValueSlot};
 
 /// The options that add a cost to each message. A receiver that uses none of them has no `Options`.
 #[derive(Default)]
@@ -32,6 +29,12 @@ impl<T: Send + 'static> Receiver<T> {
     /// This method is meant for receivers of [private channels](crate::Node::channel). It has the same effect as
     /// [`OpenReceiver::skip_unreadable`](crate::OpenReceiver::skip_unreadable).
     pub fn skip_unreadable(&mut self) {
+        self.raw.skip_unreadable();
+    }
+}
+
+impl RawReceiver {
+    pub(crate) fn skip_unreadable(&mut self) {
         self.options.get_or_insert_default().skips_unreadable = true;
     }
 
@@ -54,18 +57,16 @@ impl<T: Send + 'static> Receiver<T> {
             Err(panic) => resume_unwind(panic),
         }
     }
-}
 
-impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     /// Like [`poll_with`](Self::poll_with), for a receiver with options.
     #[inline(never)]
-    pub(super) fn poll_with_options<R>(
+    pub(super) fn poll_with_options(
         &mut self,
         cx: &mut Context<'_>,
-        make: impl Fn(T, Flags, NodeId, Option<Arc<ReceiptCell>>) -> R,
-    ) -> Poll<Result<Option<R>, RecvError>> {
+        slot: &mut dyn ValueSlot,
+    ) -> Poll<Result<Option<Metadata>, RecvError>> {
         loop {
-            let next = self.poll_readable(Some(cx.waker()), &make);
+            let next = self.poll_readable(Some(cx.waker()), slot);
             let limit = self.options.as_mut().and_then(|options| options.item_limit.as_mut());
             if let Some(Poll::Ready(next)) = next {
                 limit.into_iter().for_each(ItemLimit::on_item);
@@ -83,8 +84,11 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     }
 
     /// Returns the next message if it has arrived, for a receiver with options.
-    pub(super) fn try_with_options(&mut self) -> Poll<Result<Option<T>, RecvError>> {
-        let next = |receiver: &mut Self| receiver.poll_readable(None, |value, _, _, _| value);
+    pub(super) fn try_with_options(
+        &mut self,
+        slot: &mut dyn ValueSlot,
+    ) -> Poll<Result<Option<Metadata>, RecvError>> {
+        let mut next = |receiver: &mut Self| receiver.poll_readable(None, slot);
         next(self).unwrap_or_else(|| {
             // Look only at the messages that have arrived so far. A fast sender could otherwise keep this loop running.
             let arrived = self.inbox.queued().messages;
@@ -94,12 +98,12 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
 
     /// Like [`poll_with`](Self::poll_with), but returns `None` if the receiver skipped a message. The next call
     /// continues with the following message.
-    fn poll_readable<R>(
+    fn poll_readable(
         &mut self,
         waker: Option<&Waker>,
-        make: impl Fn(T, Flags, NodeId, Option<Arc<ReceiptCell>>) -> R,
-    ) -> Option<Poll<Result<Option<R>, RecvError>>> {
-        match self.catch_decoding(|receiver| receiver.poll_with(waker, make)) {
+        slot: &mut dyn ValueSlot,
+    ) -> Option<Poll<Result<Option<Metadata>, RecvError>>> {
+        match self.catch_decoding(|receiver| receiver.poll_with(waker, slot)) {
             Some(Poll::Ready(Err(RecvError::Undecodable { .. }))) if self.skips_unreadable() => {
                 None
             }

@@ -1,6 +1,6 @@
 //! Passes messages to the router, and returns rejected messages to the caller.
 
-use std::{pin::Pin, sync::Arc};
+use std::sync::Arc;
 
 use serde::Serialize;
 use tokio::task::yield_now;
@@ -9,9 +9,7 @@ use super::Sender;
 use crate::{
     Headers, PermitError, SendError, TrySendError,
     lane::{EncodeFault, ReceiptCell, Requeued},
-    router::{Outgoing, Reserved, Unassigned, must_yield, receipt_for},
-    spans::OpenSpan,
-    trace_context,
+    router::{Outgoing, Reserved, Router, Unassigned, must_yield, receipt_for},
 };
 
 impl<T: Serialize + Send + 'static> Sender<T> {
@@ -46,7 +44,8 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         let mut message = Outgoing::new(value, self.flags, receipt_for(headers));
         let span = message.begin_span("send", self.name());
         let copy = self.copy_for_taps(&message);
-        let keyed = self.find_key(&mut message);
+        self.find_key(&mut message);
+        let keyed = if message.fault.is_some() { Err(Unassigned::Faulty) } else { Ok(()) };
         let sent = keyed.and_then(|()| self.router().send_reserved(reserved, &mut message));
         if sent.is_ok() {
             self.send_to_taps(copy);
@@ -60,68 +59,27 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// one step, in the poll that returns `Ready`.
     ///
     /// This is not an `async fn`, because that would copy the message once more.
+    #[inline]
     pub(super) fn accept(
         &self,
         value: T,
         receipt: Option<Arc<ReceiptCell>>,
     ) -> impl Future<Output = Result<(), SendError<T>>> + Send {
-        self.accept_message::<true>(Outgoing::new(value, self.flags, receipt))
-    }
-
-    /// Implements [`accept`](Self::accept). `MAY_HAVE_SPAN` is `false` if the message already has its span. It is a
-    /// const parameter because a future that polls its own type is not inlined.
-    #[inline]
-    #[expect(clippy::manual_async_fn, reason = "that would copy the message once more")]
-    fn accept_message<const MAY_HAVE_SPAN: bool>(
-        &self,
-        mut message: Outgoing<T>,
-    ) -> impl Future<Output = Result<(), SendError<T>>> + Send {
+        let mut message = Outgoing::new(value, self.flags, receipt);
         async move {
-            if MAY_HAVE_SPAN && trace_context::is_used() {
-                let span = message.begin_span("send", self.name());
-                if span.is_some() {
-                    return self.accept_in(span, message).await;
-                }
+            self.find_key(&mut message);
+            if route(self.router(), &mut message).await {
+                Ok(())
+            } else {
+                self.send_result(message)
             }
-            // Yield only once, not after each wait for credit: other tasks could exhaust one budget after another.
-            if must_yield() {
-                yield_now().await;
-            }
-            let copy = self.copy_for_taps(&message);
-            let mut assigned = self.assign(&mut message);
-            if assigned == Err(Unassigned::Full) {
-                assigned = match message.key {
-                    None => self.router().assign_in_line(&mut message).await,
-                    Some(key) => self.router().assign_by_key_in_turn(key, &mut message).await,
-                };
-            }
-            if assigned.is_err() {
-                return self.send_result(message);
-            }
-            self.send_to_taps(copy);
-            Ok(())
         }
-    }
-
-    /// Like [`accept`](Self::accept), for a message that has a span and carries the trace context in its headers. Ends
-    /// the span with the result. The future is boxed so that it does not enlarge the futures of untraced messages.
-    #[cold]
-    fn accept_in<'a>(
-        &'a self,
-        span: OpenSpan,
-        message: Outgoing<T>,
-    ) -> Pin<Box<dyn Future<Output = Result<(), SendError<T>>> + Send + 'a>> {
-        Box::pin(async move {
-            let sent = self.accept_message::<false>(message).await;
-            span.end(sent.as_ref().err().map(SendError::kind));
-            sent
-        })
     }
 
     /// Encodes a copy of the message if the channel has a tap.
     #[inline]
-    pub(super) fn copy_for_taps(&self, message: &Outgoing<T>) -> Option<Box<Requeued>> {
-        if self.router().is_tapped() { self.router().copy_for_taps(message) } else { None }
+    pub(super) fn copy_for_taps(&self, message: &Outgoing) -> Option<Box<Requeued>> {
+        copy_for_taps(self.router(), message)
     }
 
     /// Sends the copy of an accepted message to the channel's taps.
@@ -132,66 +90,35 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         }
     }
 
-    /// Puts a message into a lane that has credit for it.
-    #[inline]
-    fn assign(&self, message: &mut Outgoing<T>) -> Result<(), Unassigned> {
-        if self.key_of.is_some() {
-            self.assign_by_key(message)
-        } else {
-            self.router().assign(message)
-        }
-    }
-
-    /// Like [`assign`](Self::assign), and also requests the credit that lanes lack.
-    pub(super) fn assign_now(&self, message: &mut Outgoing<T>) -> Result<(), Unassigned> {
-        if self.key_of.is_some() {
-            self.assign_by_key(message)
-        } else {
-            self.router().assign_now(message)
-        }
-    }
-
-    /// Puts a message into the lane to the receiver of its key, or holds it until that receiver may have it.
-    fn assign_by_key(&self, message: &mut Outgoing<T>) -> Result<(), Unassigned> {
-        self.find_key(message)?;
+    /// Puts a message into a lane that has credit for it, and requests the credit that lanes lack. A keyed message may
+    /// instead be held until the receiver of its key may have it.
+    pub(super) fn assign_now(&self, message: &mut Outgoing<Option<T>>) -> Result<(), Unassigned> {
+        self.find_key(message);
         match message.key {
+            _ if message.fault.is_some() => Err(Unassigned::Faulty),
             Some(key) => self.router().assign_by_key(key, message),
-            None => self.router().assign(message),
+            None => self.router().assign_now(message),
         }
     }
 
-    /// Computes the key of a message, if the sender has a key function.
-    fn find_key(&self, message: &mut Outgoing<T>) -> Result<(), Unassigned> {
+    /// Computes the key of a message, if the sender has a key function. If that fails, the message has a fault.
+    #[inline]
+    fn find_key(&self, message: &mut Outgoing<Option<T>>) {
         if let (Some(key_of), Some(value)) = (&self.key_of, &message.value) {
             match key_of(value) {
                 Ok(key) => message.key = Some(key),
-                Err(error) => {
-                    message.fault = Some(EncodeFault::Encode(error));
-                    return Err(Unassigned::Faulty);
-                }
+                Err(error) => message.fault = Some(EncodeFault::Encode(error)),
             }
         }
-        Ok(())
     }
 
     /// Converts a message that no lane accepted into an error. Do not call this for an accepted message: a message that
     /// was sent to another process still has its value, too.
     #[cold]
-    pub(super) fn send_result(&self, message: Outgoing<T>) -> Result<(), SendError<T>> {
-        match (message.value, message.fault) {
-            (None, _) => Ok(()),
-            (Some(value), Some(fault)) => Err(Self::error_for_fault(value, fault)),
-            (Some(value), None) => Err(SendError::Closed(value)),
-        }
-    }
-
-    /// Builds the error that returns the value to the application, with the reason why it cannot be sent.
-    fn error_for_fault(value: T, fault: EncodeFault) -> SendError<T> {
-        match fault {
-            EncodeFault::Encode(error) => SendError::Encode { value, reason: error.to_string() },
-            EncodeFault::TooLarge { len, max } => {
-                SendError::TooLarge { value, size: len, limit: max }
-            }
+    pub(super) fn send_result(&self, message: Outgoing<Option<T>>) -> Result<(), SendError<T>> {
+        match message.value {
+            None => Ok(()),
+            Some(value) => Err(error_for(value, message.fault)),
         }
     }
 
@@ -199,7 +126,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     #[cold]
     pub(super) fn try_send_result(
         &self,
-        message: Outgoing<T>,
+        message: Outgoing<Option<T>>,
         why: Unassigned,
     ) -> Result<(), TrySendError<T>> {
         if why != Unassigned::Full || self.is_closed() {
@@ -210,5 +137,53 @@ impl<T: Serialize + Send + 'static> Sender<T> {
             Some(value) if self.router().has_receivers() => Err(TrySendError::Full(value)),
             Some(value) => Err(TrySendError::NoReceiver(value)),
         }
+    }
+}
+
+/// The part of [`Sender::accept`] that does not depend on the message type. Returns whether a lane has accepted the
+/// message. If not, the message has a fault or the router is closed.
+#[inline]
+async fn route(router: &Router, message: &mut Outgoing) -> bool {
+    let span = message.begin_span("send", &router.namespace);
+    // Yield only once, not after each wait for credit: other tasks could exhaust one budget after another.
+    if must_yield() {
+        yield_now().await;
+    }
+    let copy = copy_for_taps(router, message);
+    let mut assigned = match message.key {
+        _ if message.fault.is_some() => Err(Unassigned::Faulty),
+        Some(key) => router.assign_by_key(key, message),
+        None => router.assign(message),
+    };
+    if assigned == Err(Unassigned::Full) {
+        assigned = match message.key {
+            Some(key) => router.assign_by_key_in_turn(key, message).await,
+            None => router.assign_in_line(message).await,
+        };
+    }
+    if assigned.is_err() {
+        span.end(Some(error_for((), message.fault.clone()).kind()));
+        return false;
+    }
+    if let Some(copy) = copy {
+        router.send_to_taps(&copy);
+    }
+    true
+}
+
+/// Encodes a copy of a message if the channel has a tap.
+#[inline]
+fn copy_for_taps(router: &Router, message: &Outgoing) -> Option<Box<Requeued>> {
+    if router.is_tapped() { router.copy_for_taps(message) } else { None }
+}
+
+/// Builds the error that returns a value to the application. Without a fault, the router is closed.
+fn error_for<T>(value: T, fault: Option<EncodeFault>) -> SendError<T> {
+    match fault {
+        Some(EncodeFault::Encode(error)) => SendError::Encode { value, reason: error.to_string() },
+        Some(EncodeFault::TooLarge { len, max }) => {
+            SendError::TooLarge { value, size: len, limit: max }
+        }
+        None => SendError::Closed(value),
     }
 }

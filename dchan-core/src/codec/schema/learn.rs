@@ -7,7 +7,7 @@ use std::{any::type_name, collections::HashMap, fmt::Display};
 use serde::ser::{Serialize, Serializer};
 
 use self::parts::{Elements, Parts};
-use super::{Id, Leaf, MOST_NODES, Node, Variant};
+use super::{Id, Leaf, MOST_NODES, Node, Serializable, Variant};
 use crate::codec::{
     MAX_DEPTH,
     shape::{self, Sequence, Shape},
@@ -16,7 +16,7 @@ use crate::codec::{
 /// Why messages of a type must be written with names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Varies(pub(super) &'static str);
+pub(crate) struct Varies(pub(super) &'static str);
 
 const SEVERAL_KINDS: Varies = Varies("it has values of several kinds in one place");
 const LEFT_OUT: Varies = Varies("it leaves out a field");
@@ -31,7 +31,7 @@ impl serde::ser::Error for Varies {
 
 /// The schema of a type, as far as its values have shown it.
 #[derive(Default)]
-pub(super) struct Learner {
+pub(crate) struct Learner {
     nodes: Vec<Node>,
     /// The numbers of fields that structs and tuples announce, and of the variants that were reported.
     lens: Vec<usize>,
@@ -49,16 +49,11 @@ pub(super) struct Site<'a> {
 
 impl Learner {
     /// Extends the schema by what a value shows. Returns the types that are new or have grown, and the shape of the value.
-    pub(super) fn learn<T: Serialize + ?Sized>(
+    pub(super) fn learn(
         &mut self,
-        value: &T,
+        value: &dyn Serializable,
     ) -> Result<(Vec<(Id, Node)>, Shape), Varies> {
-        if self.nodes.is_empty() {
-            check_kind::<T>()?;
-            self.add()?;
-        }
-        self.depth = MAX_DEPTH;
-        let shape = value.serialize(Site { learner: self, id: 0 })?;
+        let shape = value.teach(self)?;
         let mut changed = std::mem::take(&mut self.changed);
         changed.sort_unstable();
         changed.dedup();
@@ -70,6 +65,23 @@ impl Learner {
             node => (id, node.clone()),
         };
         Ok((changed.into_iter().map(report).collect(), shape))
+    }
+
+    /// Extends the schema by a whole message, and returns its shape.
+    pub(super) fn visit<T: Serialize>(&mut self, value: &T) -> Result<Shape, Varies> {
+        match self.begin_message(type_name::<T>()) {
+            Ok(site) => value.serialize(site),
+            Err(why) => Err(why),
+        }
+    }
+
+    fn begin_message(&mut self, type_name: &str) -> Result<Site<'_>, Varies> {
+        if self.nodes.is_empty() {
+            check_kind(type_name)?;
+            self.add()?;
+        }
+        self.depth = MAX_DEPTH;
+        Ok(Site { learner: self, id: 0 })
     }
 
     /// Adds a type of which nothing is known.
@@ -93,7 +105,7 @@ impl Learner {
         if let Some(id) = self.by_code.get(&code) {
             return Ok(*id);
         }
-        check_kind::<T>()?;
+        check_kind(type_name::<T>())?;
         let id = self.add()?;
         self.by_code.insert(code, id);
         Ok(id)
@@ -124,8 +136,8 @@ impl Learner {
 
 /// Fails for JSON, also if its first values are all of one kind: only with names do its receivers expect the forms for
 /// text formats.
-fn check_kind<T: ?Sized>() -> Result<(), Varies> {
-    let has_json = type_name::<T>().contains("serde_json::value::Value");
+fn check_kind(type_name: &str) -> Result<(), Varies> {
+    let has_json = type_name.contains("serde_json::value::Value");
     if has_json { Err(Varies("it has JSON in it")) } else { Ok(()) }
 }
 

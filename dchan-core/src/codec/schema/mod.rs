@@ -12,6 +12,7 @@
 mod enclose;
 mod known;
 mod learn;
+mod message_type;
 pub(crate) mod names;
 mod read;
 mod received;
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     known::{MOST_LOG, Schema},
+    message_type::{ByteCount, ByteSink, DecodeSlot, Serializable},
     received::{
         DescribedType, Readable, ReceivedType, decode_by, decode_described, split_described,
     },

@@ -24,7 +24,11 @@ use super::{
     known::Unsound,
     read::{Read, read_by_name, read_by_position},
 };
-use crate::codec::{Matching, de::decode};
+use crate::codec::{
+    Matching,
+    de::decode,
+    erased::{OwnedSeed, Target},
+};
 
 /// The most paths through the receiver's type that are kept. Others are decoded by their schema each time.
 const MOST_PATHS: usize = 4096;
@@ -158,37 +162,55 @@ impl ReceivedType {
         receiver: u64,
         matching: Matching,
     ) -> Result<Readable<T>, Misfit> {
-        let known = |(_, path): &(T, u64)| self.renamed.lock().get(&(path ^ receiver)).cloned();
-        let plain = match (plain.as_ref().and_then(known), plain) {
-            (renamed @ Some(_), Some((value, _))) => return Ok(Readable { value, renamed }),
-            (_, plain) => plain,
+        let mut values = Values { plain, by_name: Target::new(), by_position: Target::new() };
+        let (way, renamed) = self.find_way(bytes, &mut values, receiver, matching)?;
+        let value = match (way, values.plain) {
+            (Way::Postcard, Some((value, _))) => value,
+            (Way::ByPosition, _kept) => values.by_position.into_value()?,
+            (_, _kept) => values.by_name.into_value()?,
         };
+        Ok(Readable { value, renamed })
+    }
+
+    /// Tries the ways to decode a message until one is right. Returns it, and the fields that it has matched by position.
+    fn find_way(
+        &self,
+        bytes: &[u8],
+        values: &mut dyn Attempts,
+        receiver: u64,
+        matching: Matching,
+    ) -> Result<(Way, Option<String>), Misfit> {
+        let plain = values.plain_path();
+        let known = plain.and_then(|path| self.renamed.lock().get(&(path ^ receiver)).cloned());
+        if known.is_some() {
+            return Ok((Way::Postcard, known));
+        }
         let schema = self.schema.lock().clone();
-        let by_name = read_by_name::<T>(&schema, bytes);
-        if let Ok(Read { value, is_plain: true, is_whole, path, .. }) = by_name {
-            if plain.as_ref().is_some_and(|(_, plain)| *plain == path) {
+        let by_name = read_by_name(&schema, bytes, values.by_name());
+        if let Ok(Read { is_plain: true, is_whole, path, .. }) = by_name {
+            if plain == Some(path) {
                 self.fits.fetch_or(is_whole && receiver == 0, Relaxed);
                 self.add_plain(path ^ receiver);
             }
-            return Ok(Readable { value, renamed: None });
+            return Ok((Way::ByName, None));
         }
         if matching == Matching::NameOrPosition
             && by_name.as_ref().map_or(true, |read| read.may_be_renamed)
-            && let Some((_kept, plain)) = plain.or_else(|| decode_plain(bytes))
-            && let Ok(Read { value, is_plain: true, path, renamed, .. }) =
-                read_by_position(&schema, bytes)
+            && let Some(plain) = plain.or_else(|| values.decode_plain(bytes))
+            && let Ok(Read { is_plain: true, path, renamed, .. }) =
+                read_by_position(&schema, bytes, values.by_position())
             && path == plain
         {
             match &renamed {
                 Some(renamed) => self.add_renamed(path ^ receiver, renamed),
                 None => self.add_plain(path ^ receiver),
             }
-            return Ok(Readable { value, renamed });
+            return Ok((Way::ByPosition, renamed));
         }
-        let Read { value, .. } = by_name?;
+        by_name?;
         let in_vain = self.in_vain.load(Relaxed).saturating_add(1);
         self.in_vain.store(in_vain, Relaxed);
-        Ok(Readable { value, renamed: None })
+        Ok((Way::ByName, None))
     }
 
     fn add_renamed(&self, path: u64, fields: &str) {
@@ -205,6 +227,51 @@ impl ReceivedType {
             plain.insert(path);
         }
         self.in_vain.store(0, Relaxed);
+    }
+}
+
+/// A way to decode a message. See the top of this module.
+enum Way {
+    Postcard,
+    ByName,
+    ByPosition,
+}
+
+/// The values that each [`Way`] has made of one message. All are kept until one is chosen, as each may have the last
+/// sender of a channel.
+struct Values<T> {
+    /// With its path.
+    plain: Option<(T, u64)>,
+    by_name: Target<T>,
+    by_position: Target<T>,
+}
+
+/// [`Values`] without their type.
+trait Attempts {
+    /// The path on which postcard alone has decoded the message, if it has.
+    fn plain_path(&self) -> Option<u64>;
+    /// Decodes the message with postcard alone, and returns the path.
+    fn decode_plain(&mut self, bytes: &[u8]) -> Option<u64>;
+    fn by_name(&mut self) -> &mut dyn OwnedSeed;
+    fn by_position(&mut self) -> &mut dyn OwnedSeed;
+}
+
+impl<T: DeserializeOwned> Attempts for Values<T> {
+    fn plain_path(&self) -> Option<u64> {
+        Some(self.plain.as_ref()?.1)
+    }
+
+    fn decode_plain(&mut self, bytes: &[u8]) -> Option<u64> {
+        self.plain = decode_plain(bytes);
+        self.plain_path()
+    }
+
+    fn by_name(&mut self) -> &mut dyn OwnedSeed {
+        self.by_name.seed()
+    }
+
+    fn by_position(&mut self) -> &mut dyn OwnedSeed {
+        self.by_position.seed()
     }
 }
 

@@ -10,14 +10,12 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use postcard::ser_flavors::StdVec;
-use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    MOST_LOG, Misfit, Node, Readable, Schema, learn::Learner, names, received::decode_by,
+    DecodeSlot, DescribedType, MOST_LOG, Misfit, Node, Schema, Serializable, learn::Learner,
     to_trace::trace_of,
 };
-use crate::codec::{self, EncodeError, Matching};
+use crate::codec::{EncodeError, Matching};
 
 /// The most shapes of a type that are kept. A value of another one is walked through each time.
 const MOST_SHAPES: usize = 4096;
@@ -75,11 +73,7 @@ impl SentSchema {
 
     /// Returns how much of the log a receiver must know for a value of this shape, which may be new. Fails if the type
     /// needs names.
-    pub(crate) fn needs<T: Serialize + ?Sized>(
-        &self,
-        value: &T,
-        shape: u64,
-    ) -> Result<usize, EncodeError> {
+    pub(crate) fn needs(&self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
         let mut learned = self.learned.lock();
         if let Some(needs) = learned.shapes.get(&shape) {
             return Ok(*needs);
@@ -127,11 +121,7 @@ impl SentSchema {
 
 impl Learned {
     /// Extends the log by what a value of this shape shows. Returns its length.
-    fn learn<T: Serialize + ?Sized>(
-        &mut self,
-        value: &T,
-        shape: u64,
-    ) -> Result<usize, EncodeError> {
+    fn learn(&mut self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
         let learned = self.learner.learn(value);
         let (news, learned) = learned.map_err(|why| EncodeError::Varies(why.0))?;
         let known = self.log.len();
@@ -162,12 +152,10 @@ pub(crate) struct Described {
 
 impl Described {
     /// Encodes a value of the type that `schema` belongs to. Fails if no format can encode it.
-    pub(crate) fn new<T: Serialize + ?Sized>(
-        value: &T,
-        schema: &SentSchema,
-    ) -> Result<Self, EncodeError> {
+    pub(crate) fn new(value: &dyn Serializable, schema: &SentSchema) -> Result<Self, EncodeError> {
         let plain = || {
-            let (message, shape) = codec::encode_shaped(value, StdVec::new())?;
+            let mut message = Vec::new();
+            let shape = value.write_plain(&mut message)?;
             schema.needs(value, shape)?;
             Ok(Self { schema: schema.log_from(0), message })
         };
@@ -176,7 +164,9 @@ impl Described {
             Some(Err(why)) if !EncodeError::needs_names(&why) => return Err(why),
             _ => schema.begin_names(),
         }
-        Ok(Self { schema: named(), message: names::encode(value, StdVec::new())? })
+        let mut message = Vec::new();
+        value.write_named(&mut message)?;
+        Ok(Self { schema: named(), message })
     }
 
     /// Whether the message is written with names, so that only its schema tells how to read it.
@@ -184,12 +174,13 @@ impl Described {
         self.schema == named()
     }
 
-    /// Decodes the message, perhaps as another type.
-    pub(crate) fn decode<T: DeserializeOwned>(
+    /// Decodes the message into `slot`, whose type may differ. See [`DecodeSlot::decode_as`].
+    pub(crate) fn decode(
         &self,
+        slot: &mut dyn DecodeSlot,
         matching: Matching,
-    ) -> Result<Readable<T>, Misfit> {
-        decode_by(&self.schema, &self.message, matching)
+    ) -> Result<Option<String>, Misfit> {
+        slot.decode_as(&DescribedType::new(&self.schema)?.received, &self.message, 0, matching)
     }
 
     /// What precedes the message if it brings its schema: the schema, after its length.

@@ -5,7 +5,7 @@ use std::any::TypeId;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Described, Misfit, SentSchema, received::decode_by};
+use super::{Described, Misfit, SentSchema, Serializable, received::decode_by};
 use crate::codec::Matching;
 
 /// A message as bytes, with the schema of its type: it can be kept, and read or sent later, by programs whose type has
@@ -31,8 +31,8 @@ impl StoredMessage {
     }
 
     /// As [`new`](Self::new), for a value whose type `schema` describes. It may learn from the value.
-    pub(crate) fn described_by<T: Serialize + ?Sized>(
-        value: &T,
+    pub(crate) fn described_by(
+        value: &dyn Serializable,
         schema: &SentSchema,
     ) -> Result<Self, NotStorable> {
         let described = Described::new(value, schema);

@@ -1,7 +1,5 @@
 //! Makes the [trace](crate::codec::trace) of a message from its schema, for the comparison that earlier versions make.
 
-use std::cell::Cell;
-
 use serde::de::IgnoredAny;
 
 use super::{
@@ -9,15 +7,15 @@ use super::{
     read::{At, Entries, Input, Items, Key, Misfit, Part},
 };
 use crate::codec::{
-    path::Path,
+    erased::Walk,
     trace::{ELEMENTS, Kind, MOST, put_name},
 };
 
 /// Returns the trace of a message, as [`trace`](crate::codec::trace::trace) makes it from the value. It ends early where
 /// the message does not have the schema.
 pub(super) fn trace_of(schema: &Schema, message: &[u8]) -> Vec<u8> {
-    let (path, mut trace) = (Cell::new(Path::START), Trace(Vec::new()));
-    let mut input = Input::new(schema, message, &path);
+    let (walk, mut trace) = (Walk::default(), Trace(Vec::new()));
+    let mut input = Input::new(schema, message, &walk);
     if trace.put_at(&mut input, At::Id(0)).is_ok() && trace.0.len() < MOST {
         trace.0.push(Kind::Last as u8);
     }

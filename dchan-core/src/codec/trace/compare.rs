@@ -17,7 +17,10 @@ use super::{
     Kind, Stop,
     tokens::{Token, Tokens},
 };
-use crate::codec::{MAX_DEPTH, MOST_EMPTY};
+use crate::codec::{
+    MAX_DEPTH, MOST_EMPTY,
+    erased::{self, OwnedSeed, Target, Walk},
+};
 
 /// Whether the receiver's type fits the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +37,10 @@ pub(crate) enum TypeMatch {
 /// which the sender has made of the same message. A message that cannot be decoded fits, unless a difference was found
 /// before.
 pub(crate) fn compare<T: DeserializeOwned>(trace: &[u8], message: &[u8]) -> TypeMatch {
+    compare_seed(trace, message, Target::<T>::new().seed())
+}
+
+fn compare_seed(trace: &[u8], message: &[u8], seed: &mut dyn OwnedSeed) -> TypeMatch {
     let mut reader = Reader {
         bytes: Postcard::from_bytes(message),
         size: message.len(),
@@ -46,7 +53,7 @@ pub(crate) fn compare<T: DeserializeOwned>(trace: &[u8], message: &[u8]) -> Type
         renamed: None,
         differs: None,
     };
-    let decoded = T::deserialize(&mut reader).is_ok();
+    let decoded = erased::deserialize(seed, &mut reader, &Walk::default()).is_ok();
     if decoded {
         // Missing values were found while decoding. This finds additional ones.
         let _differs = reader.compare_kind(Kind::Last);

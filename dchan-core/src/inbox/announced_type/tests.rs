@@ -22,7 +22,8 @@ fn announce(types: &mut AnnouncedTypes, number: u8) {
 }
 
 fn next(types: &AnnouncedTypes, matching: &FieldMatching) -> Result<u32, DecodeError> {
-    types.unverified().expect("the message is checked").decode(0, &seven().1, matching)
+    let (announced, mut value) = (types.unverified().expect("the message is checked"), None);
+    announced.decode(&mut value, 0, &seven().1, matching).map(|()| value.unwrap())
 }
 
 #[test]
@@ -32,7 +33,7 @@ fn a_type_whose_schema_has_no_room_is_refused() {
         let announced = SchemaType::default();
         announced.extend(&schema, most);
         announced.extend(&schema, usize::MAX);
-        assert_eq!(announced.decode::<u32>(&message, 0, Matching::Name).is_ok(), fits);
+        assert_eq!(announced.decode(&mut None::<u32>, &message, 0, Matching::Name).is_ok(), fits);
         assert_eq!(announced.memory.0.load(Ordering::Relaxed) > 0, fits);
     }
 }
@@ -54,7 +55,7 @@ fn a_type_whose_number_is_out_of_turn_is_refused() {
 fn a_type_whose_trace_had_no_room_is_refused() {
     let traced = TracedType { of: 0, trace: Mutex::new(None), compared: OnceLock::new() };
     let announced = AnnouncedType::described_by(&channel(), NodeId(1), DescribedBy::Trace(traced));
-    announced.decode::<u32>(0, &seven().1, &FieldMatching::new(false)).unwrap_err();
+    announced.decode(&mut None::<u32>, 0, &seven().1, &FieldMatching::new(false)).unwrap_err();
 }
 
 /// Version 0.3 announces its ninth type in this way.

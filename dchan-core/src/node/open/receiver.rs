@@ -1,6 +1,7 @@
 //! Configuring and opening receivers.
 
 use std::{
+    any::TypeId,
     fmt,
     future::IntoFuture,
     marker::PhantomData,
@@ -10,10 +11,10 @@ use std::{
 use serde::de::DeserializeOwned;
 use tracing::debug;
 
-use super::Opening;
+use super::{Opening, Typed};
 use crate::{
     Change, Namespace, NamespaceError, Node, ReceiverId,
-    channel::{HostNode, OpenError, Receiver, Settings},
+    channel::{HostNode, OpenError, RawReceiver, Receiver, Settings},
     inbox::Inbox,
     lane::Volume,
     node::{Inner, guard::NodeGuard, tap::TapHost},
@@ -26,6 +27,12 @@ pub(in crate::node) const CAPACITY: Volume = Volume { messages: 64 * 1024, bytes
 /// Configures a [`Receiver`]. Created by [`Node::receiver`]; await it to open the receiver.
 #[must_use = "a receiver is opened when this is awaited"]
 pub struct OpenReceiver<T> {
+    options: ReceiverOptions,
+    message: PhantomData<fn() -> T>,
+}
+
+/// The part of an [`OpenReceiver`] that does not depend on the message type.
+struct ReceiverOptions {
     guard: Arc<NodeGuard>,
     name: Result<Namespace, NamespaceError>,
     capacity: Volume,
@@ -34,12 +41,11 @@ pub struct OpenReceiver<T> {
     skip_unreadable: bool,
     may_miss: bool,
     is_tap: bool,
-    message: PhantomData<fn() -> T>,
 }
 
 impl<T> fmt::Debug for OpenReceiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenReceiver").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("OpenReceiver").field("name", &self.options.name).finish_non_exhaustive()
     }
 }
 
@@ -60,7 +66,7 @@ impl Node {
     ///
     /// If the future is dropped, no receiver is opened. A receiver that was already registered is removed again.
     pub fn receiver<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> OpenReceiver<T> {
-        OpenReceiver {
+        let options = ReceiverOptions {
             guard: self.guard.clone(),
             name: Namespace::new(name),
             capacity: CAPACITY,
@@ -69,8 +75,8 @@ impl Node {
             skip_unreadable: false,
             may_miss: false,
             is_tap: false,
-            message: PhantomData,
-        }
+        };
+        OpenReceiver { options, message: PhantomData }
     }
 }
 
@@ -80,7 +86,7 @@ impl<T> OpenReceiver<T> {
     /// The value is clamped to the range 1 to 100,000. The default is 65,536. Regardless of this limit, each sending
     /// node can always have one message here.
     pub fn capacity(mut self, messages: usize) -> Self {
-        self.capacity.messages = messages.max(1) as u64;
+        self.options.capacity.messages = messages.max(1) as u64;
         self
     }
 
@@ -92,7 +98,7 @@ impl<T> OpenReceiver<T> {
     /// In the worst case, memory use is the sum of this limit, 64 KiB for each sending node, one larger message, and 2
     /// MiB for reassembling such messages.
     pub fn capacity_bytes(mut self, bytes: usize) -> Self {
-        self.capacity.bytes = bytes.max(1) as u64;
+        self.options.capacity.bytes = bytes.max(1) as u64;
         self
     }
 
@@ -105,7 +111,7 @@ impl<T> OpenReceiver<T> {
     #[doc(alias = "ack")]
     #[doc(alias = "manual_ack")]
     pub fn settle_on_next(mut self) -> Self {
-        self.settle_on_next = true;
+        self.options.settle_on_next = true;
         self
     }
 
@@ -113,14 +119,14 @@ impl<T> OpenReceiver<T> {
     ///
     /// By default, `recv` returns an error for each such message. See [`Receiver::skip_unreadable`].
     pub fn skip_unreadable(mut self) -> Self {
-        self.skip_unreadable = true;
+        self.options.skip_unreadable = true;
         self
     }
 
     /// Makes this a [tap](Node::tap) of the channel.
     pub(in crate::node) fn into_tap(mut self) -> Self {
-        self.name = self.name.map(|name| name.tap());
-        self.is_tap = true;
+        self.options.name = self.options.name.map(|name| name.tap());
+        self.options.is_tap = true;
         self.may_miss()
     }
 
@@ -130,7 +136,7 @@ impl<T> OpenReceiver<T> {
     /// Use this for a consumer that must never slow down the others, such as a display or a log.
     /// [`Delivery::missed`](crate::Delivery::missed) returns the number of skipped messages.
     pub fn may_miss(mut self) -> Self {
-        self.may_miss = true;
+        self.options.may_miss = true;
         self
     }
 
@@ -139,7 +145,7 @@ impl<T> OpenReceiver<T> {
     /// A node is considered lost when a new process has replaced it, or when it has been disconnected for `times.lane`.
     /// In the second case, it may still be running.
     pub fn report_lost_senders(mut self) -> Self {
-        self.report_lost = true;
+        self.options.report_lost = true;
         self
     }
 }
@@ -148,8 +154,15 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenReceiver<T> {
     type Output = Result<Receiver<T>, OpenError>;
     type IntoFuture = Opening<Receiver<T>>;
 
-    /// Creates the inbox, and waits until the membership has registered the receiver.
     fn into_future(self) -> Self::IntoFuture {
+        let opening = self.options.open(Receiver::<T>::values_type());
+        Box::pin(Typed { opening, add_type: Some(Receiver::new) })
+    }
+}
+
+impl ReceiverOptions {
+    /// Creates the inbox, and waits until the membership has registered the receiver.
+    fn open(self, own_values: TypeId) -> Opening<RawReceiver> {
         self.guard.inner().clone().opening(async move {
             let settings = Settings { settle_on_next: self.settle_on_next };
             let inner = self.guard.inner().clone();
@@ -159,7 +172,7 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenReceiver<T> {
             }
             let host: Arc<dyn HostNode> =
                 if self.is_tap { Arc::new(TapHost(self.guard)) } else { self.guard };
-            let mut receiver = Receiver::new(inbox.clone(), host, settings);
+            let mut receiver = RawReceiver::new(inbox.clone(), host, settings, own_values);
             if self.skip_unreadable {
                 receiver.skip_unreadable();
             }

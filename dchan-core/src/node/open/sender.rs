@@ -1,13 +1,11 @@
 //! Configuring and opening senders.
 
-use std::{
-    fmt, future::IntoFuture, marker::PhantomData, ops::RangeInclusive, sync::Arc, time::Duration,
-};
+use std::{fmt, future::IntoFuture, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::Opening;
+use super::{Opening, Typed};
 use crate::{
     Namespace, NamespaceError, Node,
     channel::{KeyOf, OpenError, Sender},
@@ -23,20 +21,24 @@ const RECEIVER_ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 /// Configures a [`Sender`]. Created by [`Node::sender`]; await it to open the sender.
 #[must_use = "a sender is opened when this is awaited"]
 pub struct OpenSender<T> {
+    pub(in crate::node) options: SenderOptions,
+    key_of: Option<KeyOf<T>>,
+}
+
+/// The part of an [`OpenSender`] that does not depend on the message type.
+pub(in crate::node) struct SenderOptions {
     guard: Arc<NodeGuard>,
     name: Result<Namespace, NamespaceError>,
     pub(in crate::node) choice: Choice,
     at_least_once: bool,
     rules: AttemptRules,
     dead_letters: Option<Result<Namespace, NamespaceError>>,
-    key_of: Option<KeyOf<T>>,
     keeps_last: bool,
-    message: PhantomData<fn(T)>,
 }
 
 impl<T> fmt::Debug for OpenSender<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenSender").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("OpenSender").field("name", &self.options.name).finish_non_exhaustive()
     }
 }
 
@@ -55,17 +57,16 @@ impl Node {
     ///
     /// If the future is dropped, no sender is opened.
     pub fn sender<T: Serialize + Send + 'static>(&self, name: &str) -> OpenSender<T> {
-        OpenSender {
+        let options = SenderOptions {
             guard: self.guard.clone(),
             name: Namespace::new(name),
             choice: Choice::default(),
             at_least_once: false,
             rules: AttemptRules::default(),
             dead_letters: None,
-            key_of: None,
             keeps_last: false,
-            message: PhantomData,
-        }
+        };
+        OpenSender { options, key_of: None }
     }
 }
 
@@ -90,7 +91,7 @@ impl<T> OpenSender<T> {
     /// channel. A sender that is passed to another process in a message loses the restriction and chooses among all
     /// receivers.
     pub fn only(mut self, key: &str, value: &str) -> Self {
-        self.choice.only(key, value);
+        self.options.choice.only(key, value);
         self
     }
 
@@ -98,7 +99,7 @@ impl<T> OpenSender<T> {
     ///
     /// The default is round-robin.
     pub fn pick(mut self, pick: Pick) -> Self {
-        self.choice.pick = Some(pick).filter(|pick| *pick != Pick::RoundRobin);
+        self.options.choice.pick = Some(pick).filter(|pick| *pick != Pick::RoundRobin);
         self
     }
 
@@ -113,7 +114,7 @@ impl<T> OpenSender<T> {
     ///
     /// All senders of a channel on one node must use the same value.
     pub fn attempts(mut self, attempts: u8) -> Self {
-        self.rules.attempts = Some(attempts.clamp(1, Flags::MAX_ATTEMPTS));
+        self.options.rules.attempts = Some(attempts.clamp(1, Flags::MAX_ATTEMPTS));
         self
     }
 
@@ -131,7 +132,7 @@ impl<T> OpenSender<T> {
     /// All senders of a channel on one node must use the same value.
     pub fn retry_after(mut self, pauses: RangeInclusive<Duration>) -> Self {
         let (first, longest) = pauses.into_inner();
-        self.rules.pauses = Some(Pauses { first, longest: longest.max(first) });
+        self.options.rules.pauses = Some(Pauses { first, longest: longest.max(first) });
         self
     }
 
@@ -144,7 +145,7 @@ impl<T> OpenSender<T> {
     ///
     /// All senders of a channel on one node must use the same value.
     pub fn dead_letters(mut self, channel: &str) -> Self {
-        self.dead_letters = Some(Namespace::new(channel));
+        self.options.dead_letters = Some(Namespace::new(channel));
         self
     }
 
@@ -157,7 +158,7 @@ impl<T> OpenSender<T> {
     /// A receiver acknowledges (takes) a message when `recv` returns it, unless the receiver uses
     /// [`settle_on_next`](crate::OpenReceiver::settle_on_next).
     pub fn at_least_once(mut self) -> Self {
-        self.at_least_once = true;
+        self.options.at_least_once = true;
         self
     }
 
@@ -170,7 +171,7 @@ impl<T> OpenSender<T> {
     /// The message is kept in this process until the channel's last sender on this node is dropped. If several nodes
     /// publish, a new receiver ends up with the newest of their values, according to the wall clocks of those nodes.
     pub fn keep_last(mut self) -> Self {
-        self.keeps_last = true;
+        self.options.keeps_last = true;
         self
     }
 
@@ -206,15 +207,22 @@ impl<T: Serialize + Send + 'static> IntoFuture for OpenSender<T> {
     type Output = Result<Sender<T>, OpenError>;
     type IntoFuture = Opening<Sender<T>>;
 
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { options, key_of } = self;
+        let add_type = Some(move |sender: Sender<()>| sender.with_type(key_of));
+        Box::pin(Typed { opening: options.open(), add_type })
+    }
+}
+
+impl SenderOptions {
     /// Opens the sender. Briefly waits for the lanes to the receivers that are already in the membership view, so that
     /// the first message can go to any of them.
-    fn into_future(self) -> Self::IntoFuture {
+    fn open(self) -> Opening<Sender<()>> {
         self.guard.inner().clone().opening(async move {
             let inner = self.guard.inner().clone();
             let router = inner.acquire_router_with(self.name?, self.choice)?;
             // If this is cancelled, dropping the sender releases the router.
             let mut sender = Sender::new(router.clone(), self.guard, self.at_least_once);
-            self.key_of.into_iter().for_each(|key_of| sender.set_key(key_of));
             if self.keeps_last {
                 sender.set_keep_last();
             }

@@ -57,7 +57,7 @@ impl Router {
     pub(super) fn keep_last<T: Serialize + Clone + Send + 'static>(
         &self,
         state: &mut State,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing<Option<T>>,
         bytes: u32,
         mark: CopyMark,
     ) -> Option<Arc<dyn Kept>> {

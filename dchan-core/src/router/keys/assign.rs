@@ -1,14 +1,11 @@
 //! Accepts new keyed messages from senders.
 
-use serde::Serialize;
-
 use crate::{
     lane::{Key, Requeued},
     router::{
-        LocalItem, Route, Router, State,
+        Route, Router, State,
         admission::Claim,
         selection::{Outgoing, Unassigned},
-        values::requeued_value,
     },
 };
 
@@ -16,11 +13,7 @@ impl Router {
     /// Puts a message into the lane to the receiver of its key, or keeps it in this process until that may have it. Jobs
     /// are always accepted while there is memory, so that a job may send others with its own key. Returns `Full` if the
     /// receiver is a plain one for which another message waits, or if there is none.
-    pub(crate) fn assign_by_key<T: Serialize + Send + 'static>(
-        &self,
-        key: Key,
-        message: &mut Outgoing<T>,
-    ) -> Result<(), Unassigned> {
+    pub(crate) fn assign_by_key(&self, key: Key, message: &mut Outgoing) -> Result<(), Unassigned> {
         message.check_not_encoding()?;
         self.gate.check()?;
         let put = self.put_known(key, message).unwrap_or_else(|| self.look_and_put(key, message));
@@ -33,9 +26,7 @@ impl Router {
         if !lane.leads_to_worker() && !self.is_next(&state, key, &lane) {
             return Err(Unassigned::Full);
         }
-        let Some(value) = message.value.take() else { return Err(Unassigned::Full) };
-        let (flags, receipt) = (message.flags, message.receipt.take());
-        let item = requeued_value(LocalItem { value, bytes, flags, receipt });
+        let item = message.requeue(bytes).ok_or(Unassigned::Full)?;
         state.retired.accepted += 1;
         state.requeued.push_keyed(Requeued { key: Some(key), ..item });
         drop(state);
@@ -44,10 +35,10 @@ impl Router {
     }
 
     /// As [`assign_by_key`](Self::assign_by_key), and waits instead of returning `Full`.
-    pub(crate) async fn assign_by_key_in_turn<T: Serialize + Send + 'static>(
+    pub(crate) async fn assign_by_key_in_turn(
         &self,
         key: Key,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
     ) -> Result<(), Unassigned> {
         let mut assigned = Err(Unassigned::Full);
         let is_over = || {
@@ -68,11 +59,7 @@ impl Router {
 
     /// Puts a message into the lane to the plain receiver of its key, as [`put`](Self::put). `None` if that lane is not
     /// known without the lock of the router's state, or if other messages must go first.
-    fn put_known<T: Serialize + Send + 'static>(
-        &self,
-        key: Key,
-        message: &mut Outgoing<T>,
-    ) -> Option<Option<()>> {
+    fn put_known(&self, key: Key, message: &mut Outgoing) -> Option<Option<()>> {
         let (slot, position) = self.keys.known(key)?;
         let claim = Claim::Beyond(self.credit_needed());
         self.routes.look(|routes| {
@@ -83,11 +70,7 @@ impl Router {
 
     /// As [`put_known`](Self::put_known), and looks for the lane. `None` also if the receiver is no plain one.
     #[cold]
-    fn look_and_put<T: Serialize + Send + 'static>(
-        &self,
-        key: Key,
-        message: &mut Outgoing<T>,
-    ) -> Option<()> {
+    fn look_and_put(&self, key: Key, message: &mut Outgoing) -> Option<()> {
         let mut state = self.state.lock();
         let lane = self.lane_for(&mut state, key)?;
         let may_put = !lane.leads_to_worker() && self.is_next(&state, key, &lane);

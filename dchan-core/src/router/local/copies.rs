@@ -2,13 +2,11 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use serde::Serialize;
-
 use super::LocalLane;
 use crate::{
     inbox::Stream,
     lane::Requeued,
-    router::{LocalItem, Route, Router},
+    router::{LocalItem, Route, Router, values::Payload},
     wire::ReceiverKind,
 };
 
@@ -45,15 +43,16 @@ impl LocalLane {
 
     /// Puts a copy into the inbox, and counts it. Returns it if the receiver accepts no more messages. For the lock, see
     /// [`admit_copy_or_ask`](Self::admit_copy_or_ask).
-    pub(in crate::router) fn put_copy<T: Serialize + Send + 'static>(
+    pub(in crate::router) fn put_copy(
         &self,
-        item: LocalItem<T>,
-    ) -> Result<(), LocalItem<T>> {
+        value: &mut dyn Payload,
+        item: LocalItem<()>,
+    ) -> Result<(), LocalItem<()>> {
         self.inbox.with_deferred_effects(|core| {
             if !self.is_open() || !core.takes_local(self.slot) {
                 return Err(item);
             }
-            self.append(core, item);
+            self.append(core, value, item);
             self.copied.lock().on_copy(core.local_received(self.slot));
             Ok(())
         })

@@ -2,23 +2,25 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
-
 use super::Unassigned;
 use crate::{
     Headers, Namespace,
     codec::EncodeError,
-    lane::{EncodeFault, Key, ReceiptCell},
-    router::encode::{is_encoding, size},
+    lane::{EncodeFault, Key, ReceiptCell, Requeued},
+    router::{
+        LocalItem,
+        encode::{is_encoding, size},
+        values::Payload,
+    },
     spans::{OpenSpan, begin_sending},
     trace_context,
     wire::Flags,
 };
 
 /// A message that has not been accepted by a lane yet.
-pub(crate) struct Outgoing<T> {
-    /// `None` once it is in a lane of this process.
-    pub(crate) value: Option<T>,
+///
+/// A sender owns an `Outgoing<Option<T>>`, and lends it to the router without its type.
+pub(crate) struct Outgoing<V: ?Sized = dyn Payload> {
     /// The encoded size, if it was measured for a lane within this process.
     pub(super) bytes: Option<u32>,
     pub(in crate::router) flags: Flags,
@@ -27,15 +29,19 @@ pub(crate) struct Outgoing<T> {
     pub(crate) key: Option<Key>,
     /// Why no lane can take it.
     pub(crate) fault: Option<EncodeFault>,
+    /// Empty once the message is in a lane of this process.
+    pub(crate) value: V,
 }
 
-impl<T> Outgoing<T> {
+impl<T> Outgoing<Option<T>> {
     /// A message that needs a lane. `receipt`: where its outcome is stored, if the application waits for it.
     #[inline]
     pub(crate) fn new(value: T, flags: Flags, receipt: Option<Arc<ReceiptCell>>) -> Self {
         Self { value: Some(value), bytes: None, flags, receipt, key: None, fault: None }
     }
+}
 
+impl<V: Payload + ?Sized> Outgoing<V> {
     /// Adds the trace that this task works for to the headers of the message. Returns the span for sending it, if it has
     /// one. Without traces, this is a single comparison. `operation`: what the application does, in a word.
     #[inline]
@@ -65,13 +71,10 @@ impl<T> Outgoing<T> {
 
     /// Returns the encoded size, for a lane within this process. `None` if no lane can accept the message: it has a
     /// [fault](Self::fault) then.
-    pub(in crate::router) fn measure(&mut self, max: u64) -> Option<u32>
-    where
-        T: Serialize,
-    {
+    pub(in crate::router) fn measure(&mut self, max: u64) -> Option<u32> {
         if self.bytes.is_none() {
             let headers = self.receipt.as_ref().map_or(0, |receipt| receipt.headers_size());
-            match size(self.value.as_ref()?).map(|len| len + headers) {
+            match size(self.value.get()?).map(|len| len + headers) {
                 // A larger size than this type holds is as good as the largest.
                 Ok(len) if len <= max => self.bytes = Some(len.try_into().unwrap_or(u32::MAX)),
                 Ok(len) => self.fail(EncodeFault::TooLarge { len, max }),
@@ -79,6 +82,13 @@ impl<T> Outgoing<T> {
             }
         }
         self.bytes
+    }
+
+    /// Moves the message into one that waits in the router. `bytes` is its [size](Self::measure). Returns `None` if it is
+    /// in a lane already.
+    pub(in crate::router) fn requeue(&mut self, bytes: u32) -> Option<Requeued> {
+        let rest = LocalItem { value: (), bytes, flags: self.flags, receipt: self.receipt.take() };
+        Some(Requeued { key: self.key, ..self.value.requeue(rest)? })
     }
 
     /// Turns what a lane has returned into a result. Without a fault, `None` means that no lane has credit.

@@ -2,12 +2,10 @@
 
 use std::{any::TypeId, sync::Arc};
 
-use serde::Serialize;
-
 use super::Outgoing;
 use crate::{
     codec::schema::SentSchema,
-    lane::{EncodeFault, PassedObjects, ReceiptCell, SentType},
+    lane::{Encodable, EncodeFault, PassedObjects, ReceiptCell, SentType},
     peers::OutLaneState,
     router::{
         LocalItem, LocalLane, Route, Router,
@@ -23,10 +21,10 @@ impl Router {
     /// Puts a message without a key into the lane `route`. Returns `None` if the lane has no credit for it. If no lane can
     /// accept the message, returns `Some`, and the message has a [fault](Outgoing::fault).
     #[inline]
-    pub(in crate::router) fn put<T: Serialize + Send + 'static>(
+    pub(in crate::router) fn put(
         &self,
         route: &Route,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
         claim: Claim,
     ) -> Option<()> {
         let put = match route {
@@ -45,10 +43,10 @@ impl Router {
     }
 
     /// As [`put`](Self::put), for a message whose key has this `slot`. Also returns `None` if the slot has another lane.
-    pub(in crate::router) fn put_in_slot<T: Serialize + Send + 'static>(
+    pub(in crate::router) fn put_in_slot(
         &self,
         route: &Route,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
         claim: Claim,
         slot: KeySlot<'_>,
     ) -> Option<()> {
@@ -78,17 +76,17 @@ impl Router {
     /// Puts a message into a lane to another process, as [`put`](Self::put). Always inlined, as it is called for each
     /// message.
     #[inline(always)]
-    fn put_with_credit<T: Serialize + 'static>(
+    fn put_with_credit(
         &self,
         out: &mut OutLaneState,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
         claim: Claim,
     ) -> Option<()> {
         if !self.may_claim_or_ask(out, claim) {
             return None;
         }
         let Outgoing { value, flags, receipt, .. } = message;
-        match self.accept(out, value.as_ref()?, *flags, receipt) {
+        match self.accept(out, value.get()?, *flags, receipt) {
             Ok(()) => out.on_credit_used(),
             Err(fault) => message.fail(fault),
         }
@@ -97,14 +95,14 @@ impl Router {
 
     /// Encodes a message into a lane that has credit for it. Announces its type if the last message had another one.
     #[inline]
-    pub(in crate::router) fn accept<T: Serialize + 'static>(
+    pub(in crate::router) fn accept(
         &self,
         out: &mut OutLaneState,
-        value: &T,
+        value: &dyn Encodable,
         flags: Flags,
         receipt: &mut Option<Arc<ReceiptCell>>,
     ) -> Result<(), EncodeFault> {
-        let of = TypeId::of::<T>();
+        let of = value.sent_type();
         let is_new = !out.lane.is_of_last_type(of);
         if is_new {
             if out.lane.lacks_number_for(of) || (out.lane.takes_schemas() && is_named(of)) {
@@ -141,10 +139,10 @@ impl Router {
     /// As [`accept`](Self::accept), for a message that brings its schema: its type needs names, or the lane has no
     /// number left for it.
     #[cold]
-    fn accept_described<T: Serialize + 'static>(
+    fn accept_described(
         &self,
         out: &mut OutLaneState,
-        value: &T,
+        value: &dyn Encodable,
         flags: Flags,
         receipt: &mut Option<Arc<ReceiptCell>>,
     ) -> Result<(), EncodeFault> {
@@ -192,20 +190,20 @@ fn needs_names(fault: &EncodeFault) -> bool {
 }
 
 /// Puts a value into a lane within this process. `None` if the lane has refused it.
-pub(super) fn put_local<T: Serialize + Send + 'static>(
+pub(super) fn put_local(
     lane: &LocalLane,
-    message: &mut Outgoing<T>,
+    message: &mut Outgoing,
     bytes: u32,
     credit: CreditSource,
     slot: Option<KeySlot<'_>>,
 ) -> Option<()> {
     let Outgoing { flags, receipt, .. } = message;
     let flags = receipt.as_ref().map_or(*flags, |receipt| receipt.flags(*flags));
-    let item = LocalItem { value: message.value.take()?, bytes, flags, receipt: receipt.take() };
-    match lane.put(item, credit, slot) {
+    let rest = LocalItem { value: (), bytes, flags, receipt: receipt.take() };
+    match lane.put(&mut message.value, rest, credit, slot) {
         Ok(()) => Some(()),
         Err(refused) => {
-            (message.value, message.receipt) = (Some(refused.value), refused.receipt);
+            message.receipt = refused.receipt;
             None
         }
     }

@@ -2,18 +2,15 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
-
 use super::{Outgoing, Unassigned, put::put_local};
 use crate::{
-    lane::{Epoch, Requeued},
+    lane::Epoch,
     peers::{LaneOwner, OutLane},
     router::{
-        LocalItem, Route, Router,
+        Route, Router,
         admission::{Claim, Waiting},
         encode::is_encoding,
         local::CreditSource,
-        values::requeued_value,
     },
 };
 
@@ -80,10 +77,10 @@ impl Router {
     /// ended, the message needs credit of another one: [`Unassigned::Full`] if there is none. With
     /// [`Reserved::Nothing`], the message waits in the router if no lane has credit. A closed router sends nothing, as
     /// no task may be left to deliver it.
-    pub(crate) fn send_reserved<T: Serialize + Send + 'static>(
+    pub(crate) fn send_reserved(
         &self,
         reserved: &Reserved,
-        message: &mut Outgoing<T>,
+        message: &mut Outgoing,
     ) -> Result<(), Unassigned> {
         let checked = message.check_not_encoding();
         if checked.is_err() || self.is_closed() {
@@ -109,16 +106,11 @@ impl Router {
     /// Sends a message with credit of this lane that a permit has reserved in connection `epoch`. If that has ended,
     /// the message waits in the lane for new credit. `None` if the lane accepts no more messages. If the message cannot
     /// be encoded or is too large, this sets its `fault`.
-    fn send_on<T: Serialize + 'static>(
-        &self,
-        lane: &Arc<OutLane>,
-        epoch: Epoch,
-        message: &mut Outgoing<T>,
-    ) -> Option<()> {
+    fn send_on(&self, lane: &Arc<OutLane>, epoch: Epoch, message: &mut Outgoing) -> Option<()> {
         lane.send_with_permit(|out| {
             out.lane.unreserve(epoch);
             let Outgoing { value, flags, receipt, .. } = message;
-            let value = value.as_ref().filter(|_| out.lane.is_open())?;
+            let value = value.get().filter(|_| out.lane.is_open())?;
             if let Err(fault) = self.accept(out, value, *flags, receipt) {
                 message.fail(fault);
             }
@@ -152,10 +144,7 @@ impl Router {
     }
 
     /// Assigns a message that a permit has promised to accept. If no lane has credit, the message waits in the router.
-    fn assign_or_keep<T: Serialize + Send + 'static>(
-        &self,
-        message: &mut Outgoing<T>,
-    ) -> Result<(), Unassigned> {
+    fn assign_or_keep(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         let assigned = match message.key {
             Some(key) => self.assign_by_key(key, message),
             None => self.assign_now(message),
@@ -164,10 +153,7 @@ impl Router {
             return assigned;
         }
         let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
-        let (flags, receipt) = (message.flags, message.receipt.take());
-        let value = message.value.take().ok_or(Unassigned::Faulty)?;
-        let requeued = requeued_value(LocalItem { value, bytes, flags, receipt });
-        self.keep(Requeued { key: message.key, ..requeued });
+        self.keep(message.requeue(bytes).ok_or(Unassigned::Faulty)?);
         Ok(())
     }
 }

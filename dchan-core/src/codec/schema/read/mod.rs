@@ -16,21 +16,23 @@ use std::cell::Cell;
 use postcard::{Deserializer as Postcard, de_flavors::Slice};
 use serde::{
     Deserialize,
-    de::{DeserializeOwned, IgnoredAny, Visitor},
+    de::{IgnoredAny, Visitor},
 };
 
 pub use self::misfit::Misfit;
 use self::{misfit::misfit, position::ByPosition, traced::Traced, value::Value};
 use super::{Id, Leaf, Node, Schema, names};
-use crate::codec::{MAX_DEPTH, path::Path};
+use crate::codec::{
+    MAX_DEPTH,
+    erased::{self, OwnedSeed, Walk},
+};
 
 /// So many bytes of a name count as one more part each time that it occurs. A message has a name once or not at all, and
 /// the receiver's type may copy it each time.
 const NAME_BYTES_PER_STEP: usize = 32;
 
-/// A message that was read by its schema.
-pub(super) struct Read<T> {
-    pub(super) value: T,
+/// What reading a message by its schema has shown.
+pub(super) struct Read {
     /// Each step was one that postcard alone would have made, if it has chosen the same variants.
     pub(super) is_plain: bool,
     /// Nothing was empty, and there was no variant: other messages have no other parts.
@@ -43,37 +45,40 @@ pub(super) struct Read<T> {
     pub(super) renamed: Option<String>,
 }
 
-/// Reads a message, and matches its fields by their names.
-pub(super) fn read_by_name<T: DeserializeOwned>(
+/// Reads a message into `seed`, and matches its fields by their names.
+pub(super) fn read_by_name(
     schema: &Schema,
     bytes: &[u8],
-) -> Result<Read<T>, Misfit> {
-    read(schema, bytes, None)
+    seed: &mut dyn OwnedSeed,
+) -> Result<Read, Misfit> {
+    read(schema, bytes, None, seed)
 }
 
-/// Reads a message, and matches fields whose names the receiver lacks by their [position]. The result counts only if it
-/// [is plain](Read::is_plain), and has the path that postcard alone takes.
-pub(super) fn read_by_position<T: DeserializeOwned>(
+/// Reads a message into `seed`, and matches fields whose names the receiver lacks by their [position]. The result counts
+/// only if it [is plain](Read::is_plain), and has the path that postcard alone takes.
+pub(super) fn read_by_position(
     schema: &Schema,
     bytes: &[u8],
-) -> Result<Read<T>, Misfit> {
-    read(schema, bytes, Some(ByPosition::default()))
+    seed: &mut dyn OwnedSeed,
+) -> Result<Read, Misfit> {
+    read(schema, bytes, Some(ByPosition::default()), seed)
 }
 
-fn read<T: DeserializeOwned>(
+fn read(
     schema: &Schema,
     bytes: &[u8],
     by_position: Option<ByPosition>,
-) -> Result<Read<T>, Misfit> {
-    let (path, depth) = (Cell::new(Path::START), Cell::new(MAX_DEPTH));
-    let mut input = Input { by_position, ..Input::new(schema, bytes, &path) };
-    let value = T::deserialize(Traced::new(input.open(At::Id(0))?, &depth, &path))?;
+    seed: &mut dyn OwnedSeed,
+) -> Result<Read, Misfit> {
+    let (walk, depth) = (Walk::default(), Cell::new(MAX_DEPTH));
+    let mut input = Input { by_position, ..Input::new(schema, bytes, &walk) };
+    erased::deserialize(seed, Traced::new(input.open(At::Id(0))?, &depth, &walk.path), &walk)?;
     let Input { bytes, is_plain, is_whole, may_be_renamed, by_position, .. } = input;
     if !bytes.finalize()?.is_empty() {
         return misfit("the message is longer than its type");
     }
     let renamed = by_position.and_then(ByPosition::into_text);
-    Ok(Read { value, is_plain, is_whole, may_be_renamed, path: path.get().get(), renamed })
+    Ok(Read { is_plain, is_whole, may_be_renamed, path: walk.path.get().get(), renamed })
 }
 
 /// The unread part of a message.
@@ -87,7 +92,7 @@ pub(super) struct Input<'de> {
     steps: usize,
     /// The rest of the message is written with names.
     is_named: bool,
-    path: &'de Cell<Path>,
+    walk: &'de Walk,
     is_plain: bool,
     is_whole: bool,
     may_be_renamed: bool,
@@ -147,7 +152,7 @@ pub(super) enum Key<'de> {
 }
 
 impl<'de> Input<'de> {
-    pub(super) fn new(schema: &'de Schema, bytes: &'de [u8], path: &'de Cell<Path>) -> Self {
+    pub(super) fn new(schema: &'de Schema, bytes: &'de [u8], walk: &'de Walk) -> Self {
         Self {
             nodes: schema.nodes(),
             bytes: Postcard::from_bytes(bytes),
@@ -155,7 +160,7 @@ impl<'de> Input<'de> {
             depth: MAX_DEPTH,
             steps: (bytes.len() + 1024).saturating_mul(64),
             is_named: false,
-            path,
+            walk,
             is_plain: true,
             is_whole: true,
             may_be_renamed: false,

@@ -274,7 +274,6 @@ impl<'de, 'a, A: EnumAccess<'de>> EnumAccess<'de> for Traced<'a, A> {
     ) -> Result<(T::Value, Self::Variant), A::Error> {
         let outer = self.with(());
         let (chosen, variant) = self.inner.variant_seed(seed)?;
-        outer.add(|path| path.add_chosen(&chosen));
         Ok((chosen, outer.with(variant)))
     }
 }

@@ -1,7 +1,5 @@
 //! The variant of an enum, and what is in it.
 
-use std::mem::Discriminant;
-
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, MapAccess, VariantAccess, Visitor,
     value::BorrowedStrDeserializer,
@@ -71,15 +69,13 @@ impl<'de> EnumAccess<'de> for Chosen<'_, 'de> {
 
     fn variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<(T::Value, Self), Misfit> {
         if let Some(number) = self.number {
-            let mut path = self.input.path.get();
+            let mut path = self.input.walk.path.get();
             path.add_number(number);
-            self.input.path.set(path);
+            self.input.walk.path.set(path);
         }
         let is_same = |number: &u32| self.variants.get(*number as usize) == Some(&self.name);
         let identifier = Identifier { name: self.name, number: self.number.filter(is_same) };
-        // The path tells which variant the receiver has chosen only if it identifies them by an enum, as derived code
-        // does. The discriminant of any other type has one byte.
-        let is_in_path = size_of::<Discriminant<T::Value>>() > 1;
+        let is_in_path = self.input.walk.shows_variant.get();
         self.input.is_plain &= is_in_path || identifier.number.is_some();
         Ok((seed.deserialize(identifier)?, self))
     }

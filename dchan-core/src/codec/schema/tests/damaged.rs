@@ -98,8 +98,9 @@ fn earlier_messages_can_be_read_after_their_type_has_become_too_large() {
     let schema = SentSchema::default();
     let earlier = Described::new(&Called(0, "Short"), &schema).unwrap();
     assert!(Described::new(&Called(1, &LONG), &schema).unwrap().is_named());
-    let earlier = schema.describe(earlier.message).decode::<Value>(crate::codec::Matching::Name);
-    assert_eq!(earlier.unwrap().value, "Short");
+    let mut value = None::<Value>;
+    schema.describe(earlier.message).decode(&mut value, crate::codec::Matching::Name).unwrap();
+    assert_eq!(value.unwrap(), "Short");
 }
 
 /// A variant without content, by its number and name.

@@ -51,14 +51,14 @@ impl Sent {
             }
             self.schema.begin_names();
         }
-        let Described { message, .. } = Described::new(value, &self.schema).unwrap();
+        let Described { message, .. } = Described::new(&value, &self.schema).unwrap();
         let bytes = [named_prefix(), message].concat();
         Message { news: Vec::new(), bytes, brings_schema: true }
     }
 
     fn send_plain<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Message, EncodeError> {
         let (bytes, shape) = encode_shaped(value, StdVec::new())?;
-        let needs = self.schema.needs(value, shape)?;
+        let needs = self.schema.needs(&value, shape)?;
         Ok(Message { news: self.catch_up(needs), bytes, brings_schema: false })
     }
 

@@ -1,0 +1,169 @@
+//! Type erasure for the deserializers that are off the hot path.
+//!
+//! The compiler generates a `Deserialize` implementation once for each deserializer, and its visitors once for each kind
+//! of list or map that a deserializer offers. For the [schema reader](super::schema) and the
+//! [trace comparison](super::trace), that would be thousands of functions for each message type, in the user's crate.
+//! This module puts trait objects between the two sides: [`typed`] is compiled once for each message type, and
+//! [`source`] once for each deserializer, in this crate.
+//!
+//! The crate `erased-serde` cannot do this job, as it hides which variant a type has chosen, and the [`Path`] needs that.
+
+mod source;
+mod typed;
+
+use std::{cell::Cell, fmt};
+
+pub(super) use self::{source::deserialize, typed::Target};
+use super::{Misfit, path::Path};
+
+/// What a type has done so far to decode one message.
+pub(super) struct Walk {
+    pub(super) path: Cell<Path>,
+    /// Whether the path will show the variant that the type is about to choose. It does if the type identifies its
+    /// variants by an enum, as derived code does.
+    pub(super) shows_variant: Cell<bool>,
+}
+
+impl Default for Walk {
+    fn default() -> Self {
+        Self { path: Cell::new(Path::START), shows_variant: Cell::new(false) }
+    }
+}
+
+/// An erased [`DeserializeSeed`](serde::de::DeserializeSeed), which stores the value that it decodes.
+pub(super) trait Seed<'de> {
+    fn deserialize(&mut self, from: Erased<'_, dyn Source<'de> + '_>) -> Result<(), Misfit>;
+}
+
+/// A [`Seed`] whose value borrows nothing from the message.
+pub(super) trait OwnedSeed {
+    fn lend<'de>(&mut self) -> &mut dyn Seed<'de>;
+}
+
+/// An erased [`Visitor`](serde::de::Visitor), which stores the value that it makes.
+trait Sink<'de> {
+    fn visit(&mut self, found: Found<'_, 'de>) -> Result<(), Misfit>;
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result;
+}
+
+/// An erased [`Deserializer`](serde::Deserializer).
+pub(super) trait Source<'de> {
+    fn read(&mut self, wanted: Wanted, visitor: Bridge<'_, 'de>) -> Result<(), Misfit>;
+    fn is_human_readable(&self) -> bool;
+}
+
+/// An erased [`SeqAccess`](serde::de::SeqAccess).
+trait Items<'de> {
+    /// Returns `false` at the end.
+    fn next(&mut self, seed: SeedBridge<'_, 'de>) -> Result<bool, Misfit>;
+    fn size_hint(&self) -> Option<usize>;
+}
+
+/// An erased [`MapAccess`](serde::de::MapAccess).
+trait Entries<'de> {
+    /// Returns `false` at the end.
+    fn next_key(&mut self, seed: SeedBridge<'_, 'de>) -> Result<bool, Misfit>;
+    fn next_value(&mut self, seed: SeedBridge<'_, 'de>) -> Result<(), Misfit>;
+    fn size_hint(&self) -> Option<usize>;
+}
+
+/// An erased [`EnumAccess`](serde::de::EnumAccess), and after `choose` its [`VariantAccess`](serde::de::VariantAccess).
+trait Variant<'de> {
+    fn choose(&mut self, seed: SeedBridge<'_, 'de>) -> Result<(), Misfit>;
+    fn content(&mut self, content: Content<'_, 'de>) -> Result<(), Misfit>;
+}
+
+/// One of the trait objects above, as the message type sees it: it implements the corresponding trait of serde.
+pub(super) struct Erased<'a, I: ?Sized> {
+    inner: &'a mut I,
+    walk: &'a Walk,
+}
+
+/// A [`Sink`] as the deserializer sees it.
+pub(super) struct Bridge<'a, 'de> {
+    sink: &'a mut dyn Sink<'de>,
+    walk: &'a Walk,
+}
+
+/// A [`Seed`] as the deserializer sees it.
+struct SeedBridge<'a, 'de> {
+    seed: &'a mut dyn Seed<'de>,
+    walk: &'a Walk,
+}
+
+/// The method of `Deserializer` that a type calls.
+#[derive(Clone, Copy)]
+pub(super) enum Wanted {
+    Any,
+    IgnoredAny,
+    Identifier,
+    Bool,
+    I8,
+    I16,
+    I32,
+    I64,
+    I128,
+    U8,
+    U16,
+    U32,
+    U64,
+    U128,
+    F32,
+    F64,
+    Char,
+    Str,
+    String,
+    Bytes,
+    ByteBuf,
+    Option,
+    Unit,
+    Seq,
+    Map,
+    UnitStruct(&'static str),
+    Newtype(&'static str),
+    Tuple(usize),
+    TupleStruct(&'static str, usize),
+    Struct(&'static str, &'static [&'static str]),
+    Enum(&'static str, &'static [&'static str]),
+}
+
+/// The method of `Visitor` that a deserializer calls.
+enum Found<'a, 'de> {
+    Bool(bool),
+    I8(i8),
+    I16(i16),
+    I32(i32),
+    I64(i64),
+    I128(i128),
+    U8(u8),
+    U16(u16),
+    U32(u32),
+    U64(u64),
+    U128(u128),
+    F32(f32),
+    F64(f64),
+    Char(char),
+    Str(&'de str),
+    Bytes(&'de [u8]),
+    None,
+    Unit,
+    Some(Erased<'a, dyn Source<'de> + 'a>),
+    Newtype(Erased<'a, dyn Source<'de> + 'a>),
+    Seq(Erased<'a, dyn Items<'de> + 'a>),
+    Map(Erased<'a, dyn Entries<'de> + 'a>),
+    Enum(Erased<'a, dyn Variant<'de> + 'a>),
+}
+
+/// The method of `VariantAccess` that a type calls.
+enum Content<'a, 'de> {
+    Unit,
+    Newtype(SeedBridge<'a, 'de>),
+    Tuple(usize, Bridge<'a, 'de>),
+    Struct(&'static [&'static str], Bridge<'a, 'de>),
+}
+
+/// The error for a deserializer that breaks serde's contract. The types of serde rule that out for all but this module.
+#[cold]
+fn out_of_turn() -> Misfit {
+    serde::de::Error::custom("its parts were read out of turn")
+}
