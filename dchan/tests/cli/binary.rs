@@ -5,7 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::process::Cluster;
+use crate::cli::process::Cluster;
 
 /// All bytes, those included that end messages elsewhere.
 fn bytes(len: usize) -> Vec<u8> {

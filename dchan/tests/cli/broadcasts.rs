@@ -2,7 +2,7 @@
 
 use std::{fs, process::Stdio};
 
-use crate::{
+use crate::cli::{
     process::Cluster,
     work::{send, work_script},
 };

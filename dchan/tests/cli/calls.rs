@@ -11,7 +11,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::process::{Cluster, Process, free_addresses, until};
+use crate::cli::process::{Cluster, Process, free_addresses, until};
 
 /// Starts a server, which leads a group of processes as it would in a shell.
 fn serve(cluster: &Cluster, options: &[&str], command: &[&str]) -> Process {

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
+use crate::cli::{
     founders::Founders,
     process::{Process, plainly, until},
 };

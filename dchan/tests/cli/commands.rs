@@ -9,7 +9,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::{
+use crate::cli::{
     calls::{call, has_ended, serve_script},
     process::{Cluster, Process, free_addresses, plainly, until},
     work::{first_line, send, work_script},

@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::process::{Cluster, program};
+use crate::cli::process::{Cluster, program};
 
 #[test]
 fn variables_stand_for_options_and_options_win() {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
+use crate::cli::{
     founders::Founders,
     process::{Process, free_addresses, plainly, until},
 };

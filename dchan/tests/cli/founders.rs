@@ -8,7 +8,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::process::{Process, free_addresses, program};
+use crate::cli::process::{Process, free_addresses, program};
 
 /// Three founders, each with a directory of its own.
 pub(crate) struct Founders {

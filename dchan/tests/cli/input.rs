@@ -5,7 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::{
+use crate::cli::{
     calls::{call, serve_script},
     process::{Cluster, Process},
 };

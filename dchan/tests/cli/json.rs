@@ -11,7 +11,7 @@ use std::{
 use dchan::{Node, Receiver, Worker};
 use serde::{Deserialize, Serialize};
 
-use crate::{
+use crate::cli::{
     calls::{call, serve_script},
     process::{Cluster, PATIENCE, Process},
     work::{first_line, send, work_script},

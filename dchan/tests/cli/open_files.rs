@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::{
+use crate::cli::{
     process::{Cluster, Process},
     work::{first_line, send},
 };

@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write, process::Stdio};
 
-use crate::{
+use crate::cli::{
     process::{Cluster, until},
     work::send,
 };

@@ -9,7 +9,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::process::{Cluster, Process, free_addresses, program, until};
+use crate::cli::process::{Cluster, Process, free_addresses, program, until};
 
 /// Starts the command line with exactly those arguments.
 fn run(cluster: &Cluster, args: &[&str], from: Stdio, to: Stdio) -> Process {

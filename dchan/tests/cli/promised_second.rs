@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::process::{Cluster, Process, program, until};
+use crate::cli::process::{Cluster, Process, program, until};
 
 /// Starts a command of a cluster with this on its stdin.
 fn fed(cluster: &Cluster, args: &[&str], input: &[u8]) -> Process {

@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::process::{Cluster, Process, program, until};
+use crate::cli::process::{Cluster, Process, program, until};
 
 /// Runs a command to its end, which must have this exit code. Returns its stdout, and the last line of its stderr.
 #[track_caller]

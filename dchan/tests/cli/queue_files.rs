@@ -6,7 +6,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::{
+use crate::cli::{
     founders::Founders,
     process::{Process, program, until},
 };
@@ -96,7 +96,7 @@ mod small_disk {
     };
 
     use super::*;
-    use crate::process::plainly;
+    use crate::cli::process::plainly;
 
     /// A disk of 16 MiB, which exists as long as the process. `None` if this user may not mount.
     fn mount(at: &Path) -> Option<(Process, PathBuf)> {

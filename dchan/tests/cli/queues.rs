@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write, process::Stdio};
 
-use crate::{
+use crate::cli::{
     process::{Cluster, PATIENCE, Process, until},
     work::{first_line, work_script},
 };

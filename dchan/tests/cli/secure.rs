@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::{
+use crate::cli::{
     certs::Authority,
     files::through_three_processes,
     process::{Cluster, until},
@@ -45,7 +45,7 @@ fn strangers_stay_outside(transport: &str, stranger: Option<&Authority>, [here, 
     command.args(options(transport, stranger));
     let stderr = cluster.path("stranger");
     command.stderr(std::fs::File::create(&stderr).unwrap()).stdin(Stdio::null());
-    let outside = crate::process::Process::new(command.spawn().unwrap(), stderr);
+    let outside = crate::cli::process::Process::new(command.spawn().unwrap(), stderr);
     until(&format!("{here:?} is said over {transport}"), || outside.stderr().contains(here));
     until(&format!("{there:?} is said over {transport}"), || {
         cluster.founder_said().contains(there)

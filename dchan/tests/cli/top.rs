@@ -9,7 +9,7 @@ use std::{io::Write, process::Command};
 
 use serde_json::Value;
 
-use crate::{
+use crate::cli::{
     founders::Founders,
     process::{Cluster, Process, until},
 };

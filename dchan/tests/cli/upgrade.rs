@@ -14,7 +14,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::process::{Process, free_addresses, until};
+use crate::cli::process::{Process, free_addresses, until};
 
 const FIRST_RELEASE: &str = "d53dd5f";
 /// How long an old node stays among new ones.

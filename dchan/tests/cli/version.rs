@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use crate::process::program;
+use crate::cli::process::program;
 
 #[path = "../../build.rs"]
 #[expect(dead_code, reason = "only cargo runs its main function")]

@@ -6,7 +6,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::process::{Cluster, Process, until};
+use crate::cli::process::{Cluster, Process, until};
 
 /// Runs `dchan founders` with these arguments, through the node at `peer`. Returns its exit code, and what it has printed.
 fn founders(cluster: &Cluster, peer: &str, args: &[&str]) -> (i32, String) {

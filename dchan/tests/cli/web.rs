@@ -7,7 +7,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::process::{Cluster, PATIENCE, free_addresses, until};
+use crate::cli::process::{Cluster, PATIENCE, free_addresses, until};
 
 /// The lines of an answer, from its first one on.
 fn get(at: &str, path: &str) -> impl Iterator<Item = String> + use<> {

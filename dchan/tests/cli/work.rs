@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::process::{Cluster, Process, free_addresses, plainly, until};
+use crate::cli::process::{Cluster, Process, free_addresses, plainly, until};
 
 /// Starts a worker, which leads a group of processes as it would in a shell.
 pub(crate) fn work(cluster: &Cluster, options: &[&str], command: &[&str]) -> Process {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use crate::client::{PATIENCE, ask};
+use crate::http::client::{PATIENCE, ask};
 
 /// It starts nothing that would look for a network.
 const FLAGS: [&str; 7] = [

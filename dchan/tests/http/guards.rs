@@ -4,7 +4,7 @@ use std::{io::BufRead, net::SocketAddr};
 
 use dchan::Node;
 
-use crate::client::{ask, get, read_head, send};
+use crate::http::client::{ask, get, read_head, send};
 
 const RETRY: &str = r#"{"act":"retry","channel":"pictures"}"#;
 

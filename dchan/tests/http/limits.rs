@@ -4,7 +4,7 @@ use std::{io::Read, net::TcpStream};
 
 use dchan::Node;
 
-use crate::client::{PATIENCE, get};
+use crate::http::client::{PATIENCE, get};
 
 /// More connections than a node serves at a time, and few enough for the open files of this process.
 const MANY: usize = 300;

@@ -8,7 +8,7 @@ use dchan::{
 };
 use serde_json::json;
 
-use crate::{
+use crate::http::{
     browser::Browser,
     client::{Answer, get},
     pretended::Pretended,

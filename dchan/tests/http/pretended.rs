@@ -10,7 +10,7 @@ use std::{
 
 use dchan::overview::{Act, Action, Snapshot};
 
-use crate::client::{Answer, read_fields};
+use crate::http::client::{Answer, read_fields};
 
 /// How often browsers get a snapshot.
 const INTERVAL: Duration = Duration::from_millis(200);

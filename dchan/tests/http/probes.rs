@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use dchan::{Node, StartError};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::{PATIENCE, get};
+use crate::http::client::{PATIENCE, get};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_tells_its_health_and_metrics_until_it_has_stopped() {

@@ -12,7 +12,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use crate::client::get;
+use crate::http::client::get;
 
 fn issue(authority: &Authority, host: &str) -> Tls {
     let issued = authority.issue([host]).unwrap();

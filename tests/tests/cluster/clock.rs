@@ -9,7 +9,7 @@ use dchan_conformance::{
 use dchan_core::Faults;
 use tokio::time::{advance, sleep};
 
-use crate::founders::{leader, stop_all, three};
+use crate::cluster::founders::{leader, stop_all, three};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

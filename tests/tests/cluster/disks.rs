@@ -20,7 +20,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::founders::{
+use crate::cluster::founders::{
     disk::{Disk, start_on},
     home, leader, open, quick, start, stop_all,
 };

@@ -34,7 +34,8 @@ fn nothing_grows() {
     if let Some(name) = alone::role() {
         return soak_over(&name);
     }
-    let run = |name| thread::spawn(move || alone::run("leaks::nothing_grows", name).unwrap());
+    let run =
+        |name| thread::spawn(move || alone::run("cluster::leaks::nothing_grows", name).unwrap());
     for run in ["memory", "tcp", "grpc", "quic"].map(run) {
         println!("{}", run.join().unwrap());
     }

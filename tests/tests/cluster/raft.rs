@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dchan_conformance::cluster::{Cluster, Message, Oracle, stop, until};
 
-use crate::founders::{leader, stop_all, three};
+use crate::cluster::founders::{leader, stop_all, three};
 
 dchan_conformance::cluster_tests![
     anyone_sees_a_receiver_of_anyone,

@@ -10,7 +10,7 @@ use dchan_raft::DataDir;
 use futures::future::{join_all, try_join_all};
 use tokio::{task::JoinHandle, time::Instant};
 
-use crate::founders::{home, leader, open, start, stop_all};
+use crate::cluster::founders::{home, leader, open, start, stop_all};
 
 dchan_conformance::cluster_tests![
     a_burst_of_registrations,

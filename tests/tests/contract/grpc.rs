@@ -3,7 +3,7 @@
 use dchan_core::tls::{Authority, Tls};
 use dchan_transport_grpc::GrpcTransport;
 
-use crate::over_tcp::OverTcp;
+use crate::contract::over_tcp::OverTcp;
 
 fn plain() -> OverTcp {
     OverTcp::new(GrpcTransport::new(), &GARBAGE)

@@ -18,7 +18,7 @@ use dchan_core::{Addr, Incarnation, NodeId, StaticMembership};
 use dchan_raft::{RaftConfig, RaftMembership, Writes};
 use tempfile::TempDir;
 
-use crate::founders;
+use crate::contract::founders;
 
 fn cluster(kind: Kind) -> Cluster {
     Cluster::with_seed(kind, Arc::new(TcpTransport), fastrand::u64(..))

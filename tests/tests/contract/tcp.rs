@@ -2,7 +2,7 @@
 
 use dchan_conformance::tcp::TcpTransport;
 
-use crate::over_tcp::OverTcp;
+use crate::contract::over_tcp::OverTcp;
 
 fn tcp() -> OverTcp {
     OverTcp::new(TcpTransport, &GARBAGE)

@@ -9,7 +9,7 @@ use hyper::client::conn::http2::Builder;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
-use crate::over_tcp::OverTcp;
+use crate::contract::over_tcp::OverTcp;
 
 fn unary() -> OverTcp {
     OverTcp::new(UnaryTransport, &GARBAGE).then(|to, nth| {

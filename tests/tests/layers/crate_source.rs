@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use crate::tokens::{Token, tokens};
+use crate::layers::tokens::{Token, tokens};
 
 /// The modules of a crate, by their paths: `outer/inner`. The crate's root is the empty one.
 #[derive(Debug, Default)]
@@ -133,7 +133,7 @@ impl Module {
                     module.add_tree(tokens, &mut end, &[], is_public);
                     at = end;
                 }
-                // `pub(in crate::…)` imports nothing.
+                // `pub(in crate::layers::…)` imports nothing.
                 "crate" | "super" | "self"
                     if text(at + 1) == ":" && before != "in" && before != ":" =>
                 {

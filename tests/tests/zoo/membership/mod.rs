@@ -18,7 +18,7 @@ use dchan_conformance::{
 };
 use dchan_core::{Addr, Incarnation, NodeId};
 
-use crate::table::{Row, Table};
+use crate::zoo::table::{Row, Table};
 use beast::Beast;
 use council::Council;
 use member::Member;

@@ -17,7 +17,7 @@ use dchan_conformance::{
 use dchan_core::{Addr, Frame, FrameBatch, LaneId, MemoryNetwork, Received, Transport};
 use halves::GARBAGE;
 
-use crate::table::{Row, Table};
+use crate::zoo::table::{Row, Table};
 
 /// Which rules are about what each of them does.
 const ZOO: &[Row<Beast>] = &[

@@ -13,7 +13,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::pair::Pair;
+use crate::attacks::pair::Pair;
 
 dchan_conformance::stream_tests![
     noise_is_no_handshake,

@@ -1,8 +1,5 @@
 //! The builder: who founds, who joins, and parts of one's own.
 
-#![allow(clippy::unwrap_used)]
-#![cfg(all(feature = "grpc", feature = "quic", feature = "raft"))]
-
 use std::time::Duration;
 
 use dchan::{Builder, MemoryNetwork, Node, StaticMembership};

@@ -1,14 +1,5 @@
 //! What processes say of their cluster, and how they leave it.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-#[path = "cli/founders.rs"]
-#[allow(dead_code)]
-mod founders;
-#[path = "cli/process.rs"]
-#[allow(dead_code)]
-mod process;
-
 use std::{
     fs::{self, File},
     path::Path,
@@ -16,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use founders::Founders;
-use process::{Cluster, Process, free_addresses, program};
+use crate::cli::founders::Founders;
+use crate::cli::process::{Cluster, Process, free_addresses, program};
 use tokio::time::Instant;
 
 /// What a process has said at *warn* or above.

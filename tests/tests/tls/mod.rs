@@ -1,5 +1,4 @@
 //! Who is let in, and who is not, over both transports that encrypt.
-#![allow(clippy::unwrap_used)]
 
 mod counting;
 

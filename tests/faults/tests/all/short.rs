@@ -1,8 +1,6 @@
 //! Every scenario, in its short form: over the network in memory where that will do, and over one of the
 //! others, by turns. `cargo run --release -p dchan-faults -- --full` plays all over all.
 
-#![allow(clippy::print_stdout)]
-
 use dchan_conformance::{cluster::Kind, seed};
 use dchan_faults::{Form, Needs, Play, Scenario};
 

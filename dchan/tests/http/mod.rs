@@ -1,7 +1,5 @@
 //! What a node answers over HTTP, and its page in a browser.
 
-#![allow(clippy::unwrap_used)]
-
 mod browser;
 mod client;
 mod guards;

@@ -12,7 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::pair::Pair;
+use crate::attacks::pair::Pair;
 
 dchan_conformance::datagram_tests![
     noise_is_not_even_answered,

@@ -1,7 +1,5 @@
 //! The command line, end to end: real processes, real files.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
 mod binary;
 #[cfg(unix)]
 mod blocked;
@@ -25,6 +23,7 @@ mod input;
 #[cfg(unix)]
 mod json;
 mod list;
+mod membership;
 #[cfg(target_os = "linux")]
 mod open_files;
 mod process;

@@ -13,7 +13,7 @@ use dchan_core::{Breach, Frame, FrameBatch, LaneId, Received};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use crate::pair::Pair;
+use crate::attacks::pair::Pair;
 
 dchan_conformance::cluster_tests![
     strangers_hear_what_does_not_fit,

@@ -1,6 +1,5 @@
 //! The fuzzers' entry functions without a fuzzer: each gets the corpus in `fuzz/corpus`, and mutations of
 //! it. `DCHAN_FUZZ=n` sets how many, `DCHAN_SEED` where their chance comes from.
-#![allow(clippy::unwrap_used)]
 
 mod mutate;
 mod seeds;

@@ -13,7 +13,7 @@ use dchan_core::{
     Addr, Boot, Breach, Change, Incarnation, Namespace, NodeEntry, NodeId, ReceiverId,
 };
 
-use crate::pair::Pair;
+use crate::attacks::pair::Pair;
 
 dchan_conformance::cluster_tests![lies_about_what_was_taken, lanes_that_are_lost_for_ever];
 

@@ -12,7 +12,7 @@ use dchan_conformance::{
 use dchan_core::{Breach, Receiver, Sender};
 use tokio::time::{Instant, timeout};
 
-use crate::pair::Pair;
+use crate::attacks::pair::Pair;
 
 dchan_conformance::cluster_tests![
     what_breaks_a_lane_ends_the_link_and_nothing_else,

@@ -2,7 +2,6 @@
 //!
 //! Each of the zoo is broken in one way. What rules it fails is in `tests/tests/zoo/README.md`, and is compared with
 //! what it really fails.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod membership;
 mod table;

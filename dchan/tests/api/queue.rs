@@ -1,6 +1,4 @@
 //! Queues: jobs on disk, until a worker has done them.
-#![cfg(feature = "queue")]
-#![allow(clippy::unwrap_used)]
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 

@@ -8,7 +8,7 @@ use dchan_conformance::{
 };
 use dchan_core::{Breach, Requests};
 
-use crate::pair::Pair;
+use crate::attacks::pair::Pair;
 
 dchan_conformance::cluster_tests![questions_that_make_no_sense, questions_without_end];
 

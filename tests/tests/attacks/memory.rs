@@ -52,7 +52,7 @@ const UNREAD: (usize, usize) = (64 * KIB, 512);
 #[test]
 fn what_an_attack_makes_a_node_hold_is_bounded() {
     if alone::role().is_none() {
-        let test = "memory::what_an_attack_makes_a_node_hold_is_bounded";
+        let test = "attacks::memory::what_an_attack_makes_a_node_hold_is_bounded";
         return println!("{}", alone::run(test, "attacked").unwrap());
     }
     let real: [(Kind, Arc<dyn Transport>); 3] = [

@@ -9,7 +9,7 @@ use dchan_conformance::{
 use dchan_core::{Frame, RecvError, SendError};
 use serde::{Deserialize, Serialize};
 
-use crate::pair::Pair;
+use crate::attacks::pair::Pair;
 
 dchan_conformance::cluster_tests![messages_of_any_depth, messages_that_nobody_can_read];
 

@@ -2,7 +2,6 @@
 //! the queues of `tc`, and say so where there are none.
 //!
 //! `cargo test -p dchan-faults --test paths -- --ignored --nocapture`
-#![allow(clippy::print_stdout, clippy::unwrap_used)]
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
 //! `dchan::testing`, as applications use it.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     env,
@@ -295,7 +294,7 @@ async fn a_test_that_fails_says_the_seed() {
         let cluster = Cluster::start(1).await;
         panic!("the seed is {}", cluster.seed());
     }
-    let name = "a_test_that_fails_says_the_seed";
+    let name = "api::testing::a_test_that_fails_says_the_seed";
     let mut test = Command::new(env::current_exe().unwrap());
     test.args(["--exact", name, "--nocapture"]).env(FAILS, "1").env("DCHAN_SEED", "4711");
     let output = test.output().unwrap();

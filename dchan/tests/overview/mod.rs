@@ -1,6 +1,4 @@
 //! What those see who look at a cluster.
-#![cfg(feature = "queue")]
-#![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 

@@ -1,16 +1,15 @@
 //! The reference says what the code does: `docs/metrics.md`, and the comments on settings.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 
 use dchan::Node;
 
-const METRICS: &str = include_str!("../../docs/metrics.md");
+const METRICS: &str = include_str!("../../../docs/metrics.md");
 
 /// The settings that have comments with defaults, by the beginning of their name.
 const SETTINGS: [(&str, &str); 2] = [
-    ("config", include_str!("../../dchan-core/src/config.rs")),
-    ("raft", include_str!("../../dchan-raft/src/config.rs")),
+    ("config", include_str!("../../../dchan-core/src/config.rs")),
+    ("raft", include_str!("../../../dchan-raft/src/config.rs")),
 ];
 
 /// What is printed of a builder, flat: `config.times.heartbeat` and `250ms`.

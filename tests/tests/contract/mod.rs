@@ -1,0 +1,13 @@
+//! Transports and memberships keep the contract.
+
+use crate::founders;
+
+mod grpc;
+mod membership;
+mod memory;
+mod over_tcp;
+mod quic;
+mod rules;
+mod tcp;
+#[cfg(feature = "unary")]
+mod unary;
