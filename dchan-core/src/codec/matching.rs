@@ -1,4 +1,4 @@
-//! Whether a node matches fields by their position, and where it has done so.
+//! Controls whether a node may match fields by position, and records the types for which it has done so.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,43 +7,47 @@ use tokio::time::Instant;
 
 use crate::{Held, LogLimit, Namespace, NodeId};
 
-/// The most channels whose matches are kept. The one that had none for the longest time makes room for another.
+/// The maximum number of channels with recorded matches. A new channel evicts the one whose last match is oldest.
 const MAX_CHANNELS: usize = 512;
 
-/// The most matches that are kept for one channel, and the most warnings for it in a minute.
+/// The maximum number of matches recorded per channel, and of warnings per channel per minute.
 const MAX_TYPES: u32 = 16;
 
-/// The warning of a match that goes on is repeated after this time.
+/// The interval at which the warning for a recurring match is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// How the fields of a message are matched with those of the receiver's type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Matching {
     Name,
-    /// By name, or by position if all fields have kept their places and kinds.
+    /// By name, with a fallback to position if all fields have kept their positions and kinds.
     NameOrPosition,
 }
 
-/// A type whose fields a node has matched by their position, as the receiver's type lacks their names. That is right for
-/// renamed fields, and wrong for replaced ones: see [`Config::strict_field_names`](crate::Config::strict_field_names).
+/// A message type whose fields a node has matched by position, because the receiver's type has no fields with their
+/// names.
+///
+/// This is correct if a field was renamed, but wrong if it was replaced by a different field. See
+/// [`Config::strict_field_names`](crate::Config::strict_field_names).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PositionalMatch {
-    /// The channel or queue, or the [channel of a service](Namespace::SERVICE) for its requests and answers. `None` stands
-    /// for all private channels.
+    /// The channel or queue. For the requests and replies of a service, this is the [channel of the
+    /// service](Namespace::SERVICE). All private channels are reported together as `None`.
     pub channel: Option<Namespace>,
-    /// Names the type and its fields on both sides, such as "`User` has the fields (id, is_admin) here, and `User` (id,
-    /// newsletter) there". It is cut after some hundred characters, and has no control characters.
+    /// Names the type and its fields at the receiver ("here") and at the sender ("there"), for example "`User` has the
+    /// fields (id, is_admin) here, and `User` (id, newsletter) there". The text is truncated to a few hundred
+    /// characters and contains no control characters.
     pub description: String,
-    /// The node that has sent the last of these messages.
+    /// The node that sent the most recent of these messages.
     pub from: NodeId,
-    /// How many messages were read in this way.
+    /// The number of messages that were matched by position.
     pub messages: u64,
-    /// The time since the last of them was read.
+    /// The time since the most recent of these messages was decoded.
     pub age: Duration,
 }
 
-/// The setting of a node, and its recent matches by position. Worst case memory: about 16 MiB.
+/// A node's field matching setting and its recent matches by position. Uses about 16 MiB in the worst case.
 #[derive(Debug)]
 pub(crate) struct FieldMatching {
     allowed: Matching,
@@ -66,7 +70,7 @@ struct MatchedType {
 }
 
 impl FieldMatching {
-    /// `is_strict`: fields are matched by name only.
+    /// If `is_strict` is set, fields are matched by name only.
     pub(crate) fn new(is_strict: bool) -> Self {
         let allowed = if is_strict { Matching::Name } else { Matching::NameOrPosition };
         Self { allowed, channels: Mutex::default() }
@@ -94,7 +98,7 @@ impl FieldMatching {
         channels.entry(key).or_insert_with(Channel::new).on_position(from, description)
     }
 
-    /// The matches that are kept, ordered by their channels.
+    /// Returns the recorded matches, ordered by channel.
     pub(crate) fn matches(&self) -> Vec<PositionalMatch> {
         let channels = self.channels.lock();
         let all = channels.iter().flat_map(|(channel, Channel { types, .. })| {
@@ -120,7 +124,7 @@ impl Channel {
         self.types.last().map(|matched| matched.last)
     }
 
-    /// Moves the type to the end of the list, which is so ordered by the time of the last message.
+    /// Records a match and moves its type to the end of the list, which keeps the list ordered by most recent message.
     fn on_position(&mut self, from: NodeId, description: &str) -> Option<Held> {
         let last = Instant::now();
         let mut matched =

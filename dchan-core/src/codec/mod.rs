@@ -1,11 +1,22 @@
-//! Encodes and decodes messages in postcard, with a limit on nesting.
+//! Encodes and decodes messages with postcard, and adds a nesting limit and schema evolution.
 //!
-//! postcard alone follows a recursive type as deep as the bytes say, which can overflow the stack and end the process.
-//! This module stops at [`MAX_DEPTH`].
+//! On its own, postcard follows a recursive type as deep as the input dictates, which can overflow the stack and abort
+//! the process. This module stops at [`MAX_DEPTH`].
 //!
-//! A type may make other calls to serde for each value. So each message is encoded and decoded with a fingerprint of its
-//! calls, its [shape] or its [path]. What was found out about one message is used for others with the same fingerprint
-//! only.
+//! The codec uses five similar terms for different things:
+//!
+//! | Term | Meaning | Sent to peers |
+//! |---|---|---|
+//! | [shape] | A fingerprint of the serialize calls that a value makes. | No |
+//! | [path] | A fingerprint of the deserialize calls that the receiver's type makes for a message. | No |
+//! | [schema] | A description of the sender's type, learned from its values. Receivers decode with it. | Yes |
+//! | [names](schema::names) | The self-describing encoding, for types that postcard cannot represent. | Yes |
+//! | [trace](self::trace) | The *type trace*: the type description for nodes of version 0.1 and 0.2. | Yes |
+//!
+//! A type trace has nothing to do with OpenTelemetry traces.
+//!
+//! The fingerprints are cache keys. A type may make different serde calls for each value, so the codec reuses what it
+//! has learned from one message only for messages with the same shape (when encoding) or path (when decoding).
 
 mod de;
 mod erased;
@@ -24,15 +35,15 @@ pub use schema::{Misfit, NotStorable, StoredMessage, received_as, record, replay
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The deepest nesting of a value. Each struct, enum, option, tuple, list, map and newtype counts.
+/// The maximum nesting depth of a value. Each struct, enum, option, tuple, list, map and newtype counts as one level.
 pub(crate) const MAX_DEPTH: u32 = 128;
 
-/// How many elements a list or map may have if they need no bytes. Without this limit, a few bytes could keep a thread
-/// busy for ever.
-const MOST_EMPTY: usize = 1024;
+/// The maximum length of a list or map whose elements occupy no bytes. Without this limit, a few bytes of input could
+/// keep a thread busy forever.
+const MAX_EMPTY_ELEMENTS: usize = 1024;
 
-/// How many elements a type may allocate memory for before they are decoded.
-const MOST_SET_ASIDE: usize = 4096;
+/// The maximum number of elements for which a type may allocate memory before they are decoded.
+const MAX_PREALLOCATED_ELEMENTS: usize = 4096;
 
 /// Why a value could not be encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,10 +55,10 @@ pub(crate) enum EncodeError {
     LeftOut(&'static str),
     #[error("its `Serialize` panicked")]
     Panicked,
-    /// The value sends a message while it is encoded, and the lock of a lane may be held.
+    /// The value was sent while another message was being encoded, when the lock of a lane may be held.
     #[error("it was sent by the `Serialize` implementation of another message")]
     WithinAnother,
-    /// The receiver could not tell what this value is.
+    /// The receiver could not decode this value from the postcard encoding. The string gives the reason.
     #[error("{0}, which requires a format with field names")]
     Varies(&'static str),
     #[error(transparent)]
@@ -55,15 +66,15 @@ pub(crate) enum EncodeError {
 }
 
 impl EncodeError {
-    /// Whether the value can be encoded with the [names](schema::names) of its fields.
+    /// Returns whether the value should be encoded with [names](schema::names) instead.
     pub(crate) fn needs_names(&self) -> bool {
         let unknown_length = postcard::Error::SerializeSeqLengthUnknown;
         matches!(self, Self::LeftOut(_) | Self::Varies(_)) || *self == Self::Other(unknown_length)
     }
 }
 
-/// Encodes a value into the output `into`, and returns what that makes of the bytes. A value that is nested too deeply
-/// or skips a field is an error, and so is one that goes on after a part of it has failed.
+/// Encodes a value into the postcard flavor `into`, and returns the flavor's output. Fails if the value is nested too
+/// deeply, skips a field, or continues to serialize after one of its parts has failed.
 #[inline]
 pub(crate) fn encode<T: Serialize + ?Sized, F>(value: &T, into: F) -> Result<F::Output, EncodeError>
 where
@@ -72,7 +83,7 @@ where
     encode_shaped(value, into).map(|(output, _)| output)
 }
 
-/// As [`encode`], and also returns the [shape](self::shape) of the value.
+/// Like [`encode`], but also returns the [shape](self::shape) of the value.
 #[inline]
 pub(crate) fn encode_shaped<T: Serialize + ?Sized, F>(
     value: &T,
@@ -90,15 +101,17 @@ pub(crate) fn size<T: Serialize + ?Sized>(value: &T) -> Result<u64, EncodeError>
     Ok(encode_shaped(value, postcard::ser_flavors::Size::default())?.0 as u64)
 }
 
-/// Decodes a postcard value from an untrusted source. Returns `None` if it cannot be decoded, is nested more than 128
-/// levels deep, or does not use all `bytes`. An announced length allocates memory for at most 4,096 elements in
-/// advance. For memberships, which receive values from other nodes.
+/// Decodes a postcard value from an untrusted source. This function is intended for membership implementations, which
+/// receive values from other nodes.
+///
+/// Returns `None` if the value cannot be decoded, is nested more than 128 levels deep, or does not use all of `bytes`.
+/// A length prefix preallocates memory for at most 4,096 elements.
 #[inline]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     de::decode(bytes).map(|(value, _)| value)
 }
 
-/// Encoding or decoding has failed. An encoder stores the reason elsewhere: a result without it fits into a register.
+/// Encoding or decoding failed. The encoder stores the reason separately, so that a `Result` fits into a register.
 #[derive(Debug, thiserror::Error)]
 #[error("it has failed")]
 struct Failed;

@@ -1,6 +1,6 @@
-//! Fingerprints of the calls that a receiver's type makes to decode a message: its *path* through the type.
+//! Computes the *path* of a message: a fingerprint of the deserialize calls that the receiver's type makes for it.
 //!
-//! Two messages have the same path if they differ in nothing but plain values and the lengths of lists.
+//! Two messages have the same path if they differ only in primitive values and list lengths.
 
 use std::{
     hash::{Hash, Hasher},
@@ -9,13 +9,13 @@ use std::{
 
 use super::shape::{Sequence, hash_name, kind};
 
-/// It has 32 bits, so that it is part of an instruction.
+/// The hash multiplier. It fits in 32 bits, so that it can be an immediate operand.
 const FACTOR: u64 = 0x6A09_E667;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Path(u64);
 
-/// A call of the receiver's type, or what the message has in answer to one.
+/// A deserialize call made by the receiver's type, or the message's response to such a call.
 #[derive(Clone, Copy)]
 #[repr(u64)]
 pub(super) enum Step {
@@ -53,7 +53,7 @@ pub(super) enum Step {
 }
 
 impl Path {
-    /// The path of a message, or of an element of a list, of which nothing is decoded yet.
+    /// The initial path of a message or list element, before anything is decoded.
     pub(super) const START: Self = Self(0x243F_6A88_85A3_08D3);
 
     #[inline(always)]
@@ -61,7 +61,7 @@ impl Path {
         self.mix(kind(step as u64) >> 34);
     }
 
-    /// Adds a call for so many fields.
+    /// Adds a call that reads `len` fields.
     #[inline(always)]
     pub(super) fn add_fields(&mut self, step: Step, len: usize) {
         self.mix((kind(step as u64) >> 34) + len as u64);
@@ -81,14 +81,15 @@ impl Path {
         self.mix(number.into());
     }
 
-    /// Adds the variant that the receiver's type has chosen: two numbers may stand for the same, by `#[serde(other)]`.
+    /// Adds the variant that the receiver's type selected. With `#[serde(other)]`, several numbers can select the same
+    /// variant.
     #[inline(always)]
     pub(super) fn add_chosen<T>(&mut self, variant: &T) {
         self.add(Step::Chosen);
         discriminant(variant).hash(self);
     }
 
-    /// Adds the elements of a list, each with a path of its own.
+    /// Adds the elements of a list, each of which has its own path.
     #[inline(always)]
     pub(super) fn add_elements(&mut self, elements: &Sequence) {
         self.mix(elements.get());
@@ -105,7 +106,7 @@ impl Path {
     }
 }
 
-/// Takes the discriminant of an enum, which is one number.
+/// Used only to hash the discriminant of an enum, which is a single number.
 impl Hasher for Path {
     fn finish(&self) -> u64 {
         self.0

@@ -1,4 +1,4 @@
-//! Encodes values with postcard, and fingerprints the calls that they make.
+//! Encodes values with postcard, and computes their shape (the fingerprint of the serialize calls).
 
 use postcard::ser_flavors::Flavor;
 use serde::ser::{
@@ -15,14 +15,14 @@ use super::{
 const WRONG_LENGTH: EncodeError =
     EncodeError::Varies("it has a list of another length than it says");
 
-/// Where a value is encoded to.
+/// The destination of an encoded value.
 pub(super) struct Output<F: Flavor> {
     postcard: postcard::Serializer<F>,
-    /// Why a part could not be encoded: the first one that failed.
+    /// The error of the first part that could not be encoded.
     fault: Option<EncodeError>,
 }
 
-/// Encodes one value, or a part of one, and returns its shape. The bytes are those of postcard.
+/// Encodes a value or a part of one, and returns its shape. The output is identical to postcard's.
 pub(super) struct Encoder<'a, F: Flavor> {
     output: &'a mut Output<F>,
     /// How many more levels may be nested.
@@ -42,7 +42,7 @@ pub(super) struct Elements<'a, F: Flavor> {
     elements: Sequence,
     /// The shape of the last key.
     key: u64,
-    /// How many elements are to come.
+    /// The number of elements still expected.
     left: usize,
 }
 
@@ -51,8 +51,8 @@ impl<F: Flavor> Output<F> {
         Self { postcard: postcard::Serializer { output }, fault: None }
     }
 
-    /// Encodes a whole value. Also fails if its `Serialize` ignores that a part has failed: the receiver would decode the
-    /// next part in its place.
+    /// Encodes a whole value. Fails even if the value's `Serialize` ignores the failure of a part, because the receiver
+    /// would decode the next part in place of the missing one.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn encode<T: Serialize + ?Sized>(
         mut self,
@@ -65,7 +65,7 @@ impl<F: Flavor> Output<F> {
         }
     }
 
-    /// Records why a part fails, if it is the first one.
+    /// Records the error, unless an earlier one is already recorded.
     #[cold]
     fn fail(&mut self, fault: EncodeError) -> Failed {
         self.fault.get_or_insert(fault);
@@ -118,7 +118,7 @@ impl<'a, F: Flavor> Encoder<'a, F> {
 }
 
 impl<F: Flavor> Elements<'_, F> {
-    /// Fails if the length was wrong: formats with names do without it, and postcard does not.
+    /// Fails if the declared length was wrong. Self-describing formats ignore the length, but postcard relies on it.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn finish(self) -> Result<Shape, Failed> {
         if self.left != 0 {
@@ -131,8 +131,8 @@ impl<F: Flavor> Elements<'_, F> {
 macro_rules! flat {
     ($($name:ident($type:ty) $leaf:ident)*) => {
         $(
-            // A program that sends a type in several ways has several callers. The compiler would then leave a call for
-            // each field.
+            // If a program sends a type in several ways, this method has several callers. Without forced inlining, the
+            // compiler would then emit a call for each field.
             #[cfg_attr(not(debug_assertions), inline(always))]
             fn $name(self, value: $type) -> Result<Shape, Failed> {
                 self.output.put(|to| to.$name(value))?;
@@ -173,8 +173,7 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
         Ok(const { Shape::leaf(Leaf::Str) })
     }
 
-    /// Counts as one level, as `Some` does: when decoding, the depth is checked before it is known which of them
-    /// follows.
+    /// Counts as one nesting level, like `Some`, because the decoder checks the depth for both cases alike.
     #[inline]
     fn serialize_none(self) -> Result<Shape, Failed> {
         self.enter()?.output.put(|to| to.serialize_none())?;

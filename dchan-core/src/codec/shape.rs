@@ -1,7 +1,7 @@
-//! Fingerprints of the calls that a value makes to be encoded: its *shape*.
+//! Computes the *shape* of a value: a fingerprint of the serialize calls that it makes.
 //!
-//! Two values of one type have the same shape if they differ in nothing but plain values and the lengths of lists. Each
-//! part returns its shape, so that the compiler folds that of a struct of plain fields into a constant.
+//! Two values of one type have the same shape if they differ only in primitive values and list lengths. Each part
+//! returns its shape, so the compiler can fold the shape of a struct with primitive fields into a constant.
 
 use std::num::NonZeroU64;
 
@@ -9,15 +9,15 @@ use super::schema::Leaf;
 
 const FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// The shape of a value. It is never 0, so that a result with one fits into a register.
+/// The shape of a value. It is never 0, so that a `Result<Shape, _>` fits into a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape(NonZeroU64);
 
-/// The shape of a value with parts, while these are added.
+/// The shape of a compound value, while its parts are being added.
 #[derive(Clone, Copy)]
 pub(super) struct Parts(u64);
 
-/// The fingerprints of the elements of a list or map, of which equal neighbours count once.
+/// Combines the fingerprints of the elements of a list or map. Consecutive equal fingerprints count once.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sequence {
     all: u64,
@@ -95,8 +95,8 @@ impl Parts {
         self.mix(elements.get())
     }
 
-    /// The shape of the whole value. It depends on the parts in another way than they on theirs: otherwise parts could
-    /// change places with parts of parts.
+    /// Returns the shape of the whole value. This step uses a different hash function than `mix`. Otherwise, swapping a
+    /// part with a nested part could give the same shape.
     #[inline(always)]
     pub(super) fn end(self) -> Shape {
         Shape::new((self.0 ^ (self.0 >> 32)).wrapping_mul(0xD6E8_FEB8_6659_FD93))
@@ -129,13 +129,13 @@ impl Sequence {
     }
 }
 
-/// A constant for a kind of call.
+/// Returns the hash constant for a kind of call.
 #[inline(always)]
 pub(super) const fn kind(at: u64) -> u64 {
     (at + 1).wrapping_mul(0xD6E8_FEB8_6659_FD93) ^ 0xA409_3822_299F_31D0
 }
 
-/// A constant for a name. Unrolled where the compiler knows the name, as in derived code.
+/// Hashes a name. The compiler unrolls the loop if it knows the name, as it does in derived code.
 #[inline(always)]
 pub(super) fn hash_name(name: &'static str) -> u64 {
     let (bytes, mut at) = (name.as_bytes(), 0);

@@ -22,7 +22,7 @@ use crate::{
     LogLimit, Namespace, NodeId,
     codec::{
         FieldMatching, Matching,
-        schema::{DecodeSlot, DescribedType, Misfit, ReceivedType, split_described},
+        schema::{DecodeSlot, InlineSchema, Misfit, ReceivedType, split_described},
         trace::TypeMatch,
     },
     log::ErrorChain,
@@ -41,7 +41,7 @@ static DIFFERENCES: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum size, in bytes, of all schemas in this process. Beyond it, messages of newly announced types are
 /// refused.
-const MAX_SCHEMA_BYTES: usize = 64 << 20;
+const MAX_TOTAL_SCHEMA_BYTES: usize = 64 << 20;
 static SCHEMAS: AtomicUsize = AtomicUsize::new(0);
 
 /// The maximum length, in characters, of the explanation of why a message cannot be read.
@@ -89,7 +89,7 @@ struct SchemaType {
 
 /// The type of the last message that brought its schema: most jobs of a queue bring the same.
 #[derive(Default)]
-struct LastType(Mutex<Option<Arc<(DescribedType, SchemaMemory)>>>);
+struct LastType(Mutex<Option<Arc<(InlineSchema, SchemaMemory)>>>);
 
 /// A type that is known by the trace of one message.
 struct TracedType {
@@ -162,7 +162,7 @@ impl AnnouncedTypes {
         if self.known.get(at).is_some_and(|known| Arc::ptr_eq(known, &now))
             && let DescribedBy::Schema(schema) = &now.described
         {
-            schema.extend(&announced.news, MAX_SCHEMA_BYTES);
+            schema.extend(&announced.news, MAX_TOTAL_SCHEMA_BYTES);
         }
         self.now = Some(now);
     }
@@ -321,7 +321,7 @@ impl SchemaType {
         if self.is_dropped.load(Ordering::Relaxed) {
             let why = format!(
                 "the schemas in this process take more than {} MiB",
-                MAX_SCHEMA_BYTES >> 20
+                MAX_TOTAL_SCHEMA_BYTES >> 20
             );
             return Err(DecodeError::Type(why));
         }
@@ -342,15 +342,15 @@ impl LastType {
         let last = self.0.lock().clone().filter(|last| *last.0.announced == *announced);
         let described = match last {
             Some(last) => last,
-            None => self.keep(DescribedType::new(announced)?),
+            None => self.keep(InlineSchema::new(announced)?),
         };
         slot.decode_as(&described.0.received, message, receiver, matching)
     }
 
     /// Caches a type instead of the previous one, unless the schemas of this process would exceed their limit.
-    fn keep(&self, described: DescribedType) -> Arc<(DescribedType, SchemaMemory)> {
+    fn keep(&self, described: InlineSchema) -> Arc<(InlineSchema, SchemaMemory)> {
         let memory = SchemaMemory::default();
-        let has_room = memory.add(described.memory(), MAX_SCHEMA_BYTES);
+        let has_room = memory.add(described.memory(), MAX_TOTAL_SCHEMA_BYTES);
         let new = Arc::new((described, memory));
         *self.0.lock() = has_room.then(|| new.clone());
         new

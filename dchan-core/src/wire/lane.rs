@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Flags, Records, WireError, encode};
 use crate::{
     Namespace, ReceiverId, Version,
-    codec::{schema::MOST_LOG, trace},
+    codec::{schema::MAX_SCHEMA_BYTES, trace},
 };
 
 /// The length of a data frame's header, in bytes. Records follow it.
@@ -258,11 +258,11 @@ impl LaneFrame {
             FIN => Ok(Self::Fin),
             CLOSED_ACK => Ok(Self::ClosedAck),
             MESSAGE_TYPE => {
-                let (number, trace) = take_type(&payload, trace::MOST)?;
+                let (number, trace) = take_type(&payload, trace::MAX_TRACE_BYTES)?;
                 Ok(Self::MessageType(MessageType { number, trace }))
             }
             TYPE_SCHEMA => {
-                let (number, news) = take_type(&payload, MOST_LOG)?;
+                let (number, news) = take_type(&payload, MAX_SCHEMA_BYTES)?;
                 Ok(Self::TypeSchema(TypeSchema { number, news }))
             }
             kind => Err(WireError::UnknownKind { kind }),

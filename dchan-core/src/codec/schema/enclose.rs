@@ -6,8 +6,8 @@ use serde::Serialize;
 use super::{Described, Id, Node, learn::Learner};
 
 impl Described {
-    /// Makes the message the last field of a struct. `others`: a struct with its other fields. `None` if these cannot be
-    /// described.
+    /// Wraps the message in a struct called `name`, as its last field `field`. `others` is a struct that holds the
+    /// preceding fields. Returns `None` if their schema cannot be learned.
     pub(crate) fn enclose<T: Serialize>(self, others: &T, name: &str, field: &str) -> Option<Self> {
         let (mut nodes, _) = Learner::default().learn(others).ok()?;
         let first = nodes.len() as Id;
@@ -31,7 +31,7 @@ impl Described {
 }
 
 impl Node {
-    /// Moves the types that this one refers to by so many places.
+    /// Adds `by` to the index of each type that this node refers to.
     fn shift(&mut self, by: Id) {
         match self {
             Self::Unknown

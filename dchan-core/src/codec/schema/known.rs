@@ -1,40 +1,40 @@
-//! What a receiver knows of a type.
+//! The receiver's copy of a schema, built from the sender's announcements.
 
-use super::{Id, MOST_NODES, Node, Variant};
+use super::{Id, MAX_SCHEMA_NODES, Node, Variant};
 
-/// The most bytes in which a type is described. Messages of a longer one are written with names.
-pub(crate) const MOST_LOG: usize = 32 * 1024;
+/// The maximum encoded size of a schema, in bytes. Messages of a type with a larger schema use the names encoding.
+pub(crate) const MAX_SCHEMA_BYTES: usize = 32 * 1024;
 
-/// The most memory that a schema takes, in bytes. None of [`MOST_LOG`] bytes needs more.
-const MOST_MEMORY: usize = 1 << 20;
+/// The maximum memory use of a schema, in bytes. This is enough for any schema of [`MAX_SCHEMA_BYTES`] encoded bytes.
+const MAX_SCHEMA_MEMORY: usize = 1 << 20;
 
-/// The schema of a type, as far as it was announced.
+/// The parts of a type's schema that have been announced so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Schema {
     nodes: Vec<Node>,
     memory: usize,
 }
 
-/// What a peer has announced is no schema, or too large.
+/// A peer announced a schema that is malformed or too large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its type was not announced properly")]
 pub(crate) struct Unsound;
 
 impl Schema {
-    /// The types in the schema. The message is the first one.
+    /// Returns the types in the schema. The first one is the message type.
     pub(super) fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// About how many bytes of memory the schema takes.
+    /// Returns the approximate memory use of the schema, in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.memory
     }
 
-    /// Adds announced types. Nothing known is forgotten: after a broken connection, earlier announcements come again.
-    /// After an error, the schema must not be used.
+    /// Adds announced types. Merging never discards information, because earlier announcements are repeated after a
+    /// reconnect. After an error, the schema must not be used.
     pub(crate) fn merge(&mut self, mut announced: &[u8]) -> Result<(), Unsound> {
-        if announced.len() > MOST_LOG {
+        if announced.len() > MAX_SCHEMA_BYTES {
             return Err(Unsound);
         }
         while !announced.is_empty() {
@@ -43,7 +43,8 @@ impl Schema {
             self.put(id, node)?;
             announced = rest;
         }
-        // Once for all entries: two bytes are enough for one, and may be about a type with thousands of parts.
+        // Do this once per call rather than per entry: an entry of only two bytes can refer to a type with thousands of
+        // parts.
         for node in &mut self.nodes {
             if let Node::Enum(variants) = node {
                 // The sort is stable, so the variant that was known first stays.
@@ -53,13 +54,13 @@ impl Schema {
             }
         }
         self.memory = self.nodes.iter().map(memory_of).sum();
-        if self.memory > MOST_MEMORY { Err(Unsound) } else { Ok(()) }
+        if self.memory > MAX_SCHEMA_MEMORY { Err(Unsound) } else { Ok(()) }
     }
 
-    /// Adds a type, or extends the one that is known at this place. Leaves the variants of an enum unsorted.
+    /// Adds a type, or extends the type already known at index `id`. Leaves the variants of an enum unsorted.
     fn put(&mut self, id: Id, node: Node) -> Result<(), Unsound> {
         let at = id as usize;
-        if at > self.nodes.len() || at >= MOST_NODES {
+        if at > self.nodes.len() || at >= MAX_SCHEMA_NODES {
             return Err(Unsound);
         }
         if at == self.nodes.len() {
@@ -74,7 +75,7 @@ impl Schema {
     }
 }
 
-/// Whether an announcement says less of a type than is known.
+/// Returns whether the announced `node` has less information than `known`.
 fn is_shorter(node: &Node, known: &Node) -> bool {
     match (node, known) {
         (Node::Unknown, _)

@@ -1,4 +1,4 @@
-//! Learns the schema of a type from its values, by a serializer that writes nothing.
+//! Learns the schema of a type from its values, using a serializer that produces no output.
 
 mod parts;
 
@@ -7,13 +7,13 @@ use std::{any::type_name, collections::HashMap, fmt::Display};
 use serde::ser::{Serialize, Serializer};
 
 use self::parts::{Elements, Parts};
-use super::{Id, Leaf, MOST_NODES, Node, Serializable, Variant};
+use super::{Id, Leaf, MAX_SCHEMA_NODES, Node, Serializable, Variant};
 use crate::codec::{
     MAX_DEPTH,
     shape::{self, Sequence, Shape},
 };
 
-/// Why messages of a type must be written with names.
+/// The reason why messages of a type must use the names encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Varies(pub(super) &'static str);
@@ -29,26 +29,27 @@ impl serde::ser::Error for Varies {
     }
 }
 
-/// The schema of a type, as far as its values have shown it.
+/// Builds the schema of a type from the values seen so far.
 #[derive(Default)]
 pub(crate) struct Learner {
     nodes: Vec<Node>,
-    /// The numbers of fields that structs and tuples announce, and of the variants that were reported.
+    /// For each node, the declared number of fields (structs and tuples) or the number of variants already reported
+    /// (enums).
     lens: Vec<usize>,
-    /// Types by the address of the function that serializes them, so that recursive ones have an end.
+    /// Identifies types by the address of their serialize function, so that recursive types have a finite schema.
     by_code: HashMap<usize, Id>,
     changed: Vec<Id>,
     depth: u32,
 }
 
-/// The place in the schema where the next value belongs.
+/// The schema node that describes the next value.
 pub(super) struct Site<'a> {
     learner: &'a mut Learner,
     id: Id,
 }
 
 impl Learner {
-    /// Extends the schema by what a value shows. Returns the types that are new or have grown, and the shape of the value.
+    /// Extends the schema from a value. Returns the types that were added or extended, and the shape of the value.
     pub(super) fn learn(
         &mut self,
         value: &dyn Serializable,
@@ -67,7 +68,7 @@ impl Learner {
         Ok((changed.into_iter().map(report).collect(), shape))
     }
 
-    /// Extends the schema by a whole message, and returns its shape.
+    /// Extends the schema from a whole message, and returns the message's shape.
     pub(super) fn visit<T: Serialize>(&mut self, value: &T) -> Result<Shape, Varies> {
         match self.begin_message(type_name::<T>()) {
             Ok(site) => value.serialize(site),
@@ -84,9 +85,9 @@ impl Learner {
         Ok(Site { learner: self, id: 0 })
     }
 
-    /// Adds a type of which nothing is known.
+    /// Adds an `Unknown` type.
     fn add(&mut self) -> Result<Id, Varies> {
-        if self.nodes.len() == MOST_NODES {
+        if self.nodes.len() == MAX_SCHEMA_NODES {
             return Err(Varies("it consists of too many types"));
         }
         let id = self.nodes.len() as Id;
@@ -96,7 +97,7 @@ impl Learner {
         Ok(id)
     }
 
-    /// The type `T`, which occurs in a new place.
+    /// Returns the index of type `T`, and adds the type if it is new.
     fn place_of<T: Serialize + ?Sized>(&mut self) -> Result<Id, Varies> {
         let code: fn(&T, Site<'static>) -> Result<Shape, Varies> =
             <T as Serialize>::serialize::<Site<'static>>;
@@ -134,8 +135,8 @@ impl Learner {
     }
 }
 
-/// Fails for JSON, also if its first values are all of one kind: only with names do its receivers expect the forms for
-/// text formats.
+/// Rejects types that contain a JSON value, even if the first values are all of one kind. Receivers expect the
+/// human-readable forms of nested values only in the names encoding.
 fn check_kind(type_name: &str) -> Result<(), Varies> {
     let has_json = type_name.contains("serde_json::value::Value");
     if has_json { Err(Varies("it has JSON in it")) } else { Ok(()) }
@@ -197,7 +198,7 @@ impl<'a> Site<'a> {
         Ok(Elements { learner, id, shape, elements: Sequence::default(), key: 0 })
     }
 
-    /// The place for the content of a variant. `place` finds one if the variant is new.
+    /// Returns the site for the content of a variant. If the variant is new, `place` provides the index.
     fn variant(
         self,
         number: u32,
@@ -257,7 +258,7 @@ impl<'a> Serializer for Site<'a> {
         self.leaf(Leaf::Unit)
     }
 
-    /// The text need not be formatted.
+    /// Records only the kind, so the string does not need to be formatted.
     fn collect_str<T: Display + ?Sized>(self, _: &T) -> Result<Shape, Varies> {
         self.leaf(Leaf::Str)
     }
@@ -372,7 +373,7 @@ impl<'a> Serializer for Site<'a> {
         self.parts(len, Some(name), shape::Parts::of_struct(name, len))
     }
 
-    /// As for postcard, which writes the same value.
+    /// Must match postcard, which encodes the same value.
     fn is_human_readable(&self) -> bool {
         false
     }

@@ -1,13 +1,15 @@
-//! Lets a receiver read messages of a type that differs from its own, as with JSON.
+//! Schema evolution: lets a receiver decode messages whose type differs from its own, as it could with JSON.
 //!
-//! postcard writes no names. So the sending process learns the *schema* of a type from the values that it sends, and
-//! announces it in the lane: a list of types, which refer to each other by their places in it. What no value has shown
-//! yet, such as the content of an option that was always empty, is announced when it first occurs. A receiver reads the
-//! first messages by their schema. Where that takes the same path through the receiver's type as postcard alone, postcard
-//! reads later messages.
+//! postcard writes no field names. The sending process therefore learns the *schema* of a type from the values that it
+//! sends, and announces it on the lane (the ordered stream from one sending node to one receiver). A schema is a list
+//! of types that refer to each other by index. A part that has not appeared in any value yet, such as the content of an
+//! option that was always `None`, is announced when it first occurs.
 //!
-//! The calls of some types vary in ways that postcard cannot tell, as with `#[serde(flatten)]`. Their messages are
-//! written with [names] and kinds.
+//! The receiver decodes the first messages using the schema. If that takes the same path through the receiver's type as
+//! plain postcard does, it decodes later messages with that path using plain postcard.
+//!
+//! Some types, such as those with `#[serde(flatten)]`, vary their serde calls in ways that postcard cannot represent.
+//! Their messages use the self-describing [names] encoding.
 
 mod enclose;
 mod known;
@@ -26,10 +28,10 @@ mod to_trace;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
-    known::{MOST_LOG, Schema},
+    known::{MAX_SCHEMA_BYTES, Schema},
     message_type::{ByteCount, ByteSink, DecodeSlot, Serializable},
     received::{
-        DescribedType, Readable, ReceivedType, decode_by, decode_described, split_described,
+        InlineSchema, Readable, ReceivedType, decode_by, decode_described, split_described,
     },
     sent::{Described, SentSchema, named_prefix},
 };
@@ -39,13 +41,13 @@ pub use self::{
     stored::{NotStorable, StoredMessage},
 };
 
-/// The place of a type in a schema.
+/// The index of a type in a schema.
 type Id = u32;
 
-/// The most types in a schema.
-const MOST_NODES: usize = 4096;
+/// The maximum number of types in a schema.
+const MAX_SCHEMA_NODES: usize = 4096;
 
-/// A plain value.
+/// The kind of a primitive value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 pub(super) enum Leaf {
@@ -90,7 +92,7 @@ impl Leaf {
     ];
 }
 
-/// One type of a schema. A part that no value has shown so far is `Unknown`, or missing.
+/// One type in a schema. A part that has not appeared in any value yet is `Unknown` or absent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Node {
     Unknown,
@@ -102,7 +104,7 @@ enum Node {
     Tuple(Vec<Id>),
     Struct(String, Vec<(String, Id)>),
     Enum(Vec<Variant>),
-    /// The value is written with [names].
+    /// The value uses the self-describing [names] encoding.
     Named,
 }
 

@@ -1,9 +1,13 @@
-//! Writes values with their kinds and names.
+//! The *names* encoding: a self-describing format that writes each value with its kind and its field names.
 //!
-//! Each value begins with a byte that tells its kind: a [`Leaf`], whose encoding by postcard follows, or one of the
-//! constants below. Lists, tuples and maps end with [`END`]. A struct is followed by its name and fields, each of which is
-//! a name and a value, and ends with the name 1; a variant by its name and content. A name is 0, its length and its text
-//! when it first occurs in the message, and later its number among them, from 2 on.
+//! - Each value begins with a tag byte for its kind. The tag is either a [`Leaf`], followed by the postcard encoding of
+//!   the value, or one of the constants below.
+//! - Lists, tuples and maps end with [`END`].
+//! - A struct tag is followed by the struct's name and its fields. Each field is a name and a value. The number 1 in
+//!   place of a name ends the fields.
+//! - A variant tag is followed by the variant's name and its content.
+//! - The first occurrence of a name in a message is written as 0, its length and its text. Later occurrences are
+//!   written as the name's index in order of first occurrence, starting at 2.
 
 use postcard::{Serializer as Postcard, ser_flavors::Flavor};
 use serde::ser::{
@@ -23,7 +27,7 @@ pub(super) const TUPLE: u8 = 37;
 pub(super) const VARIANT: u8 = 38;
 pub(super) const END: u8 = 39;
 
-/// Stands for a name that follows, and for the end of the fields.
+/// `NEW_NAME` precedes the first occurrence of a name. `NO_NAME` marks the end of a struct's fields.
 pub(super) const NEW_NAME: u32 = 0;
 pub(super) const NO_NAME: u32 = 1;
 
@@ -45,7 +49,7 @@ impl serde::ser::Error for EncodeError {
 
 struct Writer<'a, F: Flavor> {
     to: &'a mut Postcard<F>,
-    /// The addresses and lengths of the names that were written: comparing their texts would take longer.
+    /// The address and length of each name written so far. Comparing these is faster than comparing the strings.
     names: Vec<(usize, usize)>,
     depth: u32,
 }
@@ -225,7 +229,7 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
         self.serialize_struct(name, len)
     }
 
-    /// The readers of some attributes buffer a value, and then expect the form for text formats.
+    /// With some serde attributes, the deserializer buffers a value and then expects the human-readable form.
     fn is_human_readable(&self) -> bool {
         true
     }

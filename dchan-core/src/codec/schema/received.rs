@@ -1,12 +1,12 @@
 //! Decodes the messages of an announced type.
 //!
-//! There are three ways to decode a message, which are tried in this order:
+//! The receiver tries three ways to decode a message, in this order:
 //!
-//! 1. postcard alone, if an earlier message with the same [path](crate::codec::path) has shown that to be right.
-//! 2. By the schema, with fields matched by their names. Variants are always matched by their names.
-//! 3. By the schema, with fields whose names the receiver lacks matched by their position. This takes the place of the
-//!    second way if that fails or may have lost a renamed field, all parts have kept their places and kinds, and the
-//!    [`Matching`] allows it. The result says which fields were matched in this way.
+//! 1. Plain postcard, if an earlier message with the same [path](crate::codec::path) proved that to be correct.
+//! 2. With the schema, matching fields by name. Variants are always matched by name.
+//! 3. With the schema, matching fields with unknown names by position. This replaces the second way if that way failed
+//!    or may have dropped a renamed field, provided that all parts have kept their positions and kinds and the
+//!    [`Matching`] allows it. The result lists the fields that were matched by position.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -30,25 +30,26 @@ use crate::codec::{
     erased::{OwnedSeed, Target},
 };
 
-/// The most paths through the receiver's type that are kept. Others are decoded by their schema each time.
-const MOST_PATHS: usize = 4096;
-/// As [`MOST_PATHS`], for paths on which fields are matched by position. Each has a text.
-const MOST_RENAMED_PATHS: usize = 64;
-/// After so many messages in a row for which that was in vain, postcard alone is not tried any more.
-const MOST_IN_VAIN: u8 = 8;
+/// The maximum number of cached paths. Messages with other paths are decoded with the schema every time.
+const MAX_CACHED_PATHS: usize = 4096;
+/// Like [`MAX_CACHED_PATHS`], but for paths that match fields by position. Each of these also stores a description.
+const MAX_CACHED_RENAMED_PATHS: usize = 64;
+/// After this many consecutive messages for which plain postcard was unusable, it is no longer tried first.
+const MAX_FAST_PATH_MISSES: u8 = 8;
 
-/// A type that a sending node has announced, and how the receiver's type has got on with it. There is only one of
-/// these for each receiver.
+/// A type that a sending node has announced, and the cached results of decoding it as the receiver's type. An instance
+/// is never shared between receivers.
 #[derive(Default)]
 pub(crate) struct ReceivedType {
     schema: Mutex<Arc<Schema>>,
-    /// postcard alone decodes all messages that the schema describes.
+    /// Plain postcard correctly decodes all messages that the schema describes.
     fits: AtomicBool,
-    /// The paths that postcard alone has found to be right, by their upper bits, the last one of each.
+    /// A lock-free cache of `plain`. It is indexed by the upper bits of a path, and holds the latest path for each
+    /// index.
     recent: [AtomicU64; 8],
-    /// All paths of this kind.
+    /// The paths for which plain postcard is known to be correct.
     plain: Mutex<HashSet<u64>>,
-    /// The paths on which postcard alone matches fields by position, and which fields these are.
+    /// The paths on which plain postcard matches fields by position, with a description of those fields.
     renamed: Mutex<HashMap<u64, String>>,
     in_vain: AtomicU8,
 }
@@ -57,20 +58,20 @@ pub(crate) struct ReceivedType {
 #[derive(Debug)]
 pub(crate) struct Readable<T> {
     pub(crate) value: T,
-    /// Fields that have other names here and there were read by their position. Says which.
+    /// Describes the fields that were matched by position because their names differ, if there were any.
     pub(crate) renamed: Option<String>,
 }
 
 impl ReceivedType {
-    /// A type that is known as a whole.
+    /// Creates a type whose complete schema is already known.
     pub(crate) fn known(schema: Schema) -> Self {
-        // What is written with names would be decoded with postcard alone in vain.
+        // Plain postcard cannot decode the names encoding, so do not try it.
         let is_named = schema.nodes().first() == Some(&Node::Named);
-        let in_vain = AtomicU8::new(if is_named { MOST_IN_VAIN } else { 0 });
+        let in_vain = AtomicU8::new(if is_named { MAX_FAST_PATH_MISSES } else { 0 });
         Self { schema: Mutex::new(Arc::new(schema)), in_vain, ..Self::default() }
     }
 
-    /// Adds what the sending node has announced. Returns by how many bytes of memory the schema has grown.
+    /// Merges an announcement from the sending node. Returns the growth of the schema's memory use, in bytes.
     pub(crate) fn announce(&self, news: &[u8]) -> Result<usize, Unsound> {
         let mut schema = self.schema.lock();
         let before = schema.memory();
@@ -83,13 +84,13 @@ impl ReceivedType {
         merged.map(|()| schema.memory().saturating_sub(before))
     }
 
-    /// Frees the schema. No message can be read from then on.
+    /// Frees the schema. No message can be decoded afterwards.
     pub(crate) fn clear(&self) {
         *self.schema.lock() = Arc::default();
         self.forget_paths();
     }
 
-    /// What decodes the same depends on what the sender has announced.
+    /// Clears the cached paths, which are valid only for the schema that they were checked against.
     fn forget_paths(&self) {
         self.fits.store(false, Relaxed);
         self.recent.iter().for_each(|path| path.store(0, Relaxed));
@@ -98,7 +99,7 @@ impl ReceivedType {
         self.in_vain.store(0, Relaxed);
     }
 
-    /// Whether postcard alone decodes all messages of the type.
+    /// Returns whether plain postcard correctly decodes all messages of the type.
     pub(crate) fn fits(&self) -> bool {
         self.fits.load(Relaxed)
     }
@@ -109,31 +110,33 @@ impl ReceivedType {
         self.decode_as(bytes, 0, Matching::NameOrPosition)
     }
 
-    /// Decodes a message: with postcard alone if that is known to give the same as its schema. `receiver`: a number for
-    /// `T` if the type is received as several ones, and otherwise 0. `matching` must be the same for each `T`.
+    /// Decodes a message, using plain postcard if that is known to give the same result as the schema.
+    ///
+    /// `receiver` identifies `T` if the messages are decoded as several different types, and is 0 otherwise. `matching`
+    /// must be the same for every `T`.
     pub(crate) fn decode_as<T: DeserializeOwned>(
         &self,
         bytes: &[u8],
         receiver: u64,
         matching: Matching,
     ) -> Result<Readable<T>, Misfit> {
-        let is_tried = self.in_vain.load(Relaxed) < MOST_IN_VAIN;
+        let is_tried = self.in_vain.load(Relaxed) < MAX_FAST_PATH_MISSES;
         match if is_tried { decode_plain(bytes) } else { None } {
             Some((value, path)) if self.is_plain(path ^ receiver) => {
                 Ok(Readable { value, renamed: None })
             }
-            // The value is kept until the other one exists: it may have the last sender of a channel.
+            // Keep this value until its replacement exists, because it may hold the last sender of a channel.
             plain => self.read(bytes, plain, receiver, matching),
         }
     }
 
-    /// Whether postcard alone decodes this message.
+    /// Returns whether this message would be decoded with plain postcard.
     #[cfg(test)]
     pub(super) fn is_trusted<T: DeserializeOwned>(&self, message: &[u8]) -> bool {
         decode_plain::<T>(message).is_some_and(|(_, path)| self.is_plain(path))
     }
 
-    /// Whether postcard alone was right for this path.
+    /// Returns whether plain postcard is known to be correct for this path.
     #[inline]
     fn is_plain(&self, path: u64) -> bool {
         self.recent(path).load(Relaxed) == path || self.was_plain(path)
@@ -153,7 +156,7 @@ impl ReceivedType {
         was_plain
     }
 
-    /// Decodes a message by its schema. `plain`: what postcard alone has made of it, and on which path.
+    /// Decodes a message with its schema. `plain` is the value and path that plain postcard produced, if any.
     #[cold]
     fn read<T: DeserializeOwned>(
         &self,
@@ -162,7 +165,7 @@ impl ReceivedType {
         receiver: u64,
         matching: Matching,
     ) -> Result<Readable<T>, Misfit> {
-        let mut values = Values { plain, by_name: Target::new(), by_position: Target::new() };
+        let mut values = Candidates { plain, by_name: Target::new(), by_position: Target::new() };
         let (way, renamed) = self.find_way(bytes, &mut values, receiver, matching)?;
         let value = match (way, values.plain) {
             (Way::Postcard, Some((value, _))) => value,
@@ -172,7 +175,8 @@ impl ReceivedType {
         Ok(Readable { value, renamed })
     }
 
-    /// Tries the ways to decode a message until one is right. Returns it, and the fields that it has matched by position.
+    /// Tries each way to decode a message until one is correct. Returns that way and a description of the fields that
+    /// it matched by position.
     fn find_way(
         &self,
         bytes: &[u8],
@@ -215,7 +219,7 @@ impl ReceivedType {
 
     fn add_renamed(&self, path: u64, fields: &str) {
         let mut renamed = self.renamed.lock();
-        if renamed.len() < MOST_RENAMED_PATHS {
+        if renamed.len() < MAX_CACHED_RENAMED_PATHS {
             renamed.insert(path, fields.into());
         }
         self.in_vain.store(0, Relaxed);
@@ -223,7 +227,7 @@ impl ReceivedType {
 
     fn add_plain(&self, path: u64) {
         let mut plain = self.plain.lock();
-        if plain.len() < MOST_PATHS {
+        if plain.len() < MAX_CACHED_PATHS {
             plain.insert(path);
         }
         self.in_vain.store(0, Relaxed);
@@ -237,26 +241,26 @@ enum Way {
     ByPosition,
 }
 
-/// The values that each [`Way`] has made of one message. All are kept until one is chosen, as each may have the last
-/// sender of a channel.
-struct Values<T> {
-    /// With its path.
+/// The value that each [`Way`] produced from one message. All are kept until one is chosen, because any of them may
+/// hold the last sender of a channel.
+struct Candidates<T> {
+    /// The result of plain postcard, with its path.
     plain: Option<(T, u64)>,
     by_name: Target<T>,
     by_position: Target<T>,
 }
 
-/// [`Values`] without their type.
+/// A type-erased view of [`Candidates`].
 trait Attempts {
-    /// The path on which postcard alone has decoded the message, if it has.
+    /// Returns the path of the plain postcard result, if there is one.
     fn plain_path(&self) -> Option<u64>;
-    /// Decodes the message with postcard alone, and returns the path.
+    /// Decodes the message with plain postcard, and returns the path.
     fn decode_plain(&mut self, bytes: &[u8]) -> Option<u64>;
     fn by_name(&mut self) -> &mut dyn OwnedSeed;
     fn by_position(&mut self) -> &mut dyn OwnedSeed;
 }
 
-impl<T: DeserializeOwned> Attempts for Values<T> {
+impl<T: DeserializeOwned> Attempts for Candidates<T> {
     fn plain_path(&self) -> Option<u64> {
         Some(self.plain.as_ref()?.1)
     }
@@ -275,7 +279,7 @@ impl<T: DeserializeOwned> Attempts for Values<T> {
     }
 }
 
-/// Decodes a message with postcard alone. Also returns the path through the type.
+/// Decodes a message with plain postcard. Returns the value and its path.
 #[inline]
 fn decode_plain<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, u64)> {
     decode(bytes).map(|(value, path)| (value, path.get()))
@@ -287,34 +291,34 @@ pub(crate) fn decode_described<T: DeserializeOwned>(message: &[u8]) -> Result<Re
     decode_by(schema, message, Matching::NameOrPosition)
 }
 
-/// Decodes a message by the schema that came with it.
+/// Decodes a message with the schema that accompanied it.
 pub(crate) fn decode_by<T: DeserializeOwned>(
     schema: &[u8],
     message: &[u8],
     matching: Matching,
 ) -> Result<Readable<T>, Misfit> {
-    DescribedType::new(schema)?.received.decode_as(message, 0, matching)
+    InlineSchema::new(schema)?.received.decode_as(message, 0, matching)
 }
 
-/// Splits a message that begins with its schema into that and the value.
+/// Splits a message that begins with its schema into the schema and the value.
 pub(crate) fn split_described(message: &[u8]) -> Result<(&[u8], &[u8]), Misfit> {
     Ok(postcard::take_from_bytes(message)?)
 }
 
-/// A type whose schema was in a message, for others that begin with the same.
-pub(crate) struct DescribedType {
+/// A schema that arrived inline in a message. It can be reused for later messages that begin with the same schema.
+pub(crate) struct InlineSchema {
     pub(crate) announced: Box<[u8]>,
     pub(crate) received: ReceivedType,
 }
 
-impl DescribedType {
+impl InlineSchema {
     pub(crate) fn new(announced: &[u8]) -> Result<Self, Misfit> {
         let mut schema = Schema::default();
         schema.merge(announced).map_err(|why| Misfit(why.to_string()))?;
         Ok(Self { announced: announced.into(), received: ReceivedType::known(schema) })
     }
 
-    /// About how many bytes of memory it takes.
+    /// Returns the approximate memory use, in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.announced.len() + self.received.schema.lock().memory()
     }

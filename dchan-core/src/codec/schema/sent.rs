@@ -1,4 +1,4 @@
-//! What this process has learned of the types that it sends.
+//! The schemas that this process has learned for the types that it sends.
 
 use std::{
     any::TypeId,
@@ -12,38 +12,39 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    DecodeSlot, DescribedType, MOST_LOG, Misfit, Node, Schema, Serializable, learn::Learner,
+    DecodeSlot, InlineSchema, MAX_SCHEMA_BYTES, Misfit, Node, Schema, Serializable, learn::Learner,
     to_trace::trace_of,
 };
 use crate::codec::{EncodeError, Matching};
 
-/// The most shapes of a type that are kept. A value of another one is walked through each time.
-const MOST_SHAPES: usize = 4096;
+/// The maximum number of cached shapes per type. A value with any other shape is traversed again on every send.
+const MAX_CACHED_SHAPES: usize = 4096;
 
 /// The types that this process has sent. Each is learned once, for all lanes.
 static TYPES: LazyLock<RwLock<HashMap<TypeId, Arc<SentSchema>>>> = LazyLock::new(RwLock::default);
 
-/// The schema of a type that this process sends, as far as its values have shown it.
+/// The schema of a type that this process sends, as learned from its values so far.
 #[derive(Default)]
 pub(crate) struct SentSchema {
     learned: Mutex<Learned>,
-    /// Its messages are written with names, as the calls of its values vary.
+    /// Messages of this type use the names encoding, because the serialize calls of its values vary.
     is_named: AtomicBool,
 }
 
 #[derive(Default)]
 struct Learned {
     learner: Learner,
-    /// All that receivers must know, encoded, in the order in which it was learned. At most [`MOST_LOG`] bytes.
+    /// The encoded schema entries that receivers need, in the order in which they were learned. At most
+    /// [`MAX_SCHEMA_BYTES`] bytes.
     log: Vec<u8>,
     /// The learner knows more than fits into the log.
     is_too_large: bool,
-    /// Shapes of values whose parts are all in the log, and how much of that they need.
+    /// Maps each shape that the log fully describes to the length of the log prefix that it needs.
     shapes: HashMap<u64, usize>,
 }
 
 impl SentSchema {
-    /// The schema of the type `of`, which may be new.
+    /// Returns the schema of the type `of`, and creates it if necessary.
     pub(crate) fn of(of: TypeId) -> Arc<Self> {
         if let Some(known) = Self::find(of) {
             return known;
@@ -66,31 +67,31 @@ impl SentSchema {
         }
     }
 
-    /// Whether messages of the type are written with names.
+    /// Returns whether messages of the type use the names encoding.
     pub(crate) fn is_named(&self) -> bool {
         self.is_named.load(Ordering::Relaxed)
     }
 
-    /// Returns how much of the log a receiver must know for a value of this shape, which may be new. Fails if the type
-    /// needs names.
+    /// Returns how many bytes of the log a receiver needs to decode a value of this shape. Learns from the value if the
+    /// shape is new. Fails if the type requires the names encoding.
     pub(crate) fn needs(&self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
         let mut learned = self.learned.lock();
         if let Some(needs) = learned.shapes.get(&shape) {
             return Ok(*needs);
         }
         let needs = learned.learn(value, shape).inspect_err(|_| self.begin_names())?;
-        if learned.shapes.len() < MOST_SHAPES {
+        if learned.shapes.len() < MAX_CACHED_SHAPES {
             learned.shapes.insert(shape, needs);
         }
         Ok(needs)
     }
 
-    /// From now on, messages of the type are written with names.
+    /// Switches the type to the names encoding for all future messages.
     pub(crate) fn begin_names(&self) {
         self.is_named.store(true, Ordering::Relaxed);
     }
 
-    /// The log from the byte `from` on.
+    /// Returns the log, starting at byte offset `from`.
     pub(crate) fn log_from(&self, from: usize) -> Vec<u8> {
         self.learned.lock().log.get(from..).unwrap_or_default().to_vec()
     }
@@ -98,7 +99,7 @@ impl SentSchema {
     /// The schema, for a receiver in this process.
     pub(crate) fn schema(&self) -> Schema {
         let mut schema = Schema::default();
-        // What this process has written is sound. If not, its messages cannot be read, which is reported for each.
+        // A log written by this process is valid. If it were not, each of its messages would report a decoding error.
         let merged = schema.merge(&self.learned.lock().log);
         merged.map_or_else(|_| Schema::default(), |()| schema)
     }
@@ -108,19 +109,19 @@ impl SentSchema {
         Described { schema: self.log_from(0), message }
     }
 
-    /// What precedes a message of this type if it brings its schema.
+    /// Returns the prefix for a message of this type that carries its schema inline.
     pub(crate) fn prefix(&self) -> Vec<u8> {
         with_length(&self.learned.lock().log)
     }
 
-    /// The trace of a message of this type, for a receiver that knows no schemas.
+    /// Returns the type trace of a message of this type, for a receiver that does not support schemas.
     pub(crate) fn trace_of(&self, message: &[u8]) -> Vec<u8> {
         trace_of(&self.schema(), message)
     }
 }
 
 impl Learned {
-    /// Extends the log by what a value of this shape shows. Returns its length.
+    /// Extends the log from a value of this shape. Returns the new length of the log.
     fn learn(&mut self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
         let learned = self.learner.learn(value);
         let (news, learned) = learned.map_err(|why| EncodeError::Varies(why.0))?;
@@ -128,13 +129,14 @@ impl Learned {
         for entry in &news {
             self.log.extend(postcard::to_allocvec(entry)?);
         }
-        self.is_too_large |= self.log.len() > MOST_LOG;
+        self.is_too_large |= self.log.len() > MAX_SCHEMA_BYTES;
         if self.is_too_large {
-            // Earlier messages may still go to another receiver with the log, which refuses a longer one.
+            // The log may still be sent to another receiver with earlier messages, and receivers reject an oversized
+            // log.
             self.log.truncate(known);
             return Err(EncodeError::Varies("its type is too large to be described"));
         }
-        // What was learned is not about the encoded message.
+        // If the shapes differ, the learned schema does not describe the encoded message.
         if learned.get() != shape {
             return Err(EncodeError::Varies("its `Serialize` makes other calls each time"));
         }
@@ -169,7 +171,7 @@ impl Described {
         Ok(Self { schema: named(), message })
     }
 
-    /// Whether the message is written with names, so that only its schema tells how to read it.
+    /// Returns whether the message uses the names encoding, and so cannot be decoded without its schema.
     pub(crate) fn is_named(&self) -> bool {
         self.schema == named()
     }
@@ -180,16 +182,16 @@ impl Described {
         slot: &mut dyn DecodeSlot,
         matching: Matching,
     ) -> Result<Option<String>, Misfit> {
-        slot.decode_as(&DescribedType::new(&self.schema)?.received, &self.message, 0, matching)
+        slot.decode_as(&InlineSchema::new(&self.schema)?.received, &self.message, 0, matching)
     }
 
-    /// What precedes the message if it brings its schema: the schema, after its length.
+    /// Returns the prefix that carries the schema inline: the length of the schema, followed by the schema.
     pub(crate) fn prefix(&self) -> Vec<u8> {
         with_length(&self.schema)
     }
 
-    /// The length of the schema with which a message begins, and of its length. `None` if the message is written with
-    /// names.
+    /// Returns the size of a message's inline schema, including its length prefix. Returns `None` if the message uses
+    /// the names encoding.
     pub(crate) fn schema_len(message: &[u8]) -> Option<usize> {
         let (schema, rest) = postcard::take_from_bytes::<&[u8]>(message).ok()?;
         (schema != named()).then_some(message.len() - rest.len())
@@ -202,12 +204,12 @@ impl Described {
     }
 }
 
-/// The schema of all messages that are written with names.
+/// Returns the schema shared by all messages in the names encoding.
 fn named() -> Vec<u8> {
     postcard::to_allocvec(&(0u32, Node::Named)).unwrap_or_default()
 }
 
-/// What precedes a message that is written with names, if it brings its schema.
+/// Returns the inline schema prefix for a message in the names encoding.
 pub(crate) fn named_prefix() -> Vec<u8> {
     with_length(&named())
 }

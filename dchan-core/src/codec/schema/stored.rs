@@ -1,4 +1,4 @@
-//! Messages that are kept as bytes.
+//! Messages encoded for storage.
 
 use std::any::TypeId;
 
@@ -8,29 +8,31 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{Described, Misfit, SentSchema, Serializable, received::decode_by};
 use crate::codec::Matching;
 
-/// A message as bytes, with the schema of its type: it can be kept, and read or sent later, by programs whose type has
-/// changed since.
+/// An encoded message together with the schema of its type. It can be stored, and later decoded or sent even by a
+/// program whose version of the type has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredMessage {
-    /// Describes the type. It is the same for most messages of a type.
+    /// The encoded schema. It is identical for most messages of a type.
     pub schema: Bytes,
-    /// The value.
+    /// The encoded value.
     pub value: Bytes,
 }
 
-/// Why a value cannot be kept as bytes.
+/// The error returned when a value cannot be encoded for storage.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NotStorable(String);
 
 impl StoredMessage {
-    /// Encodes a value. Fails if that is impossible, as for one with a [`Sender`](crate::Sender): no process may be there
-    /// to receive from it later.
+    /// Encodes a value for storage.
+    ///
+    /// Fails if the value cannot be encoded or contains a [`Sender`](crate::Sender), whose receiving process may no
+    /// longer exist when the message is read.
     pub fn new<T: Serialize + 'static>(value: &T) -> Result<Self, NotStorable> {
         Self::described_by(value, &SentSchema::of(TypeId::of::<T>()))
     }
 
-    /// As [`new`](Self::new), for a value whose type `schema` describes. It may learn from the value.
+    /// Like [`new`](Self::new), but uses the given `schema`, which may be extended from the value.
     pub(crate) fn described_by(
         value: &dyn Serializable,
         schema: &SentSchema,
@@ -41,14 +43,16 @@ impl StoredMessage {
         Ok(Self { schema: schema.into(), value: message.into() })
     }
 
-    /// Decodes the value as `T`, which need not be the type that it had. Fields whose names `T` lacks may be matched by
-    /// their position: [`Node::read_stored`](crate::Node::read_stored) reports that, and follows the node's settings.
+    /// Decodes the value as `T`, which may differ from the type that was encoded.
+    ///
+    /// Fields whose names `T` does not have may be matched by position. Use
+    /// [`Node::read_stored`](crate::Node::read_stored) to have such matches reported and to apply the node's settings.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, Misfit> {
         decode_by(&self.schema, &self.value, Matching::NameOrPosition).map(|read| read.value)
     }
 
-    /// The message as a receiver gets it that is not told of the type in another way: the length of the schema, the schema
-    /// and the value.
+    /// Returns the message with its schema inline, for a receiver to which the type is not announced separately. The
+    /// layout is the length of the schema, the schema, and the value.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = super::sent::with_length(&self.schema);
         bytes.extend_from_slice(&self.value);

@@ -1,4 +1,4 @@
-//! Makes the [trace](crate::codec::trace) of a message from its schema, for the comparison that earlier versions make.
+//! Derives the [type trace](crate::codec::trace) of a message from its schema, for nodes of version 0.1 and 0.2.
 
 use serde::de::IgnoredAny;
 
@@ -8,15 +8,15 @@ use super::{
 };
 use crate::codec::{
     erased::Walk,
-    trace::{ELEMENTS, Kind, MOST, put_name},
+    trace::{Kind, MAX_COMPARED_ELEMENTS, MAX_TRACE_BYTES, put_name},
 };
 
-/// Returns the trace of a message, as [`trace`](crate::codec::trace::trace) makes it from the value. It ends early where
-/// the message does not have the schema.
+/// Returns the same type trace that [`trace`](crate::codec::trace::trace) would record from the value. It ends early if
+/// the message does not conform to the schema.
 pub(super) fn trace_of(schema: &Schema, message: &[u8]) -> Vec<u8> {
     let (walk, mut trace) = (Walk::default(), Trace(Vec::new()));
     let mut input = Input::new(schema, message, &walk);
-    if trace.put_at(&mut input, At::Id(0)).is_ok() && trace.0.len() < MOST {
+    if trace.put_at(&mut input, At::Id(0)).is_ok() && trace.0.len() < MAX_TRACE_BYTES {
         trace.0.push(Kind::Last as u8);
     }
     trace.0
@@ -25,7 +25,7 @@ pub(super) fn trace_of(schema: &Schema, message: &[u8]) -> Vec<u8> {
 struct Trace(Vec<u8>);
 
 impl Trace {
-    /// Appends a kind, and a name if it has one. Ends the trace if that is full.
+    /// Appends a kind and its name, if any. Fails if the type trace is full.
     fn put(&mut self, kind: Kind, name: Option<&str>) -> Result<(), Misfit> {
         let len = self.0.len();
         self.0.push(kind as u8);
@@ -33,9 +33,9 @@ impl Trace {
         self.check(len)
     }
 
-    /// Removes everything after the first `len` bytes if the trace is longer than it may be.
+    /// Truncates the type trace to `len` bytes and fails if it has reached the size limit.
     fn check(&mut self, len: usize) -> Result<(), Misfit> {
-        if self.0.len() < MOST {
+        if self.0.len() < MAX_TRACE_BYTES {
             return Ok(());
         }
         self.0.truncate(len);
@@ -82,7 +82,7 @@ impl Trace {
         let mut count = 0;
         while let Some(item) = input.next_item(&mut items)? {
             count += 1;
-            if is_list && count > ELEMENTS {
+            if is_list && count > MAX_COMPARED_ELEMENTS {
                 input.skip(item)?;
             } else {
                 self.put_part(input, item)?;
@@ -114,7 +114,7 @@ impl Trace {
                 Key::Field(_, value) => (None, value),
                 Key::Value(key, value) => (Some(key), value),
             };
-            if is_map && count > ELEMENTS {
+            if is_map && count > MAX_COMPARED_ELEMENTS {
                 key.map_or(Ok(()), |key| input.skip(key))?;
                 input.skip_at(value)?;
             } else {

@@ -1,4 +1,4 @@
-//! Compares the type of a message at its sender with that at its receiver.
+//! Compares the sender's type trace with the receiver's type.
 
 mod names;
 mod parts;
@@ -10,7 +10,7 @@ use serde::{
 };
 
 use self::{
-    names::{Place, Renamed},
+    names::{Location, Renamed},
     parts::{Elements, Fields, Places, Variants},
 };
 use super::{
@@ -18,7 +18,7 @@ use super::{
     tokens::{Token, Tokens},
 };
 use crate::codec::{
-    MAX_DEPTH, MOST_EMPTY,
+    MAX_DEPTH, MAX_EMPTY_ELEMENTS,
     erased::{self, OwnedSeed, Target, Walk},
 };
 
@@ -33,9 +33,9 @@ pub(crate) enum TypeMatch {
     Differs(String),
 }
 
-/// Returns whether `T`, the receiver's type, fits a message. Decodes it as a `T`, and compares each step with `trace`,
-/// which the sender has made of the same message. A message that cannot be decoded fits, unless a difference was found
-/// before.
+/// Checks whether the receiver's type `T` is compatible with a message. Decodes the message as a `T`, and compares each
+/// step with `trace`, the sender's type trace of the same message. A message that cannot be decoded counts as
+/// compatible, unless a difference was found before decoding failed.
 pub(crate) fn compare<T: DeserializeOwned>(trace: &[u8], message: &[u8]) -> TypeMatch {
     compare_seed(trace, message, Target::<T>::new().seed())
 }
@@ -49,7 +49,7 @@ fn compare_seed(trace: &[u8], message: &[u8], seed: &mut dyn OwnedSeed) -> TypeM
         uncompared: 0,
         is_in_text: false,
         depth: MAX_DEPTH,
-        place: Place::default(),
+        place: Location::default(),
         renamed: None,
         differs: None,
     };
@@ -62,18 +62,18 @@ fn compare_seed(trace: &[u8], message: &[u8], seed: &mut dyn OwnedSeed) -> TypeM
         (Some(why), Some(renamed)) => TypeMatch::Differs(format!("{why}; {}", renamed.why)),
         (Some(why), None) => TypeMatch::Differs(why),
         (None, Some(Renamed { why, is_certain: true })) if decoded => TypeMatch::Renamed(why),
-        // A message that cannot be decoded shows nothing about others of its type.
+        // A message that cannot be decoded proves nothing about other messages of its type.
         (None, _) => TypeMatch::Fits,
     }
 }
 
-/// Decodes like postcard's own deserializer, and reads the trace at the same time.
+/// Decodes like postcard's own deserializer, and reads the type trace in step with the message.
 struct Reader<'de, 't> {
     bytes: Postcard<'de, Slice<'de>>,
     /// The size of the whole message.
     size: usize,
     tokens: Tokens<'t>,
-    /// The trace was cut and ends before the message.
+    /// The type trace was truncated and ends before the message does.
     is_cut: bool,
     /// The number of enclosing lists in which the position is beyond the compared elements.
     uncompared: u32,
@@ -81,7 +81,7 @@ struct Reader<'de, 't> {
     is_in_text: bool,
     /// How many more levels of nesting are allowed.
     depth: u32,
-    place: Place,
+    place: Location,
     /// The first difference between names.
     renamed: Option<Renamed>,
     /// The first difference between types.
@@ -89,14 +89,14 @@ struct Reader<'de, 't> {
 }
 
 impl<'de, 't> Reader<'de, 't> {
-    /// Whether the current part is compared: the trace goes that far, and the part is not exempt.
+    /// Returns whether the current part is compared, which requires that the type trace covers it.
     fn is_compared(&self) -> bool {
         !self.is_cut && self.uncompared == 0
     }
 
-    /// Compares the kind `here`, which the receiver expects, with the next part of the trace, and returns that part.
-    /// Fails if they differ, except for text and a list of bytes, which have the same encoding. `None` if there is
-    /// nothing to compare, as where the trace was cut.
+    /// Compares the kind `here`, which the receiver expects, with the next token of the type trace, and returns that
+    /// token. Fails if they differ, except for a string and a list of bytes, which have the same encoding. Returns
+    /// `None` if there is nothing to compare, for example because the type trace was truncated.
     fn compare_kind(&mut self, here: Kind) -> Result<Option<Token<'t>>, Stop> {
         if !self.is_compared() {
             return Ok(None);
@@ -148,7 +148,7 @@ impl<'de, 't> Reader<'de, 't> {
         Ok(result)
     }
 
-    /// Compares a list or a map with the trace, and decodes its elements with `read`.
+    /// Compares a list or a map with the type trace, and decodes its elements with `read`.
     fn list<R>(
         &mut self,
         read: impl FnOnce(&mut Elements<'_, 'de, 't>) -> Result<R, Stop>,
@@ -156,7 +156,7 @@ impl<'de, 't> Reader<'de, 't> {
         self.compare_kind(Kind::List)?;
         let len = usize::deserialize(&mut self.bytes)?;
         // Without this limit, a few bytes could keep a thread busy for ever.
-        if len > self.size.max(MOST_EMPTY) {
+        if len > self.size.max(MAX_EMPTY_ELEMENTS) {
             return Err(Stop);
         }
         self.within(|reader| {
@@ -217,7 +217,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
     // postcard does not store the kinds of values.
     unknown! { deserialize_any deserialize_ignored_any deserialize_identifier }
 
-    /// Compares the option with the trace, then decodes it.
+    /// Compares the option with the type trace, then decodes it.
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
         self.compare_kind(Kind::Option)?;
         match u8::deserialize(&mut self.bytes)? {
@@ -227,12 +227,12 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
         }
     }
 
-    /// Reads nothing, as a unit has no bytes and is not in the trace.
+    /// Reads nothing, as a unit has no bytes and is not in the type trace.
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
         visitor.visit_unit()
     }
 
-    /// Reads nothing, as a unit has no bytes and is not in the trace.
+    /// Reads nothing, as a unit has no bytes and is not in the type trace.
     fn deserialize_unit_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -241,7 +241,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
         visitor.visit_unit()
     }
 
-    /// Decodes the content only, as a newtype has no bytes of its own and is not in the trace.
+    /// Decodes the content only, as a newtype has no bytes of its own and is not in the type trace.
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -258,7 +258,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
         self.list(|elements| visitor.visit_map(elements))
     }
 
-    /// Decodes the fields only, as a tuple has no bytes of its own and is not in the trace.
+    /// Decodes the fields only, as a tuple has no bytes of its own and is not in the type trace.
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Stop> {
         self.within(|reader| visitor.visit_seq(Places::new(reader, None, len)))
     }
@@ -273,7 +273,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
         self.within(|reader| visitor.visit_seq(Places::new(reader, Some(name), len)))
     }
 
-    /// Compares the names of the fields with the trace, then decodes the fields.
+    /// Compares the names of the fields with the type trace, then decodes the fields.
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         name: &'static str,
@@ -283,7 +283,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
         self.within(|reader| Fields::read(reader, name, fields, visitor))
     }
 
-    /// Compares the kind with the trace, then decodes the variant and compares its name with that at the sender.
+    /// Compares the kind with the type trace, then decodes the variant and compares its name with that at the sender.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         name: &'static str,
@@ -297,7 +297,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
         self.within(|reader| visitor.visit_enum(Variants { reader, name, variants, there }))
     }
 
-    /// As for postcard: types may encode themselves differently for text formats.
+    /// Must match postcard, because types may use a different representation for human-readable formats.
     fn is_human_readable(&self) -> bool {
         false
     }

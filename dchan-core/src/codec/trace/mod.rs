@@ -1,12 +1,15 @@
-//! Detects when sender and receiver of a message use different types.
+//! Type traces, which detect that the sender and the receiver of a message use incompatible types.
 //!
-//! postcard stores neither names nor kinds of values: a `String` and a list of bytes look the same, and where two
-//! structs differ, values are silently decoded as others. So the sender describes one message of each type by its
-//! *trace*: the calls that serde makes to encode it. The receiver compares them with the calls that decode the message.
+//! A *type trace* is the type description for nodes of version 0.1 and 0.2, which do not support schemas. It has
+//! nothing to do with OpenTelemetry traces.
 //!
-//! Types that postcard encodes in the same way fit each other. Structs, tuples and newtypes add no bytes, so only their
-//! contents count. Of a list, the first few elements are compared. Only one message of each type is compared: a
-//! difference in a variant, or in the value of an option, that only later messages have is not noticed.
+//! postcard stores neither the names nor the kinds of values. A `String` and a list of bytes look the same, and if two
+//! structs differ, values are silently decoded as the wrong fields. The sender therefore records the serialize calls
+//! for one message of each type, and the receiver compares this type trace with its own deserialize calls.
+//!
+//! Types that postcard encodes identically are compatible. Structs, tuples and newtypes add no bytes, so only their
+//! contents are compared. Only the first few elements of a list are compared. Because only one message of each type is
+//! checked, a difference in a variant or optional value that appears only in later messages is not detected.
 
 mod compare;
 mod record;
@@ -20,19 +23,19 @@ pub(crate) use self::{
     record::trace,
 };
 
-/// The longest trace in bytes. The rest of a longer one is not compared.
-pub(crate) const MOST: usize = 16 * 1024;
-/// How many elements of a list are compared.
-pub(super) const ELEMENTS: usize = 8;
-/// How many bytes of a name are compared.
-const NAME: usize = 64;
+/// The maximum size of a type trace, in bytes. Anything beyond it is not compared.
+pub(crate) const MAX_TRACE_BYTES: usize = 16 * 1024;
+/// The maximum number of elements of a list that are recorded and compared.
+pub(super) const MAX_COMPARED_ELEMENTS: usize = 8;
+/// The maximum number of bytes of a name that are recorded and compared.
+const MAX_COMPARED_NAME_BYTES: usize = 64;
 
 /// A kind of value in the encoding of postcard.
 ///
-/// In a trace, each kind is one byte. An option is followed by its value, if it has one, a variant by its name and
-/// content, and a list by its first [`ELEMENTS`] elements and an end. A struct is followed by its name, the number of
-/// its fields in one byte, their names, and the fields. A name is stored as its length in one byte, and its text.
-/// Units, tuples and newtypes have no kind: a trace has only what is in them.
+/// In a type trace, each kind is one byte. An option is followed by its value, if it has one, a variant by its name and
+/// content, and a list by its first [`MAX_COMPARED_ELEMENTS`] elements and an end. A struct is followed by its name,
+/// the number of its fields in one byte, their names, and the fields. A name is stored as its length in one byte, and
+/// its text. Units, tuples and newtypes have no kind: a type trace has only what is in them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -52,7 +55,7 @@ pub(super) enum Kind {
     List,
     Variant,
     Struct,
-    /// The end of the message. Without this the trace was cut.
+    /// The end of the message. A type trace without this marker was truncated.
     Last,
 }
 
@@ -91,13 +94,14 @@ impl Kind {
     }
 }
 
-/// Cuts a name to its first [`NAME`] bytes, as the rest is not compared.
+/// Cuts a name to its first [`MAX_COMPARED_NAME_BYTES`] bytes, as the rest is not compared.
 fn compared_part(name: &str) -> &str {
-    let end = (0..=NAME.min(name.len())).rev().find(|end| name.is_char_boundary(*end));
+    let end =
+        (0..=MAX_COMPARED_NAME_BYTES.min(name.len())).rev().find(|end| name.is_char_boundary(*end));
     &name[..end.unwrap_or_default()]
 }
 
-/// Ends the calls of serde: the trace is complete, or the message cannot be encoded or decoded.
+/// Aborts the serde traversal, because the type trace is complete or the message cannot be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 #[error("the comparison has ended")]
 struct Stop;

@@ -1,4 +1,4 @@
-//! Records the trace of a value.
+//! Records the type trace of a value.
 
 use std::fmt::Display;
 
@@ -7,17 +7,17 @@ use serde::ser::{
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 
-use super::{ELEMENTS, Kind, MOST, Stop, compared_part};
+use super::{Kind, MAX_COMPARED_ELEMENTS, MAX_TRACE_BYTES, Stop, compared_part};
 use crate::codec::MAX_DEPTH;
 
-/// Returns the trace of a value: the kinds and names of its parts, with which the receiver compares its own type. It
-/// has at most [`MOST`] bytes, and ends early if the value cannot be encoded.
+/// Returns the type trace of a value: the kinds and names of its parts, which the receiver compares with its own type.
+/// The result has at most [`MAX_TRACE_BYTES`] bytes, and ends early if the value cannot be encoded.
 pub(crate) fn trace<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut recorder = Recorder { trace: Vec::new(), depth: MAX_DEPTH };
     if value.serialize(&mut recorder).is_ok() {
         recorder.trace.push(Kind::Last as u8);
     }
-    recorder.trace.truncate(MOST);
+    recorder.trace.truncate(MAX_TRACE_BYTES);
     recorder.trace
 }
 
@@ -36,7 +36,7 @@ struct Elements<'a> {
 /// Fields with names.
 struct Fields<'a> {
     recorder: &'a mut Recorder,
-    /// Where the struct begins in the trace.
+    /// Where the struct begins in the type trace.
     start: usize,
     name: &'static str,
     fields: Vec<&'static str>,
@@ -46,10 +46,10 @@ struct Fields<'a> {
 struct Places<'a>(&'a mut Recorder);
 
 impl Recorder {
-    /// Appends the kind of a value to the trace. Ends the recording if the trace is full.
+    /// Appends the kind of a value to the type trace. Ends the recording if the type trace is full.
     fn record_kind(&mut self, kind: Kind) -> Result<(), Stop> {
         // Nothing more would be kept, so the rest of a large value is skipped.
-        if self.trace.len() >= MOST {
+        if self.trace.len() >= MAX_TRACE_BYTES {
             return Err(Stop);
         }
         self.trace.push(kind as u8);
@@ -176,7 +176,7 @@ impl<'a> Serializer for &'a mut Recorder {
         self.within(value)
     }
 
-    /// Starts a list, of which only the first `ELEMENTS` elements are recorded.
+    /// Starts a list, of which only the first `MAX_COMPARED_ELEMENTS` elements are recorded.
     fn serialize_seq(self, _: Option<usize>) -> Result<Elements<'a>, Stop> {
         self.record_kind(Kind::List)?;
         Ok(Elements { recorder: self.enter()?, count: 0 })
@@ -226,21 +226,25 @@ impl<'a> Serializer for &'a mut Recorder {
         self.fields(variant)
     }
 
-    /// As for postcard: types may encode themselves differently for text formats.
+    /// Must match postcard, because types may use a different representation for human-readable formats.
     fn is_human_readable(&self) -> bool {
         false
     }
 }
 
 impl Elements<'_> {
-    /// Records the trace of an element, a key or a value, if its entry is one of the first `ELEMENTS`. `begins`: it
-    /// begins an entry, as all but the value that belongs to a key.
+    /// Records an element, key or value if it belongs to one of the first `MAX_COMPARED_ELEMENTS` entries. `begins` is
+    /// true if it starts a new entry, and false for a map value.
     fn put<T: Serialize + ?Sized>(&mut self, value: &T, begins: bool) -> Result<(), Stop> {
         self.count += usize::from(begins);
-        if self.count > ELEMENTS { Ok(()) } else { value.serialize(&mut *self.recorder) }
+        if self.count > MAX_COMPARED_ELEMENTS {
+            Ok(())
+        } else {
+            value.serialize(&mut *self.recorder)
+        }
     }
 
-    /// Records the end of a list or map, as the trace does not have its length.
+    /// Records the end of a list or map, as the type trace does not have its length.
     fn finish(self) -> Result<(), Stop> {
         self.recorder.depth += 1;
         self.recorder.record_kind(Kind::End)
@@ -251,7 +255,7 @@ impl SerializeSeq for Elements<'_> {
     type Ok = ();
     type Error = Stop;
 
-    /// Records the element if it is one of the first `ELEMENTS`.
+    /// Records the element if it is one of the first `MAX_COMPARED_ELEMENTS`.
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Stop> {
         self.put(value, true)
     }
@@ -265,12 +269,12 @@ impl SerializeMap for Elements<'_> {
     type Ok = ();
     type Error = Stop;
 
-    /// Records the key if the entry is one of the first `ELEMENTS`.
+    /// Records the key if the entry is one of the first `MAX_COMPARED_ELEMENTS`.
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Stop> {
         self.put(key, true)
     }
 
-    /// Records the value if the entry is one of the first `ELEMENTS`.
+    /// Records the value if the entry is one of the first `MAX_COMPARED_ELEMENTS`.
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Stop> {
         self.put(value, false)
     }
@@ -308,7 +312,7 @@ places! {
 }
 
 impl Fields<'_> {
-    /// Inserts the names of the struct and its fields into the trace, before the fields, as the receiver reads the
+    /// Inserts the names of the struct and its fields into the type trace, before the fields, as the receiver reads the
     /// names first.
     fn finish(mut self) -> Result<(), Stop> {
         self.recorder.depth += 1;
@@ -316,10 +320,11 @@ impl Fields<'_> {
         Ok(())
     }
 
-    /// Inserts the names of the struct and of its fields so far, before the fields. Also called if the trace is full
-    /// within a field: otherwise the receiver would take the names of an inner struct for those of this one.
+    /// Inserts the names of the struct and of its fields so far, before the fields. Also called if the type trace is
+    /// full within a field: otherwise the receiver would take the names of an inner struct for those of this one.
     fn insert_names(&mut self) {
-        // Without any, the receiver would take the names of a struct in the first field for those of this one.
+        // Write the header even if there are no fields yet. Otherwise, the receiver would mistake the names of a struct
+        // in the first field for the names of this struct.
         self.fields.truncate(u8::MAX.into());
         let count = self.fields.len() as u8;
         let mut names = vec![Kind::Struct as u8];
@@ -352,7 +357,7 @@ macro_rules! fields {
                     Err(Stop)
                 }
 
-                /// Inserts the names of the struct and its fields into the trace.
+                /// Inserts the names of the struct and its fields into the type trace.
                 fn end(self) -> Result<(), Stop> {
                     self.finish()
                 }

@@ -282,7 +282,7 @@ fn common_types_fit_themselves() {
 fn a_trace_has_a_bound_and_what_is_beyond_it_fits() {
     let many: Vec<[[String; 30]; 30]> = vec![Default::default(); 100];
     let cut = trace(&many);
-    assert!(cut.len() <= MOST && trace(&vec![7u8; 1 << 20]).len() < 20);
+    assert!(cut.len() <= MAX_TRACE_BYTES && trace(&vec![7u8; 1 << 20]).len() < 20);
     let bytes = postcard::to_stdvec(&many).unwrap();
     assert_eq!(compare::<Vec<[[String; 30]; 30]>>(&cut, &bytes), TypeMatch::Fits);
     why(compare::<Vec<[[u32; 30]; 30]>>(&cut, &bytes));
@@ -355,6 +355,6 @@ fn a_cut_trace_takes_no_struct_for_another() {
         std::array::from_fn(|_| std::array::from_fn(|_| Owner::default()));
     let (owner, name) = (Owner::default(), String::new());
     let album = Album { owner, id: 1, name, pages: vec![page.clone(), page] };
-    assert_eq!(trace(&album).len(), MOST);
+    assert_eq!(trace(&album).len(), MAX_TRACE_BYTES);
     assert_eq!(sent::<Album>(&album), TypeMatch::Fits);
 }

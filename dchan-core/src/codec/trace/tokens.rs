@@ -1,14 +1,14 @@
-//! Parses the trace of a peer.
+//! Parses a type trace received from a peer.
 
 use std::str::from_utf8;
 
 use super::Kind;
 
-/// The rest of a trace. It is treated as cut where it is not valid.
+/// The unread part of a type trace. Invalid data is treated as the point of truncation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tokens<'t>(&'t [u8]);
 
-/// A part of a trace.
+/// One token of a type trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token<'t> {
     Plain(Kind),
@@ -28,12 +28,12 @@ impl Token<'_> {
 }
 
 impl<'t> Tokens<'t> {
-    /// Starts to parse a trace, which may have any content, as a peer has sent it.
+    /// Starts to parse a type trace. The input comes from a peer and is untrusted.
     pub(super) fn new(trace: &'t [u8]) -> Self {
         Self(trace)
     }
 
-    /// Returns the next value or end, and skips the names of structs before it. `None` if the trace was cut.
+    /// Returns the next value or end, and skips the names of structs before it. `None` if the type trace was cut.
     pub(super) fn next_value(&mut self) -> Option<Token<'t>> {
         loop {
             match self.next()? {
@@ -52,7 +52,7 @@ impl<'t> Tokens<'t> {
     }
 
     /// Skips the rest of the current list if it has only bytes, and returns `true`. Otherwise stops after the first
-    /// other element, and returns `false`. `None` if the trace was cut.
+    /// other element, and returns `false`. `None` if the type trace was cut.
     pub(super) fn skip_bytes(&mut self) -> Option<bool> {
         loop {
             match self.next_value()?.kind() {
@@ -62,14 +62,14 @@ impl<'t> Tokens<'t> {
         }
     }
 
-    /// Removes the next byte. `None` if the trace was cut.
+    /// Removes the next byte. `None` if the type trace was cut.
     fn byte(&mut self) -> Option<u8> {
         let (&byte, rest) = self.0.split_first()?;
         self.0 = rest;
         Some(byte)
     }
 
-    /// Removes the next name. `None` if the trace was cut, or the name is not valid UTF-8.
+    /// Removes the next name. `None` if the type trace was cut, or the name is not valid UTF-8.
     fn name(&mut self) -> Option<&'t str> {
         let len = self.byte()?.into();
         let (name, rest) = self.0.split_at_checked(len)?;

@@ -1,4 +1,4 @@
-//! What is in a struct, a tuple, a list or a map.
+//! Learns the contents of structs, tuples, lists and maps.
 
 use std::any::type_name;
 
@@ -98,7 +98,7 @@ impl<'a> Parts<'a> {
         Self { learner, id, at: 0, len, shape }
     }
 
-    /// Learns from the next field. `name`: that of a field of a struct.
+    /// Learns from the next field. `name` is `None` for a tuple field.
     fn part<T: Serialize + ?Sized>(
         &mut self,
         name: Option<&'static str>,
@@ -127,7 +127,7 @@ impl<'a> Parts<'a> {
         Ok(())
     }
 
-    /// Adds a field that no value had before.
+    /// Adds a field that no earlier value had.
     fn add_part<T: Serialize + ?Sized>(
         &mut self,
         name: Option<&'static str>,
@@ -182,8 +182,8 @@ impl SerializeStruct for Parts<'_> {
         name: &'static str,
         value: &T,
     ) -> Result<(), Varies> {
-        // In derived code, only the tag of `#[serde(tag = …)]` is a bare `str`. Its readers buffer the value, and then
-        // expect the form for text formats.
+        // In derived code, only the tag of `#[serde(tag = …)]` is a bare `str`. Deserializers of such types buffer the
+        // value, and then expect the human-readable form.
         if type_name::<T>() == "str" {
             return Err(Varies("it has a tag among its fields"));
         }

@@ -1,13 +1,13 @@
-//! Names as the keys of maps.
+//! Deserializes a name as a map key.
 
 use serde::de::{Deserializer, Visitor, value::BorrowedStrDeserializer};
 
 use super::Misfit;
 
-/// A name. If the receiver's map has keys of another type, the name stands for one of those, as in JSON.
+/// A name used as a map key. If the receiver's keys are not strings, the name is parsed as the key type, as in JSON.
 pub(super) struct Name<'a, 'de> {
     pub(super) name: &'de str,
-    /// Set to `false` if postcard alone would not read the same.
+    /// Set to `false` if plain postcard would give a different result.
     pub(super) is_plain: &'a mut bool,
 }
 

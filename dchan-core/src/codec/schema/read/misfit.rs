@@ -1,22 +1,22 @@
 use serde::de::{Expected, Unexpected};
 
-/// Why a message does not fit the type of its receiver.
-// The text may contain names that a peer has chosen, and no values.
+/// The error returned when a message cannot be decoded as the receiver's type. Its text gives the reason.
+// The text may contain names that a peer has chosen, but never values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Misfit(pub(in crate::codec::schema) String);
 
-/// The longest text of a [`Misfit`] that is extended by the names of the fields around it, in bytes.
-const LONGEST: usize = 300;
+/// The length in bytes beyond which no more enclosing field names are added to the text of a [`Misfit`].
+const MAX_MISFIT_BYTES: usize = 300;
 
-/// So many characters of a name are shown.
-pub(super) const LONGEST_NAME: usize = 64;
+/// The maximum number of characters of a name that an error or warning shows.
+pub(super) const MAX_SHOWN_NAME_CHARS: usize = 64;
 
 impl Misfit {
-    /// Adds the field in which it was found.
+    /// Prefixes the error with the name of the field in which it occurred.
     #[cold]
     pub(super) fn within(self, field: &str) -> Self {
-        if self.0.len() + field.len() > LONGEST {
+        if self.0.len() + field.len() > MAX_MISFIT_BYTES {
             return self;
         }
         let separator = if self.0.starts_with('`') { "." } else { ": " };
@@ -34,7 +34,7 @@ impl serde::de::Error for Misfit {
     }
 
     fn unknown_variant(sent: &str, _: &'static [&'static str]) -> Self {
-        let sent: String = sent.chars().take(LONGEST_NAME).collect();
+        let sent: String = sent.chars().take(MAX_SHOWN_NAME_CHARS).collect();
         Self(format!(
             "unknown variant `{sent}`: if it was renamed, add `#[serde(alias = \"{sent}\")]` to the variant"
         ))
@@ -45,7 +45,7 @@ impl serde::de::Error for Misfit {
     }
 }
 
-/// Names a value without telling it: the text goes to logs.
+/// Returns the kind of a value without revealing its content, because the text is logged.
 fn kind_of(value: &Unexpected<'_>) -> &'static str {
     match value {
         Unexpected::Bool(_) => "bool",
@@ -71,7 +71,7 @@ impl From<postcard::Error> for Misfit {
     }
 }
 
-/// An error that says why a message does not fit.
+/// Returns a [`Misfit`] error with the given reason.
 pub(super) fn misfit<T>(why: &str) -> Result<T, Misfit> {
     Err(Misfit(why.into()))
 }

@@ -1,4 +1,4 @@
-//! Reads a message by the schema of its sender, as any type that fits.
+//! Decodes a message into any compatible type, using the sender's schema.
 
 mod key;
 mod misfit;
@@ -27,21 +27,21 @@ use crate::codec::{
     erased::{self, OwnedSeed, Walk},
 };
 
-/// So many bytes of a name count as one more part each time that it occurs. A message has a name once or not at all, and
-/// the receiver's type may copy it each time.
+/// Each occurrence of a name costs one extra step per this many bytes. A message contains a name at most once, but the
+/// receiver's type may copy it at every occurrence.
 const NAME_BYTES_PER_STEP: usize = 32;
 
-/// What reading a message by its schema has shown.
+/// The findings from decoding a message with its schema.
 pub(super) struct Read {
-    /// Each step was one that postcard alone would have made, if it has chosen the same variants.
+    /// Plain postcard would have made the same steps, provided that it selects the same variants.
     pub(super) is_plain: bool,
-    /// Nothing was empty, and there was no variant: other messages have no other parts.
+    /// The message had no `None`, empty collection or enum, so other messages of the type cannot have additional parts.
     pub(super) is_whole: bool,
-    /// A struct lacks a field here, and has another one there.
+    /// A struct lacks one of the receiver's fields and has a field that the receiver does not know.
     pub(super) may_be_renamed: bool,
     /// The path through the receiver's type.
     pub(super) path: u64,
-    /// Says which parts were matched by their position, if any were.
+    /// Describes the parts that were matched by position, if any.
     pub(super) renamed: Option<String>,
 }
 
@@ -54,8 +54,8 @@ pub(super) fn read_by_name(
     read(schema, bytes, None, seed)
 }
 
-/// Reads a message into `seed`, and matches fields whose names the receiver lacks by their [position]. The result counts
-/// only if it [is plain](Read::is_plain), and has the path that postcard alone takes.
+/// Reads a message into `seed`, and matches fields with unknown names by their [position]. The result is valid only if
+/// it [is plain](Read::is_plain) and has the same path as plain postcard.
 pub(super) fn read_by_position(
     schema: &Schema,
     bytes: &[u8],
@@ -85,12 +85,12 @@ fn read(
 pub(super) struct Input<'de> {
     nodes: &'de [Node],
     pub(super) bytes: Postcard<'de, Slice<'de>>,
-    /// The names that have occurred in a part with names.
+    /// The names read so far in the names encoding.
     names: Vec<&'de str>,
     depth: u32,
-    /// How many more parts may be read: a schema may have endless ones without bytes.
+    /// The remaining budget of parts. A schema can describe an unbounded number of parts that occupy no bytes.
     steps: usize,
-    /// The rest of the message is written with names.
+    /// The rest of the message uses the names encoding.
     is_named: bool,
     walk: &'de Walk,
     is_plain: bool,
@@ -98,7 +98,8 @@ pub(super) struct Input<'de> {
     may_be_renamed: bool,
     /// `None` if fields are matched by name only.
     by_position: Option<ByPosition>,
-    /// The receiver's type has asked whether the current value is in its form for text formats, so it has two forms.
+    /// The receiver's type called `is_human_readable` for the current value, so it has both a text form and a binary
+    /// form.
     has_two_forms: Cell<bool>,
 }
 
@@ -110,7 +111,7 @@ pub(super) enum At {
     Message,
 }
 
-/// A value whose beginning was read: its kind, length or variant.
+/// A value whose header (its kind, length or variant) has been read.
 pub(super) enum Part<'de> {
     Leaf(Leaf),
     None,
@@ -120,7 +121,7 @@ pub(super) enum Part<'de> {
     Variant { name: &'de str, number: Option<u32>, content: At },
 }
 
-/// The elements of a list or tuple that are left.
+/// The remaining elements of a list or tuple.
 #[derive(Clone, Copy)]
 pub(super) enum Items<'de> {
     Same(Option<Id>, usize),
@@ -135,7 +136,7 @@ pub(super) enum Items<'de> {
     Ended,
 }
 
-/// The entries of a map or struct that are left.
+/// The remaining entries of a map or struct.
 #[derive(Clone, Copy)]
 pub(super) enum Entries<'de> {
     Same(Option<(Id, Id)>, usize),
@@ -175,7 +176,7 @@ impl<'de> Input<'de> {
         Ok(Value { input: self, part })
     }
 
-    /// Reads the beginning of a value.
+    /// Reads the header of a value.
     pub(super) fn part(&mut self, at: At) -> Result<Part<'de>, Misfit> {
         self.count_steps(1)?;
         self.has_two_forms.set(false);
@@ -223,14 +224,14 @@ impl<'de> Input<'de> {
         misfit("it is nested too deeply")
     }
 
-    /// Fails if the message may not have so many more parts.
+    /// Deducts `steps` from the budget, and fails if the budget is exhausted.
     fn count_steps(&mut self, steps: usize) -> Result<(), Misfit> {
         let too_many = || Misfit("it has too many parts for its bytes".into());
         self.steps = self.steps.checked_sub(steps).ok_or_else(too_many)?;
         Ok(())
     }
 
-    /// Counts a name that is not in the message at this place, and returns it.
+    /// Charges the budget for a name that is referenced rather than spelled out in the message, and returns the name.
     fn count_name(&mut self, name: &'de str) -> Result<&'de str, Misfit> {
         self.count_steps(name.len() / NAME_BYTES_PER_STEP).map(|()| name)
     }
@@ -242,7 +243,7 @@ impl<'de> Input<'de> {
         Ok(len)
     }
 
-    /// Reads so many bytes as they are.
+    /// Reads `len` raw bytes.
     fn take(&mut self, len: usize) -> Result<&'de [u8], Misfit> {
         let rest = std::mem::replace(&mut self.bytes, Postcard::from_bytes(&[])).finalize()?;
         let taken = rest.split_at_checked(len);
@@ -251,8 +252,8 @@ impl<'de> Input<'de> {
         Ok(taken)
     }
 
-    /// Starts a part that contains others. Returns the depth around it, to which code that reads several parts in a row
-    /// must [return](Self::leave) after each.
+    /// Enters a compound value and returns the previous depth. Code that reads several parts in a row must
+    /// [restore](Self::leave) that depth after each part.
     pub(super) fn enter(&mut self) -> Result<u32, Misfit> {
         let outer = self.depth;
         let too_deep = || Misfit("it is nested too deeply".into());
@@ -348,7 +349,7 @@ impl<'de> Input<'de> {
         }))
     }
 
-    /// Reads past a value.
+    /// Skips a value.
     pub(super) fn skip(&mut self, part: Part<'de>) -> Result<(), Misfit> {
         let outer = self.enter()?;
         match part {
@@ -381,7 +382,7 @@ impl<'de> Input<'de> {
         self.skip(part)
     }
 
-    /// Reads a plain value.
+    /// Reads a primitive value.
     pub(super) fn leaf<V: Visitor<'de>>(
         &mut self,
         leaf: Leaf,

@@ -1,4 +1,4 @@
-//! Values that are written with their kinds and [names].
+//! Reads values in the self-describing [names] encoding.
 
 use serde::Deserialize;
 
@@ -6,7 +6,7 @@ use super::{At, Entries, Input, Items, Misfit, Part, misfit};
 use crate::codec::schema::{Leaf, names};
 
 impl<'de> Input<'de> {
-    /// Reads the beginning of a value that is written with names. `tag`: its first byte, if that was read.
+    /// Reads the header of a value in the names encoding. `tag` is its first byte, if the caller has already read it.
     pub(super) fn named_part(&mut self, tag: Option<u8>) -> Result<Part<'de>, Misfit> {
         let tag = match tag {
             Some(tag) => tag,

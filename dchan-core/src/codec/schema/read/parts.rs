@@ -1,4 +1,4 @@
-//! What is in a list, a map or a struct.
+//! Reads the contents of lists, maps and structs.
 
 use serde::{
     Deserialize,
@@ -6,7 +6,7 @@ use serde::{
 };
 
 use super::{At, Entries, Input, Items, Key, Misfit, Part, key::Name, misfit, value::Value};
-use crate::codec::{MOST_SET_ASIDE, schema::Leaf};
+use crate::codec::{MAX_PREALLOCATED_ELEMENTS, schema::Leaf};
 
 impl<'de> Input<'de> {
     /// Reads a list or a tuple.
@@ -18,15 +18,15 @@ impl<'de> Input<'de> {
         self.enter()?;
         let mut list = List { input: self, items };
         let result = visitor.visit_seq(&mut list)?;
-        // Positions have no names, so the receiver cannot know which ones are new.
+        // Elements have no names, so the receiver cannot tell which of them are new.
         if list.input.next_item(&mut list.items)?.is_some() {
             return misfit("it has more elements than the type here");
         }
         Ok(result)
     }
 
-    /// Reads a map or a struct. `wanted`: unless it is empty, the message must have one of these fields, if it has any.
-    /// Otherwise a struct whose fields all have defaults would take any other.
+    /// Reads a map or struct. If `wanted` is not empty, a message with any fields must have at least one of these.
+    /// Otherwise, a struct whose fields all have defaults would accept any other struct.
     pub(super) fn entries<V: Visitor<'de>>(
         &mut self,
         entries: Entries<'de>,
@@ -36,7 +36,7 @@ impl<'de> Input<'de> {
         self.read_map(entries, wanted, None, visitor)
     }
 
-    /// Reads a struct. A field whose name is not among `known` is given to the receiver by its index.
+    /// Reads a struct. A field whose name is not in `known` is passed to the receiver by its index.
     pub(super) fn indexed_fields<V: Visitor<'de>>(
         &mut self,
         entries: Entries<'de>,
@@ -94,7 +94,9 @@ impl<'de> SeqAccess<'de> for &mut List<'_, 'de> {
 
     fn size_hint(&self) -> Option<usize> {
         match self.items {
-            Items::Same(_, left) | Items::Pairs(_, left) => Some(left.min(MOST_SET_ASIDE)),
+            Items::Same(_, left) | Items::Pairs(_, left) => {
+                Some(left.min(MAX_PREALLOCATED_ELEMENTS))
+            }
             Items::Pair(..) => Some(2),
             Items::Each(items) => Some(items.len()),
             Items::Fields(items) => Some(items.len()),
@@ -169,7 +171,7 @@ impl<'de> MapAccess<'de> for &mut Map<'_, 'de> {
 
     fn size_hint(&self) -> Option<usize> {
         match self.entries {
-            Entries::Same(_, left) => Some(left.min(MOST_SET_ASIDE)),
+            Entries::Same(_, left) => Some(left.min(MAX_PREALLOCATED_ELEMENTS)),
             Entries::Fields(_, fields) => Some(fields.len()),
             Entries::NamedMap | Entries::NamedFields(_) | Entries::Ended => None,
         }

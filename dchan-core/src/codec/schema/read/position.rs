@@ -1,21 +1,21 @@
-//! Matches the parts of a value by their position, where their names do not match.
+//! Matches the parts of a value by position when their names do not match.
 //!
-//! A renamed field cannot be told from one that was replaced by another of the same kind. So each such match is described,
-//! for the warning that the receiver's node logs.
+//! A renamed field is indistinguishable from a field that was replaced by another of the same kind. Each match by
+//! position is therefore described, so that the receiving node can log a warning.
 
 use serde::de::Visitor;
 
-use super::{Entries, Input, Items, Misfit, misfit, misfit::LONGEST_NAME};
+use super::{Entries, Input, Items, Misfit, misfit, misfit::MAX_SHOWN_NAME_CHARS};
 use crate::codec::schema::{Id, Node};
 
-/// The most matches of one message that are described.
-const MOST_DESCRIBED: usize = 8;
+/// The maximum number of matches described per message.
+const MAX_DESCRIBED_MATCHES: usize = 8;
 
-/// The most fields of one struct that are listed.
-const MOST_LISTED: usize = 8;
+/// The maximum number of fields listed per struct.
+const MAX_LISTED_FIELDS: usize = 8;
 
-/// The longest description of all matches, in characters.
-const LONGEST_TEXT: usize = 400;
+/// The maximum length of the combined description, in characters.
+const MAX_DESCRIPTION_CHARS: usize = 400;
 
 /// The fields of a struct at the sender.
 type SentFields = [(String, Id)];
@@ -23,7 +23,8 @@ type SentFields = [(String, Id)];
 /// The matches by position in one message.
 #[derive(Default)]
 pub(super) struct ByPosition {
-    /// Each description, with the address of the part of the schema that it is about: a list may have that many times.
+    /// Each description, keyed by the address of the schema part that it concerns. The key removes duplicates, as a
+    /// list can contain the same part many times.
     described: Vec<(usize, String)>,
 }
 
@@ -31,20 +32,20 @@ impl ByPosition {
     /// Describes all matches. `None` if there were none.
     pub(super) fn into_text(self) -> Option<String> {
         let texts: Vec<_> = self.described.into_iter().map(|(_, text)| text).collect();
-        (!texts.is_empty()).then(|| texts.join("; ").chars().take(LONGEST_TEXT).collect())
+        (!texts.is_empty()).then(|| texts.join("; ").chars().take(MAX_DESCRIPTION_CHARS).collect())
     }
 }
 
 impl<'de> Input<'de> {
-    /// Reads a struct whose fields have other names here and there. Fails unless those with equal names have the same
-    /// places. `fields` has all aliases, too.
+    /// Reads a struct whose field names differ between sender and receiver. Fails unless fields with equal names have
+    /// the same positions. `fields` also includes all aliases.
     pub(super) fn fields_by_position<V: Visitor<'de>>(
         &mut self,
         (name, fields): (&'static str, &'static [&'static str]),
         (there, sent): (&'de str, &'de SentFields),
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        // The name of a variant was compared before, and is empty here.
+        // For a struct variant, `name` is empty because the variant name has already been compared.
         let name = if name.is_empty() { there } else { name };
         if sent.len() > fields.len() {
             return misfit("it has more fields than the type here");
@@ -66,7 +67,7 @@ impl<'de> Input<'de> {
         if known < sent.len() {
             self.on_position(sent.as_ptr().addr(), || describe((name, fields), (there, sent)));
         }
-        // Only the receiver's type knows the places of fields behind an alias: it refuses to get one of them twice.
+        // Only the receiver's type knows the positions of the fields after an alias. It rejects duplicate fields.
         if has_aliases {
             self.indexed_fields(Entries::Fields(there, sent), fields, visitor)
         } else {
@@ -121,7 +122,7 @@ impl<'de> Input<'de> {
         self.entries(Entries::Same(entry, len), &[], visitor)
     }
 
-    /// Records that parts are [grouped](super::regroup) in another way.
+    /// Records that sender and receiver [group](super::regroup) the parts differently.
     pub(super) fn on_regrouped(&mut self) {
         self.on_position(2, || "its parts are in other tuples or structs here than there".into());
     }
@@ -129,7 +130,7 @@ impl<'de> Input<'de> {
     /// Records a match by position, unless one with the same `key` was recorded before.
     fn on_position(&mut self, key: usize, describe: impl FnOnce() -> String) {
         if let Some(ByPosition { described }) = &mut self.by_position
-            && described.len() < MOST_DESCRIBED
+            && described.len() < MAX_DESCRIBED_MATCHES
             && described.iter().all(|(known, _)| *known != key)
         {
             described.push((key, describe()));
@@ -143,15 +144,15 @@ fn describe((name, fields): (&str, &[&str]), (there, sent): (&str, &SentFields))
     format!("`{}` has the fields {fields} here, and `{}` {sent} there", shown(name), shown(there))
 }
 
-/// Lists names. Of a long list, only the first ones that `others` lacks are shown.
+/// Formats a list of names. If the list is long, shows only the first few names that are not in `others`.
 fn list(names: &[&str], others: &[&str]) -> String {
-    let is_long = names.len() > MOST_LISTED;
+    let is_long = names.len() > MAX_LISTED_FIELDS;
     let listed = names.iter().filter(|name| !is_long || !others.contains(name));
-    let listed: Vec<_> = listed.take(MOST_LISTED).map(|name| shown(name)).collect();
+    let listed: Vec<_> = listed.take(MAX_LISTED_FIELDS).map(|name| shown(name)).collect();
     format!("({}{})", listed.join(", "), if is_long { ", …" } else { "" })
 }
 
 /// Shortens and escapes a name, which a peer may have chosen.
 fn shown(name: &str) -> String {
-    name.escape_debug().take(LONGEST_NAME).collect()
+    name.escape_debug().take(MAX_SHOWN_NAME_CHARS).collect()
 }

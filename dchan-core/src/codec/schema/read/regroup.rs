@@ -1,7 +1,6 @@
-//! Matches parts by their position where sender and receiver group them in different ways, as `(a, (b, c))` and
-//! `(a, b, c)` do.
+//! Matches parts by position when sender and receiver group them differently, such as `(a, (b, c))` and `(a, b, c)`.
 //!
-//! postcard writes these alike. So a type whose `Serialize` and `Deserialize` are written by hand may differ from itself
+//! postcard encodes both identically, so the handwritten `Serialize` and `Deserialize` of a single type may also differ
 //! in this way.
 
 use serde::de::{DeserializeSeed, Deserializer, SeqAccess, Visitor};
@@ -9,16 +8,16 @@ use serde::de::{DeserializeSeed, Deserializer, SeqAccess, Visitor};
 use super::{Entries, Input, Items, Misfit, Part, misfit, value::Value};
 use crate::codec::{MAX_DEPTH, schema::Leaf};
 
-/// The parts of a value in their order, without the tuples and structs around them, and without units.
+/// The parts of a value in order, with tuples and structs flattened and units omitted.
 struct Ungrouped<'a, 'de> {
     input: &'a mut Input<'de>,
-    /// What is left of the groups that are open, the outermost first.
+    /// The remaining items of each open group, outermost first.
     groups: Vec<Items<'de>>,
-    /// A part that was begun, and comes before these.
+    /// A part whose header has been read. It comes before the items in `groups`.
     next: Option<Part<'de>>,
 }
 
-/// So many parts, as a group of the receiver.
+/// Presents the next `left` parts to the receiver as one tuple or struct.
 struct Group<'u, 'a, 'de> {
     parts: &'u mut Ungrouped<'a, 'de>,
     left: usize,
@@ -50,7 +49,7 @@ impl<'a, 'de> Value<'a, 'de> {
         self.input.on_regrouped();
         let mut parts = Ungrouped { input: self.input, groups: Vec::new(), next: Some(self.part) };
         let part = parts.next_part(false)?.unwrap_or(Part::Leaf(Leaf::Unit));
-        // The bytes of that part come first, so the rest must have none.
+        // The bytes of this part come first and are still unread, so the remaining parts must occupy no bytes.
         match parts.next_part(false)? {
             None => Ok(Value { input: parts.input, part }),
             Some(_) => misfit("it has more elements than the type here"),
@@ -59,7 +58,8 @@ impl<'a, 'de> Value<'a, 'de> {
 }
 
 impl<'de> Ungrouped<'_, 'de> {
-    /// Begins the next part that is no group, or a struct if `keeps_structs`. `None` at the end.
+    /// Begins the next part that is not a group. If `keeps_structs` is set, structs are returned instead of being
+    /// flattened. Returns `None` at the end.
     fn next_part(&mut self, keeps_structs: bool) -> Result<Option<Part<'de>>, Misfit> {
         while self.groups.len() <= MAX_DEPTH as usize {
             let part = match (self.next.take(), self.groups.last_mut()) {
@@ -164,7 +164,7 @@ impl<'de> Deserializer<'de> for &mut Ungrouped<'_, 'de> {
         self.deserialize_tuple(len, visitor)
     }
 
-    /// If the sender has a struct here, too, the names of its fields count.
+    /// If the sender also has a struct at this position, the field names are compared.
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         name: &'static str,

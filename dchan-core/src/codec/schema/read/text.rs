@@ -1,4 +1,4 @@
-//! Texts, bytes and lists of `u8`, which fit each other.
+//! Converts between strings, byte arrays and lists of `u8`, which are compatible with each other.
 
 use serde::{
     Deserialize,
@@ -14,7 +14,7 @@ use crate::codec::schema::{Id, Leaf, Node};
 const NO_LIST: &str = "it is a list here, and a text there";
 
 impl<'de> Value<'_, 'de> {
-    /// Reads a value for a receiver that wants a text.
+    /// Reads a value for a receiver that expects a string.
     pub(super) fn text<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         let Value { input, part } = self.present()?;
         match part {
@@ -28,13 +28,13 @@ impl<'de> Value<'_, 'de> {
         }
     }
 
-    /// Reads a value for a receiver that wants bytes: a text, or a list of `u8`. Others are given as they are, for a
-    /// receiver that takes any.
+    /// Reads a string, a byte array or a list of `u8` for a receiver that expects bytes. Other values are passed on
+    /// unchanged, in case the receiver accepts them.
     pub(super) fn bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         let has_two_forms = self.input.has_two_forms.get();
         let Value { input, part } = self.ungrouped()?;
         match part {
-            // The bytes of a UUID are not those of its text.
+            // For example, the binary form of a UUID differs from the bytes of its string form.
             Part::Leaf(Leaf::Str | Leaf::Char) if has_two_forms => {
                 misfit("it has a binary form here, and is a text there")
             }
@@ -60,7 +60,7 @@ impl<'de> Value<'_, 'de> {
 }
 
 impl<'de> Input<'de> {
-    /// Reads bytes for a receiver that wants a list. Those of a text fit only a list of `u8`.
+    /// Reads bytes for a receiver that expects a list. The bytes of a string are compatible only with a list of `u8`.
     pub(super) fn list_of_bytes<V: Visitor<'de>>(
         &mut self,
         is_text: bool,
@@ -79,18 +79,18 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Whether a list of so many values has the form of bytes.
+    /// Returns whether a list of `len` values of type `of` is encoded like a byte array.
     fn is_bytes(&self, of: Option<Id>, len: usize) -> bool {
         let of = of.and_then(|id| self.nodes.get(id as usize));
         of.map_or(len == 0, |of| *of == Node::Leaf(Leaf::U8))
     }
 }
 
-/// The bytes that are left, as the elements of a list.
+/// Presents the remaining bytes as the elements of a list.
 struct ByteList<'de> {
     bytes: &'de [u8],
     is_text: bool,
-    /// An empty text has no element that would show what the receiver wants.
+    /// Set for an empty string, which has no element that would reveal the receiver's element type.
     must_probe: bool,
     /// The receiver has asked for nothing but `u8`.
     has_only_u8: bool,
@@ -107,7 +107,7 @@ impl<'de> SeqAccess<'de> for ByteList<'de> {
             return seed.deserialize(Byte { list: self, byte: *byte }).map(Some);
         }
         if std::mem::take(&mut self.must_probe) {
-            // The type may refuse this value, which is none of the message.
+            // This is a dummy value and not part of the message, so the type may reject it.
             let _probed = seed.deserialize(Byte { list: self, byte: 0 });
             if !self.has_only_u8 {
                 return misfit(NO_LIST);
@@ -134,7 +134,7 @@ impl<'de> Deserializer<'de> for Byte<'_, 'de> {
         visitor.visit_u8(self.byte)
     }
 
-    /// In JSON, bytes are a list of numbers, and a text is none.
+    /// In JSON, a byte array is a list of numbers, but a string is not.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         self.list.has_only_u8 = false;
         if self.list.is_text { misfit(NO_LIST) } else { visitor.visit_u8(self.byte) }

@@ -1,4 +1,5 @@
-//! Collects the path of a message that is read by its schema, as decoding with postcard alone does.
+//! Computes the path of a message that is decoded with its schema, in the same way as plain postcard decoding does.
+//! This module is unrelated to type traces.
 
 use std::{cell::Cell, fmt};
 
@@ -7,13 +8,13 @@ use serde::de::{
 };
 
 use crate::codec::{
-    MOST_SET_ASIDE,
+    MAX_PREALLOCATED_ELEMENTS,
     path::{Path, Step},
     shape::Sequence,
 };
 
-/// Wraps a deserializer of serde, or a part of one. Limits how deeply the receiver's type is nested, and collects the path
-/// through it.
+/// Wraps a serde deserializer, visitor or accessor. Limits the nesting depth of the receiver's type and computes the
+/// path.
 pub(super) struct Traced<'a, I> {
     inner: I,
     /// How many more levels may be nested.
@@ -45,7 +46,7 @@ impl<'a, I> Traced<'a, I> {
         self.path.set(path);
     }
 
-    /// Reads the parts of a value. Those of a list have paths of their own.
+    /// Reads the parts of a value. Each list element gets its own path.
     fn parts<J, R, E>(
         &self,
         inner: J,
@@ -137,7 +138,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Traced<'_, D> {
         self.inner.deserialize_unit_struct(name, visitor)
     }
 
-    /// postcard alone never calls this.
+    /// Not part of the path, because plain postcard does not support this call.
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         self.inner.deserialize_identifier(visitor)
     }
@@ -236,7 +237,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Parts<'_, A> {
 
     /// Limited, as some types allocate memory for all announced elements.
     fn size_hint(&self) -> Option<usize> {
-        self.of.inner.size_hint().map(|announced| announced.min(MOST_SET_ASIDE))
+        self.of.inner.size_hint().map(|announced| announced.min(MAX_PREALLOCATED_ELEMENTS))
     }
 }
 
@@ -260,7 +261,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Parts<'_, A> {
 
     /// Limited, as some types allocate memory for all announced entries.
     fn size_hint(&self) -> Option<usize> {
-        self.of.inner.size_hint().map(|announced| announced.min(MOST_SET_ASIDE))
+        self.of.inner.size_hint().map(|announced| announced.min(MAX_PREALLOCATED_ELEMENTS))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Gives a value to the receiver's type, converted if need be.
+//! Passes a value to the receiver's type, and converts it if necessary.
 
 use serde::{
     Deserialize,
@@ -11,23 +11,23 @@ use super::{
 };
 use crate::codec::schema::Leaf;
 
-/// A value whose beginning was read.
+/// A value whose header has been read.
 pub(super) struct Value<'a, 'de> {
     pub(super) input: &'a mut Input<'de>,
     pub(super) part: Part<'de>,
 }
 
-/// The numbers that postcard writes alike.
+/// Each of these groups contains kinds that postcard encodes identically.
 const UNSIGNED: &[Leaf] = &[Leaf::U16, Leaf::U32, Leaf::U64, Leaf::U128];
 const SIGNED: &[Leaf] = &[Leaf::I16, Leaf::I32, Leaf::I64, Leaf::I128];
 pub(super) const TEXT: &[Leaf] = &[Leaf::Str, Leaf::Bytes, Leaf::Char];
 
-/// The name by which serde_json's `RawValue` is known to formats. It is written as a struct of this name with one field of
-/// this name, and read as a newtype.
+/// The name that identifies serde_json's `RawValue` to formats. A `RawValue` is serialized as a struct with one field,
+/// both with this name, and is deserialized as a newtype.
 const RAW_JSON: &str = "$serde_json::private::RawValue";
 
 impl<'a, 'de> Value<'a, 'de> {
-    /// Removes options, as the receiver wants a value, and groups around a single part, as it wants no tuple or struct.
+    /// Unwraps options and single-part groups, for a receiver that expects neither an option nor a tuple or struct.
     pub(super) fn present(self) -> Result<Self, Misfit> {
         self.ungrouped()?.without_options()
     }
@@ -45,7 +45,8 @@ impl<'a, 'de> Value<'a, 'de> {
         }
     }
 
-    /// Lets the value tell what it is. As in JSON, an option is what it has; only one within another is told as such.
+    /// Passes the value to the visitor according to its own kind. As in JSON, `Some` is transparent, unless it directly
+    /// contains another option.
     pub(super) fn any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         let Value { input, part } = self;
         match part {
@@ -65,7 +66,7 @@ impl<'a, 'de> Value<'a, 'de> {
         }
     }
 
-    /// Reads a plain value for a receiver that wants one of `leaves`.
+    /// Reads a primitive value for a receiver that expects one of `leaves`.
     pub(super) fn expect<V: Visitor<'de>>(
         self,
         leaves: &[Leaf],
@@ -85,7 +86,7 @@ impl<'a, 'de> Value<'a, 'de> {
         )
     }
 
-    /// Removes options, for a receiver that wants a map or a struct. It must not take the wrapper of a `RawValue` for that.
+    /// Unwraps options for a receiver that expects a map or struct. Rejects the wrapper struct of a `RawValue`.
     fn present_entries(self) -> Result<Self, Misfit> {
         let value = self.without_options()?;
         if value.is_raw_json() {
@@ -95,8 +96,8 @@ impl<'a, 'de> Value<'a, 'de> {
         }
     }
 
-    /// Reads a number for a receiver that wants an `f32`, or an `f64`. Fails if that cannot hold it exactly, unless the
-    /// message is written with names: it may come from JSON, which rounds.
+    /// Reads a number for a receiver that expects an `f32` (`is_single`) or an `f64`. Fails if the conversion is
+    /// inexact, except in the names encoding: such a message may come from JSON, which rounds.
     fn float<V: Visitor<'de>>(self, is_single: bool, visitor: V) -> Result<V::Value, Misfit> {
         let Value { input, part } = self.present()?;
         let inexact = || misfit("the type here has no such number");
@@ -127,7 +128,7 @@ fn is_whole_number(leaf: Leaf) -> bool {
     UNSIGNED.contains(&leaf) || SIGNED.contains(&leaf) || matches!(leaf, Leaf::U8 | Leaf::I8)
 }
 
-/// Gets any whole number.
+/// A visitor that accepts any integer.
 struct WholeNumber;
 
 impl Visitor<'_> for WholeNumber {
@@ -179,7 +180,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         deserialize_u32 UNSIGNED;
         deserialize_u64 UNSIGNED;
         deserialize_u128 UNSIGNED;
-        // postcard alone would take the first character of a longer text.
+        // Plain postcard would accept a longer string and return its first character.
         deserialize_char &[Leaf::Char];
         deserialize_unit &[Leaf::Unit];
     }
@@ -223,7 +224,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         visitor.visit_unit()
     }
 
-    /// A value that is not optional at the sender fits, too.
+    /// Also accepts a value that is not optional at the sender.
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         let value = self.ungrouped()?;
         match value.part {
@@ -251,7 +252,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         self.deserialize_unit(visitor)
     }
 
-    /// Goes on with the same value, as newtypes leave no trace.
+    /// Continues with the same value, because newtypes are transparent in the encoding.
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
         name: &'static str,
@@ -273,7 +274,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         match part {
             Part::Items(Items::Same(..)) => {}
             Part::Leaf(Leaf::Bytes) => return input.list_of_bytes(false, visitor),
-            // In JSON, a text is no list.
+            // In JSON, a string is not a list.
             Part::Leaf(Leaf::Str) if !input.is_named && !has_two_forms => {
                 return input.list_of_bytes(true, visitor);
             }
@@ -323,7 +324,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         Value { input, part }.any(visitor)
     }
 
-    /// Reads the fields by their names, or in order if all have the same names here and there.
+    /// Reads the fields by name, or in order if sender and receiver have identical field lists.
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         name: &'static str,
@@ -337,7 +338,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         let Value { input, part } = self.present_entries()?;
         let entries = match part {
             Part::Entries(entries) => entries,
-            // JSON may have the fields in their order.
+            // JSON may represent a struct as an array of its fields.
             Part::Items(items @ Items::Named) => return input.items(items, visitor),
             _ => return misfit("it has fields here, and none there"),
         };
@@ -360,7 +361,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
             _ => "",
         };
         input.is_plain = false;
-        // The name of a variant was compared before, and is empty here.
+        // For a struct variant, `name` is empty because the variant name has already been compared.
         let is_same = there == name || name.is_empty();
         input.entries(entries, if is_same { &[] } else { fields }, visitor)
     }
@@ -382,12 +383,12 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
             _ => return misfit("it is an enum here, and none there"),
         };
         input.enter()?;
-        // Whether the number stands for the same variant here shows in the path.
+        // The path reveals whether the number selects the same variant at the receiver.
         input.is_plain &= number.is_some();
         visitor.visit_enum(Chosen { input, name, number, content, variants })
     }
 
-    /// As the value was written.
+    /// Returns the same answer that the serializer gave when it encoded the value.
     fn is_human_readable(&self) -> bool {
         self.input.has_two_forms.set(!self.input.is_named);
         self.input.is_named
@@ -395,7 +396,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
 }
 
 impl<'de> Input<'de> {
-    /// Gives a map from the name of a variant to its content, as JSON has it, to a receiver with an enum.
+    /// Reads an enum from its JSON representation: a map from the variant name to the content.
     fn variant_of_map<V: Visitor<'de>>(
         &mut self,
         mut entries: Entries<'de>,
@@ -417,7 +418,8 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Gives a variant to a receiver that takes any value: as its name, or as a map from its name to its content.
+    /// Passes a variant to a receiver that accepts any value, either as its name or as a map from its name to its
+    /// content.
     fn variant_as_json<V: Visitor<'de>>(
         &mut self,
         name: &'de str,

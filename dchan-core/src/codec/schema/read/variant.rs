@@ -1,4 +1,4 @@
-//! The variant of an enum, and what is in it.
+//! Reads an enum variant and its content.
 
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, MapAccess, VariantAccess, Visitor,
@@ -13,7 +13,7 @@ pub(super) struct Chosen<'a, 'de> {
     pub(super) input: &'a mut Input<'de>,
     pub(super) name: &'de str,
     pub(super) number: Option<u32>,
-    /// `None` if the sender has no enum there, but a text.
+    /// `None` if the sender sent a string instead of an enum.
     pub(super) content: Option<At>,
     /// The names of the receiver's variants.
     pub(super) variants: &'static [&'static str],
@@ -98,7 +98,7 @@ impl<'de> VariantAccess<'de> for Chosen<'_, 'de> {
         let Value { input, part } = self.open()?;
         match part {
             Part::Leaf(Leaf::Unit) => Ok(()),
-            // `#[serde(other)]` stands for variants that are not known here.
+            // `#[serde(other)]` catches variants that the receiver does not know.
             _ if !is_known => {
                 input.is_plain = false;
                 input.skip(part)

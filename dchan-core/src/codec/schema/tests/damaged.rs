@@ -44,15 +44,16 @@ fn a_schema_has_a_bound() {
     let mut schema = Schema::default();
     let leaf = |id: u32| postcard::to_stdvec(&(id, Node::Leaf(Leaf::U8))).unwrap();
     schema.merge(&leaf(1)).unwrap_err();
-    for id in 0..MOST_NODES as u32 {
+    for id in 0..MAX_SCHEMA_NODES as u32 {
         schema.merge(&leaf(id)).unwrap();
     }
-    schema.merge(&leaf(MOST_NODES as u32)).unwrap_err();
+    schema.merge(&leaf(MAX_SCHEMA_NODES as u32)).unwrap_err();
     let wide = |id: u32| {
         let fields = (0..2000).map(|at| (at.to_string(), 0)).collect();
         postcard::to_stdvec(&(id, Node::Struct("Wide".into(), fields))).unwrap()
     };
-    let taken = (0..MOST_NODES as u32).take_while(|id| schema.merge(&wide(*id)).is_ok()).count();
+    let taken =
+        (0..MAX_SCHEMA_NODES as u32).take_while(|id| schema.merge(&wide(*id)).is_ok()).count();
     assert!(taken < 20, "{taken} structs of 2,000 fields");
 }
 
@@ -87,14 +88,14 @@ fn a_message_brings_no_longer_schema_than_a_lane() {
         let schema = schema(&[Node::Leaf(Leaf::Unit)]).repeat(entries);
         decode_described::<()>(&postcard::to_stdvec(&schema).unwrap())
     };
-    read(MOST_LOG / 3).unwrap();
-    read(MOST_LOG / 3 + 1).unwrap_err();
+    read(MAX_SCHEMA_BYTES / 3).unwrap();
+    read(MAX_SCHEMA_BYTES / 3 + 1).unwrap_err();
 }
 
 /// They go to another receiver if theirs is lost, and are dead letters in the end.
 #[test]
 fn earlier_messages_can_be_read_after_their_type_has_become_too_large() {
-    static LONG: LazyLock<String> = LazyLock::new(|| "n".repeat(MOST_LOG));
+    static LONG: LazyLock<String> = LazyLock::new(|| "n".repeat(MAX_SCHEMA_BYTES));
     let schema = SentSchema::default();
     let earlier = Described::new(&Called(0, "Short"), &schema).unwrap();
     assert!(Described::new(&Called(1, &LONG), &schema).unwrap().is_named());

@@ -89,7 +89,7 @@ fn traces_are_made_from_messages() {
         let message = sent.send(&large);
         sent.schema.trace_of(&message.bytes)
     };
-    assert!(trace.len() < crate::codec::trace::MOST && trace.len() > 10_000);
+    assert!(trace.len() < crate::codec::trace::MAX_TRACE_BYTES && trace.len() > 10_000);
 }
 
 /// A dead letter has the message that was given up as its last field, as it was encoded.

@@ -5,13 +5,13 @@ use std::fmt;
 use super::{Reader, Stop};
 use crate::codec::trace::compared_part;
 
-/// How many names an error lists.
-const LISTED: usize = 8;
+/// The maximum number of names that an error lists.
+const MAX_LISTED_NAMES: usize = 8;
 
-/// The position in the receiver's type.
+/// A location in the receiver's type, used in error messages.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Place {
-    /// In no named part.
+pub(super) enum Location {
+    /// Outside any named part.
     #[default]
     Whole,
     Field(&'static str, &'static str),
@@ -26,7 +26,7 @@ pub(super) struct Renamed {
     pub(super) is_certain: bool,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Whole => f.write_str("the message, or a part of it,"),
@@ -43,16 +43,16 @@ struct Names<'a>(&'a [&'a str]);
 impl fmt::Display for Names<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(")?;
-        for (at, name) in self.0.iter().take(LISTED).enumerate() {
+        for (at, name) in self.0.iter().take(MAX_LISTED_NAMES).enumerate() {
             write!(f, "{}{}", if at == 0 { "" } else { ", " }, compared_part(name).escape_debug())?;
         }
-        f.write_str(if self.0.len() > LISTED { ", …)" } else { ")" })
+        f.write_str(if self.0.len() > MAX_LISTED_NAMES { ", …)" } else { ")" })
     }
 }
 
 impl Reader<'_, '_> {
-    /// Compares the names of a struct's fields, if the sender has a struct there, too. Fails if a field has another
-    /// position there. Names that only one side has are recorded, and are no error.
+    /// Compares the field names of a struct, if the sender also has a struct at this location. Fails if a field has a
+    /// different position at the sender. Names that only one side has are recorded, but are not an error.
     pub(super) fn compare_fields(
         &mut self,
         name: &'static str,
@@ -69,7 +69,7 @@ impl Reader<'_, '_> {
                 (Names(fields), Names(&sent), compared_part(other).escape_debug());
             format!("`{name}` has the fields {here} here, and `{other}` {there} there")
         };
-        // If a field has several names at the receiver, all of them are listed next to each other.
+        // If a field has aliases at the receiver, all of its names are listed next to each other.
         let in_order = places.iter().flatten().is_sorted_by(|a, b| a < b);
         let at_home = |(at, place): (usize, &Option<usize>)| place.is_none_or(|place| place == at);
         let in_place = sent.len() != fields.len() || places.iter().enumerate().all(at_home);
@@ -86,9 +86,10 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
-    /// Compares the name of a variant. `sent` is its name at the sender, and `number` its index. Fails if the receiver
-    /// has no variant with this index, which is not recorded as a difference, or certainly has the name for another
-    /// index. Other differences are only recorded.
+    /// Compares the name of a variant. `sent` is its name at the sender, and `number` is its index.
+    ///
+    /// Fails without recording a difference if the receiver has no variant with this index. Also fails if the receiver
+    /// definitely uses the name for a different index. Other differences are only recorded.
     pub(super) fn compare_variant(
         &mut self,
         name: &'static str,
@@ -106,7 +107,7 @@ impl Reader<'_, '_> {
         }
         let sent = sent.escape_debug();
         let why = format!("variant {number} of `{name}` is `{here}` here, and `{sent}` there");
-        // Variants may have several names at the receiver, too. Those before this one are listed in order.
+        // Variants may also have aliases at the receiver. The names of each earlier variant are listed in sorted order.
         let groups = |place: usize| {
             1 + variants[..=place].windows(2).filter(|pair| pair[0] > pair[1]).count()
         };

@@ -7,8 +7,8 @@ use serde::{
     },
 };
 
-use super::{Place, Reader, Stop};
-use crate::codec::{MOST_SET_ASIDE, trace::ELEMENTS};
+use super::{Location, Reader, Stop};
+use crate::codec::{MAX_PREALLOCATED_ELEMENTS, trace::MAX_COMPARED_ELEMENTS};
 
 /// The elements of a list or a map.
 pub(super) struct Elements<'a, 'de, 't> {
@@ -33,7 +33,7 @@ pub(super) struct Fields<'a, 'de, 't> {
     at: usize,
 }
 
-/// An enum: its variant, then the content of that.
+/// Reads the variant of an enum, and then its content.
 pub(super) struct Variants<'a, 'de, 't> {
     pub(super) reader: &'a mut Reader<'de, 't>,
     pub(super) name: &'static str,
@@ -54,10 +54,10 @@ impl<'a, 'de, 't> Elements<'a, 'de, 't> {
         Self { reader, left: len, begun: 0 }
     }
 
-    /// Decodes an element, a key or a value. It is not compared beyond the first [`ELEMENTS`] elements, as the trace
-    /// has no more.
+    /// Decodes an element, key or value. Only the first [`MAX_COMPARED_ELEMENTS`] elements are compared, because the
+    /// type trace contains no more.
     fn read<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Stop> {
-        let uncompared = u32::from(self.begun > ELEMENTS);
+        let uncompared = u32::from(self.begun > MAX_COMPARED_ELEMENTS);
         self.reader.uncompared += uncompared;
         let value = seed.deserialize(&mut *self.reader)?;
         self.reader.uncompared -= uncompared;
@@ -84,7 +84,7 @@ impl<'de> SeqAccess<'de> for &mut Elements<'_, 'de, '_> {
 
     /// Limited, as some types allocate memory for all announced elements.
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left.min(MOST_SET_ASIDE))
+        Some(self.left.min(MAX_PREALLOCATED_ELEMENTS))
     }
 }
 
@@ -104,7 +104,7 @@ impl<'de> MapAccess<'de> for &mut Elements<'_, 'de, '_> {
 
     /// Limited, as some types allocate memory for all announced entries.
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left.min(MOST_SET_ASIDE))
+        Some(self.left.min(MAX_PREALLOCATED_ELEMENTS))
     }
 }
 
@@ -123,7 +123,7 @@ impl<'a, 'de, 't> Places<'a, 'de, 't> {
 impl<'de> SeqAccess<'de> for Places<'_, 'de, '_> {
     type Error = Stop;
 
-    /// Decodes the next field. Notes its position before, to describe a difference.
+    /// Decodes the next field, after recording its position for error messages.
     fn next_element_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
@@ -132,7 +132,7 @@ impl<'de> SeqAccess<'de> for Places<'_, 'de, '_> {
             return Ok(None);
         }
         if let Some(name) = self.name {
-            self.reader.place = Place::Nth(name, self.at);
+            self.reader.place = Location::Nth(name, self.at);
         }
         self.at += 1;
         seed.deserialize(&mut *self.reader).map(Some)
@@ -160,13 +160,13 @@ impl<'a, 'de, 't> Fields<'a, 'de, 't> {
 impl<'de> SeqAccess<'de> for Fields<'_, 'de, '_> {
     type Error = Stop;
 
-    /// Decodes the next field. Notes its name before, to describe a difference.
+    /// Decodes the next field, after recording its name for error messages.
     fn next_element_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Stop> {
         let Some(field) = self.fields.get(self.at) else { return Ok(None) };
-        self.reader.place = Place::Field(self.name, field);
+        self.reader.place = Location::Field(self.name, field);
         self.at += 1;
         seed.deserialize(&mut *self.reader).map(Some)
     }
@@ -191,7 +191,7 @@ impl<'a, 'de, 't> EnumAccess<'de> for Variants<'a, 'de, 't> {
             reader.compare_variant(name, variants, number as usize, there)?;
         }
         let variant = variants.get(number as usize).copied().unwrap_or_default();
-        reader.place = Place::Variant(name, variant);
+        reader.place = Location::Variant(name, variant);
         let value = seed.deserialize(IntoDeserializer::<Stop>::into_deserializer(number))?;
         Ok((value, Content { reader, variant }))
     }
