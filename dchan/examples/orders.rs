@@ -2,6 +2,8 @@
 //! receive them. One receiver shuts down partway through, and no order is lost or processed twice.
 //!
 //!     cargo run --release --example orders
+//!
+//! `cargo run -p dchan-demo` runs the same program after a much shorter build.
 
 #![allow(clippy::print_stdout, reason = "this is what it is for")]
 

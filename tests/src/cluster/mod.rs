@@ -17,7 +17,7 @@ use dchan_core::{
 use tokio::time::{Instant, sleep};
 
 use crate::seed;
-use net::{Net, Place};
+use net::{Endpoint, Net};
 use violations::Violations;
 
 pub use calls::calls_keep_their_order;
@@ -48,7 +48,7 @@ pub struct Cluster {
 pub struct Spot {
     /// The index that identifies this position in the fault injection methods of [`Cluster`].
     pub index: usize,
-    place: Arc<Place>,
+    place: Arc<Endpoint>,
 }
 
 impl Spot {

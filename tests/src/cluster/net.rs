@@ -35,13 +35,13 @@ pub(super) struct Net {
     kind: Kind,
     real: Arc<dyn Transport>,
     memory: MemoryNetwork,
-    places: Mutex<Vec<Arc<Place>>>,
+    places: Mutex<Vec<Arc<Endpoint>>>,
     roads: Arc<Roads>,
 }
 
 /// Where a node is.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Endpoint {
     /// Where others reach it.
     pub(super) addr: Addr,
     /// Where it listens.
@@ -68,19 +68,19 @@ impl Net {
     }
 
     /// A place for one more node.
-    pub(super) fn add(&self) -> (usize, Arc<Place>) {
+    pub(super) fn add(&self) -> (usize, Arc<Endpoint>) {
         let mut places = self.places.lock();
         let index = places.len();
         let place = if self.kind == Kind::Memory {
             let addr: Addr = format!("n{index}:1").parse().expect("an address");
             let transport = self.memory.transport(&addr);
-            Place { listen: addr.clone(), addr, transport }
+            Endpoint { listen: addr.clone(), addr, transport }
         } else {
             let addr = self.roads.add(index);
             let listen = "127.0.0.1:0".parse().expect("an address");
             let transport =
                 Travelling { index, real: self.real.clone(), roads: self.roads.clone() };
-            Place { addr, listen, transport: Arc::new(transport) }
+            Endpoint { addr, listen, transport: Arc::new(transport) }
         };
         let place = Arc::new(place);
         places.push(place.clone());

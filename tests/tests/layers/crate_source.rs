@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use crate::layers::tokens::{Token, tokens};
+use super::tokens::{Token, tokens};
 
 /// The modules of a crate, by their paths: `outer/inner`. The crate's root is the empty one.
 #[derive(Debug, Default)]
@@ -133,7 +133,7 @@ impl Module {
                     module.add_tree(tokens, &mut end, &[], is_public);
                     at = end;
                 }
-                // `pub(in crate::layers::…)` imports nothing.
+                // `pub(in crate::…)` imports nothing.
                 "crate" | "super" | "self"
                     if text(at + 1) == ":" && before != "in" && before != ":" =>
                 {

@@ -83,27 +83,24 @@ fn an_import_that_goes_up_is_found_however_it_is_written() {
     let layers = &tables(page)[0].1;
     let files = [
         ("lib.rs", "mod low; mod mid; mod side; mod top; pub use top::Top;"),
-        (
-            "low.rs",
-            "use crate::layers::{mid::{A as Other}, Top};\nfn f() -> crate::layers::side::Side {}",
-        ),
+        ("low.rs", "use crate::{mid::{A as Other}, Top};\nfn f() -> crate::side::Side {}"),
         (
             "side.rs",
-            "// use crate::layers::top::Top;\nuse super::low::Low; const S: &str = \"crate::layers::top\";",
+            "// use crate::top::Top;\nuse super::low::Low; const S: &str = \"crate::top\";",
         ),
         (
             "mid/mod.rs",
-            "mod a; mod b; pub(crate) use a::A;\n#[cfg(test)]\nmod tests { use crate::layers::top; }",
+            "mod a; mod b; pub(crate) use a::A;\n#[cfg(test)]\nmod tests { use crate::top; }",
         ),
-        ("mid/a.rs", "use super::b::B; use crate::layers::low::Low;"),
-        ("mid/b.rs", "pub(in crate::layers::mid) struct B;"),
-        ("top.rs", "use crate::layers::{low::Low, mid::A};"),
+        ("mid/a.rs", "use super::b::B; use crate::low::Low;"),
+        ("mid/b.rs", "pub(in crate::mid) struct B;"),
+        ("top.rs", "use crate::{low::Low, mid::A};"),
     ];
     let found = check(layers, &CrateSource::of(&files));
     let expected = [
-        "low.rs:1: `low` (layer 1) imports `crate::layers::mid::A` from `mid/a` (layer 2)",
-        "low.rs:1: `low` (layer 1) imports `crate::layers::Top` from `top` (layer 3)",
-        "low.rs:2: `low` imports `crate::layers::side::Side`, and `side` imports from it, too",
+        "low.rs:1: `low` (layer 1) imports `crate::mid::A` from `mid/a` (layer 2)",
+        "low.rs:1: `low` (layer 1) imports `crate::Top` from `top` (layer 3)",
+        "low.rs:2: `low` imports `crate::side::Side`, and `side` imports from it, too",
         "side.rs:2: `side` imports `super::low::Low`, and `low` imports from it, too",
     ];
     assert_eq!(found, expected);

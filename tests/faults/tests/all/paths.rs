@@ -1,7 +1,7 @@
 //! Paths that are narrow or lose packets, over both transports side by side. They need network namespaces and
 //! the queues of `tc`, and say so where there are none.
 //!
-//! `cargo test -p dchan-faults --test paths -- --ignored --nocapture`
+//! `cargo test -p dchan-faults --test all paths:: -- --ignored --nocapture`
 
 use std::time::Duration;
 
