@@ -136,20 +136,29 @@ impl Telemetry {
     pub(crate) fn samples(&self) -> Vec<Sample> {
         let count = |name, help, count: &AtomicU64| sample(name, help, count.load(Relaxed) as f64);
         let mut samples = vec![
-            count("dchan_raft_proposals_total", "Commands sent to a leader.", &self.commands),
-            count("dchan_raft_calls_total", "Calls that those commands carried.", &self.calls),
+            count(
+                "dchan_raft_proposals_total",
+                "Proposals sent to the Raft leader.",
+                &self.commands,
+            ),
+            count(
+                "dchan_raft_calls_total",
+                "Membership updates batched into proposals to the Raft leader.",
+                &self.calls,
+            ),
             count(
                 "dchan_raft_nodes_removed_total",
-                "Nodes that this node, as leader, removed from the view.",
+                "Nodes removed from the membership view by this node as leader.",
                 &self.removed_nodes,
             ),
             count(
                 "dchan_raft_questions_refused_total",
-                "Requests of other nodes that were dropped, as too many were being handled.",
+                "Requests from other nodes dropped because of the concurrency limit.",
                 &self.refused_requests,
             ),
         ];
-        let (name, help) = ("dchan_raft_malformed_total", "Messages ignored as invalid.");
+        let (name, help) =
+            ("dchan_raft_malformed_total", "Invalid Raft messages and log entries ignored.");
         let malformed = Malformed::LABELS.iter().zip(&self.malformed);
         samples.extend(malformed.map(|(label, count)| Sample {
             label: Some(("what", label)),
