@@ -76,6 +76,7 @@ pub(super) trait ValueSlot: DecodeSlot {
 }
 
 impl<T: DeserializeOwned + 'static> ValueSlot for Option<T> {
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>> {
         if let Some(values) = Values::<T>::of_mut(queue)
             && let Some(LocalItem { value, bytes, flags, receipt }) = values.0.pop_front()
@@ -173,8 +174,23 @@ impl DecodedBatch {
     }
 
     /// Decodes the next message of any batch. Messages in pieces are joined in `reassembly`.
-    #[inline(never)]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn next(
+        &mut self,
+        slot: &mut dyn ValueSlot,
+        reassembly: &mut ReassemblyBuffer,
+        host: &Arc<dyn HostNode>,
+    ) -> Option<Item> {
+        let Items::Values(queue) = &mut self.items else {
+            return self.decode_next(slot, reassembly, host);
+        };
+        let LocalItem { bytes, flags, receipt, .. } = slot.pop_from(&mut **queue)?;
+        Some(Item { is_decoded: true, flags, bytes: bytes.into(), receipt })
+    }
+
+    /// The part of [`next`](Self::next) that is too large to be inlined.
+    #[inline(never)]
+    fn decode_next(
         &mut self,
         slot: &mut dyn ValueSlot,
         reassembly: &mut ReassemblyBuffer,
@@ -191,7 +207,7 @@ impl DecodedBatch {
             Items::Unverified(records) => {
                 if announced_type.is_none_or(AnnouncedType::fits) {
                     self.items = Items::Records(std::mem::take(records));
-                    return self.next(slot, reassembly, host);
+                    return self.decode_next(slot, reassembly, host);
                 }
                 let Record { mut flags, mut body } = records.next()?;
                 let bytes = body.len() as u64;
@@ -210,10 +226,7 @@ impl DecodedBatch {
                 let is_decoded = decoded.map_err(|why| self.error = Some(why)).is_ok();
                 Some(Item { is_decoded, flags, bytes, receipt })
             }
-            Items::Values(queue) => {
-                let LocalItem { bytes, flags, receipt, .. } = slot.pop_from(&mut **queue)?;
-                Some(Item { is_decoded: true, flags, bytes: bytes.into(), receipt })
-            }
+            Items::Values(_) => self.next(slot, reassembly, host),
             Items::Foreign(values) => values.next(slot, host, &mut self.error),
         }
     }

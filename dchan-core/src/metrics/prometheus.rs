@@ -66,7 +66,7 @@ impl Text {
         self.one(
             "dchan_retained_lanes_waiting",
             Gauge,
-            "Lanes waiting for message memory. Stalled receivers can block others.",
+            "Lanes waiting for message memory. Stalled receivers can slow down other channels.",
             waiting,
         );
         let RetainedMetrics { bytes, limit, waiting } = metrics.retained_jobs;
@@ -85,7 +85,7 @@ impl Text {
         self.one(
             "dchan_retained_jobs_lanes_waiting",
             Gauge,
-            "Lanes waiting for job memory. Long-running jobs can block others.",
+            "Lanes waiting for job memory. Long-running jobs can slow down other channels.",
             waiting,
         );
         let name = "dchan_handshakes_failed_total";

@@ -45,7 +45,8 @@ impl Node {
     /// remaining senders and receivers return errors from then on.
     ///
     /// The node waits for running jobs and handlers for up to 80% of the timeout. A task that holds a
-    /// [`Job`](crate::Job) should therefore settle it before calling this method.
+    /// [`Job`](crate::Job) should therefore settle it before calling this method. A job that is still running after
+    /// that time has failed, and uses one attempt.
     ///
     /// If one of this node's handlers calls this method, the node waits only for the other handlers. The calling
     /// handler is cancelled with the node before this method returns, and sends no reply. A handler that must reply

@@ -10,6 +10,7 @@ use crate::{
     Headers, PermitError, SendError, TrySendError,
     lane::{EncodeFault, ReceiptCell, Requeued},
     router::{Outgoing, Reserved, Router, Unassigned, must_yield, receipt_for},
+    trace_context,
 };
 
 impl<T: Serialize + Send + 'static> Sender<T> {
@@ -67,8 +68,18 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     ) -> impl Future<Output = Result<(), SendError<T>>> + Send {
         let mut message = Outgoing::new(value, self.flags, receipt);
         async move {
+            // Yield only once, not after each wait for credit: other tasks could exhaust one budget after another.
+            if must_yield() {
+                yield_now().await;
+            }
+            let router = self.router();
+            let mut tried = None;
+            if self.key_of.is_none() && !trace_context::is_used() && !router.is_tapped() {
+                let Err(why) = router.assign(&mut message) else { return Ok(()) };
+                tried = Some(why);
+            }
             self.find_key(&mut message);
-            if route(self.router(), &mut message).await {
+            if route(router, &mut message, tried).await {
                 Ok(())
             } else {
                 self.send_result(message)
@@ -140,20 +151,17 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     }
 }
 
-/// The part of [`Sender::accept`] that does not depend on the message type. Returns whether a lane has accepted the
-/// message. If not, the message has a fault or the router is closed.
+/// Routes a message that has a key, a span or a tap, or for which the first attempt has failed with `tried`. Returns
+/// whether a lane has accepted it. If not, the message has a fault or the router is closed.
 #[inline]
-async fn route(router: &Router, message: &mut Outgoing) -> bool {
+async fn route(router: &Router, message: &mut Outgoing, tried: Option<Unassigned>) -> bool {
     let span = message.begin_span("send", &router.namespace);
-    // Yield only once, not after each wait for credit: other tasks could exhaust one budget after another.
-    if must_yield() {
-        yield_now().await;
-    }
     let copy = copy_for_taps(router, message);
-    let mut assigned = match message.key {
+    let mut assigned = match (tried, message.key) {
+        (Some(why), _) => Err(why),
         _ if message.fault.is_some() => Err(Unassigned::Faulty),
-        Some(key) => router.assign_by_key(key, message),
-        None => router.assign(message),
+        (None, Some(key)) => router.assign_by_key(key, message),
+        (None, None) => router.assign(message),
     };
     if assigned == Err(Unassigned::Full) {
         assigned = match message.key {
