@@ -118,7 +118,8 @@ impl Keepers {
                 deadline += asked.elapsed().saturating_sub(SILENCE_TIMEOUT);
             }
         }
-        let no_keeper = "no node keeps queues: start one with a data directory and `keep_queues`";
+        let no_keeper = "no node keeps queues: start `dchan node --data DIR`, or a node with a data \
+                         directory and `Builder::keep_queues`";
         let error = failover.last_error.take();
         Err(failover.end(error.unwrap_or_else(|| Refusal::NoKeeper(no_keeper.into()))))
     }

@@ -18,6 +18,7 @@ Exit codes:
   3    startup failure: could not start the node, join the cluster, open the channel, run the command of
        `work` or `serve`, or create the certificates
   4    I/O error, such as a closed pipe, or the node stopped
+       `push`: the queue failed or no keeper took the job; stderr lists the lines that were not enqueued
   5    `call`: the server's command failed, or its handler returned an error
   6    `call`: the request was not executed, because no server exists or none became free in time
   7    `call`: the call timed out or the server was lost; the request may have been executed

@@ -21,13 +21,14 @@ pub(crate) struct PushArgs {
     /// The maximum number of attempts per job, 1 to 15 [default: 15, or the value last set on the keeper]
     ///
     /// This is a setting of the whole queue on one keeper, so it also applies to the jobs that are already there. Pass
-    /// it with every push, because a keeper learns it only from a job that it stores.
+    /// it with every push, because a keeper learns it only from a push that reaches it.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=15))]
     pub(crate) attempts: Option<u8>,
     /// Store a copy of each job on N other keepers, for failover if the first keeper is lost [default: 0, or the value
     /// last set on the keeper]
     ///
-    /// Pass it with every push, because a keeper learns it only from a job that it stores.
+    /// Pass it with every push, because a keeper learns it only from a push that reaches it. The keeper retains the
+    /// value even if that push fails for lack of other keepers; `--copies 0` resets it.
     #[arg(long, value_name = "N")]
     pub(crate) copies: Option<usize>,
     /// Add a header to each job; may be repeated
