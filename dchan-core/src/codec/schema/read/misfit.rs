@@ -9,6 +9,10 @@ pub struct Misfit(pub(in crate::codec::schema) String);
 /// The length in bytes beyond which no more enclosing field names are added to the text of a [`Misfit`].
 const MAX_MISFIT_BYTES: usize = 300;
 
+/// The maximum length in bytes of the reason that a `Deserialize` gives. It may quote a name of any length from the
+/// message, and [erasure](crate::codec::erased) copies it at each level of nesting.
+const MAX_REASON_BYTES: usize = 4096;
+
 /// The maximum number of characters of a name that an error or warning shows.
 pub(super) const MAX_SHOWN_NAME_CHARS: usize = 64;
 
@@ -26,7 +30,10 @@ impl Misfit {
 
 impl serde::de::Error for Misfit {
     fn custom<T: std::fmt::Display>(why: T) -> Self {
-        Self(why.to_string())
+        let mut why = why.to_string();
+        let end = (0..=MAX_REASON_BYTES).rev().find(|end| why.is_char_boundary(*end));
+        why.truncate(end.unwrap_or_default());
+        Self(why)
     }
 
     fn invalid_type(sent: Unexpected<'_>, expected: &dyn Expected) -> Self {

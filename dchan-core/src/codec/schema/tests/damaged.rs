@@ -157,3 +157,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_error_quotes_only_the_start_of_a_huge_name() {
+    #[derive(Debug, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Strict {
+        #[serde(rename = "next")]
+        _next: Option<Box<Strict>>,
+    }
+    let message = serde_json::json!({ "next": { "next": { "ü".repeat(1 << 20): 1 } } });
+    let why = send::<Value, Strict>(&[message]).remove(0).unwrap_err().to_string();
+    assert!(why.len() <= 4096, "{} bytes", why.len());
+    assert!(why.contains("unknown field `üü"), "{why}");
+}
