@@ -4,7 +4,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::{
     QuicTransport,
-    tests::{DEADLINE, connect_to_itself, pair},
+    tests::{WAIT, connect_to_itself, pair},
 };
 
 #[tokio::test]
@@ -19,12 +19,7 @@ async fn all_peers_are_dialled_from_one_socket() {
     // Both ends of each connection count.
     assert_eq!(transport.connections(), 6);
     drop(kept);
-    let ended = async {
-        while transport.connections() > 0 {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(DEADLINE, ended).await.expect("they drain");
+    WAIT.until("they drain", || transport.connections() == 0).await;
 }
 
 /// The socket's tasks end with their runtime: the transport then binds another socket.
@@ -34,9 +29,7 @@ fn a_transport_can_be_used_in_another_runtime() {
     let mut kept = Vec::new();
     for _ in 0..2 {
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        let connected =
-            runtime.block_on(async { timeout(DEADLINE, connect_to_itself(&transport)).await });
-        kept.push(connected.expect("it is dialled"));
+        kept.push(runtime.block_on(WAIT.soon("it is dialled", connect_to_itself(&transport))));
     }
 }
 

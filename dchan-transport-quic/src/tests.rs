@@ -8,6 +8,7 @@ use dchan_core::{
     Addr, Connection, ErrorKind, Frame, FrameBatch, FrameSink, FrameStream, LaneId, Listener,
     Received, Transport, tls::ThrowAway,
 };
+use dchan_test_support::Wait;
 use futures::FutureExt;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use tokio::{net::UdpSocket, time::timeout};
@@ -19,6 +20,7 @@ use crate::{
 
 /// How long a test waits for something that must happen.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const WAIT: Wait = Wait::at_most(DEADLINE).every(Duration::from_millis(1));
 
 fn loopback() -> Addr {
     "127.0.0.1:0".parse().unwrap()
@@ -128,14 +130,12 @@ async fn a_stream_that_ends_within_a_frame_is_no_regular_end() {
 async fn packets_grow_to_what_the_path_and_both_ends_take() {
     let (_endpoint, foreign, _ours) = quinn_server().await;
     let mut stream = foreign.open_uni().await.unwrap();
-    let grown = async {
+    let has_grown = async || {
+        stream.write_all(&[0]).await.unwrap();
         // Path MTU discovery ends when it is that close.
-        while foreign.stats().path.current_mtu + 20 < tuning::MTU {
-            stream.write_all(&[0]).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        foreign.stats().path.current_mtu + 20 >= tuning::MTU
     };
-    timeout(DEADLINE, grown).await.unwrap();
+    WAIT.until_async("the packets grow", has_grown).await;
 }
 
 #[tokio::test]

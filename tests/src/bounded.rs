@@ -2,30 +2,29 @@
 
 use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
-use tokio::{
-    task::yield_now,
-    time::{Instant, sleep, timeout},
-};
+use dchan_test_support::Wait;
+use tokio::{task::yield_now, time::sleep};
 
-use crate::failure::{Failure, Outcome, ensure};
+use crate::failure::{Failure, Outcome};
 
 /// What the contract calls bounded time: what must happen in it depends on no further event.
 pub(crate) const BOUNDED_TIME: Duration = Duration::from_secs(30);
 
 /// Waits for what must happen in bounded time.
-pub(crate) async fn bounded<T>(what: &str, future: impl Future<Output = T>) -> Outcome<T> {
-    let done = timeout(BOUNDED_TIME, future).await;
-    done.map_err(|_| Failure(format!("{what} took longer than {BOUNDED_TIME:?}")))
+#[track_caller]
+pub(crate) fn bounded<T>(
+    what: &str,
+    future: impl Future<Output = T>,
+) -> impl Future<Output = Outcome<T>> {
+    let waiting = Wait::at_most(BOUNDED_TIME).try_soon(what, future);
+    async { waiting.await.map_err(Failure) }
 }
 
 /// Waits until a condition holds.
-pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) -> Outcome {
-    let started = Instant::now();
-    while !holds() {
-        ensure!(started.elapsed() < BOUNDED_TIME, "{what}: not so after {BOUNDED_TIME:?}");
-        sleep(Duration::from_millis(2)).await;
-    }
-    Ok(())
+#[track_caller]
+pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) -> impl Future<Output = Outcome> {
+    let waiting = Wait::at_most(BOUNDED_TIME).try_until(what, holds);
+    async { waiting.await.map_err(Failure) }
 }
 
 /// Polls a future a few times, with other tasks running between, then drops it.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use dchan_core::{Addr, Membership};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tracing::Level;
 
 use super::{
     log_capture::LogCapture,
-    net::{self, Cluster, Node, addr, config, leader, receiver_count},
+    net::{self, Cluster, Node, WAIT, addr, config, leader, receiver_count},
 };
 
 #[tokio::test(start_paused = true)]
@@ -70,7 +70,7 @@ async fn a_founder_with_another_list_of_founders_gives_up_and_the_others_wait() 
     let mut other = cluster.config.clone();
     other.founders = vec![addr(1), addr(3)];
     let mut misconfigured = Node::spawn(&cluster.net, 3, &cluster.path(3), other).await;
-    let refused = timeout(net::TIMEOUT, &mut misconfigured.started).await.unwrap().unwrap();
+    let refused = WAIT.soon("a refusal", &mut misconfigured.started).await.unwrap();
     let text = refused.unwrap_err().to_string();
     let both = "[127.0.0.1:1, 127.0.0.1:2, 127.0.0.1:3] there, [127.0.0.1:1, 127.0.0.1:3] here";
     assert!(text.contains(both), "{text}");
@@ -240,10 +240,7 @@ async fn a_lost_founder_is_replaced_though_other_nodes_have_the_address_of_one_t
     nodes.remove(2).kill();
     cluster.wipe(3);
     let new = cluster.start(3).await;
-    let has_vote = async {
-        while nodes[0].raft.shared().unwrap().voters().iter().all(|(id, _)| *id != new.id()) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(net::TIMEOUT, has_vote).await.expect("the new node gets the vote");
+    let has_vote =
+        || nodes[0].raft.shared().unwrap().voters().iter().any(|(id, _)| *id == new.id());
+    WAIT.until("the new node gets the vote", has_vote).await;
 }

@@ -3,12 +3,13 @@
 use std::{fs, path::Path, time::Duration};
 
 use dchan_core::{Membership, MembershipError};
+use dchan_test_support::Wait;
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
 use super::{
     log_capture::LogCapture,
-    net::{self, Cluster, Node, config, leader, receiver_count},
+    net::{Cluster, Node, WAIT, config, leader, receiver_count},
 };
 
 fn copy(from: &Path, to: &Path) {
@@ -21,7 +22,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// Waits until a node is refused, and returns the reason.
 async fn wait_for_refusal(node: Node) -> String {
-    let started = timeout(net::TIMEOUT, node.started).await.unwrap().unwrap();
+    let started = WAIT.soon("a refusal", node.started).await.unwrap();
     assert!(matches!(started, Err(MembershipError::Refused(_))), "{started:?}");
     started.unwrap_err().to_string()
 }
@@ -61,9 +62,8 @@ async fn of_two_founders_with_the_same_identity_only_the_later_one_votes() {
         cluster.net.heal();
         let older = nodes.remove(at);
         let (boot, newer_boot) = (older.me.boot, newer.me.boot);
-        while older.raft.status().fault.is_none() {
-            sleep(Duration::from_millis(100)).await;
-        }
+        let wait = Wait::at_most(Duration::from_secs(3600)).every(Duration::from_millis(100));
+        wait.until("the older one has a fault", || older.raft.status().fault.is_some()).await;
         let refused = older.raft.apply(vec![older.receiver(1)]).await;
         assert!(matches!(refused, Err(MembershipError::Refused(_))), "{refused:?}");
         nodes.insert(at, newer);

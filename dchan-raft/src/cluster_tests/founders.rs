@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use dchan_core::{FounderChange, Membership, MembershipError};
-use tokio::time::{Instant, sleep, timeout};
+use dchan_test_support::Wait;
+use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 use super::{
     log_capture::LogCapture,
-    net::{Cluster, Node, TIMEOUT, addr, config, leader, receiver_count},
+    net::{Cluster, Node, WAIT, addr, config, leader, receiver_count},
 };
 use crate::Times;
 
@@ -18,7 +19,7 @@ async fn founders(node: &Node) -> Vec<u16> {
 }
 
 async fn change(node: &Node, change: FounderChange) -> Result<(), MembershipError> {
-    timeout(TIMEOUT, node.raft.change_founders(change)).await.expect("in time")
+    WAIT.soon("the change ends", node.raft.change_founders(change)).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -29,12 +30,8 @@ async fn the_node_that_changes_the_founders_knows_the_new_ones() {
     let (_new, watcher) = (cluster.start(4).await, cluster.start(5).await);
     let leading = &all[leader(&all, None).await];
     let source = || *watcher.raft.shared().unwrap().state.watching.source.lock();
-    let follows_another = async {
-        while source() == Some(leading.id()) {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(TIMEOUT, follows_another).await.unwrap();
+    let follows_another = || source() != Some(leading.id());
+    WAIT.every(Duration::from_millis(100)).until("it follows another", follows_another).await;
     // The founder that tells the watcher of changes does not hear of these.
     let behind = all.iter().find(|founder| Some(founder.id()) == source()).unwrap();
     cluster.net.disconnect(behind, leading);
@@ -93,7 +90,7 @@ async fn each_founder_can_be_replaced_also_the_leader() {
             .await
             .unwrap();
         // It stays in the cluster, and can still change its own entry.
-        timeout(TIMEOUT, gone.raft.apply(vec![gone.receiver(1)])).await.unwrap().unwrap();
+        WAIT.soon("its change", gone.raft.apply(vec![gone.receiver(1)])).await.unwrap();
         gone.raft.leave(Duration::from_secs(5)).await.unwrap();
         gone.kill();
         watcher.raft.apply(vec![watcher.receiver(u64::from(node.addr.port()))]).await.unwrap();
@@ -192,12 +189,8 @@ async fn a_watcher_tells_whether_founders_without_a_leader_answer() {
     let (log, _guard) = LogCapture::start(Level::WARN);
     let until_logged = async |text: &str| {
         let before = log.lines_with(text).len();
-        let logged = async {
-            while log.lines_with(text).len() == before {
-                sleep(Duration::from_secs(1)).await;
-            }
-        };
-        timeout(Duration::from_secs(600), logged).await.expect(text);
+        let wait = Wait::at_most(Duration::from_secs(600)).every(Duration::from_secs(1));
+        wait.until(text, || log.lines_with(text).len() != before).await;
     };
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         cluster.net.disconnect(&all[one], &all[other]);

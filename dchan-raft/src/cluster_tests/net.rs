@@ -13,11 +13,12 @@ use dchan_core::{
     MembershipError, Namespace, NodeId, PeerInfo, Question, ReceiverId, RequestError, Requests,
     Timers, View,
 };
+use dchan_test_support::Wait;
 use imbl::OrdMap;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, timeout_at},
 };
 
 use crate::{
@@ -27,6 +28,7 @@ use crate::{
 
 /// How long a test waits for a condition.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(10));
 
 /// The id from which [`Net::send_raw`] sends.
 pub(crate) const RAW_SENDER: NodeId = NodeId(666);
@@ -247,6 +249,16 @@ pub(crate) fn config(founders: u16) -> RaftConfig {
     config
 }
 
+/// Opens a data directory, which the tasks of a killed node may hold for a while.
+pub(crate) async fn open_when_free(path: &Path) -> DataDir {
+    let open = || match DataDir::open(path) {
+        Err(DataDirError::InUse { .. }) => None,
+        opened => Some(opened.unwrap()),
+    };
+    let wait = Wait::at_most(Duration::from_secs(3600)).every(Duration::from_millis(10));
+    wait.until("the directory is free", open).await
+}
+
 /// The membership of one node.
 pub(crate) struct Node {
     /// Where it listens.
@@ -273,16 +285,7 @@ impl Node {
         path: &Path,
         new: impl FnOnce(DataDir) -> Result<RaftMembership, NewError>,
     ) -> Result<Self, NewError> {
-        let dir = loop {
-            match DataDir::open(path) {
-                Ok(dir) => break dir,
-                // Tasks of a node that was killed may still end.
-                Err(DataDirError::InUse { .. }) => {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-                Err(error) => panic!("{error}"),
-            }
-        };
+        let dir = open_when_free(path).await;
         let advertised = net.state.lock().unwrap().advertised.get(&addr(port)).cloned();
         let me = Me {
             id: dir.node_id(),
@@ -314,18 +317,16 @@ impl Node {
     }
 
     pub(crate) async fn wait_until_started(&mut self) {
-        let started = timeout(TIMEOUT, &mut self.started).await;
-        started.expect("starts in time").unwrap().expect("starts");
+        WAIT.soon("the node starts", &mut self.started).await.unwrap().expect("starts");
     }
 
     /// Waits until the node's view fulfils a condition, which `what` describes.
     pub(crate) async fn wait_for_view(&self, what: &str, is: impl Fn(&View) -> bool) -> Arc<View> {
         let mut view = self.raft.view();
-        let seen = timeout(TIMEOUT, view.wait_for(|view| is(view))).await;
-        match seen {
-            Ok(seen) => seen.unwrap().clone(),
-            Err(_) => panic!("{} does not see {what}: {:#?}", self.addr, self.view()),
-        }
+        let seen = WAIT.try_soon(what, view.wait_for(|view| is(view))).await;
+        let seen =
+            seen.unwrap_or_else(|late| panic!("{late}: {} has {:#?}", self.addr, self.view()));
+        seen.unwrap().clone()
     }
 
     /// A change that registers a receiver of this node. Each needs its own counter.
@@ -404,19 +405,18 @@ impl Cluster {
 
 /// Waits until all nodes but `except` agree on a leader other than `except`, and returns its position among the nodes.
 pub(crate) async fn leader(nodes: &[Node], except: Option<NodeId>) -> usize {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    let agreed = || {
         let others = nodes.iter().filter(|node| Some(node.id()) != except);
         let leaders: HashSet<_> = others.map(|node| node.view().leader).collect();
         if let [Some(leader)] = leaders.iter().copied().collect::<Vec<_>>()[..]
             && Some(leader) != except
             && let Some(at) = nodes.iter().position(|node| node.id() == leader)
         {
-            return at;
+            return Ok(at);
         }
-        assert!(Instant::now() < deadline, "no leader: {leaders:?}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+        Err(format!("{leaders:?}"))
+    };
+    WAIT.every(Duration::from_millis(5)).until("all agree on a leader", agreed).await
 }
 
 pub(crate) fn receiver_count(view: &View) -> usize {

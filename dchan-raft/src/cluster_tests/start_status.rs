@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tokio::{sync::watch, time::timeout};
+use tokio::sync::watch;
 
-use super::net::{Cluster, Node, TIMEOUT, addr, config};
+use super::net::{Cluster, Node, WAIT, addr, config};
 use crate::{FounderError, MissingFounders, QuorumLoss, RaftConfig, RaftMembership, StartStatus};
 
 /// Begins to start the node at `port`, and returns it with its status.
@@ -19,8 +19,9 @@ async fn spawn(
 }
 
 async fn wait_for(status: &mut watch::Receiver<StartStatus>, expected: StartStatus) {
-    let reached = timeout(TIMEOUT, status.wait_for(|status| *status == expected)).await.is_ok();
-    assert!(reached, "expected {expected:?}, found {:?}", *status.borrow());
+    let reached = status.wait_for(|status| *status == expected);
+    let reached = WAIT.try_soon("the status", reached).await.map(drop);
+    assert_eq!(reached, Ok(()), "expected {expected:?}, found {:?}", *status.borrow());
     assert_eq!(*status.borrow(), expected);
 }
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 use dchan_core::{Change, Membership};
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 use super::{
     log_capture::LogCapture,
-    net::{Cluster, Node, TIMEOUT, config, leader, receiver_count},
+    net::{Cluster, Node, WAIT, config, leader, receiver_count},
 };
 
 /// How many nodes Raft replicates to, the leader included.
@@ -128,12 +128,7 @@ async fn a_learner_that_is_upgraded_leaves_raft_and_stays_in_the_cluster() {
     // The founders are upgraded, too.
     cluster.net.set_old([]);
     let new = cluster.start(4).await;
-    let dropped = async {
-        while replicated(&founders[0]) > 3 {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, dropped).await.expect("Raft no longer replicates to it");
+    WAIT.until("Raft no longer replicates to it", || replicated(&founders[0]) <= 3).await;
     new.raft.apply(vec![new.receiver(1)]).await.unwrap();
     founders[0].wait_for_view("its receiver", |view| receiver_count(view) == 1).await;
 }

@@ -3,6 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use dchan_core::{ClusterId, Membership, NodeId, View};
+use dchan_test_support::Wait;
 use openraft::storage::RaftLogStorage;
 use tokio::time::timeout;
 
@@ -137,12 +138,9 @@ async fn interrupt_bootstrap(victim: usize, after: u64, all: bool, power: bool) 
     for at in 0..3 {
         started.push(founders.open(at).await.ok());
     }
-    let failed = async {
-        while !founders.disks[victim].has_failed() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let is_interrupted = timeout(Duration::from_secs(5), failed).await.is_ok();
+    let wait = Wait::at_most(Duration::from_secs(5)).every(Duration::from_millis(1));
+    let has_failed = || founders.disks[victim].has_failed();
+    let is_interrupted = wait.try_until("the disk fails", has_failed).await.is_ok();
     for (at, node) in started.iter_mut().enumerate().filter(|(at, _)| all || *at == victim) {
         if let Some(node) = node.take() {
             node.kill();

@@ -14,7 +14,7 @@ use openraft::{RaftLogReader, storage::RaftLogStorage};
 use super::rounds;
 use crate::{
     DataDir, DataDirError, Writes,
-    cluster_tests::net::{Cluster, config},
+    cluster_tests::net::{Cluster, config, open_when_free},
     storage::{Store, StoredCluster, backend},
     types::{Entry, LogId, Vote},
 };
@@ -74,10 +74,7 @@ async fn used_files() -> [Files; 2] {
     let killed = read_files(&path);
     node.raft.leave(Duration::from_secs(5)).await.unwrap();
     node.kill();
-    // The directory is released when the last task has ended.
-    while matches!(DataDir::open(&path), Err(DataDirError::InUse { .. })) {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    drop(open_when_free(&path).await);
     [killed, read_files(&path)]
 }
 

@@ -10,7 +10,7 @@ use crate::{
     RaftMembership, Writes,
     cluster_tests::{
         log_capture::LogCapture,
-        net::{Cluster, Node, TIMEOUT, config, leader, receiver_count},
+        net::{Cluster, Node, WAIT, config, leader, receiver_count},
     },
 };
 
@@ -105,12 +105,7 @@ async fn a_removed_node_whose_disk_has_failed_does_not_report_a_lost_quorum() {
     founders.cluster.net.isolate(failed);
     founders.nodes[1].wait_for_view("the node removed", |view| !view.nodes.contains_key(&id)).await;
     founders.cluster.net.heal();
-    let has_quorum = async {
-        while !failed.raft.status().quorum {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, has_quorum).await.expect("the leader answers");
+    WAIT.until("the leader answers", || failed.raft.status().quorum).await;
     let (log, _guard) = LogCapture::start(Level::WARN);
     tokio::time::sleep(Duration::from_secs(120)).await;
     assert_eq!(log.lines_with("no leader with a majority"), [""; 0]);

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dchan::{Builder, MemoryNetwork, Node, StaticMembership};
-use tokio::time::{sleep, timeout};
+use dchan_test_support::{Wait, until};
+use tokio::time::timeout;
 
 #[tokio::test]
 async fn a_node_without_peers_founds_alone_and_others_join_it() {
@@ -64,9 +65,7 @@ async fn a_node_of_another_cluster_is_told_so() {
     };
     let said = refused.to_string();
     assert!(said.contains("cluster name: \"shop\" there, \"bank\" here"), "{said}");
-    while !shop.metrics().breaches.contains_key("cluster") {
-        sleep(Duration::from_millis(10)).await;
-    }
+    until("the refusal is counted", || shop.metrics().breaches.contains_key("cluster")).await;
     shop.shutdown().await.unwrap();
 }
 
@@ -115,15 +114,8 @@ async fn a_shutdown_that_is_dropped_frees_the_data_directory() {
         _ = node.shutdown() => panic!("it takes longer than one poll"),
         () = std::future::ready(()) => {}
     }
-    let again = async {
-        loop {
-            match start().await {
-                Ok(node) => return node,
-                Err(_in_use) => sleep(Duration::from_millis(50)).await,
-            }
-        }
-    };
-    let again = timeout(Duration::from_secs(60), again).await.expect("the directory is free");
+    let wait = Wait::at_most(Duration::from_secs(60)).every(Duration::from_millis(50));
+    let again = wait.until_async("the directory is free", async || start().await).await;
     assert_eq!(again.id(), id);
     again.shutdown().await.unwrap();
     drop(kept);

@@ -6,33 +6,25 @@ use dchan::{
     Headers, Job, JobCounts, JobId, JobState, Queue, Worker,
     testing::{self, Cluster},
 };
+use dchan_test_support::Wait;
 use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(60);
 const MOMENT: Duration = Duration::from_millis(20);
-
-async fn soon<T>(what: &str, future: impl IntoFuture<Output = T>) -> T {
-    timeout(SOON, future).await.unwrap_or_else(|_| panic!("waited in vain: {what}"))
-}
+const WAIT: Wait = Wait::at_most(SOON).every(MOMENT);
 
 async fn next<T: serde::de::DeserializeOwned + Send + 'static>(worker: &mut Worker<T>) -> Job<T> {
-    soon("a job", worker.recv()).await.unwrap().expect("the worker is open")
+    WAIT.soon("a job", worker.recv()).await.unwrap().expect("the worker is open")
 }
 
 /// Waits until the queue has these jobs: waiting, delayed, running, failed.
 async fn has<T>(queue: &Queue<T>, expected: [usize; 4]) {
-    let mut now = [0; 4];
-    let reached = async {
-        loop {
-            let JobCounts { waiting, delayed, running, failed, .. } = queue.counts();
-            now = [waiting, delayed, running, failed];
-            if now == expected {
-                return;
-            }
-            tokio::time::sleep(MOMENT).await;
-        }
+    let reached = || {
+        let JobCounts { waiting, delayed, running, failed, .. } = queue.counts();
+        let now = [waiting, delayed, running, failed];
+        (now == expected).then_some(()).ok_or(format!("{now:?}, not {expected:?}"))
     };
-    assert!(timeout(SOON, reached).await.is_ok(), "{now:?}, not {expected:?}");
+    WAIT.until("the counts of jobs", reached).await;
 }
 
 async fn start(nodes: usize, dir: &Path) -> Cluster {
@@ -76,7 +68,7 @@ async fn jobs_wait_for_a_worker_and_reach_no_plain_receiver() {
         }
     }
     assert!(plain.try_recv().is_err());
-    assert_eq!(soon("a copy", tap.recv()).await.unwrap().as_deref(), Some("hello"));
+    assert_eq!(WAIT.soon("a copy", tap.recv()).await.unwrap().as_deref(), Some("hello"));
 }
 
 #[tokio::test]
@@ -172,7 +164,7 @@ async fn kills_lose_no_job_and_repeat_none_whose_worker_lives() {
     work(2);
     let (mut pushed, mut next) = (BTreeSet::new(), 0);
     for _ in 0..kills {
-        let queue = soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
+        let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
         let pushing = async {
             loop {
                 next += 1;
@@ -187,7 +179,7 @@ async fn kills_lose_no_job_and_repeat_none_whose_worker_lives() {
         cluster.kill(0).await;
         cluster.restart(0).await;
     }
-    let queue = soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
+    let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
     has(&queue, [0; 4]).await;
     let done = done.lock().clone();
     let unique: BTreeSet<u32> = done.iter().copied().collect();
@@ -220,7 +212,7 @@ async fn what_was_done_while_the_queue_was_down_runs_again_if_its_worker_is_kill
     for killed in [1, 0] {
         cluster.restart(killed).await;
     }
-    let queue = soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
+    let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
     let job = next(&mut workers[1]).await;
     assert_eq!((*job, job.attempt()), (first, 2));
     job.done();
@@ -244,7 +236,7 @@ async fn a_job_that_has_another_attempt_when_the_queue_is_killed_is_not_repeated
     }
     cluster.restart(0).await;
     for (name, job, _worker) in begun {
-        let queue = soon("the queue", cluster.node(0).queue::<u32>(name)).await.unwrap();
+        let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>(name)).await.unwrap();
         let mut other = cluster.node(0).worker::<u32>(name).await.unwrap();
         assert!(timeout(MOMENT * 100, other.recv()).await.is_err(), "it runs twice");
         job.done();
@@ -265,7 +257,7 @@ async fn what_a_worker_has_done_is_known_before_all_others_have_answered() {
     job.done();
     cluster.isolate(2);
     cluster.restart(0).await;
-    let queue = soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
+    let queue = WAIT.soon("the queue", cluster.node(0).queue::<u32>("q")).await.unwrap();
     let known = timeout(Duration::from_secs(4), has(&queue, [0; 4])).await;
     assert!(known.is_ok(), "it waits for the one that does not answer");
 }
@@ -298,7 +290,7 @@ async fn another_node_goes_on_with_the_jobs_of_one_that_is_lost() {
     let cluster = start_short(3, dir.path()).await;
     let queue = cluster.node(0).queue::<u32>("q").copies(2).await.unwrap();
     for job in 0..5 {
-        soon("copies", queue.push(job)).await.unwrap();
+        WAIT.soon("copies", queue.push(job)).await.unwrap();
     }
     let mut worker = cluster.node(1).worker::<u32>("q").at_once(2).await.unwrap();
     let (first, second) = (next(&mut worker).await, next(&mut worker).await);
@@ -323,7 +315,7 @@ async fn another_node_goes_on_with_the_jobs_of_one_that_is_lost() {
     let queue = cluster.node(0).queue::<u32>("q").copies(2).await.unwrap();
     has(&queue, [0; 4]).await;
     assert!(timeout(Duration::from_secs(1), worker.recv()).await.is_err());
-    soon("copies", queue.push(7)).await.unwrap();
+    WAIT.soon("copies", queue.push(7)).await.unwrap();
     assert_eq!(*next(&mut worker).await, 7);
 }
 
@@ -332,7 +324,7 @@ async fn without_a_node_for_copies_a_job_is_not_added() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start_short(1, dir.path()).await;
     let queue = cluster.node(0).queue::<u32>("q").copies(2).await.unwrap();
-    let error = soon("an error", queue.push(1)).await.unwrap_err();
+    let error = WAIT.soon("an error", queue.push(1)).await.unwrap_err();
     assert!(error.to_string().contains("no other node keeps queues"), "{error}");
     has(&queue, [0; 4]).await;
 }
@@ -390,12 +382,8 @@ async fn only_the_job_that_a_worker_has_is_running() {
         assert_eq!(job.attempt(), 1);
         let sum =
             |count: fn(JobCounts) -> usize| queues.iter().map(|queue| count(queue.counts())).sum();
-        let is_true = async {
-            while (sum(|jobs| jobs.waiting), sum(|jobs| jobs.running)) != (left, 1_usize) {
-                tokio::time::sleep(MOMENT).await;
-            }
-        };
-        soon("one running job", is_true).await;
+        let is_true = || (sum(|jobs| jobs.waiting), sum(|jobs| jobs.running)) == (left, 1_usize);
+        WAIT.until("one running job", is_true).await;
         job.done();
     }
 }
@@ -452,7 +440,7 @@ async fn a_founder_that_is_down_is_an_error_of_a_change_of_the_whole_queue() {
     let (queue, down) = (first.queue::<u32>("q").await.unwrap(), others.pop().unwrap());
     let id = down.id();
     down.shutdown().await.unwrap();
-    soon("it has left", first.view().clone().wait_for(|view| !view.nodes.contains_key(&id)))
+    WAIT.soon("it has left", first.view().clone().wait_for(|view| !view.nodes.contains_key(&id)))
         .await
         .unwrap();
     let mut made = first.change_queue(queue.name(), QueueChange::Pause).await;

@@ -9,6 +9,7 @@ use std::{
 };
 
 use dchan::{NotReady, ReceiptError, RecvError, testing::Cluster};
+use dchan_test_support::Wait;
 use tokio::{
     runtime::{Builder, Handle},
     task::{JoinHandle, JoinSet},
@@ -20,29 +21,27 @@ const fn secs(secs: u64) -> Duration {
 }
 
 /// Time costs nothing here: whatever is to happen does so in an hour.
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    timeout(secs(3600), future).await.unwrap_or_else(|_| panic!("waited in vain: {what}"))
-}
+const WAIT: Wait = Wait::at_most(secs(3600));
 
 #[tokio::test(start_paused = true)]
 async fn a_job_of_a_killed_process_goes_to_another_worker() {
     let cluster = Cluster::start(3).await;
     let sender = cluster.node(0).sender::<u64>("jobs").at_least_once().await.unwrap();
     let mut first = cluster.node(1).worker::<u64>("jobs").await.unwrap();
-    soon("a worker", sender.send(7)).await.unwrap();
-    let job = soon("the job", first.recv()).await.unwrap().unwrap();
+    WAIT.soon("a worker", sender.send(7)).await.unwrap();
+    let job = WAIT.soon("the job", first.recv()).await.unwrap().unwrap();
     cluster.kill(1).await;
     let killed = Instant::now();
     // The process would be gone, and its last word with it.
-    assert!(!soon("an answer", job.done().into_future()).await);
-    assert!(soon("the end", first.recv()).await.unwrap().is_none());
+    assert!(!WAIT.soon("an answer", job.done().into_future()).await);
+    assert!(WAIT.soon("the end", first.recv()).await.unwrap().is_none());
     let mut second = cluster.node(2).worker::<u64>("jobs").await.unwrap();
-    let job = soon("the job again", second.recv()).await.unwrap().unwrap();
+    let job = WAIT.soon("the job again", second.recv()).await.unwrap().unwrap();
     assert_eq!((*job, job.attempt()), (7, 2));
     // Its port is closed: nobody waits for `times.lane`.
     assert!(killed.elapsed() < secs(3), "{:?}", killed.elapsed());
     job.done();
-    soon("flush", sender.flush()).await.unwrap();
+    WAIT.soon("flush", sender.flush()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -50,11 +49,11 @@ async fn a_machine_that_fails_is_silent() {
     let cluster = Cluster::start(2).await;
     let sender = cluster.node(0).sender::<u64>("numbers").await.unwrap();
     let _receiver = cluster.node(1).receiver::<u64>("numbers").await.unwrap();
-    let mut receipt = soon("a receiver", sender.send_tracked(7)).await.unwrap();
+    let mut receipt = WAIT.soon("a receiver", sender.send_tracked(7)).await.unwrap();
     cluster.isolate(1);
     cluster.kill(1).await;
     let killed = Instant::now();
-    assert_eq!(soon("the receipt", receipt.taken()).await, Err(ReceiptError::Unknown));
+    assert_eq!(WAIT.soon("the receipt", receipt.taken()).await, Err(ReceiptError::Unknown));
     let elapsed = killed.elapsed();
     assert!((secs(25)..secs(40)).contains(&elapsed), "{elapsed:?}");
 }
@@ -69,12 +68,12 @@ async fn a_node_that_is_restarted_is_the_same_one() {
     for at in 1..4 {
         let node = cluster.restart(1).await;
         assert_eq!((node.id(), node.addr()), (first.id(), first.addr()));
-        assert_eq!(soon("the end", lost.recv()).await, Err(RecvError::NodeStopped));
+        assert_eq!(WAIT.soon("the end", lost.recv()).await, Err(RecvError::NodeStopped));
         let mut receiver = node.receiver::<u64>("numbers").await.unwrap();
-        soon("the receiver", sender.send(at)).await.unwrap();
-        assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(at)));
+        WAIT.soon("the receiver", sender.send(at)).await.unwrap();
+        assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(at)));
         // Or it would be sent again.
-        soon("flush", sender.flush()).await.unwrap();
+        WAIT.soon("flush", sender.flush()).await.unwrap();
         lost = receiver;
     }
     // So does one that was shut down, and one whose machine had failed.
@@ -83,8 +82,8 @@ async fn a_node_that_is_restarted_is_the_same_one() {
     cluster.isolate(1);
     cluster.kill(1).await;
     let mut receiver = cluster.restart(1).await.receiver::<u64>("numbers").await.unwrap();
-    soon("the receiver", sender.send(9)).await.unwrap();
-    assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(9)));
+    WAIT.soon("the receiver", sender.send(9)).await.unwrap();
+    assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(9)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,17 +91,17 @@ async fn channels_outlive_a_partition() {
     let cluster = Cluster::start(3).await;
     let sender = cluster.node(0).sender::<u64>("numbers").await.unwrap();
     let mut receiver = cluster.node(1).receiver::<u64>("numbers").await.unwrap();
-    soon("the receiver", sender.send(0)).await.unwrap();
-    assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(0)));
+    WAIT.soon("the receiver", sender.send(0)).await.unwrap();
+    assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(0)));
     cluster.partition(0, 1);
     sender.send(1).await.unwrap();
     assert!(timeout(secs(20), receiver.recv()).await.is_err(), "nothing comes through");
     cluster.heal(1, 0);
-    assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(1)));
+    assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(1)));
     cluster.cut(0, 1);
     sender.send(2).await.unwrap();
-    assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(2)));
-    soon("flush", sender.flush()).await.unwrap();
+    assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(2)));
+    WAIT.soon("flush", sender.flush()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,11 +121,11 @@ async fn an_isolated_node_opens_nothing_and_comes_back() {
     // Where it is, nothing has changed.
     assert_eq!(there.view().borrow().receivers.len(), 1);
     cluster.reconnect(2);
-    let mut new = soon("the receiver opens", opening).await.unwrap().unwrap();
+    let mut new = WAIT.soon("the receiver opens", opening).await.unwrap().unwrap();
     for (name, receiver) in [("open", &mut open), ("new", &mut new)] {
         let sender = here.sender::<u64>(name).await.unwrap();
-        soon("the receiver", sender.send(7)).await.unwrap();
-        assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(7)));
+        WAIT.soon("the receiver", sender.send(7)).await.unwrap();
+        assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(7)));
     }
     assert!(there.health().ready, "{}", there.health());
 }
@@ -142,8 +141,8 @@ async fn a_day_passes_and_everything_is_there() {
     let sender = cluster.node(0).sender::<u64>("numbers").await.unwrap();
     let mut receiver = cluster.node(1).receiver::<u64>("numbers").await.unwrap();
     for number in 0..2 {
-        soon("the receiver", sender.send(number)).await.unwrap();
-        assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(number)));
+        WAIT.soon("the receiver", sender.send(number)).await.unwrap();
+        assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(number)));
         sleep(secs(24 * 3600)).await;
     }
     assert!(cluster.node(0).health().ready && cluster.node(1).health().ready);
@@ -226,14 +225,14 @@ async fn run(seed: u64) -> Seen {
         numbers.sort_unstable();
         assert!(numbers.into_iter().eq(0..COUNT), "each arrives once");
     }
-    soon("the answers", calling).await.unwrap();
+    WAIT.soon("the answers", calling).await.unwrap();
     // What becomes of these depends on chance even more.
     cluster.kill(1).await;
     for sender in done {
-        soon("a receiver", sender.send(COUNT)).await.unwrap();
+        WAIT.soon("a receiver", sender.send(COUNT)).await.unwrap();
         cluster.restart(1).await;
         receive(&cluster, 1, &seen);
-        soon("flush", sender.flush()).await.unwrap();
+        WAIT.soon("flush", sender.flush()).await.unwrap();
     }
     std::mem::take(&mut seen.lock().unwrap())
 }
@@ -269,14 +268,14 @@ async fn a_cluster_that_is_dropped_leaves_no_task() {
     let node = cluster.node(0);
     let sender = node.sender::<u64>("numbers").await.unwrap();
     let mut receiver = cluster.node(1).receiver::<u64>("numbers").await.unwrap();
-    soon("the receiver", sender.send(1)).await.unwrap();
+    WAIT.soon("the receiver", sender.send(1)).await.unwrap();
     cluster.spawn(2, std::future::pending::<()>());
     cluster.kill(2).await;
     cluster.spawn(1, std::future::pending::<()>());
     cluster.isolate(0);
     assert!(tasks() > before);
     drop(cluster);
-    soon("the end of all tasks", async {
+    WAIT.soon("the end of all tasks", async {
         while tasks() > before {
             tokio::task::yield_now().await;
         }
@@ -317,13 +316,13 @@ async fn a_node_that_comes_back_does_not_bring_back_another() {
     let cluster = Cluster::start(3).await;
     let sender = cluster.node(1).sender::<u64>("numbers").await.unwrap();
     let mut receiver = cluster.node(2).receiver::<u64>("numbers").await.unwrap();
-    soon("the receiver", sender.send(0)).await.unwrap();
-    assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(0)));
+    WAIT.soon("the receiver", sender.send(0)).await.unwrap();
+    assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(0)));
     cluster.isolate(1);
     cluster.isolate(2);
     cluster.reconnect(1);
-    soon("the lane", sender.send(1)).await.unwrap();
+    WAIT.soon("the lane", sender.send(1)).await.unwrap();
     assert!(timeout(secs(5), receiver.recv()).await.is_err(), "its cable is still pulled");
     cluster.reconnect(2);
-    assert_eq!(soon("the message", receiver.recv()).await, Ok(Some(1)));
+    assert_eq!(WAIT.soon("the message", receiver.recv()).await, Ok(Some(1)));
 }

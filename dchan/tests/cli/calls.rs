@@ -163,8 +163,7 @@ fn a_server_that_is_told_to_stop_answers_first() {
     let mut server = serve_script(&cluster, &[], script);
     let first = call(&cluster, &[], b"");
     until("a command runs", || cluster.path("running").exists());
-    let group = format!("-{}", server.child.id());
-    assert!(Command::new("kill").args(["-INT", "--", &group]).status().unwrap().success());
+    server.signal_group("-INT");
     until("it says what it waits for", || server.stderr().contains("the end of 1 call"));
     let second = call(&cluster, &["--within", "100s"], b"").fails(6);
     assert!(second.contains("no server"), "{second}");

@@ -13,10 +13,7 @@ use std::{
     time::Duration,
 };
 
-use crate::cli::{
-    founders::Founders,
-    process::{Process, plainly, until},
-};
+use crate::cli::process::{Cluster, Process, plainly, until};
 
 const HOUR: i64 = 3600;
 
@@ -29,12 +26,12 @@ struct Clocked {
     feeding: JoinHandle<u64>,
     enough: Arc<AtomicBool>,
     /// Last, as what the processes have said lies there.
-    founders: Founders,
+    cluster: Cluster,
 }
 
 /// What stands before the clocks of a process; none if it cannot be made here.
-fn library(founders: &Founders) -> Option<PathBuf> {
-    let (source, library) = (founders.path("clock.c"), founders.path("clock.so"));
+fn library(cluster: &Cluster) -> Option<PathBuf> {
+    let (source, library) = (cluster.path("clock.c"), cluster.path("clock.so"));
     fs::write(&source, include_str!("clock.c")).unwrap();
     let mut command = Command::new("cc");
     let made = command.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).output();
@@ -59,15 +56,15 @@ fn feed(mut input: ChildStdin, enough: Arc<AtomicBool>) -> u64 {
 impl Clocked {
     /// `variable` is the name of the clock.
     fn start(variable: &str) -> Option<Self> {
-        let founders = Founders::new();
-        let library = library(&founders)?;
+        let cluster = Cluster::of::<3>();
+        let library = library(&cluster)?;
         let start = |at: usize, args: &[&str], stdin, stdout| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_dchan"));
-            command.args(founders.args(at, args)).env("LD_PRELOAD", &library);
-            command.env(variable, founders.path(&format!("clock{at}")));
-            founders.spawn(&mut command, stdin, stdout)
+            command.args(cluster.args(at, args)).env("LD_PRELOAD", &library);
+            command.env(variable, cluster.path(&format!("clock{at}")));
+            cluster.spawn_with(&mut command, stdin, stdout)
         };
-        let to = File::create(founders.path("to")).unwrap();
+        let to = File::create(cluster.path("to")).unwrap();
         let nodes = [
             start(0, &["node", "-v"], Stdio::null(), Stdio::null()),
             start(1, &["recv", "lines", "-v"], Stdio::null(), to.into()),
@@ -79,21 +76,21 @@ impl Clocked {
             let enough = Arc::clone(&enough);
             move || feed(input, enough)
         });
-        Some(Self { nodes, feeding, enough, founders })
+        Some(Self { nodes, feeding, enough, cluster })
     }
 
     fn jump(&self, (whose, ahead): Jump<'_>) {
         for at in whose {
             // At once: a file that is empty for a moment would be a jump of its own.
-            let (new, clock) = (self.founders.path("new"), format!("clock{at}"));
+            let (new, clock) = (self.cluster.path("new"), format!("clock{at}"));
             fs::write(&new, ahead.to_string()).unwrap();
-            fs::rename(new, self.founders.path(&clock)).unwrap();
+            fs::rename(new, self.cluster.path(&clock)).unwrap();
         }
         self.flows_on();
     }
 
     fn flows_on(&self) {
-        let received = || fs::metadata(self.founders.path("to")).unwrap().len();
+        let received = || fs::metadata(self.cluster.path("to")).unwrap().len();
         let before = received();
         until("it flows on", || received() > before + 2000);
     }
@@ -104,7 +101,7 @@ impl Clocked {
 
     /// The list can be changed.
     fn somebody_comes(&self) -> Process {
-        self.founders.joiner(&["recv", "late"], Stdio::null(), Stdio::null()).ready()
+        self.cluster.run(&["recv", "late"], Stdio::null(), Stdio::null()).ready()
     }
 
     /// All lines have arrived, once and in order, and no node was removed from the cluster.
@@ -117,7 +114,7 @@ impl Clocked {
         send.ends_with(0);
         send.has_ledger(count, count, 0);
         let expected: String = (0..count).map(|number| format!("{number}\n")).collect();
-        let to = self.founders.path("to");
+        let to = self.cluster.path("to");
         until("all is written", || fs::read_to_string(&to).unwrap() == expected);
     }
 }

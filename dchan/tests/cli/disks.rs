@@ -9,10 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::cli::{
-    founders::Founders,
-    process::{Process, free_addresses, plainly, until},
-};
+use crate::cli::process::{Cluster, Process, free_addresses, plainly, until};
 
 /// A command that runs where something else is mounted at a path, which nobody else sees.
 fn mounted(apart: &str, how: &str, at: &Path, args: &[String]) -> Command {
@@ -49,8 +46,8 @@ fn apart() -> Option<&'static str> {
 #[test]
 fn killed_nodes_always_come_back() {
     let rounds = std::env::var("DCHAN_KILLS").map_or(20, |rounds| rounds.parse().unwrap());
-    let founders = Founders::new();
-    let mut nodes: Vec<Process> = (0..3).map(|at| founders.node(at)).collect();
+    let cluster = Cluster::of::<3>();
+    let mut nodes: Vec<Process> = (0..3).map(|at| cluster.node(at)).collect();
     let mut rng = fastrand::Rng::with_seed(7);
     for round in 0..rounds {
         std::thread::sleep(Duration::from_millis(rng.u64(0..250)));
@@ -65,17 +62,17 @@ fn killed_nodes_always_come_back() {
             assert!(!node.stderr().contains("panicked"), "{}", node.stderr());
         }
         for &at in &killed {
-            nodes[at] = founders.node(at);
+            nodes[at] = cluster.node(at);
         }
     }
     let nodes: Vec<Process> = nodes.into_iter().map(Process::ready).collect();
-    let to = founders.path("to");
-    let mut recv = founders.joiner(
+    let to = cluster.path("to");
+    let mut recv = cluster.run(
         &["recv", "n", "--count", "1"],
         Stdio::null(),
         File::create(&to).unwrap().into(),
     );
-    let mut send = founders.joiner(&["send", "n"], Stdio::piped(), Stdio::null());
+    let mut send = cluster.run(&["send", "n"], Stdio::piped(), Stdio::null());
     send.child.stdin.take().unwrap().write_all(b"it works\n").unwrap();
     send.ends_with(0);
     recv.ends_with(0);
@@ -87,15 +84,15 @@ fn killed_nodes_always_come_back() {
 #[test]
 fn a_channel_flows_on_when_the_disk_of_its_receiver_is_full() {
     let Some(apart) = apart() else { return };
-    let founders = Founders::new();
-    let (disk, to) = (founders.data(1), founders.path("to"));
-    let mut full = mounted(apart, SMALL, &disk, &founders.args(1, &["recv", "lines"]));
-    let _one = founders.node(0);
+    let cluster = Cluster::of::<3>();
+    let (disk, to) = (cluster.data(1), cluster.path("to"));
+    let mut full = mounted(apart, SMALL, &disk, &cluster.args(1, &["recv", "lines"]));
+    let _one = cluster.node(0);
     let stdout = File::create(&to).unwrap().into();
-    let full = founders.spawn(&mut full, Stdio::null(), stdout);
+    let full = cluster.spawn_with(&mut full, Stdio::null(), stdout);
     let mut send = Command::new(env!("CARGO_BIN_EXE_dchan"));
-    send.args(founders.args(2, &["send", "lines"]));
-    let mut send = founders.spawn(&mut send, Stdio::piped(), Stdio::null()).ready();
+    send.args(cluster.args(2, &["send", "lines"]));
+    let mut send = cluster.spawn_with(&mut send, Stdio::piped(), Stdio::null()).ready();
     let mut input = send.child.stdin.take().unwrap();
     input.write_all(b"before\n").unwrap();
     until("a line", || fs::read_to_string(&to).unwrap() == "before\n");
@@ -105,7 +102,7 @@ fn a_channel_flows_on_when_the_disk_of_its_receiver_is_full() {
     while filler.write_all(&[1; 4096]).is_ok() {}
     // Somebody comes and goes, which it should write down. There may be some room left within its files.
     until("it says so", || {
-        drop(founders.joiner(&["recv", "other"], Stdio::null(), Stdio::null()).ready());
+        drop(cluster.run(&["recv", "other"], Stdio::null(), Stdio::null()).ready());
         full.stderr().contains("Raft has failed: this node has no vote")
     });
     assert!(full.stderr().contains("No space left on device"), "{}", full.stderr());
@@ -118,10 +115,10 @@ fn a_channel_flows_on_when_the_disk_of_its_receiver_is_full() {
 }
 
 /// What a founder says that does not start, and ends with that code.
-fn refused(founders: &Founders, mut node: Process, code: i32) -> String {
+fn refused(cluster: &Cluster, mut node: Process, code: i32) -> String {
     node.ends_with(code);
     let said = node.stderr();
-    assert!(said.contains(founders.data(0).to_str().unwrap()), "it names the directory: {said}");
+    assert!(said.contains(cluster.data(0).to_str().unwrap()), "it names the directory: {said}");
     assert!(!said.contains("panicked"), "{said}");
     said
 }
@@ -129,46 +126,45 @@ fn refused(founders: &Founders, mut node: Process, code: i32) -> String {
 #[test]
 fn a_disk_that_is_read_only_or_full_is_named() {
     let Some(apart) = apart() else { return };
-    let founders = Founders::new();
+    let cluster = Cluster::of::<3>();
     for (how, reason) in [(READ_ONLY, "Read-only file system"), (TINY, "No space left on device")] {
-        let mut command = mounted(apart, how, &founders.data(0), &founders.args(0, &["node"]));
+        let mut command = mounted(apart, how, &cluster.data(0), &cluster.args(0, &["node"]));
         let said =
-            refused(&founders, founders.spawn(&mut command, Stdio::null(), Stdio::null()), 3);
+            refused(&cluster, cluster.spawn_with(&mut command, Stdio::null(), Stdio::null()), 3);
         assert!(said.contains(reason) && said.contains("is healthy, has room"), "{said}");
     }
 }
 
 #[test]
 fn a_directory_that_cannot_be_used_is_named_and_what_to_do_about_it() {
-    let mut founders = Founders::new();
-    founders.all.truncate(1);
-    let mut node = founders.node(0).ready();
+    let cluster = Cluster::of::<1>();
+    let mut node = cluster.node(0).ready();
     let second = free_addresses::<1>().remove(0);
     let mut other = Command::new(env!("CARGO_BIN_EXE_dchan"));
-    other.args(["node", "--listen", &second, "--peers", &founders.all[0], "--data"]);
-    let other = founders.spawn(other.arg(founders.data(0)), Stdio::null(), Stdio::null());
-    let said = refused(&founders, other, 3);
+    other.args(["node", "--listen", &second, "--peers", &cluster.founder, "--data"]);
+    let other = cluster.spawn_with(other.arg(cluster.data(0)), Stdio::null(), Stdio::null());
+    let said = refused(&cluster, other, 3);
     let holder = format!("in use by process {}", node.child.id());
     assert!(said.contains(&holder), "{said}");
     node.signal("-KILL");
     node.wait();
-    let log = founders.data(0).join("raft.redb");
+    let log = cluster.data(0).join("raft.redb");
     let whole = fs::read(&log).unwrap();
     fs::write(&log, &whole[..whole.len() / 2]).unwrap();
-    let said = refused(&founders, founders.node(0), 2);
+    let said = refused(&cluster, cluster.node(0), 2);
     assert!(said.contains("is damaged") && said.contains("with an empty one"), "{said}");
     fs::write(&log, whole).unwrap();
-    fs::write(founders.data(0).join("format"), "7").unwrap();
-    let said = refused(&founders, founders.node(0), 2);
+    fs::write(cluster.data(0).join("format"), "7").unwrap();
+    let said = refused(&cluster, cluster.node(0), 2);
     assert!(said.contains("has format 7") && said.contains("knows up to 1"), "{said}");
-    fs::write(founders.data(0).join("format"), "1").unwrap();
-    founders.node(0).ready();
+    fs::write(cluster.data(0).join("format"), "1").unwrap();
+    cluster.node(0).ready();
 }
 
 #[test]
 fn a_directory_that_may_not_be_written_to_is_named() {
-    let founders = Founders::new();
-    let data = founders.data(0);
+    let cluster = Cluster::of::<3>();
+    let data = cluster.data(0);
     fs::create_dir(&data).unwrap();
     let permit = |mode| fs::set_permissions(&data, fs::Permissions::from_mode(mode)).unwrap();
     permit(0o555);
@@ -178,7 +174,7 @@ fn a_directory_that_may_not_be_written_to_is_named() {
             "this user may write anywhere: a read-only directory is tested only as a mounted one",
         );
     } else {
-        let said = refused(&founders, founders.node(0), 3);
+        let said = refused(&cluster, cluster.node(0), 3);
         assert!(said.contains("Permission denied") && said.contains("is writable"), "{said}");
     }
     permit(0o755);
@@ -186,36 +182,35 @@ fn a_directory_that_may_not_be_written_to_is_named() {
 
 #[test]
 fn a_copied_directory_is_refused_and_the_original_goes_on() {
-    let mut founders = Founders::new();
-    founders.all.truncate(1);
-    let _original = founders.node(0).ready();
-    let copied = founders.path("copy");
+    let cluster = Cluster::of::<1>();
+    let _original = cluster.node(0).ready();
+    let copied = cluster.path("copy");
     fs::create_dir(&copied).unwrap();
-    for entry in fs::read_dir(founders.data(0)).unwrap() {
+    for entry in fs::read_dir(cluster.data(0)).unwrap() {
         let entry = entry.unwrap();
         fs::copy(entry.path(), copied.join(entry.file_name())).unwrap();
     }
     let args = ["node", "--data", copied.to_str().unwrap()];
-    let mut copy = founders.joiner(&args, Stdio::null(), Stdio::null());
+    let mut copy = cluster.run(&args, Stdio::null(), Stdio::null());
     copy.ends_with(3);
     let said = copy.stderr();
-    let expected = format!("runs at {} already: was its data directory copied?", founders.all[0]);
+    let expected = format!("runs at {} already: was its data directory copied?", cluster.founder);
     assert!(said.contains(&expected) && said.contains("an empty directory"), "{said}");
-    founders.joiner(&["recv", "late"], Stdio::null(), Stdio::null()).ready();
+    cluster.run(&["recv", "late"], Stdio::null(), Stdio::null()).ready();
 }
 
 /// Channels flow on, nothing is founded anew, and whoever looks is told that it will not recover.
 #[test]
 fn a_cluster_that_lost_two_of_three_founders_says_that_it_cannot_recover() {
-    let founders = Founders::new();
-    let to = founders.path("to");
+    let cluster = Cluster::of::<3>();
+    let to = cluster.path("to");
     let mut left = Command::new(env!("CARGO_BIN_EXE_dchan"));
-    left.args(founders.args(0, &["recv", "lines"]));
-    let left = founders.spawn(&mut left, Stdio::null(), File::create(&to).unwrap().into());
-    let others = [1, 2].map(|at| founders.node(at));
+    left.args(cluster.args(0, &["recv", "lines"]));
+    let left = cluster.spawn_with(&mut left, Stdio::null(), File::create(&to).unwrap().into());
+    let others = [1, 2].map(|at| cluster.node(at));
     let left = left.ready();
     let others = others.map(Process::ready);
-    let mut send = founders.joiner(&["send", "lines"], Stdio::piped(), Stdio::null()).ready();
+    let mut send = cluster.run(&["send", "lines"], Stdio::piped(), Stdio::null()).ready();
     let mut input = send.child.stdin.take().unwrap();
     input.write_all(b"before\n").unwrap();
     until("a line", || fs::read_to_string(&to).unwrap() == "before\n");
@@ -224,8 +219,8 @@ fn a_cluster_that_lost_two_of_three_founders_says_that_it_cannot_recover() {
         node.wait();
     }
     let wiped = [1, 2].map(|at| {
-        fs::remove_dir_all(founders.data(at)).unwrap();
-        founders.node(at)
+        fs::remove_dir_all(cluster.data(at)).unwrap();
+        cluster.node(at)
     });
     until("it says so", || {
         let said = left.stderr();

@@ -10,7 +10,7 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-use crate::cli::process::{Cluster, Process, free_addresses, program, until};
+use crate::cli::process::{Cluster, until};
 
 fn line(number: u64) -> String {
     format!("{number} {}", "x".repeat((number * 7919 % 190) as usize))
@@ -35,40 +35,20 @@ fn hash(path: &Path) -> String {
     }
 }
 
-/// Three processes that found a cluster together.
-struct Founders<'a> {
-    at: [String; 3],
-    home: &'a Path,
-    /// What else all of them are told.
-    options: &'a [&'a str],
-}
-
-impl Founders<'_> {
-    /// Starts one of them.
-    fn start(&self, nth: usize, args: &[&str], stdin: Stdio, stdout: Stdio) -> Process {
-        let mut command = program(self.home);
-        command.args(args).args(["--listen", &self.at[nth], "--peers", &self.at.join(",")]);
-        command.args(self.options);
-        command.stdin(stdin).stdout(stdout).stderr(Stdio::null());
-        Process::unwatched(command.spawn().unwrap())
-    }
-}
-
 /// Sends a file through three processes: a plain node, a receiver and a sender.
-pub(crate) fn through_three_processes(count: u64, options: &[&str]) {
-    let dir = tempfile::tempdir().unwrap();
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+pub(crate) fn through_three_processes(count: u64, options: &[String]) {
+    let mut cluster = Cluster::of::<3>();
+    cluster.options = options.to_vec();
+    let (from, to) = (cluster.path("from"), cluster.path("to"));
     let len = write_lines(&from, count);
-    let at = free_addresses::<3>().try_into().unwrap();
-    let founders = Founders { at, home: dir.path(), options };
-    let _node = founders.start(0, &["node"], Stdio::null(), Stdio::null());
+    let _node = cluster.run_at(&cluster.founders[0], &["node"], Stdio::null(), Stdio::null());
     let out = File::create(&to).unwrap().into();
     let count = count.to_string();
     let receiving = ["recv", "lines", "--count", &count];
-    let mut recv = founders.start(1, &receiving, Stdio::null(), out);
+    let mut recv = cluster.run_at(&cluster.founders[1], &receiving, Stdio::null(), out);
     let start = tokio::time::Instant::now();
     let input = File::open(&from).unwrap().into();
-    let mut send = founders.start(2, &["send", "lines"], input, Stdio::null());
+    let mut send = cluster.run_at(&cluster.founders[2], &["send", "lines"], input, Stdio::null());
     until("the whole file", || fs::metadata(&to).unwrap().len() >= len);
     let seconds = start.elapsed().as_secs_f64();
     eprintln!(

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cli::{
     calls::{call, serve_script},
-    process::{Cluster, PATIENCE, Process},
+    process::{Cluster, Process, soon},
     work::{first_line, send, work_script},
 };
 
@@ -61,11 +61,6 @@ fn order(item: &str) -> Order {
     }
 }
 
-/// Waits for what must come soon.
-async fn soon<T>(next: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, next).await.unwrap()
-}
-
 /// A node of a program, which joins the cluster.
 async fn join(cluster: &Cluster) -> Node {
     let node = Node::builder("127.0.0.1:0").cluster("test").peers([&cluster.founder]).join();
@@ -99,7 +94,7 @@ async fn values_are_shown_as_json_and_texts_as_they_are() {
     let maybe = node.sender("jobs").await.unwrap();
     maybe.send(None).await.unwrap();
     maybe.send(Some(1.5)).await.unwrap();
-    soon(maybe.flush()).await.unwrap();
+    soon("the flush", maybe.flush()).await.unwrap();
 
     recv.ends_with(0);
     tap.ends_with(0);
@@ -170,7 +165,7 @@ async fn a_program_gets_lines_of_json_as_values_of_its_type() {
     let mut orders: Receiver<Order> = node.receiver("jobs").skip_unreadable().await.unwrap();
     let mut send = send(&cluster, &["--json", "--keyed", "customer.id"], LINES);
 
-    assert_eq!(soon(orders.recv()).await.unwrap().unwrap(), order("tea"));
+    assert_eq!(soon("an order", orders.recv()).await.unwrap().unwrap(), order("tea"));
     let other = |id, item: &str, state| Order {
         customer: Customer { id, from: None },
         count: 1,
@@ -178,8 +173,14 @@ async fn a_program_gets_lines_of_json_as_values_of_its_type() {
         prices: BTreeMap::new(),
         ..order(item)
     };
-    assert_eq!(soon(orders.recv()).await.unwrap().unwrap(), other(8, "milk", State::New));
-    assert_eq!(soon(orders.recv()).await.unwrap().unwrap(), other(9, "salt", State::Moved(1, -2)));
+    assert_eq!(
+        soon("an order", orders.recv()).await.unwrap().unwrap(),
+        other(8, "milk", State::New)
+    );
+    assert_eq!(
+        soon("an order", orders.recv()).await.unwrap().unwrap(),
+        other(9, "salt", State::Moved(1, -2))
+    );
 
     // What is no JSON, what has no key, and what does not fit.
     send.ends_with(1);
@@ -205,10 +206,10 @@ async fn a_worker_of_any_type_does_jobs_from_json() {
     let node = join(&cluster).await;
     let mut tasks: Worker<Task> = node.worker("jobs").await.unwrap();
     let mut send = send(&cluster, &["--json", "--attempts", "2"], "{\"width\": 300}\n[\"a\"]\n");
-    let first = soon(tasks.recv()).await.unwrap().unwrap();
+    let first = soon("a task", tasks.recv()).await.unwrap().unwrap();
     assert_eq!(*first, Task::Resize { width: 300 });
     first.done();
-    let second = soon(tasks.recv()).await.unwrap().unwrap();
+    let second = soon("a task", tasks.recv()).await.unwrap().unwrap();
     assert_eq!(*second, Task::Names(vec!["a".into()]));
     second.done();
     send.ends_with(0);

@@ -1,13 +1,7 @@
 //! What processes say of their cluster, and how they leave it.
 
-use std::{
-    fs::{self, File},
-    path::Path,
-    process::Stdio,
-    time::Duration,
-};
+use std::{fs, path::Path, process::Stdio, time::Duration};
 
-use crate::cli::founders::Founders;
 use crate::cli::process::{Cluster, Process, free_addresses, program};
 use tokio::time::Instant;
 
@@ -19,18 +13,17 @@ fn complaints(said: &str) -> Vec<&str> {
 
 /// Starts the command line with its stderr in a file of that directory.
 fn start(home: &Path, name: &str, args: &[&str]) -> Process {
-    let stderr = home.join(name);
-    let mut command = program(home);
-    command.args(args).stdin(Stdio::null()).stdout(Stdio::null());
-    let child = command.stderr(File::create(&stderr).unwrap()).spawn().unwrap();
-    Process::new(child, stderr)
+    Process::start(
+        program(home).args(args).stdin(Stdio::null()).stdout(Stdio::null()),
+        home.join(name),
+    )
 }
 
 #[test]
 fn three_founders_stop_at_once_and_say_nothing() {
     for round in 0..3 {
-        let founders = Founders::new();
-        let nodes = [0, 1, 2].map(|at| founders.node(at));
+        let cluster = Cluster::of::<3>();
+        let nodes = [0, 1, 2].map(|at| cluster.node(at));
         let nodes = nodes.map(Process::ready);
         let start = Instant::now();
         nodes.iter().for_each(|node| node.signal("-TERM"));

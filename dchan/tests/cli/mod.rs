@@ -15,7 +15,6 @@ mod defaults;
 mod disks;
 mod done;
 mod files;
-mod founders;
 #[cfg(unix)]
 mod headers;
 #[cfg(unix)]

@@ -1,31 +1,20 @@
-//! Processes that end with the test, and clusters of them.
+//! Processes of the command line, and clusters of them.
 
 use std::{
     fs::{self, File},
     io::Write as _,
     net::{TcpListener, UdpSocket},
-    ops::Range,
+    ops::{Deref, DerefMut, Range},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, Command, Stdio},
     sync::{LazyLock, Mutex},
-    time::Duration,
 };
 
+pub(crate) use dchan_test_support::{PATIENCE, soon, until_blocking as until};
 use tempfile::TempDir;
-use tokio::time::Instant;
 
-/// Far more than anything here takes, even on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
-
-/// Waits for a condition.
-#[track_caller]
-pub(crate) fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(start.elapsed() < PATIENCE, "waited in vain: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
+/// What a node logs when it ends a connection because of a protocol violation.
+const VIOLATION: &str = "the peer violated the protocol";
 
 /// Says why something is not tested here. Unlike what is printed, that is always shown.
 pub(crate) fn plainly(why: &str) {
@@ -46,26 +35,24 @@ pub(crate) fn program(home: &Path) -> Command {
     command
 }
 
-/// A process of the command line. Dropped, it is killed.
+/// A process of the command line. Dropping it kills it, and fails the test if it has logged a protocol violation.
 #[derive(Debug)]
-pub(crate) struct Process {
-    pub(crate) child: Child,
-    stderr: PathBuf,
-}
+pub(crate) struct Process(dchan_test_support::Process);
 
 impl Process {
+    /// Starts a process that appends its stderr to that file.
+    pub(crate) fn start(command: &mut Command, stderr: PathBuf) -> Self {
+        Self(dchan_test_support::Process::start(command, stderr))
+    }
+
     /// A process that writes its stderr to that file.
     pub(crate) fn new(child: Child, stderr: PathBuf) -> Self {
-        Self { child, stderr }
+        Self(dchan_test_support::Process::new(child, Some(stderr)))
     }
 
     /// A process whose stderr goes nowhere.
     pub(crate) fn unwatched(child: Child) -> Self {
-        Self::new(child, PathBuf::new())
-    }
-
-    pub(crate) fn stderr(&self) -> String {
-        fs::read_to_string(&self.stderr).unwrap()
+        Self(dchan_test_support::Process::new(child, None))
     }
 
     /// Waits until it says that it is ready.
@@ -76,36 +63,6 @@ impl Process {
             said.contains("ready")
         });
         self
-    }
-
-    pub(crate) fn signal(&self, signal: &str) {
-        let id = self.child.id().to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
-    }
-
-    /// Waits until it has ended.
-    #[track_caller]
-    pub(crate) fn wait(&mut self) -> ExitStatus {
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status;
-            }
-            let said = || fs::read_to_string(&self.stderr).unwrap_or_default();
-            assert!(
-                start.elapsed() < PATIENCE,
-                "waited in vain for the end of a process: {}",
-                said()
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-
-    /// Waits until it has ended with that code.
-    #[track_caller]
-    pub(crate) fn ends_with(&mut self, code: i32) {
-        let status = self.wait();
-        assert_eq!(status.code(), Some(code), "{}", self.stderr());
     }
 
     /// The last line on stderr, as numbers by name.
@@ -128,45 +85,81 @@ impl Process {
     }
 }
 
+impl Deref for Process {
+    type Target = dchan_test_support::Process;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl DerefMut for Process {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
+}
+
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended.
-        let _ended = self.child.kill();
-        let _reaped = self.child.wait();
-        if std::thread::panicking()
-            && let Ok(said) = fs::read_to_string(&self.stderr)
-        {
-            eprintln!("process {} has said:\n{said}", self.child.id());
+        // A refused handshake is no violation by a member, and is not logged as "peer down".
+        let is_violation = |line: &&str| line.contains("peer down") && line.contains(VIOLATION);
+        if !std::thread::panicking() {
+            assert_eq!(self.try_stderr().unwrap_or_default().lines().find(is_violation), None);
         }
     }
 }
 
-/// One founder, and whoever joins it.
+/// The addresses of some founders, and a directory for them and for the nodes that join them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    pub(crate) dir: TempDir,
-    pub(crate) founder: String,
-    /// What all of them are told.
-    options: Vec<String>,
-    started: std::cell::Cell<u32>,
+    /// The founder that [`start`](Self::start) has started. It is dropped before the directory with its log.
     node: Option<Process>,
+    pub(crate) dir: TempDir,
+    pub(crate) founders: Vec<String>,
+    /// The first of the founders.
+    pub(crate) founder: String,
+    /// What all nodes are told.
+    pub(crate) options: Vec<String>,
+    started: std::cell::Cell<u32>,
 }
 
 impl Cluster {
-    /// A cluster with a plain node that founded it alone.
+    /// A cluster with the default name, whose `N` founders are still to be started.
+    pub(crate) fn of<const N: usize>() -> Self {
+        let (dir, founders) = (tempfile::tempdir().unwrap(), free_addresses::<N>());
+        let founder = founders[0].clone();
+        Self { node: None, dir, founders, founder, options: Vec::new(), started: 0.into() }
+    }
+
+    /// A cluster named `test`, with a plain node that founded it alone.
     pub(crate) fn start() -> Self {
         Self::start_with(Vec::new())
     }
 
     /// The same, with more options for all nodes.
     pub(crate) fn start_with(options: Vec<String>) -> Self {
-        let founder = free_addresses::<1>().remove(0);
-        let dir = tempfile::tempdir().unwrap();
-        let mut cluster = Self { dir, founder, options, started: 0.into(), node: None };
-        let listen = cluster.founder.clone();
-        cluster.node =
-            Some(cluster.run_at(&listen, &["node"], Stdio::null(), Stdio::null()).ready());
+        let mut cluster = Self::of::<1>();
+        cluster.options = [vec!["--cluster".into(), "test".into()], options].concat();
+        let node = cluster.run_at(&cluster.founder, &["node"], Stdio::null(), Stdio::null());
+        cluster.node = Some(node.ready());
         cluster
+    }
+
+    /// Starts a founder as a plain node with a data directory.
+    pub(crate) fn node(&self, at: usize) -> Process {
+        self.spawn_with(self.program().args(self.args(at, &["node"])), Stdio::null(), Stdio::null())
+    }
+
+    /// Adds the addresses and the data directory of a founder to a command's arguments.
+    pub(crate) fn args(&self, at: usize, args: &[&str]) -> Vec<String> {
+        let (data, peers) = (self.data(at), self.founders.join(","));
+        let more =
+            ["--listen", &self.founders[at], "--peers", &peers, "--data", data.to_str().unwrap()];
+        [args, &more].concat().into_iter().map(Into::into).collect()
+    }
+
+    pub(crate) fn data(&self, at: usize) -> PathBuf {
+        self.path(&format!("data{at}"))
     }
 
     /// What the founder has said.
@@ -211,11 +204,17 @@ impl Cluster {
         self.run_at("127.0.0.1:0", args, stdin, stdout)
     }
 
-    fn run_at(&self, listen: &str, args: &[&str], stdin: Stdio, stdout: Stdio) -> Process {
+    /// Starts a node that listens at that address.
+    pub(crate) fn run_at(
+        &self,
+        listen: &str,
+        args: &[&str],
+        stdin: Stdio,
+        stdout: Stdio,
+    ) -> Process {
         let mut command = self.program();
-        command.args(args).args(["--listen", listen, "--peers", &self.founder]);
-        command.args(["--cluster", "test"]).args(&self.options);
-        self.spawn(command.stdin(stdin).stdout(stdout))
+        command.args(args).args(["--listen", listen, "--peers", &self.founders.join(",")]);
+        self.spawn_with(command.args(&self.options), stdin, stdout)
     }
 
     /// Runs a shell script on a terminal with 24 lines of 80 characters: what is written to its stdin is typed there.
@@ -237,9 +236,12 @@ impl Cluster {
     /// Starts a process that keeps what it says.
     pub(crate) fn spawn(&self, command: &mut Command) -> Process {
         let number = self.started.replace(self.started.get() + 1);
-        let stderr = self.path(&format!("{number}.stderr"));
-        let child = command.stderr(File::create(&stderr).unwrap()).spawn().unwrap();
-        Process { child, stderr }
+        Process::start(command, self.path(&format!("{number}.stderr")))
+    }
+
+    /// The same, with this standard input and output.
+    pub(crate) fn spawn_with(&self, command: &mut Command, stdin: Stdio, stdout: Stdio) -> Process {
+        self.spawn(command.stdin(stdin).stdout(stdout))
     }
 }
 
@@ -257,4 +259,16 @@ pub(crate) fn free_addresses<const N: usize>() -> Vec<String> {
     // For either transport.
     let is_free = |at: &String| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
     turns.take(PORTS.len()).filter(is_free).take(N).collect()
+}
+
+#[test]
+#[should_panic = "peer down"]
+fn a_logged_violation_of_the_protocol_fails_a_test() {
+    assert!(include_str!("../../../dchan-core/src/link/error.rs").contains(VIOLATION));
+    let cluster = Cluster::of::<1>();
+    fs::write(cluster.path("log"), format!("WARN peer down error={VIOLATION}\n")).unwrap();
+    drop(Process::start(
+        cluster.program().arg("--help").stdout(Stdio::null()),
+        cluster.path("log"),
+    ));
 }

@@ -6,42 +6,33 @@ use std::{
     process::Stdio,
 };
 
-use crate::cli::{
-    founders::Founders,
-    process::{Process, program, until},
-};
+use crate::cli::process::{Cluster, Process, program, until};
 
 /// The only founder of a cluster, which keeps its queues in `data`.
-fn founder(founders: &Founders, data: &Path) -> Process {
-    let (mut command, at) = (program(&founders.path("home")), &founders.all[0]);
+fn founder(cluster: &Cluster, data: &Path) -> Process {
+    let (mut command, at) = (program(&cluster.path("home")), &cluster.founder);
     command.args(["node", "--listen", at, "--peers", at, "--data"]).arg(data);
-    founders.spawn(&mut command, Stdio::null(), Stdio::null()).ready()
-}
-
-fn one_founder() -> Founders {
-    let mut founders = Founders::new();
-    founders.all.truncate(1);
-    founders
+    cluster.spawn_with(&mut command, Stdio::null(), Stdio::null()).ready()
 }
 
 /// Runs `dchan push` to its end.
-fn push(founders: &Founders, lines: &str) -> Process {
-    let input = founders.path("input");
+fn push(cluster: &Cluster, lines: &str) -> Process {
+    let input = cluster.path("input");
     fs::write(&input, lines).unwrap();
-    let mut push =
-        founders.joiner(&["push", "jobs"], File::open(input).unwrap().into(), Stdio::null());
+    let mut push = cluster.run(&["push", "jobs"], File::open(input).unwrap().into(), Stdio::null());
     push.wait();
     push
 }
 
 /// Runs a worker until it has printed the first five bytes of so many jobs, and returns these.
-fn work(founders: &Founders, jobs: usize) -> Vec<String> {
-    let to = founders.path("done");
+fn work(cluster: &Cluster, jobs: usize) -> Vec<String> {
+    let to = cluster.path("done");
     let args =
-        ["work", "jobs", "--at-once", "1", "--listen", "127.0.0.1:0", "--peers", &founders.all[0]];
-    let mut command = program(&founders.path("home"));
+        ["work", "jobs", "--at-once", "1", "--listen", "127.0.0.1:0", "--peers", &cluster.founder];
+    let mut command = program(&cluster.path("home"));
     command.args(args).args(["--", "cut", "-c", "1-5"]);
-    let mut worker = founders.spawn(&mut command, Stdio::null(), File::create(&to).unwrap().into());
+    let mut worker =
+        cluster.spawn_with(&mut command, Stdio::null(), File::create(&to).unwrap().into());
     let done = || fs::read_to_string(&to).unwrap().lines().map(String::from).collect::<Vec<_>>();
     until("the jobs are done", || done().len() >= jobs);
     worker.signal("-TERM");
@@ -52,8 +43,8 @@ fn work(founders: &Founders, jobs: usize) -> Vec<String> {
 }
 
 /// Runs `dchan salvage`, and returns its exit code and all that it has written.
-fn salvage(founders: &Founders, dir: &Path) -> (i32, String) {
-    let output = program(&founders.path("home")).arg("salvage").arg(dir).output().unwrap();
+fn salvage(cluster: &Cluster, dir: &Path) -> (i32, String) {
+    let output = program(&cluster.path("home")).arg("salvage").arg(dir).output().unwrap();
     (
         output.status.code().unwrap(),
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
@@ -62,29 +53,29 @@ fn salvage(founders: &Founders, dir: &Path) -> (i32, String) {
 
 #[test]
 fn a_queue_that_does_not_open_is_salvaged_while_its_node_runs() {
-    let founders = one_founder();
-    let (data, queue) = (founders.data(0), founders.data(0).join("queues/jobs"));
-    let node = founder(&founders, &data);
-    push(&founders, "job 1\njob 2 is damaged\njob 3\n").ends_with(0);
-    let (code, said) = salvage(&founders, &data);
+    let cluster = Cluster::of::<1>();
+    let (data, queue) = (cluster.data(0), cluster.data(0).join("queues/jobs"));
+    let node = founder(&cluster, &data);
+    push(&cluster, "job 1\njob 2 is damaged\njob 3\n").ends_with(0);
+    let (code, said) = salvage(&cluster, &data);
     assert!(code == 3 && said.contains(&format!("open in process {}", node.child.id())), "{said}");
     drop(node);
-    assert_eq!(salvage(&founders, &data), (0, format!("{}: intact\n", queue.display())));
-    assert_eq!(salvage(&founders, &founders.path("home")).0, 2);
+    assert_eq!(salvage(&cluster, &data), (0, format!("{}: intact\n", queue.display())));
+    assert_eq!(salvage(&cluster, &cluster.path("home")).0, 2);
 
     let segment = queue.join("0000000001.log");
     let mut bytes = fs::read(&segment).unwrap();
     let at = bytes.windows(7).position(|found| found == b"damaged").unwrap();
     bytes[at..at + 7].fill(0);
     fs::write(&segment, &bytes).unwrap();
-    let node = founder(&founders, &data);
+    let node = founder(&cluster, &data);
     let advice = format!("`dchan salvage {}`", queue.display());
     until("it names the command", || node.stderr().contains(&advice));
-    let (code, said) = salvage(&founders, &queue);
+    let (code, said) = salvage(&cluster, &queue);
     assert!(code == 1 && said.contains("jobs=2 lost=1 "), "{said}");
     assert!(fs::read(data.join("damaged/1/queues/jobs/0000000001.log")).unwrap() == bytes);
-    push(&founders, "job 4\n").ends_with(0);
-    assert_eq!(work(&founders, 3), ["job 1", "job 3", "job 4"]);
+    push(&cluster, "job 4\n").ends_with(0);
+    assert_eq!(work(&cluster, 3), ["job 1", "job 3", "job 4"]);
 }
 
 #[cfg(target_os = "linux")]
@@ -115,9 +106,13 @@ mod small_disk {
 
     /// Pushes smaller and smaller jobs until each size is refused. Returns how many were taken.
     #[tokio::main]
-    async fn fill(founders: &Founders) -> usize {
-        let node =
-            dchan::Node::builder("127.0.0.1:0").peers(&founders.all).join().start().await.unwrap();
+    async fn fill(cluster: &Cluster) -> usize {
+        let node = dchan::Node::builder("127.0.0.1:0")
+            .peers(&cluster.founders)
+            .join()
+            .start()
+            .await
+            .unwrap();
         let (jobs, mut pushed) = (node.queue::<String>("jobs").await.unwrap(), 0);
         for len in [200_000, 10_000, 1000] {
             let refusal = loop {
@@ -134,20 +129,20 @@ mod small_disk {
 
     #[test]
     fn a_founder_whose_disk_a_queue_has_filled_restarts_and_is_drained() {
-        let founders = one_founder();
-        let Some((_holder, data)) = mount(&founders.data(0)) else {
+        let cluster = Cluster::of::<1>();
+        let Some((_holder, data)) = mount(&cluster.data(0)) else {
             return plainly(
                 "mounting is not permitted here: the reserve is tested only on a disk in memory",
             );
         };
-        let node = founder(&founders, &data);
-        let pushed = fill(&founders);
+        let node = founder(&cluster, &data);
+        let pushed = fill(&cluster);
         assert!(pushed > 50, "{pushed}");
         assert!(!node.stderr().contains("Raft has failed"), "{}", node.stderr());
         drop(node);
-        let node = founder(&founders, &data);
-        assert_eq!(work(&founders, pushed).len(), pushed);
-        until("there is room again", || push(&founders, &"x".repeat(1_000_000)).wait().success());
+        let node = founder(&cluster, &data);
+        assert_eq!(work(&cluster, pushed).len(), pushed);
+        until("there is room again", || push(&cluster, &"x".repeat(1_000_000)).wait().success());
         assert!(!node.stderr().contains("Raft has failed"), "{}", node.stderr());
     }
 }

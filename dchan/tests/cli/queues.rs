@@ -3,7 +3,7 @@
 use std::{fs, io::Write, process::Stdio};
 
 use crate::cli::{
-    process::{Cluster, PATIENCE, Process, until},
+    process::{Cluster, Process, soon, until},
     work::{first_line, work_script},
 };
 
@@ -106,7 +106,7 @@ fn a_program_gets_json_as_a_value_of_its_type() {
         let node = dchan::Node::builder("127.0.0.1:0").cluster("test").peers([&cluster.founder]);
         let node = node.join().start().await.unwrap();
         let mut mails = node.worker::<Mail>("jobs").await.unwrap();
-        let mail = tokio::time::timeout(PATIENCE, mails.recv()).await.unwrap().unwrap().unwrap();
+        let mail = soon("a mail", mails.recv()).await.unwrap().unwrap();
         assert_eq!(mail.to, "ann");
         mail.done();
         node.shutdown().await.unwrap();

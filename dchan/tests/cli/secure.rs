@@ -17,24 +17,19 @@ fn options(transport: &str, authority: Option<&Authority>) -> Vec<String> {
     options
 }
 
-fn a_file_arrives(options: &[String]) {
-    let options: Vec<&str> = options.iter().map(String::as_str).collect();
-    through_three_processes(20_000, &options);
-}
-
 #[test]
 fn a_file_arrives_over_quic() {
-    a_file_arrives(&options("quic", None));
+    through_three_processes(20_000, &options("quic", None));
 }
 
 #[test]
 fn a_file_arrives_over_quic_with_certificates() {
-    a_file_arrives(&options("quic", Some(&Authority::new())));
+    through_three_processes(20_000, &options("quic", Some(&Authority::new())));
 }
 
 #[test]
 fn a_file_arrives_over_grpc_with_certificates() {
-    a_file_arrives(&options("grpc", Some(&Authority::new())));
+    through_three_processes(20_000, &options("grpc", Some(&Authority::new())));
 }
 
 /// Who has no certificate of the authority does not become part of the cluster, and both sides say why.
@@ -43,9 +38,7 @@ fn strangers_stay_outside(transport: &str, stranger: Option<&Authority>, [here, 
     let mut command = cluster.program();
     command.args(["node", "-vv", "--listen", "127.0.0.1:0", "--peers", &cluster.founder]);
     command.args(options(transport, stranger));
-    let stderr = cluster.path("stranger");
-    command.stderr(std::fs::File::create(&stderr).unwrap()).stdin(Stdio::null());
-    let outside = crate::cli::process::Process::new(command.spawn().unwrap(), stderr);
+    let outside = cluster.spawn(command.stdin(Stdio::null()));
     until(&format!("{here:?} is said over {transport}"), || outside.stderr().contains(here));
     until(&format!("{there:?} is said over {transport}"), || {
         cluster.founder_said().contains(there)

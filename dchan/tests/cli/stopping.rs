@@ -132,10 +132,8 @@ fn a_full_disk_ends_a_receiver_and_another_one_gets_the_rest() {
     let mut first = Command::new("sh");
     first.args(["-c", LIMITED, env!("CARGO_BIN_EXE_dchan"), "recv", "lines", "--cluster", "test"]);
     first.args(["--listen", "127.0.0.1:0", "--peers", &cluster.founder]);
-    let stderr = cluster.path("stderr");
-    first.env("TMPDIR", cluster.dir.path()).stderr(fs::File::create(&stderr).unwrap());
-    let first = first.stdout(fs::File::create(&one).unwrap()).spawn().unwrap();
-    let mut first = Process::new(first, stderr).ready();
+    first.env("TMPDIR", cluster.dir.path()).stdout(fs::File::create(&one).unwrap());
+    let mut first = cluster.spawn(&mut first).ready();
     let mut send = cluster.send(&from);
     first.ends_with(4);
     let _second = cluster.recv(&two, &[]);
@@ -227,9 +225,7 @@ fn a_node_that_waits_for_the_cluster_can_be_interrupted() {
     let nobody = crate::cli::process::free_addresses::<1>().remove(0);
     let mut command = cluster.program();
     command.args(["node", "-v", "--listen", "127.0.0.1:0", "--peers", &nobody]);
-    let stderr = cluster.path("stderr");
-    command.stderr(fs::File::create(&stderr).unwrap());
-    let mut node = Process::new(command.spawn().unwrap(), stderr);
+    let mut node = cluster.spawn(&mut command);
     until("it waits", || node.stderr().contains("waits for the cluster"));
     node.signal("-INT");
     node.ends_with(130);

@@ -9,10 +9,7 @@ use std::{io::Write, process::Command};
 
 use serde_json::Value;
 
-use crate::cli::{
-    founders::Founders,
-    process::{Cluster, Process, until},
-};
+use crate::cli::process::{Cluster, Process, until};
 
 /// What `dchan top` writes to a file, when it ends with that code.
 fn top(cluster: &Cluster, more: &[&str], code: i32) -> String {
@@ -51,16 +48,17 @@ fn a_script_does_not_wait_for_ever_for_a_node() {
 
 #[test]
 fn a_founder_that_has_stopped_before_the_look_is_missed() {
-    let founders = Founders::new();
-    let nodes: Vec<_> = (0..3).map(|at| founders.node(at)).collect();
+    let cluster = Cluster::of::<3>();
+    let nodes: Vec<_> = (0..3).map(|at| cluster.node(at)).collect();
     let mut nodes: Vec<_> = nodes.into_iter().map(Process::ready).collect();
     nodes[2].signal("-TERM");
     nodes[2].ends_with(0);
-    let (to, expected) = (founders.path("top"), format!("the founder {} is down", founders.all[2]));
+    let (to, expected) =
+        (cluster.path("top"), format!("the founder {} is down", cluster.founders[2]));
     // It may be in the view for a while, if the others had to elect a leader when it left.
     until("it is missed", || {
         let shown = File::create(&to).unwrap().into();
-        let status = founders.joiner(&["top", "--once"], Stdio::null(), shown).wait();
+        let status = cluster.run(&["top", "--once"], Stdio::null(), shown).wait();
         status.code() == Some(1) && fs::read_to_string(&to).unwrap().contains(&expected)
     });
 }

@@ -14,7 +14,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::cli::process::{Process, free_addresses, until};
+use crate::cli::process::{Cluster, Process, until};
 
 const FIRST_RELEASE: &str = "d53dd5f";
 /// How long an old node stays among new ones.
@@ -44,37 +44,31 @@ fn old_release() -> PathBuf {
 }
 
 /// Three founders, and who joins them, each of the old or the new version.
-struct Cluster {
-    dir: tempfile::TempDir,
-    founders: Vec<String>,
+struct Upgrade {
+    cluster: Cluster,
     old: PathBuf,
 }
 
-impl Cluster {
+impl Upgrade {
     fn run(&self, is_old: bool, name: &str, args: &[&str], from: Stdio, to: Stdio) -> Process {
         let new = PathBuf::from(env!("CARGO_BIN_EXE_dchan"));
         let mut command = Command::new(if is_old { &self.old } else { &new });
-        command.args(args).args(["--peers", &self.founders.join(",")]);
-        let stderr = File::options().create(true).append(true).open(self.path(name)).unwrap();
-        command.env("TMPDIR", self.dir.path()).env_remove("RUST_LOG");
-        let child = command.stdin(from).stdout(to).stderr(stderr).spawn().unwrap();
-        Process::new(child, self.path(name))
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        command.args(args).args(["--peers", &self.cluster.founders.join(",")]);
+        command.env("TMPDIR", self.cluster.dir.path()).env_remove("RUST_LOG");
+        Process::start(command.stdin(from).stdout(to), self.cluster.path(name))
     }
 
     fn founder(&self, is_old: bool, number: usize) -> Process {
-        let data = self.path(&format!("data {number}"));
-        let args = ["node", "--listen", &self.founders[number], "--data", data.to_str().unwrap()];
+        let data = self.cluster.data(number);
+        let args =
+            ["node", "--listen", &self.cluster.founders[number], "--data", data.to_str().unwrap()];
         // A file for each version, as its first word is awaited.
         let name = format!("{} founder {number}", version(is_old));
         self.run(is_old, &name, &args, Stdio::null(), Stdio::null())
     }
 
     fn recv(&self, is_old: bool) -> Process {
-        let to = File::create(self.path(&format!("{} lines", version(is_old)))).unwrap();
+        let to = File::create(self.cluster.path(&format!("{} lines", version(is_old)))).unwrap();
         let args = ["recv", "lines", "--listen", "127.0.0.1:0"];
         self.run(is_old, &format!("{} recv", version(is_old)), &args, Stdio::null(), to.into())
             .ready()
@@ -88,7 +82,7 @@ impl Cluster {
 
     /// What all have said, but for what they say of themselves in good order.
     fn complaints(&self) -> String {
-        let files = fs::read_dir(self.dir.path()).unwrap().map(|file| file.unwrap().path());
+        let files = fs::read_dir(self.cluster.dir.path()).unwrap().map(|file| file.unwrap().path());
         let logs =
             files.filter(|path| path.is_file() && !path.to_str().unwrap().ends_with("lines"));
         let mut complaints = String::new();
@@ -128,12 +122,11 @@ fn write_lines(send: &mut Process, name: &str, stop: &AtomicBool) -> u64 {
 #[test]
 #[ignore = "takes two minutes, and ten more the first time: it builds the old release"]
 fn three_founders_are_replaced_while_lines_flow_and_an_old_node_stays() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster { dir, founders: free_addresses::<3>(), old: old_release() };
-    let mut founders: Vec<_> = (0..3).map(|number| cluster.founder(true, number)).collect();
+    let upgrade = Upgrade { cluster: Cluster::of::<3>(), old: old_release() };
+    let mut founders: Vec<_> = (0..3).map(|number| upgrade.founder(true, number)).collect();
     founders = founders.into_iter().map(Process::ready).collect();
-    let mut receivers = [true, false].map(|is_old| cluster.recv(is_old));
-    let mut senders = [true, false].map(|is_old| cluster.send(is_old));
+    let mut receivers = [true, false].map(|is_old| upgrade.recv(is_old));
+    let mut senders = [true, false].map(|is_old| upgrade.send(is_old));
     let stop = AtomicBool::new(false);
     let sent = thread::scope(|scope| {
         let [old, new] = &mut senders;
@@ -142,7 +135,7 @@ fn three_founders_are_replaced_while_lines_flow_and_an_old_node_stays() {
         for (number, founder) in founders.iter_mut().enumerate() {
             founder.signal("-TERM");
             founder.ends_with(0);
-            *founder = cluster.founder(false, number).ready();
+            *founder = upgrade.founder(false, number).ready();
         }
         let began = Instant::now();
         until("they have been together for a while", || began.elapsed() > TOGETHER);
@@ -157,8 +150,8 @@ fn three_founders_are_replaced_while_lines_flow_and_an_old_node_stays() {
         process.signal("-TERM");
         process.ends_with(0);
     }
-    let got =
-        ["old lines", "new lines"].map(|name| fs::read_to_string(cluster.path(name)).unwrap());
+    let got = ["old lines", "new lines"]
+        .map(|name| fs::read_to_string(upgrade.cluster.path(name)).unwrap());
     assert!(got.iter().all(|got| !got.is_empty()), "both receivers took some");
     let mut got: Vec<_> = got.iter().flat_map(|got| got.lines()).collect();
     got.sort_unstable();
@@ -166,5 +159,5 @@ fn three_founders_are_replaced_while_lines_flow_and_an_old_node_stays() {
     let mut expected: Vec<_> = lines("old", sent[0]).chain(lines("new", sent[1])).collect();
     expected.sort_unstable();
     assert!(got == expected, "{} lines of {}", got.len(), expected.len());
-    assert_eq!(cluster.complaints(), "");
+    assert_eq!(upgrade.complaints(), "");
 }

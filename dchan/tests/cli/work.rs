@@ -92,8 +92,7 @@ fn ctrl_c_lets_commands_finish_and_other_workers_get_the_rest() {
     let mut begun = [first_line(&mut first), first_line(&mut first)];
     begun.sort();
     assert_eq!(begun, ["1.1\n", "2.1\n"]);
-    let group = format!("-{}", first.child.id());
-    assert!(Command::new("kill").args(["-INT", "--", &group]).status().unwrap().success());
+    first.signal_group("-INT");
     until("it says what it waits for", || first.stderr().contains("waits for the end of 2 jobs"));
     let mut second = work_script(&cluster, &[], "echo $1.$DCHAN_ATTEMPT");
     assert_eq!(first_line(&mut second), "3.1\n");

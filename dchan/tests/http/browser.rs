@@ -2,18 +2,15 @@
 
 use std::{
     env,
-    io::{BufRead, BufReader},
     net::SocketAddr,
-    process::{Child, Command, Stdio},
-    thread,
-    time::Duration,
+    process::{Command, Stdio},
 };
 
+use dchan_test_support::{Process, until_blocking};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::time::Instant;
 
-use crate::http::client::{PATIENCE, ask};
+use crate::http::client::ask;
 
 /// It starts nothing that would look for a network.
 const FLAGS: [&str; 7] = [
@@ -28,7 +25,7 @@ const FLAGS: [&str; 7] = [
 
 /// A browser with one page. Dropped, it ends.
 pub(crate) struct Browser {
-    driver: Child,
+    _driver: Process,
     at: SocketAddr,
     /// The path of the session. Empty until there is one.
     session: String,
@@ -45,10 +42,10 @@ impl Browser {
         let profile = tempfile::tempdir().unwrap();
         let mut command = Command::new("chromedriver");
         command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
-        let driver = command.env("TMPDIR", profile.path()).spawn().unwrap();
-        let at = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut browser = Self { driver, at, session: String::new(), _profile: profile };
-        browser.at.set_port(port_of(&mut browser.driver));
+        let mut driver = Process::new(command.env("TMPDIR", profile.path()).spawn().unwrap(), None);
+        let port = driver.says("ChromeDriver was started successfully on port ");
+        let at = SocketAddr::from(([127, 0, 0, 1], port.trim_end_matches('.').parse().unwrap()));
+        let mut browser = Self { _driver: driver, at, session: String::new(), _profile: profile };
         let options = json!({ "args": browser.flags() });
         let wanted =
             json!({ "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });
@@ -84,12 +81,10 @@ impl Browser {
     /// Waits until an expression in the page is true.
     #[track_caller]
     pub(crate) fn until(&self, expression: &str) {
-        let start = Instant::now();
-        while self.value(&format!("Boolean({expression})")) != json!(true) {
-            let text = self.value("document.body.innerText");
-            assert!(start.elapsed() < PATIENCE, "waited in vain for {expression}: {text}");
-            thread::sleep(Duration::from_millis(20));
-        }
+        until_blocking(expression, || match self.value(&format!("Boolean({expression})")) {
+            Value::Bool(true) => Ok(()),
+            _ => Err(self.value("document.body.innerText")),
+        });
     }
 
     /// Presses keys, one after the other. Those without a character have one of WebDriver.
@@ -152,21 +147,7 @@ impl Drop for Browser {
         if !self.session.is_empty() {
             self.command(&format!("DELETE {}", self.session), &Value::Null);
         }
-        self.driver.kill().unwrap();
-        self.driver.wait().unwrap();
     }
-}
-
-/// The port that the driver has chosen.
-fn port_of(driver: &mut Child) -> u16 {
-    let lines = BufReader::new(driver.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let port = |line: String| {
-        line.strip_prefix("ChromeDriver was started successfully on port ")?
-            .trim_end_matches('.')
-            .parse()
-            .ok()
-    };
-    lines.into_iter().find_map(port).expect("the port of the driver")
 }
 
 fn decode_base64(text: &str) -> Vec<u8> {

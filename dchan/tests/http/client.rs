@@ -3,11 +3,9 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpStream},
-    time::Duration,
 };
 
-/// Far more than anything here takes, even on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+use dchan_test_support::PATIENCE;
 
 /// The answer to a request.
 #[derive(Clone, Debug)]

@@ -3,8 +3,9 @@
 use std::{io::Read, net::TcpStream};
 
 use dchan::Node;
+use dchan_test_support::PATIENCE;
 
-use crate::http::client::{PATIENCE, get};
+use crate::http::client::get;
 
 /// More connections than a node serves at a time, and few enough for the open files of this process.
 const MANY: usize = 300;

@@ -3,9 +3,9 @@
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use dchan::{Node, StartError};
-use tokio::time::{Instant, sleep, timeout};
+use dchan_test_support::{soon, until};
 
-use crate::http::client::{PATIENCE, get};
+use crate::http::client::get;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_tells_its_health_and_metrics_until_it_has_stopped() {
@@ -31,18 +31,15 @@ async fn a_founder_that_waits_for_others_is_live_and_not_ready() {
     let founders = [first, second];
     let builder = |at: SocketAddr| Node::builder(at).founders(founders);
     let waiting = tokio::spawn(builder(first).http(http).start());
-    let start = Instant::now();
-    while TcpStream::connect(http).is_err() {
-        assert!(start.elapsed() < PATIENCE && !waiting.is_finished());
-        sleep(std::time::Duration::from_millis(5)).await;
-    }
+    until("it listens", || TcpStream::connect(http).is_ok() || waiting.is_finished()).await;
+    assert!(!waiting.is_finished());
     assert_eq!(get(http, "/live").status, 200);
     let ready = get(http, "/ready");
     assert_eq!((ready.status, ready.text()), (503, "not ready: it is starting"));
     assert_eq!([get(http, "/metrics").status, get(http, "/").status], [503, 200]);
 
     let other = builder(second).start().await.unwrap();
-    let node = timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap();
+    let node = soon("it starts", waiting).await.unwrap().unwrap();
     assert_eq!(get(http, "/ready").status, 200);
     other.shutdown().await.unwrap();
     node.shutdown().await.unwrap();
@@ -76,11 +73,7 @@ async fn the_server_ends_with_a_node_that_fails_or_is_dropped() {
     TcpListener::bind(other).unwrap();
 
     drop(node);
-    let start = Instant::now();
-    while TcpListener::bind(http).is_err() {
-        assert!(start.elapsed() < PATIENCE, "it still listens");
-        sleep(std::time::Duration::from_millis(5)).await;
-    }
+    until("it no longer listens", || TcpListener::bind(http).is_ok()).await;
 }
 
 /// Addresses that are free now, and not given to anybody who asks for port 0 for a while.

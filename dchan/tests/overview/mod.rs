@@ -7,18 +7,15 @@ use dchan::{
     overview::{Act, Action, ChannelRow, Overview, ServiceRow, Snapshot},
     testing::Cluster,
 };
-use tokio::time::Instant;
+use dchan_test_support::Wait;
 
 /// Looks until `is` finds what it expects.
 async fn until<T>(overview: &mut Overview, is: impl Fn(&Snapshot) -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
+    let look = async || {
         let snapshot = overview.next().await;
-        if let Some(found) = is(&snapshot) {
-            return found;
-        }
-        assert!(start.elapsed() < Duration::from_secs(60), "{snapshot:#?}");
-    }
+        is(&snapshot).ok_or_else(|| format!("{snapshot:#?}"))
+    };
+    Wait::at_most(Duration::from_secs(60)).until_async("the expected snapshot", look).await
 }
 
 fn channel(snapshot: &Snapshot, name: &str) -> Option<ChannelRow> {

@@ -7,18 +7,13 @@ mod collector;
 mod example;
 mod one_process;
 
-use std::{
-    io::{BufRead, BufReader},
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::process::{Command, Stdio};
 
+use dchan_test_support::Process;
 use opentelemetry_proto::tonic::trace::v1::{span::SpanKind, status::StatusCode};
-use tokio::{task::spawn_blocking, time::timeout};
 
 use self::collector::{Collector, Sent};
 
-const SOON: Duration = Duration::from_secs(60);
 /// The address of the warehouse, for the process of the shop.
 const WAREHOUSE: &str = "TRACES_TEST_WAREHOUSE";
 
@@ -59,47 +54,12 @@ fn follows(sent: &Sent, sender: &Sent) {
     assert_eq!(sent.links(), [&sender.span.span_id[..]]);
 }
 
-/// A process that runs a part of the example. Dropped, it is killed.
-struct Program(Child);
-
-impl Program {
-    fn start(part: &str, collector: &Collector, warehouse: &str) -> Self {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args([part, "--exact", "--ignored", "--nocapture"]).stdout(Stdio::piped());
-        command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &collector.endpoint).env(WAREHOUSE, warehouse);
-        Self(command.spawn().unwrap())
-    }
-
-    /// Waits until the program says `what`, and returns the rest of the line. The program may go on to write.
-    async fn says(&mut self, what: &'static str) -> String {
-        let mut lines = BufReader::new(self.0.stdout.take().unwrap()).lines();
-        let found = spawn_blocking(move || {
-            let found = lines.find_map(|line| Some(line.unwrap().split_once(what)?.1.to_owned()));
-            std::thread::spawn(move || lines.for_each(drop));
-            found
-        });
-        timeout(SOON, found).await.expect("it says so soon").unwrap().expect("it has not ended")
-    }
-
-    async fn ends_well(mut self) {
-        let ended = async {
-            loop {
-                if let Some(status) = self.0.try_wait().unwrap() {
-                    return status;
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        assert!(timeout(SOON, ended).await.expect("it ends soon").success());
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        // It may have ended.
-        let _ended = self.0.kill();
-        let _reaped = self.0.wait();
-    }
+/// Starts a process that runs a part of the example.
+fn start(part: &str, collector: &Collector, warehouse: &str) -> Process {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args([part, "--exact", "--ignored", "--nocapture"]).stdout(Stdio::piped());
+    command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &collector.endpoint).env(WAREHOUSE, warehouse);
+    Process::new(command.spawn().unwrap(), None)
 }
 
 #[test]
@@ -122,14 +82,14 @@ fn run(part: impl Future<Output = Result<(), Box<dyn std::error::Error + Send + 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_trace_goes_through_two_processes() {
     let mut collector = Collector::start().await;
-    let mut warehouse = Program::start("warehouse", &collector, "");
-    let addr = warehouse.says("open at ").await;
-    let mut shop = Program::start("shop", &collector, &addr);
-    assert_eq!(shop.says("tea is on ").await, "its way");
-    shop.ends_well().await;
-    let id = warehouse.0.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &id]).status().unwrap().success());
-    warehouse.ends_well().await;
+    // The collector runs on the worker threads while this thread blocks.
+    let mut warehouse = start("warehouse", &collector, "");
+    let addr = warehouse.says("open at ");
+    let mut shop = start("shop", &collector, &addr);
+    assert_eq!(shop.says("tea is on "), "its way");
+    shop.ends_with(0);
+    warehouse.signal("-INT");
+    warehouse.ends_with(0);
 
     let spans = collector.spans(9).await;
     assert_eq!(spans.len(), 9, "{spans:#?}");

@@ -8,11 +8,12 @@ use std::{
 
 use dchan_conformance::cluster::{Log, Oracle};
 use dchan_core::{Ledger, NodeId, ReceiverId};
+use dchan_test_support::Process;
 use parking_lot::Mutex;
 use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 
 use crate::{
-    process::Process,
+    process::ActorProcess,
     words::{Order, Said, Seen},
 };
 
@@ -27,14 +28,14 @@ pub(crate) enum Life {
     /// In this process.
     Task(AbortHandle, mpsc::Sender<Order>),
     /// In one of its own.
-    Process(Process),
+    Process(ActorProcess),
 }
 
 impl Player {
     pub(crate) fn order(&mut self, order: Order) {
         match &mut self.life {
             Life::Task(_, orders) => orders.try_send(order).expect("the actor takes orders"),
-            Life::Process(process) => process.order(&order),
+            Life::Process(actor) => actor.order(&order),
         }
     }
 
@@ -44,7 +45,7 @@ impl Player {
 
     pub(crate) fn process(&self) -> &Process {
         match &self.life {
-            Life::Process(process) => process,
+            Life::Process(actor) => &actor.process,
             Life::Task(..) => panic!("it has no process of its own"),
         }
     }

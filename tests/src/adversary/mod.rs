@@ -8,11 +8,14 @@ use dchan_core::{
     Addr, Connection, Frame, FrameBatch, FrameSink, FrameStream, LaneId, Received, Receiver,
     Transport,
 };
+use dchan_test_support::Wait;
 use parking_lot::Mutex;
-use tokio::{task::JoinHandle, time::Instant};
+use tokio::task::JoinHandle;
 
 use crate::cluster::{PATIENCE, until};
 use wire::{Attach, Control, Credit, Hello, Refusal};
+
+const WAIT: Wait = Wait::at_most(PATIENCE).every(Duration::from_millis(5));
 
 /// A connected peer that is not bound by the protocol. It records incoming frames in the background.
 #[derive(Debug)]
@@ -60,14 +63,7 @@ impl Hello {
 ///
 /// If no attempt succeeds for a long time.
 pub async fn reach(transport: &dyn Transport, to: &Addr) -> Connection {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match transport.dial(to).await {
-            Ok(connection) => return connection,
-            Err(error) => assert!(Instant::now() < deadline, "no connection: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    WAIT.until_async("a connection", async || transport.dial(to).await).await
 }
 
 impl Adversary {
@@ -140,7 +136,7 @@ impl Adversary {
             batch.push(Frame::new(LaneId(lane), payload.into()));
         }
         let sending = send(&self.sink, batch);
-        tokio::time::timeout(PATIENCE, sending).await.expect("they read, or hang up")
+        WAIT.soon("they read, or hang up", sending).await
     }
 
     /// Sends control messages.
@@ -164,15 +160,12 @@ impl Adversary {
     ///
     /// If none arrives in time.
     pub async fn hear<R>(&mut self, what: &str, is: impl Fn(&Control) -> Option<R>) -> R {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            if let Some(found) = self.heard.lock().controls.iter().rev().find_map(&is) {
-                return found;
-            }
-            assert!(!self.has_ended(), "the connection ended while waiting until {what}");
-            assert!(Instant::now() < deadline, "waited in vain until {what}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let heard = || {
+            let found = self.heard.lock().controls.iter().rev().find_map(&is);
+            assert!(found.is_some() || !self.has_ended(), "the connection ended before {what}");
+            found
+        };
+        WAIT.until(what, heard).await
     }
 
     /// Returns the number of received control messages that match `is`.

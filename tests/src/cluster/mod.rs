@@ -14,21 +14,18 @@ use std::{future::Future, sync::Arc, time::Duration};
 use dchan_core::{
     Config, Faults, Incarnation, Membership, Node, NodeId, NodeOptions, StaticMembership, Transport,
 };
-use tokio::time::{Instant, sleep};
 
 use crate::seed;
 use net::{Endpoint, Net};
 use violations::Violations;
 
 pub use calls::calls_keep_their_order;
+pub use dchan_test_support::{PATIENCE, soon, until};
 pub use net::Kind;
 pub use oracle::{Entry, Log, Message, Oracle, Verdict, message};
 pub use slow::SlowMembership;
 pub use steps::{Impatience, Steps, after_polls, just_polls};
 pub use usage::Usage;
-
-/// The timeout for events that must happen. It is far longer than they take on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The nodes of one test, and the network between them.
 #[derive(Debug)]
@@ -190,15 +187,6 @@ pub async fn run<F: Future<Output = ()>>(cluster: Cluster, test: impl FnOnce(Arc
     violations.check();
 }
 
-/// Waits until a condition holds.
-pub async fn until(what: &str, is: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
-        sleep(Duration::from_millis(2)).await;
-    }
-}
-
 /// Shuts a node down gracefully, and checks that no message is lost and no task is left.
 pub async fn stop(node: Node) {
     let (id, last) = (node.id(), node.clone());
@@ -210,17 +198,7 @@ pub async fn stop(node: Node) {
 #[macro_export]
 macro_rules! cluster_tests {
     ($($name:ident),* $(,)?) => {
-        mod memory {
-            $(
-                #[tokio::test(start_paused = true)]
-                async fn $name() {
-                    use ::std::sync::Arc;
-                    use $crate::cluster::{Cluster, Kind, run};
-                    let cluster = Cluster::new(Kind::Memory, Arc::new($crate::tcp::TcpTransport));
-                    run(cluster, super::$name).await;
-                }
-            )*
-        }
+        $crate::tests_over!(memory, (start_paused = true), Memory, $crate::tcp::TcpTransport, $($name),*);
         $crate::stream_tests![$($name),*];
         $crate::datagram_tests![$($name),*];
     };
@@ -230,17 +208,7 @@ macro_rules! cluster_tests {
 #[macro_export]
 macro_rules! datagram_tests {
     ($($name:ident),* $(,)?) => {
-        mod quic {
-            $(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn $name() {
-                    use ::std::sync::Arc;
-                    use $crate::cluster::{Cluster, Kind, run};
-                    let real = Arc::new(::dchan_transport_quic::QuicTransport::new());
-                    run(Cluster::new(Kind::Quic, real), super::$name).await;
-                }
-            )*
-        }
+        $crate::tests_over!(quic, threads, Quic, ::dchan_transport_quic::QuicTransport::new(), $($name),*);
     };
 }
 
@@ -248,25 +216,25 @@ macro_rules! datagram_tests {
 #[macro_export]
 macro_rules! stream_tests {
     ($($name:ident),* $(,)?) => {
-        mod tcp {
+        $crate::tests_over!(tcp, threads, Tcp, $crate::tcp::TcpTransport, $($name),*);
+        $crate::tests_over!(grpc, threads, Grpc, ::dchan_transport_grpc::GrpcTransport::new(), $($name),*);
+    };
+}
+
+/// Generates a module with a test for each function over one transport.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! tests_over {
+    ($module:ident, threads, $($rest:tt)*) => {
+        $crate::tests_over!($module, (flavor = "multi_thread", worker_threads = 2), $($rest)*);
+    };
+    ($module:ident, $runtime:tt, $kind:ident, $transport:expr, $($name:ident),*) => {
+        mod $module {
             $(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                #[tokio::test $runtime]
                 async fn $name() {
-                    use ::std::sync::Arc;
                     use $crate::cluster::{Cluster, Kind, run};
-                    let cluster = Cluster::new(Kind::Tcp, Arc::new($crate::tcp::TcpTransport));
-                    run(cluster, super::$name).await;
-                }
-            )*
-        }
-        mod grpc {
-            $(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn $name() {
-                    use ::std::sync::Arc;
-                    use $crate::cluster::{Cluster, Kind, run};
-                    let real = Arc::new(::dchan_transport_grpc::GrpcTransport::new());
-                    run(Cluster::new(Kind::Grpc, real), super::$name).await;
+                    run(Cluster::new(Kind::$kind, ::std::sync::Arc::new($transport)), super::$name).await;
                 }
             )*
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, net::SocketAddr, sync::Arc, time::Duration};
 
-use dchan_conformance::cluster::{Cluster, PATIENCE, until};
+use dchan_conformance::cluster::{Cluster, PATIENCE, soon, until};
 use dchan_core::{Addr, Breach, Frame, Transport, tls::ThrowAway};
 use dchan_transport_quic::QuicTransport;
 use futures::FutureExt;
@@ -187,7 +187,7 @@ async fn who_does_not_come_from_where_it_says_takes_no_place_from_others() {
     }
     let accepting = async { listener.accept().await.unwrap().ready.await.unwrap() };
     let both = async { tokio::join!(transport.dial(&at), accepting) };
-    let (dialled, _accepted) = timeout(PATIENCE, both).await.expect("it proves its address");
+    let (dialled, _accepted) = soon("it proves its address", both).await;
     dialled.unwrap();
 }
 

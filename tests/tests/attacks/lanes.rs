@@ -7,10 +7,10 @@ use dchan_conformance::{
         Adversary, attach_to,
         wire::{self, Attach, Control, Credit, Stamp, Want},
     },
-    cluster::{Cluster, Message, PATIENCE, message, until},
+    cluster::{Cluster, Message, PATIENCE, message, soon, until},
 };
 use dchan_core::{Breach, Receiver, Sender};
-use tokio::time::{Instant, timeout};
+use dchan_test_support::Wait;
 
 use crate::attacks::pair::Pair;
 
@@ -222,12 +222,12 @@ async fn lanes_to_nowhere(cluster: Arc<Cluster>) {
 }
 
 async fn all_heard(adversary: &mut Adversary, count: u64, is: impl Fn(&Control) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while (adversary.count(&is) as u64) < count {
-        assert!(Instant::now() < deadline, "{} of {count}", adversary.count(&is));
-        assert!(!adversary.has_ended());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let has_all = || {
+        let heard = adversary.count(&is) as u64;
+        assert!(heard >= count || !adversary.has_ended());
+        (heard >= count).then_some(()).ok_or(heard)
+    };
+    Wait::at_most(PATIENCE).every(Duration::from_millis(5)).until("all are heard", has_all).await;
     assert_eq!(adversary.count(&is) as u64, count);
 }
 
@@ -334,7 +334,7 @@ async fn send_one(sender: &Sender<Message>, receiver: &mut Receiver<Message>, nu
         sender.send(message(1, number, 10_000)).await.unwrap();
         assert_eq!(receiver.recv().await.unwrap().unwrap().1, number);
     };
-    timeout(PATIENCE, one).await.expect("there is room for others");
+    soon("there is room for others", one).await;
 }
 
 async fn credit_that_is_not_given_back(cluster: Arc<Cluster>) {

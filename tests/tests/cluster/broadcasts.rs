@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_conformance::cluster::{Cluster, PATIENCE, stop};
+use dchan_conformance::cluster::{Cluster, PATIENCE, soon, stop};
 use dchan_core::{Change, Incarnation, Node, Receiver, ShutdownError};
 use fastrand::Rng;
 use tokio::{
@@ -78,7 +78,7 @@ async fn each_receiver_gets_all_or_knows_how_many_are_missing(cluster: Arc<Clust
     let sender = nodes[0].sender::<u64>("n").await.unwrap();
     sender.wait_for_receivers(3).await.unwrap();
     for n in 0..total {
-        let copies = timeout(PATIENCE, sender.broadcast(n)).await.expect("a broadcast hangs");
+        let copies = soon("a broadcast ends", sender.broadcast(n)).await;
         assert!(copies.unwrap() >= 3);
         if n % 500 == 99 {
             let other = rng.usize(1..3);
@@ -87,9 +87,9 @@ async fn each_receiver_gets_all_or_knows_how_many_are_missing(cluster: Arc<Clust
             cluster.heal(0, other);
         }
     }
-    timeout(PATIENCE, staying.join_all()).await.expect("a receiver waits");
+    soon("the receivers have all", staying.join_all()).await;
     done.store(true, Ordering::Relaxed);
-    timeout(PATIENCE, changing.join_all()).await.expect("all end");
+    soon("all end", changing.join_all()).await;
     drop(sender);
     let [sending, others @ ..] = nodes;
     match sending.shutdown().await {

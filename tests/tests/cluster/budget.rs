@@ -6,7 +6,7 @@ use dchan_conformance::cluster::{
     Cluster, Message, Oracle, PATIENCE, Steps, after_polls, message, stop, until,
 };
 use dchan_core::{Node, Receiver, SendTimeoutError, Sender, TrySendError};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 dchan_conformance::cluster_tests![
     stopped_receivers_share_the_budget,
@@ -65,16 +65,14 @@ impl Channel {
 
     /// Waits until there is no receiver. What is accepted until then waits for the next one.
     async fn is_alone(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            match self.sender.try_send(self.message()) {
-                Ok(()) => self.note(),
-                Err(TrySendError::NoReceiver(_)) => return,
-                Err(_) => {}
+        let is_alone = || {
+            let sent = self.sender.try_send(self.message());
+            if sent.is_ok() {
+                self.note();
             }
-            assert!(Instant::now() < deadline, "there is still somebody to take it");
-            sleep(Duration::from_millis(2)).await;
-        }
+            matches!(sent, Err(TrySendError::NoReceiver(_)))
+        };
+        until("nobody is left to take it", is_alone).await;
     }
 
     async fn settle(&self, from: &Node) {

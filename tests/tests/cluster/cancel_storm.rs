@@ -13,10 +13,11 @@ use std::{
 };
 
 use dchan_conformance::cluster::{
-    Cluster, Entry, Impatience, Log, Message, Oracle, PATIENCE, Steps, after_polls, message, stop,
+    Cluster, Entry, Impatience, Log, Message, Oracle, PATIENCE, Steps, after_polls, message, soon,
+    stop,
 };
 use dchan_core::{Node, Receiver, Sender};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 dchan_conformance::cluster_tests![cancellations_under_load];
 
@@ -284,7 +285,7 @@ async fn cancellations_under_load(cluster: Arc<Cluster>) {
         cluster.cut(pair, (pair + 1) % 3);
     }
     for task in tasks {
-        timeout(PATIENCE, task).await.expect("nothing waits for ever").unwrap();
+        soon("the task ends", task).await.unwrap();
     }
     let lasted = began.elapsed();
     let (all, mut sums): (Vec<&Node>, _) = (nodes.iter().collect(), [0; 2]);

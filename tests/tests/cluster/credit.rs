@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_conformance::cluster::{Cluster, Message, Oracle, PATIENCE, message, stop, until};
+use dchan_conformance::cluster::{Cluster, Message, Oracle, PATIENCE, message, soon, stop, until};
 use dchan_core::{SendTimeoutError, TrySendError};
 use futures::future::join_all;
 use tokio::{task::JoinSet, time::timeout};
@@ -184,7 +184,7 @@ async fn permits_for_all_of_the_room(cluster: Arc<Cluster>) {
         oracle.note_accepted(0, 0);
         oracle.take(&mut receiver, 1).await;
         let all = join_all((0..4).map(|_| sender.reserve()));
-        let permits = timeout(PATIENCE, all).await.expect("there is room for each of them");
+        let permits = soon("there is room for each of them", all).await;
         assert!(matches!(sender.try_send(message(9, 0, 8)), Err(TrySendError::Full(_))));
         for (number, permit) in (1..).zip(permits) {
             permit.unwrap().send(message(0, number, 8)).unwrap();
@@ -209,7 +209,7 @@ async fn permits_for_the_room_of_those_who_leave(cluster: Arc<Cluster>) {
         assert!(timeout(Duration::from_millis(10), &mut waits).await.is_err(), "there is no room");
         drop(kept);
         drop(other);
-        timeout(PATIENCE, waits).await.expect("there is room again").unwrap();
+        soon("there is room again", waits).await.unwrap();
     }
     stop(c).await;
     stop(b).await;

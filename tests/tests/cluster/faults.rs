@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use dchan_conformance::cluster::{Cluster, Kind, Message, Oracle, PATIENCE, stop, until};
 use dchan_core::{Change, Config, Faults, Namespace, Node};
+use dchan_test_support::Wait;
 use futures::{StreamExt, stream};
 use tokio::{
     task::JoinHandle,
@@ -60,14 +61,10 @@ async fn a_hundred_cuts(cluster: Arc<Cluster>) {
     while cuts < 100 {
         // Each cut is of a connection that stands, and that has carried something.
         let before = oracle.received();
-        let moved = timeout(PATIENCE, async {
-            while oracle.received() < before + 150 && oracle.received() < total + total / 10 {
-                sleep(Duration::from_millis(1)).await;
-            }
-        });
-        moved
-            .await
-            .unwrap_or_else(|_| panic!("nothing moves after {cuts} cuts: {}", a.ledger("n")));
+        let has_moved = || oracle.received() >= (before + 150).min(total + total / 10);
+        let wait = Wait::at_most(PATIENCE).every(Duration::from_millis(1));
+        let moved = wait.try_until("messages move", has_moved).await;
+        assert_eq!(moved, Ok(()), "after {cuts} cuts: {}", a.ledger("n"));
         cluster.cut(0, 1);
         cuts += 1;
     }

@@ -5,12 +5,11 @@ pub(crate) mod disk;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use dchan_conformance::cluster::{Cluster, Kind, PATIENCE, Spot, until};
+use dchan_conformance::cluster::{Cluster, Kind, Spot, until};
 use dchan_core::{Membership, Node, ShutdownError, StartError};
 use dchan_raft::{DataDir, DataDirError, RaftConfig, RaftMembership, Writes};
 use futures::future::join_all;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
 
 /// Starts a node on a data directory.
 pub(crate) async fn start(
@@ -77,8 +76,7 @@ pub(crate) async fn leader(nodes: &[Node]) -> usize {
         nodes.iter().all(|node| of(node) == Some(first)).then_some(())?;
         nodes.iter().position(|node| node.id() == first)
     };
-    until("there is a leader", || found().is_some()).await;
-    found().unwrap_or_default()
+    until("there is a leader", found).await
 }
 
 /// Where the data directories are. In paused time nothing is learnt from a disk.
@@ -93,14 +91,9 @@ pub(crate) fn home(kind: Kind) -> TempDir {
 
 /// Opens a data directory as soon as whoever had it has gone.
 pub(crate) async fn open(path: &Path) -> DataDir {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match DataDir::open(path) {
-            Ok(dir) => return dir,
-            Err(DataDirError::InUse { .. }) if Instant::now() < deadline => {
-                sleep(Duration::from_millis(2)).await;
-            }
-            Err(error) => panic!("{error}"),
-        }
-    }
+    let open = || match DataDir::open(path) {
+        Err(DataDirError::InUse { .. }) => None,
+        opened => Some(opened.unwrap()),
+    };
+    until("the directory is free", open).await
 }

@@ -7,6 +7,7 @@ use dchan_core::{
     Addr, Change, Health, Incarnation, MemoryNetwork, Node, NodeOptions, NotReady, StaticMembership,
 };
 use dchan_raft::DataDir;
+use dchan_test_support::Wait;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -18,7 +19,7 @@ use super::{
 };
 
 /// As long as it takes at most until a node that is cut off says so, with the times of these tests.
-const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const DETECTION: Wait = Wait::at_most(Duration::from_secs(5));
 
 fn is_ready(node: &Node) -> bool {
     let Health { live, ready, reasons, .. } = node.health();
@@ -29,11 +30,6 @@ fn is_ready(node: &Node) -> bool {
 
 fn lacks_quorum(node: &Node) -> bool {
     !is_ready(node) && node.health().reasons.contains(&NotReady::NoQuorum)
-}
-
-async fn soon(what: &str, is: impl Fn() -> bool) {
-    let waited = tokio::time::timeout(DETECTION_TIMEOUT, until(what, is)).await;
-    assert!(waited.is_ok(), "took too long until {what}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -47,7 +43,7 @@ async fn a_leader_that_is_cut_off_is_not_ready_and_the_others_are() {
             cluster.black_hole(leads, other);
             cluster.black_hole(other, leads);
         }
-        soon("the old leader knows", || lacks_quorum(&nodes[leads])).await;
+        DETECTION.until("the old leader knows", || lacks_quorum(&nodes[leads])).await;
         let led = || {
             others.iter().all(|at| {
                 let list = nodes[*at].metrics().list;
@@ -74,12 +70,15 @@ async fn a_follower_that_is_cut_off_is_not_ready_until_it_is_back() {
             cluster.black_hole(cut, other);
             cluster.black_hole(other, cut);
         }
-        let deadline = tokio::time::Instant::now() + DETECTION_TIMEOUT;
-        while !lacks_quorum(&nodes[cut]) {
-            assert!(is_ready(&nodes[leads]) && is_ready(&nodes[stays]), "a majority is enough");
-            assert!(tokio::time::Instant::now() < deadline);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let knows = || {
+            let knows = lacks_quorum(&nodes[cut]);
+            assert!(
+                knows || (is_ready(&nodes[leads]) && is_ready(&nodes[stays])),
+                "a majority is enough"
+            );
+            knows
+        };
+        DETECTION.every(Duration::from_millis(20)).until("the follower knows", knows).await;
         for other in [leads, stays] {
             cluster.heal(cut, other);
         }
@@ -103,8 +102,8 @@ async fn a_leader_without_a_majority_makes_nobody_ready() {
         for node in nodes {
             drop(node);
         }
-        soon("the leader knows", || lacks_quorum(&leading)).await;
-        soon("the learner knows", || lacks_quorum(&learner)).await;
+        DETECTION.until("the leader knows", || lacks_quorum(&leading)).await;
+        DETECTION.until("the learner knows", || lacks_quorum(&learner)).await;
         stop_all(vec![learner, leading]).await;
     })
     .await;

@@ -46,6 +46,7 @@ mod worker_places;
 mod workers_under_faults;
 mod workers_with_old_senders;
 
+use dchan_test_support::Wait;
 use futures::future::select_all;
 
 use super::*;
@@ -106,9 +107,11 @@ pub(crate) async fn two() -> (MemoryNetwork, Node, Node) {
 
 /// Waits until the node's membership view has `count` receivers of the channel. They need not be reachable.
 pub(crate) async fn listed(node: &Node, namespace: &Namespace, count: usize) {
-    while node.metrics().namespaces[namespace].receivers < count {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    let wait = Wait::at_most(Duration::from_secs(3600)).every(Duration::from_millis(1));
+    wait.until("the receivers are listed", || {
+        node.metrics().namespaces[namespace].receivers >= count
+    })
+    .await;
 }
 
 /// Runs a test on a thread of its own, as locking a mutex twice would block it for ever.

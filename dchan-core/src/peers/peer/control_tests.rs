@@ -2,7 +2,8 @@
 
 use std::{sync::Weak, time::Duration};
 
-use tokio::time::{advance, sleep, timeout};
+use dchan_test_support::Wait;
+use tokio::time::advance;
 
 use super::*;
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
     wire::Hello,
 };
 
-const SOON: Duration = Duration::from_secs(5);
+const WAIT: Wait = Wait::at_most(Duration::from_secs(5)).every(Duration::from_millis(1));
 
 /// The peer's end of a connection, controlled by the test.
 struct Raw {
@@ -31,15 +32,6 @@ struct Pair {
     /// Makes the node dial the peer.
     _lane: Arc<OutLane>,
     hello: Hello,
-}
-
-async fn until(what: &str, is: impl Fn() -> bool) {
-    let waits = async {
-        while !is() {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(SOON, waits).await.unwrap_or_else(|_| panic!("waited in vain until {what}"));
 }
 
 impl Pair {
@@ -77,8 +69,8 @@ impl Pair {
         let mut first = None;
         while first.is_none() {
             let mut batch = FrameBatch::new();
-            let heard = timeout(SOON, connection.stream.recv(&mut batch)).await;
-            assert_eq!(heard.expect("it says something").unwrap(), Received::Frames);
+            let heard = WAIT.soon("it says something", connection.stream.recv(&mut batch)).await;
+            assert_eq!(heard.unwrap(), Received::Frames);
             let control = batch.take_where(|frame| frame.lane == LaneId::CONTROL);
             first = control.and_then(|mut frame| Control::decode_next(&mut frame.payload).unwrap());
         }
@@ -116,7 +108,7 @@ async fn a_heartbeat_opens_a_connection_and_tells_what_the_peer_can_do() {
         let echo = Some((first.sent | 0xffff << 48, held.as_micros() as u64));
         let heartbeat = Heartbeat::new(1 << 40, newer, echo, first.version);
         say(&mut raw.connection, &Control::Heartbeat(heartbeat)).await;
-        until("the peer is known", || pair.settles_by_number()).await;
+        WAIT.until("the peer is known", || pair.settles_by_number()).await;
         let round_trip = pair.node.links().borrow()[&pair.peer.id].round_trip.unwrap();
         assert!(round_trip < Duration::from_millis(20), "{round_trip:?}");
         // Only the first heartbeat of a connection sets the features.
@@ -132,7 +124,7 @@ async fn a_peer_that_comes_back_older_has_only_what_it_says_then() {
     let newer = Heartbeat::new(7, Features::WORK, None, Default::default());
     let mut raw = pair.connect(true).await;
     say(&mut raw.connection, &Control::Heartbeat(newer)).await;
-    until("the peer is known", || pair.settles_by_number()).await;
+    WAIT.until("the peer is known", || pair.settles_by_number()).await;
     let before = pair.peer.epoch();
     // Old nodes send only their time.
     let mut old = pair.connect(true).await;
@@ -142,7 +134,8 @@ async fn a_peer_that_comes_back_older_has_only_what_it_says_then() {
     let heartbeat = Heartbeat { sent: 5_000_000, echo: None, version: Default::default() };
     say(&mut old.connection, &Control::Heartbeat(heartbeat)).await;
     let told = || pair.peer.outbox().is_some_and(|outbox| !outbox.on_features(Features::WORK));
-    until("its heartbeat has come", || pair.peer.state.lock().last_heartbeat.last.is_some()).await;
+    WAIT.until("its heartbeat has come", || pair.peer.state.lock().last_heartbeat.last.is_some())
+        .await;
     assert!(told(), "it has said what it can do");
     assert!(!pair.settles_by_number());
 }
@@ -157,7 +150,7 @@ async fn both_ends_know_each_other_before_the_second_heartbeat() {
         let peer = node.inner().peers.peer(of.id(), None);
         peer.state.lock().last_heartbeat.last.is_some()
     };
-    until("both have spoken", || said(&a, &b) && said(&b, &a)).await;
+    WAIT.until("both have spoken", || said(&a, &b) && said(&b, &a)).await;
     assert!(began.elapsed() < a.inner().shared.config.times.heartbeat);
     drop((sender, receiver));
     a.shutdown().await.unwrap();

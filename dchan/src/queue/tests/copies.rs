@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use dchan_core::{Change, Incarnation, JobId, NodeId};
 use futures::{StreamExt, future::join_all, stream};
 
-use super::rig::{Rig, copy_dir, counts, kill, name, until, work};
+use super::rig::{Rig, WAIT, copy_dir, counts, kill, name, work};
 use crate::{
     Node, PushError, QueueChange,
     queue::service::{Answer, Forget},
@@ -34,9 +34,9 @@ async fn a_home_whose_queue_is_gone_gets_its_jobs_back() {
     // Nobody pushes, so only the holders know of the queue.
     let _home = rig.keeper(1).await;
     assert_eq!(work(&holder, 20).await, (0..20).collect());
-    until("the copies are gone", async || copies(&holder, 1).await.is_empty()).await;
-    let is_removed = async || !rig.dir(2).join("queue-copies").join(NodeId(1).to_string()).exists();
-    until("their store is removed", is_removed).await;
+    WAIT.until_async("the copies are gone", async || copies(&holder, 1).await.is_empty()).await;
+    let is_removed = || !rig.dir(2).join("queue-copies").join(NodeId(1).to_string()).exists();
+    WAIT.until("their store is removed", is_removed).await;
 }
 
 #[tokio::test]
@@ -54,9 +54,10 @@ async fn a_home_that_is_restored_from_a_backup_gets_the_later_jobs_back() {
     fs::rename(backup, queue).unwrap();
     let home = rig.keeper(1).await;
     push(&home, 20..40).await;
-    until("all are back", async || counts(&home, "q").waiting == 40).await;
+    WAIT.until("all are back", || counts(&home, "q").waiting == 40).await;
     let first = work(&holder, 1).await;
-    until("the others have their copies", async || copies(&holder, 1).await.len() == 39).await;
+    WAIT.until_async("the others have their copies", async || copies(&holder, 1).await.len() == 39)
+        .await;
     assert_eq!(&first | &work(&holder, 39).await, (0..40).collect());
 }
 
@@ -69,7 +70,7 @@ async fn copies_of_jobs_that_were_done_while_their_holder_was_down_bring_nothing
     work(&home, 10).await;
     home.shutdown().await.unwrap();
     let (holder, home) = (rig.keeper(2).await, rig.keeper(1).await);
-    until("the copies are gone", async || copies(&holder, 1).await.is_empty()).await;
+    WAIT.until_async("the copies are gone", async || copies(&holder, 1).await.is_empty()).await;
     push(&home, 10..11).await;
     assert_eq!(work(&home, 1).await, [10].into());
 }
@@ -93,7 +94,7 @@ async fn a_job_has_its_copy_if_an_earlier_one_had_its_key_or_its_id() {
     }
     kill(home).await;
     rig.nodes.list.change(&[Change::NodeGone { id: NodeId(1), incarnation: Incarnation(1) }]);
-    until("it is taken over", async || counts(&holder, "q").waiting == 1).await;
+    WAIT.until("it is taken over", || counts(&holder, "q").waiting == 1).await;
     let taken = holder.queue::<u32>("q").await.unwrap();
     assert_eq!(taken.jobs(crate::JobState::Waiting, None, 9)[0].unique.as_deref(), Some("key"));
     assert_eq!(taken.read(JobId(2)), Some(3));
@@ -159,7 +160,7 @@ async fn a_queue_that_is_deleted_while_a_holder_is_down_does_not_come_back() {
             push(&home, 10..11).await;
         }
         let are_gone = async || copies(&holder, 1).await.len() == again as usize;
-        until("the old copies are gone", are_gone).await;
+        WAIT.until_async("the old copies are gone", are_gone).await;
         assert_eq!(counts(&home, "q").waiting, again as usize);
         assert_eq!(rig.dir(1).join("queues/q").exists(), is_used_again);
     }

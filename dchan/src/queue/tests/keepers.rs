@@ -6,7 +6,7 @@ use dchan_core::{JobCounts, JobId};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
-use super::rig::{Rig, counts, damage, kill, name, until, work};
+use super::rig::{Rig, WAIT, counts, damage, kill, name, work};
 use crate::{JobState, Node, PushOutcome, Queue, QueueChange, QueueError};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -73,11 +73,11 @@ async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() 
     for round in 0..8 {
         let pushing = async {
             for job in round * ROUND..(round + 1) * ROUND {
-                until("the job is pushed", async || push(&uploads, job).await).await;
+                WAIT.until_async("the job is pushed", async || push(&uploads, job).await).await;
             }
         };
         let restarting = async {
-            until("the round has begun", async || ran.lock().contains(&(0, round * ROUND))).await;
+            WAIT.until("the round has begun", || ran.lock().contains(&(0, round * ROUND))).await;
             let node = nodes.remove(0);
             let id = node.id().0;
             if round < 4 {
@@ -90,7 +90,7 @@ async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() 
         };
         tokio::join!(pushing, restarting);
     }
-    until("each stage of each job has run", async || ran.lock().len() == 3 * 8 * ROUND as usize)
+    WAIT.until("each stage of each job has run", || ran.lock().len() == 3 * 8 * ROUND as usize)
         .await;
 }
 
@@ -133,8 +133,8 @@ async fn a_damaged_queue_is_a_fault_and_other_keepers_take_its_pushes() {
     assert!(there.delete(&name("q")).await.is_err(), "its jobs can be salvaged");
     // The same bit again.
     damage(&rig.dir(1).join("queues/q"));
-    until("it opens by itself", async || counts(&damaged, "q").waiting == 10).await;
-    until("the fault is over", async || damaged.metrics().queue_faults.is_empty()).await;
+    WAIT.until("it opens by itself", || counts(&damaged, "q").waiting == 10).await;
+    WAIT.until("the fault is over", || damaged.metrics().queue_faults.is_empty()).await;
 }
 
 #[tokio::test]
@@ -207,7 +207,7 @@ async fn jobs_are_discarded_by_state_and_a_queue_is_deleted() {
     assert!(matches!(there.delete(queue.name()).await, Err(QueueError::Refused(_))));
     assert!(running.done().await);
     drop(worker);
-    until("it is done", async || counts(&keeper, "q") == JobCounts::default()).await;
+    WAIT.until("it is done", || counts(&keeper, "q") == JobCounts::default()).await;
     queue.push(7).await.unwrap();
     assert_eq!(there.delete(queue.name()).await, Ok(1));
     assert!(there.try_status().await.unwrap().is_empty() && !rig.dir(1).join("queues/q").exists());

@@ -9,8 +9,8 @@ use std::{
 };
 
 use dchan_core::{JobCounts, Namespace};
+use dchan_test_support::{PATIENCE, Wait};
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
 
 use super::Nodes;
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     queue::keeper::{FOR_ALL, OWN, QUEUES_TAG},
 };
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const WAIT: Wait = Wait::at_most(PATIENCE).every(Duration::from_millis(20));
 /// Holders of copies check their homes every half of this, and take over after four times this.
 const LANE: Duration = Duration::from_secs(2);
 
@@ -71,16 +71,6 @@ pub(super) async fn kill(node: Node) {
     let _lost = node.shutdown_within(Duration::ZERO).await;
 }
 
-/// Waits until `is` returns `true`.
-pub(super) async fn until(what: &str, mut is: impl AsyncFnMut() -> bool) {
-    let reached = async {
-        while !is().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("waited in vain until {what}"));
-}
-
 /// The jobs of a queue on the disk of a node.
 pub(super) fn counts(node: &Node, queue: &str) -> JobCounts {
     node.metrics().queues.get(&name(queue)).copied().unwrap_or_default()
@@ -90,8 +80,8 @@ pub(super) fn counts(node: &Node, queue: &str) -> JobCounts {
 pub(super) async fn work(node: &Node, jobs: usize) -> BTreeSet<u32> {
     let (mut worker, mut done) = (node.worker::<u32>("q").await.unwrap(), BTreeSet::new());
     while done.len() < jobs {
-        let next = timeout(PATIENCE, worker.recv()).await;
-        let job = next.unwrap_or_else(|_| panic!("only {done:?} have run")).unwrap().unwrap();
+        let next = WAIT.try_soon("a job", worker.recv()).await;
+        let job = next.unwrap_or_else(|late| panic!("{late}, after {done:?}")).unwrap().unwrap();
         assert!(done.insert(*job), "{} runs twice", *job);
         assert!(job.done().await);
     }

@@ -3,9 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use dchan_core::Ledger;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{POLL_INTERVAL, Stage, WAIT_TIMEOUT, eventually};
+use super::{Stage, WAIT, WAIT_TIMEOUT, eventually};
 use crate::{Order, Score};
 
 /// How long an endless flow waits after each message. Programs that are not optimized would be busy with
@@ -71,8 +71,8 @@ impl Stage {
             notes.with(|told| told.queued.remove(namespace));
             self.order(at, Order::Queued { namespace: namespace.into() });
             let queued = || notes.with(|told| told.queued.get(namespace).copied());
-            eventually(|| queued().map(drop).ok_or_else(|| format!("{at} does not answer"))).await;
-            let arrived = taken + queued().unwrap_or_default();
+            let queued = eventually(|| queued().ok_or_else(|| format!("{at} does not answer")));
+            let arrived = taken + queued.await;
             if arrived >= count {
                 return;
             }
@@ -125,16 +125,12 @@ impl Stage {
             flows.into_iter().map(|(_, flow)| (flow.seat, flow.namespace)).collect();
         let mut ledgers = Vec::new();
         for (at, namespace) in senders {
-            let deadline = Instant::now() + WAIT_TIMEOUT;
-            let ledger = loop {
-                let ledger = self.ledger(at, &namespace).await;
-                if ledger.in_flight == 0 {
-                    break ledger;
-                }
-                assert!(Instant::now() < deadline, "{at} does not settle {namespace}: {ledger}");
-                sleep(Duration::from_millis(20)).await;
+            let settled = async || match self.ledger(at, &namespace).await {
+                ledger if ledger.in_flight == 0 => Ok(ledger),
+                ledger => Err(format!("{at} does not settle {namespace}: {ledger}")),
             };
-            ledgers.push(ledger);
+            let wait = WAIT.every(Duration::from_millis(20));
+            ledgers.push(wait.until_async("nothing is in flight", settled).await);
         }
         ledgers
     }
@@ -150,10 +146,8 @@ impl Stage {
         }
         // Receivers tell of a message before it counts as taken, each by a pipe of its own: what is there
         // already may be read after what the sender says.
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while self.oracle.judge(&ledgers).lost() > 0 && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-        }
+        let is_complete = || self.oracle.judge(&ledgers).lost() == 0;
+        let _shown_in_the_score = WAIT.try_until("nothing is lost", is_complete).await;
         Score::new(fault, self.over, &self.oracle.judge(&ledgers), heal)
     }
 }

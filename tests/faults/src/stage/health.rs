@@ -18,8 +18,7 @@ impl Stage {
             let leader = seen.first().copied().flatten().filter(|_| seen.len() == 1)?;
             self.live().find(|(_, player)| player.id() == Some(leader)).map(|(at, _)| at)
         };
-        eventually(|| leads().map(drop).ok_or_else(|| "nobody leads".into())).await;
-        leads().expect("a leader")
+        eventually(|| leads().ok_or_else(|| "nobody leads".into())).await
     }
 
     /// Waits until all is well, and returns how long after that moment it is: all nodes that are there
@@ -80,7 +79,7 @@ impl Stage {
             Net::Within(cluster) => self.is_once(&needed, |a, b| cluster.connections(a, b)),
             _ if self.is_quic() => self.is_linked(&needed),
             Net::Loopback(_) | Net::Switch(_) => {
-                let process = |at| self.player(at).process().id();
+                let process = |at| self.player(at).process().child.id();
                 self.is_once(&needed, |a, b| sockets::connections(process(a), process(b)))
             }
         }

@@ -9,27 +9,23 @@ use std::{collections::HashMap, path::PathBuf, process::Command, sync::Arc, time
 use dchan_conformance::cluster::{Cluster, Kind, Oracle, Spot};
 use dchan_core::{Addr, Membership};
 use dchan_raft::{DataDir, RaftConfig, RaftMembership};
+use dchan_test_support::Wait;
 use tempfile::TempDir;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep},
-};
+use tokio::{sync::mpsc, time::Instant};
 
 use self::{flows::Flow, net::Net};
 use crate::{
     Form, Order, Over, Tempo, actor,
     player::{Life, Notes, Player},
-    process::Process,
+    process::ActorProcess,
 };
 
 /// How long a stage waits for something that must happen.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+const WAIT: Wait = Wait::at_most(WAIT_TIMEOUT).every(Duration::from_millis(5));
 
 /// How often a stage says what it waits for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// How often it looks whether that has happened.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A cluster of actors. The nodes are known by their seats: 0, 1, 2…
 pub struct Stage {
@@ -101,8 +97,7 @@ impl Stage {
             Net::Within(cluster) => self.start_within(at, cluster.clone(), notes.clone()),
             Net::Loopback(_) | Net::Switch(_) => {
                 let log = self.dir.path().join(format!("node-{at}.log"));
-                let process = Process::start(self.command(at), &log, notes.clone());
-                Life::Process(process)
+                Life::Process(ActorProcess::start(self.command(at), log, notes.clone()))
             }
         };
         self.seats[at].player = Some(Player { life, notes });
@@ -154,12 +149,12 @@ impl Stage {
 
     /// Stops the process of a node from running.
     pub fn freeze(&self, at: usize) {
-        self.player(at).process().freeze();
+        self.player(at).process().signal("-STOP");
     }
 
     /// Lets it run on.
     pub fn thaw(&self, at: usize) {
-        self.player(at).process().thaw();
+        self.player(at).process().signal("-CONT");
     }
 
     fn player(&self, at: usize) -> &Player {
@@ -177,7 +172,7 @@ impl Stage {
 
     /// What the processes of that seat have logged.
     pub(crate) fn log(&self, at: usize) -> String {
-        self.player(at).process().log()
+        self.player(at).process().stderr()
     }
 
     fn live(&self) -> impl Iterator<Item = (usize, &Player)> {
@@ -186,16 +181,17 @@ impl Stage {
     }
 }
 
-/// Waits until something is so. It says why it is not.
-pub(crate) async fn eventually(is: impl Fn() -> Result<(), String>) {
+/// Waits until `is` returns a value, and logs from time to time why it does not.
+#[track_caller]
+pub(crate) fn eventually<T>(is: impl Fn() -> Result<T, String>) -> impl Future<Output = T> {
     let begun = Instant::now();
     let mut say = begun + REPORT_INTERVAL;
-    while let Err(reason) = is() {
-        assert!(begun.elapsed() < WAIT_TIMEOUT, "waited in vain: {reason}");
-        if Instant::now() > say {
-            tracing::warn!(reason, "waiting for {:.0?}", begun.elapsed());
-            say += REPORT_INTERVAL;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    WAIT.until("the stage is as expected", move || {
+        is().inspect_err(|reason| {
+            if Instant::now() > say {
+                tracing::warn!(reason, "waiting for {:.0?}", begun.elapsed());
+                say += REPORT_INTERVAL;
+            }
+        })
+    })
 }
