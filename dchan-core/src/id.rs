@@ -1,12 +1,6 @@
 //! Ids of nodes, processes, lanes and receivers, and names of channels.
 
-use std::{
-    fmt,
-    hash::{BuildHasher, RandomState},
-    num::ParseIntError,
-    str::FromStr,
-    sync::Arc,
-};
+use std::{fmt, num::ParseIntError, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -179,8 +173,7 @@ impl Namespace {
     /// Creates a name for a new private channel. The name is random, because any process that knows it can send to the
     /// channel.
     pub(crate) fn private() -> Self {
-        // The standard library seeds `RandomState` from the operating system's random source.
-        let random = || RandomState::new().hash_one(0u8);
+        let random = crate::internal::environment::unpredictable;
         Self(format!("{}private/{:016x}{:016x}", Self::INTERNAL, random(), random()).into())
     }
 

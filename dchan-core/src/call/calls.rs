@@ -2,7 +2,7 @@
 
 use std::{
     any::Any,
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{
         Arc, Once,
         atomic::{AtomicU64, Ordering},
@@ -41,11 +41,11 @@ pub(crate) struct Calls {
     pub(super) waiting: Arc<WaitingCalls>,
     pub(super) running: Arc<Running>,
     /// The routers to the answer receivers of other processes.
-    routers: Mutex<HashMap<Boot, Arc<Router>>>,
+    routers: Mutex<BTreeMap<Boot, Arc<Router>>>,
     /// Completed once the receiver for answers is open.
     listening: Once,
     /// One kept sender for each sender in transit in a message, until the latter has arrived (protocol rule 38).
-    kept: Mutex<HashMap<u64, KeptSender>>,
+    kept: Mutex<BTreeMap<u64, KeptSender>>,
 }
 
 /// A sender that is kept alive because another sender of its channel is in transit in a message.
@@ -272,6 +272,7 @@ impl Calls {
             && let Some(router) = self.router_to(node, process)
         {
             tokio::select! {
+                biased;
                 () = router.flush() => {}
                 () = router.without_lanes() => {}
             }
@@ -344,6 +345,7 @@ impl Calls {
         deadline: Option<Instant>,
     ) -> Result<(), Unassigned> {
         tokio::select! {
+            biased;
             assigned = router.assign_in_line(message) => assigned,
             () = router.without_lanes() => Err(Unassigned::Closed),
             () = self.not_awaited(node, process, deadline) => Err(Unassigned::Closed),
@@ -357,6 +359,7 @@ impl Calls {
             return self.peers.presumed_gone(node, process).await;
         };
         tokio::select! {
+            biased;
             () = sleep_until(deadline) => {}
             () = self.peers.lost(node, process) => {}
         }
@@ -370,7 +373,9 @@ impl Calls {
         if let Some(router) = routers.get(&process).filter(|router| router.has_lanes()) {
             return Some(router.clone());
         }
-        let gone: Vec<_> = routers.extract_if(|_, router| !router.has_lanes()).collect();
+        let (kept, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            std::mem::take(&mut *routers).into_iter().partition(|(_, router)| router.has_lanes());
+        *routers = kept;
         let (name, receiver) = answers_of(process)?;
         let router = Router::new(name, self.peers.clone());
         router.connect(receiver, node);

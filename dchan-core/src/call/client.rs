@@ -344,6 +344,7 @@ where
             }
         };
         tokio::select! {
+            biased;
             assigned = timeout_at(attempt.deadline, router.assign_to_in_line(destination, message)) => {
                 let (name, within) = (|| self.name.clone(), attempt.within);
                 assigned.map_err(|_| CallError::Busy { name: name(), within })

@@ -107,13 +107,14 @@ where
         let mut is_open = true;
         loop {
             let next = tokio::select! {
-                // An undecodable request is skipped. Its caller learns of that from the outcome of the job.
-                next = worker.recv() => next,
+                biased;
                 () = closing.cancelled(), if is_open => {
                     is_open = false;
                     worker.close();
                     continue;
                 }
+                // An undecodable request is skipped. Its caller learns of that from the outcome of the job.
+                next = worker.recv() => next,
             };
             match next {
                 Ok(Some(job)) => dispatcher.dispatch(job).await,

@@ -142,6 +142,7 @@ impl WaitingCalls {
                 }
             };
             tokio::select! {
+                biased;
                 () = late => {}
                 () = self.has_earlier.notified() => {}
             }

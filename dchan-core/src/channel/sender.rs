@@ -167,6 +167,7 @@ impl<T> Sender<T> {
     /// This method is cancel safe.
     pub async fn closed(&self) {
         tokio::select! {
+            biased;
             () = self.guard.node.closing().cancelled() => {}
             () = self.router.closed() => {}
         }
@@ -188,6 +189,7 @@ impl<T> Sender<T> {
     /// This method is cancel safe.
     pub async fn wait_for_receivers(&self, count: usize) -> Result<(), PermitError> {
         tokio::select! {
+            biased;
             () = self.closed() => Err(PermitError::Closed),
             () = self.router().wait_for_receivers(count) => Ok(()),
         }

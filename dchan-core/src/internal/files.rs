@@ -1,12 +1,15 @@
 //! Directory locks, and fsynced file operations that survive a power failure.
 
 use std::{
-    fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Read, Seek, SeekFrom, Write},
+    fs::TryLockError,
+    io,
     path::{Path, PathBuf},
 };
 
 use tracing::{debug, warn};
+
+pub use super::fs::sync_dir;
+use super::fs::{self, File};
 
 /// The name of the lock file in a locked directory.
 pub const LOCK: &str = "lock";
@@ -41,9 +44,7 @@ impl DirLock {
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join(LOCK);
         let failed = |source| LockError::Io { path: path.clone(), source };
-        let mut options = OpenOptions::new();
-        let opened = options.read(true).write(true).create(true).truncate(false).open(&path);
-        let mut file = opened.map_err(failed)?;
+        let file = File::open(&path, true).map_err(failed)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -54,7 +55,7 @@ impl DirLock {
         }
         let line = format!("{:<1$}\n", std::process::id(), HOLDER_LEN - 1);
         // The id only helps to find the process, so a full disk must not prevent the start.
-        if let Err(error) = file.write_all(line.as_bytes()) {
+        if let Err(error) = file.write_at(line.as_bytes(), 0) {
             debug!(%error, ?path, "the lock file does not name this process");
         }
         Ok(Self(file))
@@ -63,18 +64,13 @@ impl DirLock {
     /// Returns the note that an earlier lock holder left. Releases up to 0.3 erase the note when they lock the
     /// directory, so a note proves that none of them has used the directory since.
     pub fn note(&self) -> io::Result<Vec<u8>> {
-        let (mut file, mut note) = (&self.0, Vec::new());
-        file.seek(SeekFrom::Start(HOLDER_LEN as u64))?;
-        file.take(MAX_NOTE_LEN).read_to_end(&mut note)?;
-        Ok(note)
+        self.0.read_up_to(MAX_NOTE_LEN, HOLDER_LEN as u64)
     }
 
     /// Leaves a note for later lock holders. The note is not fsynced.
     pub fn set_note(&self, note: &[u8]) -> io::Result<()> {
-        let mut file = &self.0;
-        file.seek(SeekFrom::Start(HOLDER_LEN as u64))?;
-        file.write_all(note)?;
-        file.set_len((HOLDER_LEN + note.len()) as u64)
+        self.0.write_at(note, HOLDER_LEN as u64)?;
+        self.0.set_len((HOLDER_LEN + note.len()) as u64)
     }
 }
 
@@ -89,26 +85,26 @@ impl Drop for DirLock {
 
 /// Returns the process id in a lock file, if it can be read.
 fn holder(file: &File) -> Option<u32> {
-    let mut line = String::new();
-    file.take(HOLDER_LEN as u64).read_to_string(&mut line).ok()?;
-    line.trim().parse().ok()
+    let line = file.read_up_to(HOLDER_LEN as u64, 0).ok()?;
+    str::from_utf8(&line).ok()?.trim().parse().ok()
 }
 
 /// Replaces a small file atomically and fsyncs it. After a crash, the file has either the old or the new content.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
-    let mut file = File::create(&new)?;
-    file.write_all(bytes)?;
+    let file = File::open(new.as_ref(), true)?;
+    file.set_len(0)?;
+    file.write_at(bytes, 0)?;
     file.sync_all()?;
     drop(file);
-    fs::rename(&new, path)?;
+    fs::rename(new.as_ref(), path)?;
     sync_dir(parent(path))
 }
 
 /// Creates a directory and its missing parents, and fsyncs each new directory entry.
 pub fn create_dir(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
+    if fs::is_dir(path) {
         return Ok(());
     }
     create_dir(parent(path))?;
@@ -116,13 +112,6 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => sync_dir(parent(path)),
     }
-}
-
-/// Fsyncs a directory, on Unix only. Until then, a power failure can undo the creation, renaming or removal of a file
-/// in it.
-pub fn sync_dir(path: &Path) -> io::Result<()> {
-    // Not every system can open a directory.
-    if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }
 
 fn parent(path: &Path) -> &Path {
@@ -150,9 +139,9 @@ mod tests {
         let lock = DirLock::acquire(dir.path()).unwrap();
         assert_eq!(lock.note().unwrap(), b"a note");
         drop(lock);
-        let file = File::open(dir.path().join(LOCK)).unwrap();
+        let file = File::open(&dir.path().join(LOCK), false).unwrap();
         assert_eq!(holder(&file), Some(std::process::id()));
-        fs::write(dir.path().join(LOCK), "4711").unwrap();
+        std::fs::write(dir.path().join(LOCK), "4711").unwrap();
         assert_eq!(DirLock::acquire(dir.path()).unwrap().note().unwrap(), b"");
     }
 }

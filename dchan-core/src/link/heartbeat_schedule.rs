@@ -65,6 +65,7 @@ impl HeartbeatSchedule {
         let mut until = self.last + wait;
         loop {
             tokio::select! {
+                biased;
                 () = self.timers.sleep_until(until) => return false,
                 () = heard.notified() => {}
             }

@@ -189,6 +189,7 @@ impl Session {
             let is_idle = self.endpoint.is_idle();
             schedule.set_period(if is_idle { period * IDLE_HEARTBEAT_FACTOR } else { period });
             let is_used = tokio::select! {
+                biased;
                 () = schedule.next(&self.activity.again, health != PeerHealth::Alive) => false,
                 () = self.endpoint.used().notified(), if is_idle => true,
             };

@@ -99,6 +99,7 @@ impl HostNode for NodeGuard {
         Box::pin(async move {
             let is_gone = |view: &Arc<View>| !view.receivers.contains_key(&key);
             tokio::select! {
+                biased;
                 _ = view.wait_for(is_gone) => {}
                 () = self.inner.shared.stopping.cancelled() => {}
             }
@@ -144,6 +145,7 @@ impl HostNode for NodeGuard {
             let (inner, router) = (inner.clone(), router.clone());
             self.inner.shared.spawn_until_stopped(async move {
                 tokio::select! {
+                    biased;
                     () = router.wait_for_receivers(1) => {}
                     () = router.closed() => {}
                 }

@@ -194,6 +194,7 @@ impl Inner {
         Resp: DeserializeOwned + Send + 'static,
     {
         let answer = tokio::select! {
+            biased;
             answer = client.call(request).within(within) => answer,
             () = self.peers.replaced_or_gone(to, process) => Err(CallError::ServerLost),
         };

@@ -58,6 +58,7 @@ impl Inner {
                 self.request_reconcile();
             }
             tokio::select! {
+                biased;
                 () = stopping.cancelled() => return,
                 () = self.forget_peers() => {}
                 changed = view.changed() => {

@@ -79,8 +79,9 @@ impl Inner {
     pub(super) async fn retire_router(self: &Arc<Self>, router: Arc<Router>) {
         loop {
             tokio::select! {
-                () = router.drain() => {}
+                biased;
                 () = self.shared.stopping.cancelled() => return,
+                () = router.drain() => {}
             }
             let mut routers = self.routers.lock();
             // A stopping node accounts for all of its routers at the end of the shutdown.

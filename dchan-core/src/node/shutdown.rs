@@ -205,6 +205,7 @@ impl Inner {
             }
         };
         tokio::select! {
+            biased;
             () = settling => {}
             () = self.give_up_lost() => {}
             () = self.give_up_missable(missable) => {}

@@ -200,6 +200,7 @@ impl Inner {
             entry.is_some_and(|entry| self.tags.change_due(me, entry).is_none())
         };
         tokio::select! {
+            biased;
             seen = view.wait_for(is_done) => seen.map(|_| ()).map_err(|_| TagError::NodeStopped),
             () = self.closing.cancelled() => Err(TagError::NodeStopped),
         }

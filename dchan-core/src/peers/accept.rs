@@ -21,6 +21,7 @@ pub(crate) async fn serve_listener(peers: Arc<Peers>, mut listener: Box<dyn List
     let stopping = peers.shared.stopping.clone();
     loop {
         let accepted = tokio::select! {
+            biased;
             () = stopping.cancelled() => return,
             accepted = listener.accept() => accepted,
         };

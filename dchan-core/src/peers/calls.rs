@@ -38,6 +38,7 @@ impl Peers {
         let Identify { at, deadline, mut reply } = identify;
         let stopping = self.shared.stopping.clone();
         let found = tokio::select! {
+            biased;
             found = self.identify_node_at(&at) => found,
             () = tokio::time::sleep_until(deadline) => Err(RequestError::TimedOut),
             () = reply.closed() => return,

@@ -85,12 +85,14 @@ impl Peer {
             let Some(addr) = self.addr() else {
                 // The node is not in the membership view yet, or any more.
                 tokio::select! {
+                    biased;
                     _ = timeout(backoff.next_wait(), up.wait_for(|up| *up != 0)) => {}
                     () = self.listed.notified() => {}
                 }
                 continue;
             };
             let dialled = tokio::select! {
+                biased;
                 dialled = self.dial_once(&addr) => dialled,
                 () = self.addr_changed(&addr) => continue,
             };
@@ -103,6 +105,7 @@ impl Peer {
                 }
             }
             tokio::select! {
+                biased;
                 // A connection that the peer has established is as good.
                 _ = timeout(self.wait_to_dial(backoff.next_wait()), up.wait_for(|up| *up != 0)) => {}
                 () = self.addr_changed(&addr) => {}

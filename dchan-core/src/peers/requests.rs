@@ -212,6 +212,7 @@ impl Peer {
         let peer = self.clone();
         self.spawn(async move {
             let answer = tokio::select! {
+                biased;
                 answer = answer => answer.ok().filter(|answer| answer.len() <= Requests::MAX),
                 () = peer.shared.stopping.cancelled() => None,
             };

@@ -27,6 +27,7 @@ use crate::{
     ReceiverId, Timers, Transport, View,
     budget::Budget,
     inbox::{FinishedJobs, InPlace, Inbox, UndecodableIndex},
+    internal::environment,
     metrics::{NodeCounters, Tally},
     wire::{Features, Hello, VERSION},
 };
@@ -137,7 +138,7 @@ impl Shared {
 
     /// Runs a task for which no shutdown waits.
     pub(crate) fn spawn_untracked(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(task);
+        self.runtime.spawn(environment::task(task));
     }
 
     /// Spawns a task of the node that is cancelled when the node stops.
@@ -154,7 +155,7 @@ impl Shared {
         span: &Span,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.tasks.spawn_on(task.instrument(span.clone()), &self.runtime)
+        self.tasks.spawn_on(environment::task(task.instrument(span.clone())), &self.runtime)
     }
 
     /// Spawns a task that the node cannot work without. If it ends or panics before the node stops, the node is not

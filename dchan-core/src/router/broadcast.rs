@@ -10,7 +10,7 @@ mod stalls;
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::{SystemTime, UNIX_EPOCH},
+    time::UNIX_EPOCH,
 };
 
 use serde::Serialize;
@@ -304,8 +304,8 @@ impl Route {
 }
 
 /// The time in microseconds since 1970.
-#[expect(clippy::disallowed_methods, reason = "nodes have no other clock in common")]
 fn now() -> u64 {
-    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let time =
+        crate::internal::environment::wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
     time.as_micros().try_into().unwrap_or(u64::MAX)
 }

@@ -83,6 +83,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
             }
         }
         tokio::select! {
+            biased;
             () = tokio::time::sleep(backoff.next_wait()) => {}
             () = shared.state.initial_cluster_accepted.notified() => {}
             () = shared.tasks.stop.cancelled() => return Err(MembershipError::Stopped),

@@ -111,6 +111,7 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
         probes.extend(others.next().map(probe));
         let has_more = others.len() > 0;
         tokio::select! {
+            biased;
             found = probes.next() => match found {
                 Some(found) => results.push(found),
                 None => break,

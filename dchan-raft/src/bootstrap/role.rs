@@ -55,6 +55,7 @@ pub(crate) async fn runs_raft(
             tracing::warn!(target: targets::BOOTSTRAP, ?founders, ?time, "waits for a founder");
         }
         tokio::select! {
+            biased;
             () = tokio::time::sleep(backoff.next_wait()) => {}
             () = shared.tasks.stop.cancelled() => return Err(MembershipError::Stopped),
         }

@@ -31,6 +31,7 @@ pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Res
     };
     // A leader that has failed does not answer, but openraft reports its successor.
     let response = tokio::select! {
+        biased;
         response = response => response,
         () = leader_replaced(shared, id) => Err(RequestError::Broken.into()),
     };

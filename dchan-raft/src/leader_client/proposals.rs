@@ -37,6 +37,7 @@ pub(crate) async fn propose(
         committed.map_err(MembershipError::Refused)
     };
     tokio::select! {
+        biased;
         () = shared.tasks.stop.cancelled() => Err(MembershipError::Stopped),
         version = committed => version,
     }

@@ -1,6 +1,6 @@
 //! Removes failed and replaced nodes from the view.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use dchan_core::{Addr, Change, Incarnation, NodeEntry, NodeId, View};
 use futures::future::join_all;
@@ -102,7 +102,7 @@ async fn replaced_nodes(
     voters: impl Iterator<Item = u64>,
 ) -> Vec<NodeId> {
     let voters: Vec<NodeId> = voters.map(NodeId).collect();
-    let mut by_addr = HashMap::<&Addr, Vec<NodeId>>::new();
+    let mut by_addr = BTreeMap::<&Addr, Vec<NodeId>>::new();
     for (id, node) in &view.nodes {
         by_addr.entry(&node.addr).or_default().push(*id);
     }

@@ -57,6 +57,7 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
         }
         shared.log_waiting(&mut log_backoff, "a change of the founders");
         tokio::select! {
+            biased;
             () = shared.tasks.stop.cancelled() => return Err(MembershipError::Stopped),
             () = shared.pause_until_new_leader(backoff.next_wait()) => {}
         }

@@ -40,6 +40,7 @@ pub(super) async fn leave_cluster(
     let deadline = Instant::now() + within;
     let left = async {
         tokio::select! {
+            biased;
             left = remove_self(shared, within) => left,
             () = wait_until_quorum_gone(shared) => {
                 tracing::info!(target: targets::LEAVE, "stays in the membership view: no majority of the founders is left to change it");
@@ -90,6 +91,7 @@ async fn wait_for_followers(shared: &Shared, raft: &Raft) {
             return;
         }
         tokio::select! {
+            biased;
             changed = metrics.changed() => if changed.is_err() {
                 return;
             },

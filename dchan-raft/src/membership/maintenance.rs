@@ -50,6 +50,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             .lock()
             .take_if(|snapshot| snapshot.updated.elapsed() > SNAPSHOT_TIMEOUT);
         tokio::select! {
+            biased;
             changed = metrics.changed() => if changed.is_err() {
                 // The final metrics contain the reason why openraft stopped.
                 let last = metrics.borrow_watched().clone();

@@ -86,6 +86,10 @@ impl RaftMembership {
             let config = config.validated()?;
             return Ok(Self::with_store(Store::in_memory(Arc::new(dir), config.writes), config));
         }
+        if dchan_core::internal::environment::current().is_some() {
+            let backend = storage::simulated_backend(&dir)?;
+            return Self::with_backend(dir, config, backend);
+        }
         let backend = storage::backend(&dir)?;
         Self::with_backend(dir, config, backend)
     }
@@ -191,6 +195,7 @@ impl Membership for RaftMembership {
         shared.spawn(Box::pin(leadership::run(shared.clone())));
         shared.spawn(Box::pin(maintenance::run(shared.clone())));
         tokio::select! {
+            biased;
             registered = start::wait_until_registered(&shared) => registered?,
             refused = bootstrap::wait_for_refusal(&shared) => return Err(refused),
         }
@@ -201,6 +206,7 @@ impl Membership for RaftMembership {
     async fn apply(&self, changes: Vec<Change>) -> Result<Version, MembershipError> {
         let mut started = self.shared.subscribe();
         tokio::select! {
+            biased;
             _ = started.wait_for(Option::is_some) => {}
             () = self.stop.token().cancelled() => {}
         }

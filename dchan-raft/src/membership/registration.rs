@@ -44,6 +44,7 @@ enum Action {
 /// identity has registered, in the same or a later incarnation.
 pub(super) async fn run(shared: Arc<Shared>) {
     tokio::select! {
+        biased;
         () = shared.tasks.leaving.cancelled() => {}
         () = keep_registered(&shared) => {}
     }
@@ -243,6 +244,7 @@ async fn wait_for_renewal(shared: &Shared) {
     });
     let due = interval.mul_f64(0.75 + shared.state.rng.lock().f64() / 4.0);
     tokio::select! {
+        biased;
         () = removed => {}
         () = shared.timers.sleep(due) => {}
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dchan_core::{ClusterId, MembershipError, View};
+use dchan_core::{ClusterId, MembershipError, View, internal::environment};
 
 use crate::{
     bootstrap::elect_first_leader,
@@ -44,7 +44,7 @@ pub(super) async fn start_raft(
             tracing::error!(target: targets::MEMBERSHIP, "Raft did not stop in good order");
         }
     };
-    tracker.spawn(shared.scope(shutdown));
+    tracker.spawn(environment::task(shared.scope(shutdown)));
     // It cannot be set already, as a membership starts once.
     let _ = shared.raft.set(raft);
     if let Some(initial) = stored.initial {
@@ -87,6 +87,7 @@ pub(super) async fn wait_until_registered(shared: &Shared) -> Result<(), Members
         })
     };
     tokio::select! {
+        biased;
         registered = view.wait_for(is_registered) => {
             registered.map(|_| ()).map_err(|_| MembershipError::Stopped)
         }

@@ -8,6 +8,7 @@ use std::{
 
 use dchan_core::{
     Addr, Backoff, Change, Links, Me, MembershipError, NodeId, Timers, Version, View,
+    internal::environment,
 };
 use futures::future::BoxFuture;
 use imbl::OrdMap;
@@ -336,7 +337,7 @@ impl Shared {
         };
         let span = self.tasks.span.clone();
         let caller = self.tasks.callers.track_future(self.scope(until_stopped));
-        self.tasks.tracker.spawn(caller.instrument(span));
+        self.tasks.tracker.spawn(environment::task(caller.instrument(span)));
     }
 
     /// Runs a future that calls openraft, with the timers and random numbers of this node that openraft relies on.

@@ -1,11 +1,14 @@
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
 use dchan_core::{
     Incarnation, NodeId,
-    internal::files::{self as durable, DirLock, LockError},
+    internal::{
+        files::{self as durable, DirLock, LockError},
+        fs,
+    },
 };
 use parking_lot::Mutex;
 
@@ -114,7 +117,7 @@ impl DataDir {
         durable::create_dir(&path).map_err(DataDirError::io(&path))?;
         let lock = lock(&path)?;
         let identity = path.join(files::IDENTITY);
-        let is_new = !identity.try_exists().map_err(DataDirError::io(&identity))?;
+        let is_new = !fs::try_exists(&identity).map_err(DataDirError::io(&identity))?;
         // Check this first, because a newer version may have changed all the other files.
         check_format(&path, is_new)?;
         let known = read_identity(&path)?;
@@ -167,7 +170,7 @@ fn check_format(dir: &Path, is_new: bool) -> Result<(), DataDirError> {
 /// Makes sure that there is a watermark file. A new directory gets one. The store reads it when it opens the database.
 fn ensure_watermark(dir: &Path, is_new: bool) -> Result<(), DataDirError> {
     let path = dir.join(files::WATERMARK);
-    match path.try_exists().map_err(DataDirError::io(&path))? {
+    match fs::try_exists(&path).map_err(DataDirError::io(&path))? {
         true => Ok(()),
         false if is_new => {
             durable::replace(&path, &watermark::initial_bytes()).map_err(DataDirError::io(&path))
@@ -180,7 +183,7 @@ fn ensure_watermark(dir: &Path, is_new: bool) -> Result<(), DataDirError> {
 fn read_identity(dir: &Path) -> Result<Option<(NodeId, Incarnation)>, DataDirError> {
     let path = dir.join(files::IDENTITY);
     let Some(text) = read(&path)? else {
-        if dir.join(files::LOG).exists() {
+        if fs::exists(&dir.join(files::LOG)) {
             return Err(DataDirError::damaged(&path, "it is missing, though there is a log"));
         }
         return Ok(None);

@@ -24,7 +24,7 @@ pub use data_dir::DataDir;
 pub use error::DataDirError;
 pub(crate) use error::storage_error;
 pub(crate) use history::History;
-pub(crate) use open::backend;
+pub(crate) use open::{backend, simulated_backend};
 pub(crate) use replicated_state::{ReplicatedState, is_valid_snapshot};
 pub(crate) use state_machine::StateMachine;
 pub(crate) use store::Store;

@@ -5,7 +5,7 @@
 
 use std::{fs::OpenOptions, io, path::Path};
 
-use dchan_core::internal::files::sync_dir;
+use dchan_core::internal::fs::{File, sync_dir};
 use openraft::entry::RaftEntry;
 use redb::{
     Database, ReadableDatabase, ReadableTable, StorageBackend, TableError, backends::FileBackend,
@@ -37,6 +37,38 @@ pub(crate) fn backend(dir: &DataDir) -> Result<FileBackend> {
     let file = file.and_then(|file| sync_dir(dir.path()).map(|()| file));
     let file = file.map_err(DataDirError::io(&path))?;
     FileBackend::new(file).map_err(|error| DataDirError::from_database(&path, error.into()))
+}
+
+/// Like [`backend`], on the disk of a simulation.
+pub(crate) fn simulated_backend(dir: &DataDir) -> Result<impl StorageBackend + use<>> {
+    let path = dir.path().join(files::LOG);
+    let file = File::open(&path, true).and_then(|file| sync_dir(dir.path()).map(|()| file));
+    file.map(SimulatedBackend).map_err(DataDirError::io(&path))
+}
+
+#[derive(Debug)]
+struct SimulatedBackend(File);
+
+impl StorageBackend for SimulatedBackend {
+    fn len(&self) -> io::Result<u64> {
+        self.0.size()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read_at(out, offset)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write_at(data, offset)
+    }
 }
 
 /// Opens the database and the watermark of that directory, and reads and checks the whole content. First empties the

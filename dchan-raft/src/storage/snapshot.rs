@@ -1,12 +1,12 @@
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
 };
 
 use bytes::Bytes;
-use dchan_core::internal::files as durable;
+use dchan_core::internal::{files as durable, fs};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;

@@ -9,13 +9,9 @@
 //! detects less but never raises a false alarm. Only the first two numbers are fsynced, one in each slot. After that
 //! neither slot holds 0, so damage to one slot cannot make the database look unused.
 
-use std::{
-    fs::{File, OpenOptions},
-    io::{self, Read, Seek, SeekFrom, Write},
-    path::Path,
-};
+use std::{io, path::Path};
 
-use parking_lot::Mutex;
+use dchan_core::internal::fs::File;
 
 use super::{checksum, files};
 
@@ -27,7 +23,7 @@ const RECORD_LEN: usize = 12;
 
 /// The open file.
 #[derive(Debug)]
-pub(super) struct AckWatermark(Mutex<File>);
+pub(super) struct AckWatermark(File);
 
 /// The content of a new file: 0 in both slots.
 pub(crate) fn initial_bytes() -> Vec<u8> {
@@ -41,22 +37,18 @@ impl AckWatermark {
     /// Opens the file, which must exist, and reads the recorded number of the last acknowledged transaction. `None` if
     /// both slots are damaged.
     pub(super) fn open(dir: &Path) -> io::Result<(Self, Option<u64>)> {
-        let mut file =
-            OpenOptions::new().read(true).write(true).open(dir.join(files::WATERMARK))?;
-        let mut bytes = Vec::new();
+        let file = File::open(&dir.join(files::WATERMARK), false)?;
         // The file may have become longer than it should be.
-        (&mut file).take(2 * SLOT_BYTES as u64).read_to_end(&mut bytes)?;
+        let bytes = file.read_up_to(2 * SLOT_BYTES as u64, 0)?;
         let last = bytes.chunks(SLOT_BYTES).filter_map(parse_slot).max();
-        Ok((Self(Mutex::new(file)), last))
+        Ok((Self(file), last))
     }
 
     /// Writes the number of an fsynced database transaction to the file, so that the next start can detect if the
     /// database has lost it. Call this before the transaction is acknowledged. Only the first two numbers are fsynced.
     pub(super) fn record(&self, transaction: u64) -> io::Result<()> {
-        let mut file = self.0.lock();
-        file.seek(SeekFrom::Start(transaction % 2 * SLOT_BYTES as u64))?;
-        file.write_all(&slot(transaction))?;
-        if transaction <= 2 { file.sync_data() } else { Ok(()) }
+        self.0.write_at(&slot(transaction), transaction % 2 * SLOT_BYTES as u64)?;
+        if transaction <= 2 { self.0.sync_data() } else { Ok(()) }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dchan_core::{Sleep, Timers};
+use dchan_core::{Sleep, Timers, internal::environment};
 use futures::future::BoxFuture;
 use openraft_rt::{AsyncRuntime, Instant, OptionalSend, deterministic_rng::DeterministicRng};
 use openraft_rt_tokio::{
@@ -51,7 +51,7 @@ impl AsyncRuntime for Tokio {
     {
         // Boxed, so that the code of a task is compiled once for each type of output, and not for each future.
         let future: BoxFuture<'static, T::Output> = Box::pin(future);
-        TokioRuntime::spawn(TIMERS.scope(TIMERS.get(), future))
+        TokioRuntime::spawn(environment::task(TIMERS.scope(TIMERS.get(), future)))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

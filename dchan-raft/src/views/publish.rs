@@ -31,12 +31,7 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
             told.push(tell(&shared, id, version, update.clone()));
         }
         tokio::select! {
-            changed = view.changed() => {
-                if changed.is_err() {
-                    return;
-                }
-                tokio::time::sleep(BATCH_DELAY + BATCH_DELAY_PER_WATCHER * watchers.count() as u32).await;
-            }
+            biased;
             () = watchers.voters_changed.notified() => {}
             Some(first) = told.next() => {
                 let more = std::iter::from_fn(|| told.next().now_or_never().flatten());
@@ -46,6 +41,13 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
                         None => watchers.remove(id),
                     }
                 }
+            }
+            // This comes last, so that a view that keeps changing does not hold up the updates in progress.
+            changed = view.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                tokio::time::sleep(BATCH_DELAY + BATCH_DELAY_PER_WATCHER * watchers.count() as u32).await;
             }
         }
     }

@@ -33,6 +33,7 @@ type Failures = BTreeMap<NodeId, usize>;
 /// Keeps this node's view up to date as long as the node does not get it from Raft.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     tokio::select! {
+        biased;
         () = catch_up(&shared) => {}
         () = follow(&shared) => {}
         () = log_caught_up(&shared) => {}
@@ -109,6 +110,7 @@ async fn follow(shared: &Shared) {
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
         tokio::select! {
+            biased;
             () = shared.timers.sleep(pause) => {}
             () = watching.missed.notified() => {}
             () = lags(shared, &mut named) => {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{CallError, Namespace, Node, NodeId, OpenError};
+use dchan_core::{CallError, Namespace, Node, NodeId, OpenError, internal::environment};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
@@ -44,7 +44,7 @@ pub(crate) fn offer(node: &Node, queues: Queues) -> Result<(), OpenError> {
         recorder: Mutex::new(Recorder::new(Instant::now())),
         queues,
     });
-    tokio::spawn(observer.clone().observe());
+    tokio::spawn(environment::task(observer.clone().observe()));
     let observer = Arc::downgrade(&observer);
     node.serve_nodes(OVERVIEW, move |Question {}| {
         let observer = observer.upgrade();
@@ -98,6 +98,7 @@ impl Observer {
         let begin = Instant::now();
         for step in 1.. {
             tokio::select! {
+                biased;
                 () = self.node.closing() => return,
                 () = sleep_until(begin + SAMPLE_INTERVAL * step) => {}
             }

@@ -2,7 +2,7 @@
 
 use std::{pin::pin, sync::Arc, task::Poll};
 
-use dchan_core::{Namespace, OpenError};
+use dchan_core::{Namespace, OpenError, internal::environment};
 use futures::{FutureExt, future::BoxFuture, poll};
 
 use super::{
@@ -149,7 +149,7 @@ impl Queues {
         }
         self.opened().await;
         let Some(home) = self.find_intact(&queue)? else { return Ok(0) };
-        let changed = tokio::task::spawn_blocking(move || home.change(&change)).await;
+        let changed = environment::spawn_blocking(move || home.change(&change)).await;
         changed.map_err(|error| error.to_string())?
     }
 }

@@ -3,12 +3,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::PathBuf,
     time::{Duration, SystemTime},
 };
 
-use dchan_core::{JobCounts, Namespace, Node};
+use dchan_core::{JobCounts, Namespace, Node, internal::fs};
 use tokio::time::Instant;
 use tracing::error;
 
@@ -52,7 +51,7 @@ impl Faults {
         let next_attempt = Instant::now() + MIN_REOPEN_DELAY.max(took * REOPEN_FACTOR);
         let mut closed = Closed { reason, dir, modified: None, next_attempt };
         closed.modified = closed.modified_now();
-        if closed.dir.exists() {
+        if fs::exists(&closed.dir) {
             self.closed.insert(name, closed);
         }
     }
@@ -74,7 +73,7 @@ impl Faults {
 
     /// Returns the queues for which another attempt is due. Forgets queues whose directory is gone.
     pub(super) fn due(&mut self) -> Vec<Namespace> {
-        self.closed.retain(|_, closed| closed.dir.exists());
+        self.closed.retain(|_, closed| fs::exists(&closed.dir));
         let due = self.closed.iter().filter(|(_, closed)| closed.is_due());
         due.map(|(name, _)| name.clone()).collect()
     }
@@ -120,6 +119,6 @@ impl Closed {
     }
 
     fn modified_now(&self) -> Option<SystemTime> {
-        fs::metadata(&self.dir).and_then(|dir| dir.modified()).ok()
+        fs::modified(&self.dir)
     }
 }

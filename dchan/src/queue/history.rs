@@ -11,11 +11,11 @@
 //! down for any length of time.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
-use dchan_core::internal::files::create_dir;
+use dchan_core::internal::{environment, files::create_dir, fs};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -74,7 +74,7 @@ impl History {
             warn!(path = ?dir, %error, "cannot write down which copies belong to the queue");
         }
         // This avoids the generator that tests seed, because a restart must get a different id.
-        let run = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), next_number);
+        let run = environment::unpredictable();
         Self { dir: dir.into(), run, runs: Mutex::new(runs) }
     }
 
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn recorded_bytes_are_read() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("id"), [1, 2, 7, 1, 5, 9, 0]).unwrap();
+        std::fs::write(dir.path().join("id"), [1, 2, 7, 1, 5, 9, 0]).unwrap();
         let history = History::open(dir.path(), 8);
         let has_had = |(run, number)| history.has_had(Some(CopyMark { run, number }));
         assert_eq!([(7, 4), (7, 5), (9, 7), (9, 8)].map(has_had), [true, false, true, false]);

@@ -1,17 +1,20 @@
 //! A queue on this node's disk: its store, its settings and its pause state.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
-use dchan_core::{Headers, JobCounts, JobId, LogLimit, Namespace, Node, StoredMessage};
+use dchan_core::{
+    Headers, JobCounts, JobId, LogLimit, Namespace, Node, StoredMessage,
+    internal::{environment, fs},
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
@@ -330,14 +333,13 @@ pub(super) fn split_headers(schema: Bytes, body: Bytes) -> Option<(Headers, Stor
 }
 
 /// Returns the wall-clock time since the end of the given Unix second.
-#[expect(clippy::disallowed_methods, reason = "another process has read the same clock")]
 fn time_since(second: u32) -> Duration {
     let end = UNIX_EPOCH + Duration::from_secs(u64::from(second) + 1);
-    SystemTime::now().duration_since(end).unwrap_or_default()
+    environment::wall_clock().duration_since(end).unwrap_or_default()
 }
 
 fn read_pause(dir: &Path) -> Option<Pause> {
-    match fs::read(dir.join(PAUSED_FILE)) {
+    match fs::read(&dir.join(PAUSED_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Ok(content) if content == PAUSED_EVERYWHERE => Some(Pause::Everywhere),
         _ => Some(Pause::Here),
@@ -345,7 +347,7 @@ fn read_pause(dir: &Path) -> Option<Pause> {
 }
 
 pub(super) fn read_settings(dir: &Path) -> io::Result<Settings> {
-    let bytes = match fs::read(dir.join(SETTINGS_FILE)) {
+    let bytes = match fs::read(&dir.join(SETTINGS_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Settings::default()),
         bytes => bytes?,
     };
@@ -361,7 +363,7 @@ pub(super) fn write_settings(dir: &Path, settings: &Settings) -> io::Result<()> 
 }
 
 fn remove(dir: &Path, name: &str) -> io::Result<()> {
-    match fs::remove_file(dir.join(name)) {
+    match fs::remove_file(&dir.join(name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => sync_dir(dir),
     }

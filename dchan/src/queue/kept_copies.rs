@@ -5,14 +5,16 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
-use dchan_core::{JobId, Namespace, NodeId};
+use dchan_core::{
+    JobId, Namespace, NodeId,
+    internal::{environment, fs},
+};
 use tokio::sync::Mutex;
 use tracing::warn;
 
@@ -62,7 +64,7 @@ impl KeptCopies {
         let dir = self.dir_of(queue, home).ok_or_else(too_long)?;
         let key = (queue.clone(), home);
         // The task registers the store itself, so that it is known even if the caller is cancelled.
-        let opening = tokio::task::spawn_blocking(move || {
+        let opening = environment::spawn_blocking(move || {
             let store = Arc::new(Store::open(&dir)?);
             stores.insert(key, store.clone());
             Ok(store)
@@ -180,7 +182,7 @@ impl KeptCopies {
                 continue;
             };
             store.close().await;
-            let deleted = tokio::task::spawn_blocking(move || delete(&dir)).await;
+            let deleted = environment::spawn_blocking(move || delete(&dir)).await;
             if let Err(error) = deleted.unwrap_or_else(|error| Err(error.to_string())) {
                 warn!(%home, error, "cannot remove an empty store of copies");
             }

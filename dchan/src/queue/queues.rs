@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -11,12 +11,16 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{Namespace, Node, NodeId, OpenError};
+use dchan_core::{
+    Namespace, Node, NodeId, OpenError,
+    internal::{environment, fs},
+};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync::watch,
+    task::JoinHandle,
     time::{Instant, sleep},
 };
 use tracing::{debug, error, info, warn};
@@ -127,7 +131,7 @@ impl Queues {
         // This runs in its own task. Otherwise a cancelled caller would leave the directory locked
         // by an unregistered queue.
         let this = self.clone();
-        let opening = self.runtime.spawn(async move { this.open_by_task(name, settings).await });
+        let opening = self.spawn(async move { this.open_by_task(name, settings).await });
         opening.await.map_err(|_| OpenQueueError::Node(OpenError::NodeStopped))?
     }
 
@@ -187,10 +191,10 @@ impl Queues {
             return Err(OpenQueueError::TooMany { most: MAX_QUEUES });
         }
         let sender = self.node.queue_lender(name.as_str())?;
-        let is_paused = !dir.exists() && self.is_paused_elsewhere(name).await;
+        let is_paused = !fs::exists(&dir) && self.is_paused_elsewhere(name).await;
         let (node, opened, recent) = (self.node.clone(), name.clone(), self.recent.clone());
         let limit = sender.max_message();
-        let opening = tokio::task::spawn_blocking(move || {
+        let opening = environment::spawn_blocking(move || {
             let home = Home::open(node, opened, dir, limit, recent)?;
             home.set(&settings);
             if is_paused {
@@ -199,9 +203,9 @@ impl Queues {
             Ok::<_, OpenQueueError>(Arc::new(home))
         });
         let home = opening.await.map_err(io::Error::from).map_err(OpenQueueError::io)??;
-        self.runtime.spawn(home.clone().recover(self.node.clone()));
-        self.runtime.spawn(home.clone().keep_copies());
-        self.runtime.spawn(Feeder::new(home.clone(), sender).run());
+        self.spawn(home.clone().recover(self.node.clone()));
+        self.spawn(home.clone().keep_copies());
+        self.spawn(Feeder::new(home.clone(), sender).run());
         let counted = Arc::downgrade(&home);
         let count =
             move || counted.upgrade().filter(|home| !home.is_deleted()).map(|home| home.counts());
@@ -244,10 +248,10 @@ impl Queues {
         if let Some(copies) = &self.copies {
             let faults = copies.open_all().await;
             self.faults.lock().of_copies = faults;
-            self.runtime.spawn(self.clone().watch_homes());
+            self.spawn(self.clone().watch_homes());
         }
         if let Some(dir) = self.dir.clone() {
-            let cleaning = tokio::task::spawn_blocking(move || Store::finish_deletions(&dir));
+            let cleaning = environment::spawn_blocking(move || Store::finish_deletions(&dir));
             if let Ok(Err(error)) = cleaning.await {
                 warn!(%error, "cannot remove what is left of a deleted queue");
             }
@@ -279,7 +283,7 @@ impl Queues {
         match self.find(&name) {
             Some(home) if home.settings().copies() > 0 => Ok(()),
             Some(home) => home.agree_with(holder).await.map_err(|error| error.to_string()),
-            None if self.dir_of(&name).is_ok_and(|dir| dir.exists()) => {
+            None if self.dir_of(&name).is_ok_and(|dir| fs::exists(&dir)) => {
                 Err("the queue is not open".into())
             }
             None => self.open_for_push(&name, &Settings::with_copies(copies)).await.map(drop),
@@ -288,7 +292,7 @@ impl Queues {
 
     /// Returns the runs of a queue that was deleted here, unless the queue exists again.
     pub(super) fn tombstone(&self, name: &Namespace) -> Option<Runs> {
-        Runs::of_deleted(&self.dir_of(name).ok().filter(|dir| !dir.exists())?)
+        Runs::of_deleted(&self.dir_of(name).ok().filter(|dir| !fs::exists(dir))?)
     }
 
     // ---- faults ----
@@ -300,9 +304,10 @@ impl Queues {
             return;
         }
         let this = self.clone();
-        self.runtime.spawn(async move {
+        self.spawn(async move {
             for period in (0..REOPEN_COPIES_PERIODS).rev().cycle() {
                 tokio::select! {
+                    biased;
                     () = this.node.closing() => return,
                     () = sleep(FAULT_PERIOD) => {}
                 }
@@ -376,6 +381,13 @@ impl Queues {
         Ok(queues.join(dir_of(name).ok_or(OpenQueueError::TooLong)?))
     }
 
+    fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.runtime.spawn(environment::task(task))
+    }
+
     pub(super) fn node(&self) -> &Node {
         &self.node
     }
@@ -394,7 +406,7 @@ impl Queues {
     pub(super) async fn delete(self: &Arc<Self>, name: Namespace) -> Result<usize, String> {
         // This runs in its own task, so that it completes even if the caller is cancelled.
         let this = self.clone();
-        let deleting = self.runtime.spawn(async move { this.delete_by_task(name).await });
+        let deleting = self.spawn(async move { this.delete_by_task(name).await });
         deleting.await.map_err(|error| error.to_string())?
     }
 
@@ -411,7 +423,7 @@ impl Queues {
         }
         let dir = self.dir_of(&name).map_err(|error| error.to_string())?;
         let emptied = home.clone();
-        let jobs = tokio::task::spawn_blocking(move || emptied.discard_all(None)).await;
+        let jobs = environment::spawn_blocking(move || emptied.discard_all(None)).await;
         let jobs = jobs.map_err(|error| error.to_string())?;
         if home.settings().copies() > 0 {
             // Otherwise the copies would remain until this node restarts, and would be taken over
@@ -425,7 +437,7 @@ impl Queues {
         self.open.lock().remove(&name);
         home.close_for_deletion();
         home.closed().await;
-        let deleting = tokio::task::spawn_blocking(move || {
+        let deleting = environment::spawn_blocking(move || {
             let buried = home.copies.history.bury(home.store.next_number());
             buried
                 .map_err(|error| format!("cannot write down that the queue is deleted: {error}"))?;
@@ -470,9 +482,7 @@ fn describe(error: &OpenQueueError) -> String {
 /// Returns the sorted names in a directory. The result is empty if the directory does not exist.
 /// Other errors are logged.
 pub(super) fn entries(dir: &Path) -> BTreeSet<String> {
-    let names = fs::read_dir(dir).and_then(|entries| {
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
-    });
+    let names = fs::names(dir).map(BTreeSet::from_iter);
     names.unwrap_or_else(|error: io::Error| {
         if error.kind() != io::ErrorKind::NotFound {
             error!(path = ?dir, %error, "cannot list the queues on the disk");

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{JobId, Namespace};
+use dchan_core::{JobId, Namespace, internal::environment};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -104,11 +104,11 @@ impl RecentPushes {
         let push =
             push(Turn { previous: recent.last_turns.insert(key.0.clone(), last), _next: next });
         let (this, ended) = (self.clone(), key.clone());
-        let pushed = runtime.spawn(async move {
+        let pushed = runtime.spawn(environment::task(async move {
             let pushed = push.await;
             this.0.lock().end(&ended);
             pushed
-        });
+        }));
         let stopped = |_: JoinError| Refusal::Unconfirmed("the keeper has stopped".into());
         let pushing = pushed.map(move |pushed| pushed.map_err(stopped)?).boxed().shared();
         recent.under_way.insert(key, pushing.clone());

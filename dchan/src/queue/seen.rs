@@ -3,10 +3,9 @@
 use std::{
     collections::HashMap,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::SystemTime,
 };
 
-use dchan_core::JobId;
+use dchan_core::{JobId, internal::environment};
 use parking_lot::Mutex;
 
 use super::{
@@ -150,7 +149,6 @@ fn most_frequent(jobs: &[JobInfo]) -> Option<(String, usize)> {
 }
 
 /// Returns the time since a job was pushed, in seconds.
-#[expect(clippy::disallowed_methods, reason = "another process may have read the same clock")]
 fn age(job: &JobInfo) -> f64 {
-    SystemTime::now().duration_since(job.pushed_at).unwrap_or_default().as_secs_f64()
+    environment::wall_clock().duration_since(job.pushed_at).unwrap_or_default().as_secs_f64()
 }

@@ -33,6 +33,7 @@ impl Queues {
         let mut reminded = BTreeMap::<(Namespace, NodeId), Boot>::new();
         while !self.is_stopping() {
             tokio::select! {
+                biased;
                 () = self.node().closing() => return,
                 () = sleep(copies.takeover_delay / 8) => {}
             }

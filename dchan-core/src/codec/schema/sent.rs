@@ -15,13 +15,18 @@ use super::{
     DecodeSlot, InlineSchema, MAX_SCHEMA_BYTES, Misfit, Node, Schema, Serializable, learn::Learner,
     to_trace::trace_of,
 };
-use crate::codec::{EncodeError, Matching};
+use crate::{
+    codec::{EncodeError, Matching},
+    internal::environment,
+};
 
 /// The maximum number of cached shapes per type. A value with any other shape is traversed again on every send.
 const MAX_CACHED_SHAPES: usize = 4096;
 
 /// The types that this process has sent. Each is learned once, for all lanes.
-static TYPES: LazyLock<RwLock<HashMap<TypeId, Arc<SentSchema>>>> = LazyLock::new(RwLock::default);
+static TYPES: LazyLock<Types> = LazyLock::new(Types::default);
+
+type Types = RwLock<HashMap<TypeId, Arc<SentSchema>>>;
 
 /// The schema of a type that this process sends, as learned from its values so far.
 #[derive(Default)]
@@ -49,12 +54,12 @@ impl SentSchema {
         if let Some(known) = Self::find(of) {
             return known;
         }
-        TYPES.write().entry(of).or_default().clone()
+        with_types(|types| types.write().entry(of).or_default().clone())
     }
 
     /// The schema of the type `of`, if a value of it was sent before.
     pub(crate) fn find(of: TypeId) -> Option<Arc<Self>> {
-        TYPES.read().get(&of).cloned()
+        with_types(|types| types.read().get(&of).cloned())
     }
 
     /// Forgets the types that have a struct of this name, so that a test can give them other schemas.
@@ -118,6 +123,13 @@ impl SentSchema {
     pub(crate) fn trace_of(&self, message: &[u8]) -> Vec<u8> {
         trace_of(&self.schema(), message)
     }
+}
+
+/// Calls `access` with the types of the running process, which may be a simulated one.
+fn with_types<T>(access: impl FnOnce(&Types) -> T) -> T {
+    let Some(environment) = environment::current() else { return access(&TYPES) };
+    let own = environment.schemas().get_or_init(|| Box::<Types>::default());
+    access(own.downcast_ref().unwrap_or(&TYPES))
 }
 
 impl Learned {

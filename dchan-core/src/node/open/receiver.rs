@@ -214,6 +214,7 @@ impl Inner {
             node: self.shared.me.id,
         };
         let applied = tokio::select! {
+            biased;
             applied = self.membership.apply(vec![change]) => applied,
             () = self.shared.stopping.cancelled() => return Err(OpenError::NodeStopped),
         };

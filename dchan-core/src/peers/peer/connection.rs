@@ -168,6 +168,7 @@ impl Peer {
         let _announcer =
             AbortOnDropHandle::new(self.spawn(async move { outbox.flush_senders().await }));
         let cause = tokio::select! {
+            biased;
             () = cancel.cancelled() => DisconnectReason::Superseded,
             cause = session.monitor(side) => cause,
             read = &mut reader => read.unwrap_or(DisconnectReason::Ended),

@@ -26,6 +26,7 @@ impl Peer {
                 return;
             };
             tokio::select! {
+                biased;
                 () = fewer => {}
                 () = lost => {}
                 _ = up.changed() => {}

@@ -1,5 +1,6 @@
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
+use dchan_core::internal::environment;
 use tokio::time::Instant;
 
 /// Longer delays are clamped to this value, because `Instant` can overflow on some platforms.
@@ -15,9 +16,8 @@ pub(super) struct Now {
 }
 
 impl Now {
-    #[expect(clippy::disallowed_methods, reason = "a restarted process has no other clock")]
     pub(super) fn read() -> Self {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let wall = environment::wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { instant: Instant::now(), wall: millis(wall) }
     }
 }

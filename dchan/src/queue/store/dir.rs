@@ -1,8 +1,11 @@
 //! The directory of a store: creation, locking, format version and deletion.
 
-use std::{fs, io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
-use dchan_core::internal::files::{DirLock, LockError, create_dir};
+use dchan_core::internal::{
+    files::{DirLock, LockError, create_dir},
+    fs,
+};
 use tracing::warn;
 
 use super::{
@@ -29,7 +32,7 @@ const TRASH_PREFIX: &str = "%trash-";
 
 /// Creates the directory if necessary, and locks it.
 pub(super) fn create_and_lock(dir: &Path) -> Result<DirLock, StoreError> {
-    if !dir.is_dir() {
+    if !fs::is_dir(dir) {
         let space = dir.ancestors().find_map(disk::space);
         if space.is_some_and(|space| space.free < Reserve::floor(Reserve::on_disk_of(space.total)))
         {
@@ -69,13 +72,13 @@ pub(super) fn is_watermark_kept(dir: &Path, lock: &DirLock) -> Result<bool, Stor
 /// the queue.
 pub(super) fn delete(dir: &Path) -> Result<(), StoreError> {
     let Some(parent) = dir.parent() else { return Ok(()) };
-    if !dir.try_exists().map_err(StoreError::io(dir))? {
+    if !fs::try_exists(dir).map_err(StoreError::io(dir))? {
         return Ok(());
     }
     // Some systems cannot rename a directory that contains an open file.
     drop(lock(dir)?);
     let trash = parent.join(format!("{TRASH_PREFIX}{:016x}", fastrand::u64(..)));
-    fs::rename(dir, trash).and_then(|()| sync_dir(parent)).map_err(StoreError::io(dir))?;
+    fs::rename(dir, &trash).and_then(|()| sync_dir(parent)).map_err(StoreError::io(dir))?;
     if let Err(error) = empty_trash(parent) {
         warn!(%error, path = ?parent, "the files of a deleted queue stay until the next start");
     }
@@ -88,14 +91,14 @@ pub(super) fn empty_trash(parent: &Path) -> io::Result<()> {
         io::ErrorKind::NotFound => Ok(()),
         _ => Err(error),
     };
-    let entries = match fs::read_dir(parent) {
-        Ok(entries) => entries,
+    let names = match fs::names(parent) {
+        Ok(names) => names,
         Err(error) => return unless_gone(error),
     };
-    for entry in entries {
-        let path = entry?.path();
+    for name in names {
+        let path = parent.join(name);
         if is_trash(&path) {
-            fs::remove_dir_all(path).or_else(unless_gone)?;
+            fs::remove_dir_all(&path).or_else(unless_gone)?;
         }
     }
     Ok(())
@@ -147,10 +150,5 @@ fn check_format(dir: &Path) -> Result<(), StoreError> {
 }
 
 fn has_segments(dir: &Path) -> io::Result<bool> {
-    for entry in fs::read_dir(dir)? {
-        if segments::number(&entry?.file_name().to_string_lossy()).is_some() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    Ok(fs::names(dir)?.iter().any(|name| segments::number(name).is_some()))
 }

@@ -1,7 +1,6 @@
 //! The file system operations of the store, behind traits so that tests can inject disk faults.
 
 use std::{
-    fs::{self, File, OpenOptions},
     io,
     path::{Path, PathBuf},
     sync::{
@@ -10,8 +9,11 @@ use std::{
     },
 };
 
-use dchan_core::internal::files::replace;
 pub(in crate::queue) use dchan_core::internal::files::sync_dir;
+use dchan_core::internal::{
+    files::replace,
+    fs::{self, File},
+};
 use parking_lot::Mutex;
 
 /// A file may always grow to this length in bytes, so that compaction can start a new segment.
@@ -72,17 +74,15 @@ pub(super) struct Space {
 impl RealDisk {
     fn open_file(&self, name: &str, may_create: bool) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.dir.join(name);
-        let file = open(&path, may_create)?;
-        let (len, file) = (file.metadata()?.len().into(), Mutex::new(Some(Arc::new(file))));
+        let file = File::open(&path, may_create)?;
+        let (len, file) = (file.size()?.into(), Mutex::new(Some(Arc::new(file))));
         Ok(Arc::new(RealFile { path, floor: self.floor, len, file }))
     }
 }
 
 impl Disk for RealDisk {
     fn names(&self) -> io::Result<Vec<String>> {
-        fs::read_dir(&self.dir)?
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-            .collect()
+        fs::names(&self.dir)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -94,7 +94,7 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.dir.join(name))
+        fs::remove_file(&self.dir.join(name))
     }
 
     fn sync_names(&self) -> io::Result<()> {
@@ -111,18 +111,18 @@ impl RealFile {
         let mut file = self.file.lock();
         match &*file {
             Some(file) => Ok(file.clone()),
-            None => Ok(file.insert(Arc::new(open(&self.path, false)?)).clone()),
+            None => Ok(file.insert(Arc::new(File::open(&self.path, false)?)).clone()),
         }
     }
 }
 
 impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file()?.metadata()?.len())
+        self.file()?.size()
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        read_at(&*self.file()?, buffer, offset)
+        self.file()?.read_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -131,7 +131,7 @@ impl DiskFile for RealFile {
         if growth > 0 && space(&self.path).is_some_and(|space| space.free < self.floor + growth) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        write_at(&*self.file()?, bytes, offset)?;
+        self.file()?.write_at(bytes, offset)?;
         self.len.fetch_max(end, Relaxed);
         Ok(())
     }
@@ -152,8 +152,13 @@ impl DiskFile for RealFile {
 }
 
 /// Returns the space of the file system that contains this path, or `None` if it is unknown.
-#[cfg(unix)]
 pub(super) fn space(path: &Path) -> Option<Space> {
+    let simulated = fs::simulated(|disk| disk.space());
+    simulated.map(|(total, free)| Space { total, free }).or_else(|| real_space(path))
+}
+
+#[cfg(unix)]
+fn real_space(path: &Path) -> Option<Space> {
     let found = rustix::fs::statvfs(path).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     let (total, free) = (bytes(found.f_blocks), bytes(found.f_bavail));
@@ -161,57 +166,11 @@ pub(super) fn space(path: &Path) -> Option<Space> {
 }
 
 #[cfg(not(unix))]
-pub(super) fn space(_: &Path) -> Option<Space> {
+fn real_space(_: &Path) -> Option<Space> {
     None
 }
 
 /// Atomically replaces a small file: a crash leaves either the old or the new content.
 pub(in crate::queue) fn write_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     replace(&dir.join(name), bytes)
-}
-
-fn open(path: &Path, may_create: bool) -> io::Result<File> {
-    OpenOptions::new().read(true).write(true).create(may_create).truncate(false).open(path)
-}
-
-#[cfg(unix)]
-fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-    std::os::unix::fs::FileExt::read_exact_at(file, buffer, offset)
-}
-
-#[cfg(unix)]
-fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
-    std::os::unix::fs::FileExt::write_all_at(file, bytes, offset)
-}
-
-#[cfg(windows)]
-fn read_at(file: &File, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
-    while !buffer.is_empty() {
-        match std::os::windows::fs::FileExt::seek_read(file, buffer, offset) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(read) => {
-                buffer = &mut buffer[read..];
-                offset += read as u64;
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
-#[cfg(windows)]
-fn write_at(file: &File, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
-    while !bytes.is_empty() {
-        match std::os::windows::fs::FileExt::seek_write(file, bytes, offset) {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => {
-                bytes = &bytes[written..];
-                offset += written as u64;
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
 }

@@ -2,7 +2,9 @@
 //! once for the batch.
 //!
 //! The thread also runs compaction. It starts on demand, and exits when the store has been idle for
-//! a while.
+//! a while. A simulation has no threads, and runs the same steps in a [`task`].
+
+mod task;
 
 use std::{
     io,
@@ -14,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::internal::files::DirLock;
+use dchan_core::internal::{environment, files::DirLock};
 use parking_lot::{Condvar, Mutex};
 use tokio::{
     sync::{Notify, oneshot, watch},
@@ -22,6 +24,7 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
+use self::task::WriterTask;
 use super::{
     Insertion, NewJob, StoreError,
     clean::{Next, Sizes},
@@ -49,6 +52,8 @@ pub(super) struct Shared {
     /// Wakes the writer thread or, after that has closed the store, the thread that drops the
     /// store.
     woken: Condvar,
+    /// Replaces the thread in a simulation.
+    task: Option<WriterTask>,
     /// Attempts or outcomes have been written since the last fsync.
     is_unsynced: AtomicBool,
     /// Notified when a job has become ready.
@@ -92,6 +97,7 @@ impl Shared {
             watermark: Mutex::new(watermark),
             inbox: Mutex::new(Inbox { lock, ..Inbox::default() }),
             woken: Condvar::new(),
+            task: environment::current().map(WriterTask::new),
             is_unsynced: AtomicBool::new(false),
             ready: Notify::new(),
             has_ended: watch::Sender::new(false),
@@ -113,7 +119,7 @@ impl Shared {
         self.ensure_thread(&mut inbox)?;
         inbox.pushes.push(Push { job: (job, now), reply });
         if inbox.pushes.len() == inbox.wanted.max(1) {
-            self.woken.notify_one();
+            self.wake();
         }
         Ok(answer)
     }
@@ -133,7 +139,7 @@ impl Shared {
                 // Resetting the flag makes the next call try again.
                 self.is_unsynced.store(false, Ordering::Release);
             }
-            self.woken.notify_one();
+            self.wake();
         }
     }
 
@@ -148,7 +154,7 @@ impl Shared {
     pub(super) fn close(self: &Arc<Self>) {
         let mut inbox = self.inbox.lock();
         inbox.is_closing = true;
-        self.woken.notify_one();
+        self.wake();
         if let Err(error) = self.ensure_thread(&mut inbox) {
             debug!(%error, "the caller closes the queue");
             inbox.has_thread = true;
@@ -159,6 +165,10 @@ impl Shared {
 
     /// Blocks until the directory is unlocked. Call [`close`](Self::close) first.
     pub(super) fn wait_until_closed(&self) {
+        // A task cannot run while its thread waits, so the caller does the remaining work.
+        if self.task.is_some() && self.inbox.lock().lock.is_some() {
+            self.work();
+        }
         self.woken.wait_while(&mut self.inbox.lock(), |inbox| inbox.lock.is_some());
     }
 
@@ -172,12 +182,23 @@ impl Shared {
     fn ensure_thread(self: &Arc<Self>, inbox: &mut Inbox) -> Result<(), StoreError> {
         if !inbox.has_thread && inbox.lock.is_some() {
             let shared = self.clone();
-            let started =
-                thread::Builder::new().name("dchan queue".into()).spawn(move || shared.work());
-            started.map_err(|error| StoreError::NoThread { cause: Arc::new(error) })?;
+            if let Some(task) = &self.task {
+                task.spawn(shared);
+            } else {
+                let thread = thread::Builder::new().name("dchan queue".into());
+                let started = thread.spawn(move || shared.work());
+                started.map_err(|error| StoreError::NoThread { cause: Arc::new(error) })?;
+            }
             inbox.has_thread = true;
         }
         Ok(())
+    }
+
+    fn wake(&self) {
+        match &self.task {
+            None => _ = self.woken.notify_one(),
+            Some(task) => task.wake(),
+        }
     }
 
     /// Writes jobs until the store is idle or closed.
@@ -203,11 +224,7 @@ impl Shared {
     /// Waits for work. Returns `false` after the idle timeout. The thread then counts as exited,
     /// and must do nothing more.
     fn wait_for_work(&self) -> bool {
-        let is_idle = |inbox: &mut Inbox| {
-            inbox.pushes.is_empty()
-                && !inbox.is_closing
-                && !self.is_unsynced.load(Ordering::Acquire)
-        };
+        let is_idle = |inbox: &mut Inbox| self.is_idle(inbox);
         if !self.woken.wait_while_for(&mut self.inbox.lock(), is_idle, IDLE_TIMEOUT).timed_out() {
             return true;
         }
@@ -215,6 +232,10 @@ impl Shared {
         let mut inbox = self.inbox.lock();
         inbox.has_thread = !is_idle(&mut inbox);
         inbox.has_thread
+    }
+
+    fn is_idle(&self, inbox: &Inbox) -> bool {
+        inbox.pushes.is_empty() && !inbox.is_closing && !self.is_unsynced.load(Ordering::Acquire)
     }
 
     /// Writes and fsyncs one batch, and does a proportional amount of compaction. With an empty
@@ -258,6 +279,11 @@ impl Shared {
             self.woken.wait_for(&mut inbox, last.took / 8);
             inbox.wanted = 0;
         }
+        self.take_batch(&mut inbox)
+    }
+
+    /// Takes as many of the waiting pushes as fit into a batch. The flag is true for the final batch.
+    fn take_batch(&self, inbox: &mut Inbox) -> (Vec<Push>, bool) {
         let mut bytes = 0;
         let fitting = inbox.pushes.iter().take_while(|push| {
             let is_first = bytes == 0;

@@ -1,0 +1,155 @@
+//! The seam through which a simulation replaces the scheduler, the disk, the wall clock and the system's randomness.
+//!
+//! A simulation runs many processes on one thread, and [enters](enter) the [`Environment`] of a process whenever it
+//! runs that process's code. Everywhere else there is no environment, and each function here does what its counterpart
+//! in tokio or the standard library does.
+//!
+//! A run can be repeated from its seed only if all code follows these rules:
+//!
+//! - Every future that is spawned passes through [`task`].
+//! - Every `select!` is `biased`, because tokio's random numbers cannot be seeded.
+//! - Files are accessed through [`fs`](super::fs), and the wall clock through [`wall_clock`].
+//! - The iteration order of a `HashMap` decides nothing.
+
+use std::{
+    any::Any,
+    cell::RefCell,
+    future::pending,
+    hash::{BuildHasher, RandomState},
+    io,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::{Duration, SystemTime},
+};
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Either},
+};
+use tokio::{sync::oneshot, task::JoinHandle, time::sleep};
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<dyn Environment>>> = const { RefCell::new(None) };
+}
+
+/// What a simulated process has instead of an operating system.
+pub trait Environment: Send + Sync {
+    /// Makes `task` a task of this process. The returned future polls it whenever the simulation gives it a turn, and
+    /// drops it when the process is killed.
+    fn adopt(self: Arc<Self>, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
+
+    /// Returns the time on the wall clock of the process's machine.
+    fn wall_clock(&self) -> SystemTime;
+
+    /// Returns the disk of the process's machine.
+    fn file_system(&self) -> &dyn FileSystem;
+
+    /// Returns how long the next piece of blocking work on the disk takes.
+    fn disk_latency(&self) -> Duration;
+
+    /// Returns the place for the schemas that this process has learned, which a real process keeps in a `static`.
+    fn schemas(&self) -> &OnceLock<Box<dyn Any + Send + Sync>>;
+}
+
+/// A simulated file system. The methods behave like the functions of [`fs`](super::fs) with the same names.
+#[expect(missing_docs, reason = "the functions of `fs` describe them")]
+pub trait FileSystem {
+    fn open(&self, path: &Path, may_create: bool) -> io::Result<Box<dyn OpenFile>>;
+    fn exists(&self, path: &Path) -> bool;
+    fn is_dir(&self, path: &Path) -> bool;
+    fn names(&self, dir: &Path) -> io::Result<Vec<String>>;
+    fn create_dir(&self, path: &Path) -> io::Result<()>;
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Removes a file, or a directory with all its content.
+    fn remove(&self, path: &Path) -> io::Result<()>;
+    fn sync_dir(&self, path: &Path) -> io::Result<()>;
+    /// Returns the total and the free space, in bytes.
+    fn space(&self) -> (u64, u64);
+}
+
+/// A file of a [`FileSystem`]. The methods behave like those of [`File`](super::fs::File).
+#[expect(missing_docs, reason = "the methods of `File` describe them")]
+pub trait OpenFile: Send + Sync {
+    fn size(&self) -> io::Result<u64>;
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    fn set_len(&self, len: u64) -> io::Result<()>;
+    fn sync(&self) -> io::Result<()>;
+    /// Takes the file's lock, and returns `false` if another open file has it.
+    fn try_lock(&self) -> bool;
+    fn unlock(&self);
+}
+
+/// Runs `code` as a part of the process that has this environment.
+pub fn enter<T>(environment: Arc<dyn Environment>, code: impl FnOnce() -> T) -> T {
+    struct Restore(Option<Arc<dyn Environment>>);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            CURRENT.replace(self.0.take());
+        }
+    }
+
+    let _restore = Restore(CURRENT.replace(Some(environment)));
+    code()
+}
+
+/// Returns the environment of the simulated process that is running, or `None` outside a simulation.
+pub fn current() -> Option<Arc<dyn Environment>> {
+    // A thread that is exiting may still drop a node.
+    CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
+}
+
+/// Prepares a future to be spawned as a task of the running process.
+pub fn task<F>(future: F) -> Either<F, BoxFuture<'static, F::Output>>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    match current() {
+        None => Either::Left(future),
+        Some(environment) => Either::Right(adopted(environment, Box::pin(future))),
+    }
+}
+
+/// Runs blocking work on the disk in tokio's blocking pool. In a simulation, the work runs in a task instead, in one
+/// step at the end of the disk's latency.
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    // Boxing lets all callers with the same result share tokio's task code.
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
+    let Some(environment) = current() else { return tokio::task::spawn_blocking(work) };
+    let working = sleep(environment.disk_latency()).map(|()| work());
+    tokio::spawn(adopted(environment, Box::pin(working)))
+}
+
+/// Returns the time on the wall clock, which can jump.
+#[expect(clippy::disallowed_methods, reason = "the callers need a time that other processes know")]
+pub fn wall_clock() -> SystemTime {
+    current().map_or_else(SystemTime::now, |environment| environment.wall_clock())
+}
+
+/// Returns a random number that does not depend on any seed, except in a simulation.
+pub fn unpredictable() -> u64 {
+    match current() {
+        // The standard library seeds `RandomState` from the operating system's random source.
+        None => RandomState::new().hash_one(0u8),
+        Some(_) => fastrand::u64(..),
+    }
+}
+
+fn adopted<T: Send + 'static>(
+    environment: Arc<dyn Environment>,
+    future: BoxFuture<'static, T>,
+) -> BoxFuture<'static, T> {
+    let (finished, output) = oneshot::channel();
+    let running = environment.adopt(Box::pin(future.map(|output| drop(finished.send(output)))));
+    Box::pin(async move {
+        running.await;
+        match output.await {
+            Ok(output) => output,
+            // The process was killed, and so was anything that waits for this task.
+            Err(_) => pending().await,
+        }
+    })
+}
