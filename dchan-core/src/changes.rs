@@ -20,14 +20,14 @@ impl Changes {
     /// state.
     #[inline]
     pub(crate) fn on_change(&self) {
-        if self.watchers.load(Ordering::Relaxed) > 0 {
+        if self.watchers.load(Ordering::SeqCst) > 0 {
             self.changed.notify_waiters();
         }
     }
 
     /// Waits until `is` returns true.
     pub(crate) async fn wait_until(&self, mut is: impl FnMut() -> bool) {
-        self.watchers.fetch_add(1, Ordering::Relaxed);
+        self.watchers.fetch_add(1, Ordering::SeqCst);
         let _watcher = Watcher(&self.watchers);
         loop {
             let changed = self.changed.notified();

@@ -1,10 +1,12 @@
 //! Message headers: key-value strings that accompany the value of a message.
 
 mod block;
+mod buffer;
 
 use std::fmt;
 
 pub(crate) use self::block::{HeaderBlock, put_block};
+use self::buffer::Buffer;
 
 /// The headers of a message: a small map from string keys to string values.
 ///
@@ -21,7 +23,7 @@ pub(crate) use self::block::{HeaderBlock, put_block};
 #[derive(Clone, Default)]
 pub struct Headers {
     /// Each key and its value, encoded with postcard.
-    entries: Vec<u8>,
+    entries: Buffer,
 }
 
 /// The error returned by [`Headers::check`] for headers that cannot be sent.
@@ -49,44 +51,62 @@ impl Headers {
 
     /// Returns the value for `key`, or `None` if there is no such header.
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.iter().find(|(found, _)| *found == key).map(|(_, value)| value)
+        let (_, value) = self.entries().find(|(found, _)| *found == key.as_bytes())?;
+        str::from_utf8(value).ok()
     }
 
     /// Returns an iterator over the keys and values, in the order in which they were set.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        Entries(&self.entries)
+        self.entries().map_while(as_text)
+    }
+
+    #[inline]
+    fn entries(&self) -> Entries<'_> {
+        Entries(self.entries.as_slice())
     }
 
     /// Returns the number of headers.
     pub fn len(&self) -> usize {
-        self.iter().count()
+        self.entries().count()
     }
 
     /// Returns `true` if there are no headers.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Returns a shared, empty set of headers.
+    #[inline]
     pub(crate) fn none() -> &'static Self {
-        static NONE: Headers = Headers { entries: Vec::new() };
+        static NONE: Headers = Headers { entries: Buffer::EMPTY };
         &NONE
     }
 
     /// Sets the value for a key, and replaces an earlier one.
+    #[inline]
     pub(crate) fn set(&mut self, key: &str, value: &str) {
-        if self.get(key).is_some() {
-            let earlier = std::mem::take(self);
-            let others = earlier.iter().filter(|(other, _)| *other != key);
-            others.for_each(|(other, kept)| self.push(other, kept));
+        if !self.is_empty() {
+            self.remove(key);
         }
-        self.push(key, value);
+        self.push(key.as_bytes(), value.as_bytes());
+    }
+
+    fn remove(&mut self, key: &str) {
+        if self.entries().any(|(other, _)| other == key.as_bytes()) {
+            let earlier = std::mem::take(self);
+            let others = earlier.entries().filter(|(other, _)| *other != key.as_bytes());
+            others.for_each(|(other, value)| self.push(other, value));
+        }
     }
 
     /// Appends a key that is not there yet.
-    fn push(&mut self, key: &str, value: &str) {
-        self.entries.reserve(key.len() + value.len() + 4);
-        put_entry(&mut self.entries, key, value);
+    #[inline]
+    fn push(&mut self, key: &[u8], value: &[u8]) {
+        put_length(key.len(), |length| self.entries.extend(length));
+        self.entries.extend(key);
+        put_length(value.len(), |length| self.entries.extend(length));
+        self.entries.extend(value);
     }
 
     /// Checks that a message can be sent with these headers.
@@ -94,20 +114,22 @@ impl Headers {
     /// # Errors
     ///
     /// Returns a [`HeadersError`] if the headers are too large or use a reserved key.
+    #[inline]
     pub fn check(&self) -> Result<(), HeadersError> {
         let size = self.size();
         if size > Self::MAX {
             return Err(HeadersError::TooLarge { size });
         }
-        match self.iter().find(|(key, _)| key.starts_with(Self::RESERVED)) {
-            Some((key, _)) => Err(HeadersError::Reserved(key.into())),
+        match self.entries().find(|(key, _)| is_reserved(key)) {
+            Some((key, _)) => Err(HeadersError::Reserved(String::from_utf8_lossy(key).into())),
             None => Ok(()),
         }
     }
 
     /// The encoded size in bytes.
+    #[inline]
     pub(crate) fn size(&self) -> usize {
-        self.entries.len()
+        self.entries.as_slice().len()
     }
 
     /// Returns the number of bytes that the headers add to a message, including their length prefix.
@@ -119,9 +141,12 @@ impl Headers {
 
 impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Headers {
     /// Collects key-value pairs. If a key occurs more than once, the last value wins.
+    #[inline]
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut headers = Self::default();
-        entries.into_iter().for_each(|(key, value)| headers.set(key.as_ref(), value.as_ref()));
+        for (key, value) in entries {
+            headers.set(key.as_ref(), value.as_ref());
+        }
         headers
     }
 }
@@ -141,26 +166,28 @@ impl fmt::Debug for Headers {
     }
 }
 
-/// An iterator over encoded headers. Stops at the first entry that cannot be decoded.
+/// An iterator over the keys and values of encoded headers. Stops at the first entry that is cut off.
 struct Entries<'a>(&'a [u8]);
 
 impl<'a> Iterator for Entries<'a> {
-    type Item = (&'a str, &'a str);
+    type Item = (&'a [u8], &'a [u8]);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let (key, rest) = take_text(self.0)?;
-        let (value, rest) = take_text(rest)?;
+        let (key, rest) = take_part(self.0)?;
+        let (value, rest) = take_part(rest)?;
         self.0 = rest;
         Some((key, value))
     }
 }
 
-/// Splits a length-prefixed string from the bytes that follow it.
+fn as_text<'a>((key, value): (&'a [u8], &'a [u8])) -> Option<(&'a str, &'a str)> {
+    Some((str::from_utf8(key).ok()?, str::from_utf8(value).ok()?))
+}
+
 #[inline]
-fn take_text(from: &[u8]) -> Option<(&str, &[u8])> {
-    let (text, rest) = take_part(from)?;
-    Some((str::from_utf8(text).ok()?, rest))
+fn is_reserved(key: &[u8]) -> bool {
+    key.starts_with(Headers::RESERVED.as_bytes())
 }
 
 /// Splits a length-prefixed byte string from the bytes that follow it.
@@ -173,21 +200,14 @@ fn take_part(from: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Appends the encoding of a key and its value.
-fn put_entry(entries: &mut Vec<u8>, key: &str, value: &str) {
-    for text in [key, value] {
-        put_length(entries, text.len());
-        entries.extend_from_slice(text.as_bytes());
-    }
-}
-
-/// Appends a length as a postcard varint: 7 bits per byte, least significant first.
-fn put_length(to: &mut Vec<u8>, mut len: usize) {
+/// Writes a length as a postcard varint: 7 bits per byte, least significant first.
+#[inline(always)]
+fn put_length(mut len: usize, mut write: impl FnMut(&[u8])) {
     while len > 0x7f {
-        to.push(len as u8 | 0x80);
+        write(&[len as u8 | 0x80]);
         len >>= 7;
     }
-    to.push(len as u8);
+    write(&[len as u8]);
 }
 
 #[cfg(test)]

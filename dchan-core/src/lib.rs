@@ -60,6 +60,8 @@ pub use id::{
 };
 #[doc(hidden)]
 pub use inline_polled::{InlinePolled, Schedule};
+#[doc(hidden)]
+pub use internal::queue::{JobOutcome, JobState, QueueSender, QueuedJob};
 pub use lane::{Dropped, Ledger};
 pub use log::{Held, LogLimit};
 pub use membership::{
@@ -72,9 +74,8 @@ pub use metrics::{
     QueueMetrics, RetainedMetrics, RoundTrips, Traffic,
 };
 pub use node::{
-    ActivityKind, Health, JobOutcome, JobState, LentJob, Node, NodeOptions, NotReady, OpenClient,
-    OpenReceiver, OpenSender, OpenServer, OpenWorker, QueueSender, QueuedJob, ReceiverActivity,
-    ShutdownError, StartError, TagError, WorkerActivity,
+    ActivityKind, Health, Node, NodeOptions, NotReady, OpenClient, OpenReceiver, OpenSender,
+    OpenServer, OpenWorker, ReceiverActivity, ShutdownError, StartError, TagError, WorkerActivity,
 };
 pub use request::{Ask, Call, Identify, PeerInfo, Question, RequestError, Requests};
 pub use router::Pick;

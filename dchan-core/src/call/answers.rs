@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::{Calls, envelope::EncodedResponse, waiting::UnverifiedType};
 use crate::{
     inbox::{Batch, Body, Inbox, Next},
-    lane::{Volume, detach_headers},
+    lane::{Meta, Volume},
     wire::Flags,
 };
 
@@ -70,7 +70,7 @@ impl Wake for AnswerReceiver {
 
 /// Strips the headers from an answer. Current nodes send no headers with answers.
 fn without_headers(mut flags: Flags, mut message: Bytes) -> Bytes {
-    detach_headers(&mut flags, &mut message, &mut None);
+    Meta::detach(&mut flags, &mut message);
     message
 }
 

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     Namespace,
-    lane::{Destination, ReceiptCell},
+    lane::ReceiptCell,
     router::{OpenCall, Router},
     spans::{OpenSpan, begin_call},
     trace_context,
@@ -100,17 +100,15 @@ pub(super) struct OpenRequest<'a> {
 }
 
 impl<'a> OpenRequest<'a> {
-    /// Registers for the answer to a request that the caller sends next. `destination` holds the servers that may get
-    /// the request if the first server hands it back. `rejects` checks whether the type of an answer is incompatible
-    /// with the client's.
+    /// Registers for the answer to a request that the caller sends next. `rejects` checks whether the type of an
+    /// answer is incompatible with the client's.
     pub(super) fn new(
         calls: &'a Arc<Calls>,
         router: &'a Router,
         attempt: &'a CallSettings,
-        destination: Destination,
         rejects: RejectsType,
     ) -> Self {
-        let receipt = Arc::new(ReceiptCell::of_call(destination));
+        let receipt = Arc::new(ReceiptCell::patient());
         let waiting = calls.wait(attempt.deadline, rejects);
         Self { calls, router, attempt, waiting, receipt, open: None }
     }

@@ -383,7 +383,7 @@ impl Calls {
         drop(routers);
         for (_, router) in gone {
             router.close();
-            router.drop_requeued();
+            router.abandon_backlog();
         }
         Some(router)
     }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     channel::Sender,
-    lane::{Destination, EncodeFault, Target},
+    lane::{Destination, EncodeFault, Meta, Target},
     router::{OpenCall, Outgoing, Unassigned},
     timers::in_runtime,
     wire::Flags,
@@ -256,8 +256,7 @@ where
         asked: &Mutex<Option<Target>>,
     ) -> Result<Resp, CallError> {
         let router = self.sender.router();
-        let mut call =
-            OpenRequest::new(&self.calls, router, attempt, destination.clone(), rejects::<Resp>);
+        let mut call = OpenRequest::new(&self.calls, router, attempt, rejects::<Resp>);
         let open = self.send(request, &call, destination).await?;
         *asked.lock() = Some(open.target);
         call.receipt.on_sent(open.target);
@@ -288,7 +287,9 @@ where
         destination: Destination,
     ) -> impl Future<Output = Result<OpenCall, CallError>> {
         let request = call.attempt.request(call, request);
-        let mut message = Outgoing::new(request, Flags::default(), Some(call.receipt.clone()));
+        let receipt = call.receipt.clone();
+        let meta = Meta { destination: destination.clone(), ..Meta::with_receipt(receipt) };
+        let mut message = Outgoing::new(request, Flags::default(), Some(meta));
         let assigned = self.sender.router().assign_to(&destination, &mut message);
         if !matches!(assigned, Err(Unassigned::Full)) {
             return Either::Left(ready(self.sent(assigned, &message)));

@@ -11,10 +11,11 @@ use serde::de::DeserializeOwned;
 
 use super::HostNode;
 use crate::{
-    Namespace, NodeId,
+    Headers, Namespace, NodeId,
     codec::schema::DecodeSlot,
+    headers::HeaderBlock,
     inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference, report_renamed},
-    lane::{Encodable, ErasedQueue, ReceiptCell, detach_headers, take_headers},
+    lane::{Encodable, ErasedQueue, Meta},
     router::{LocalItem, Values},
     wire::{Flags, Record, Records},
 };
@@ -64,7 +65,7 @@ struct Single {
     pieces: Vec<Bytes>,
     /// The size with headers, if they were among the pieces.
     bytes: u64,
-    receipt: Option<Arc<ReceiptCell>>,
+    meta: Option<Box<Meta>>,
     returned: bool,
 }
 
@@ -79,10 +80,10 @@ impl<T: DeserializeOwned + 'static> ValueSlot for Option<T> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>> {
         if let Some(values) = Values::<T>::of_mut(queue)
-            && let Some(LocalItem { value, bytes, flags, receipt }) = values.0.pop_front()
+            && let Some(LocalItem { value, bytes, flags, meta }) = values.0.pop_front()
         {
             *self = Some(value);
-            return Some(LocalItem { value: (), bytes, flags, receipt });
+            return Some(LocalItem { value: (), bytes, flags, meta });
         }
         None
     }
@@ -98,7 +99,7 @@ pub(super) struct Item {
     pub(super) is_decoded: bool,
     pub(super) flags: Flags,
     pub(super) bytes: u64,
-    pub(super) receipt: Option<Arc<ReceiptCell>>,
+    pub(super) meta: Option<Box<Meta>>,
 }
 
 impl DecodedBatch {
@@ -122,10 +123,10 @@ impl DecodedBatch {
         let items = match body {
             Body::Records(records) if announced_type.is_some() => Items::Unverified(records),
             Body::Records(records) => Items::Records(records),
-            Body::Single { mut flags, mut pieces, mut receipt } => {
-                let first = pieces.iter_mut().take(1);
-                first.for_each(|first| detach_headers(&mut flags, first, &mut receipt));
-                Items::Single(Single { flags, pieces, bytes, receipt, returned: false })
+            Body::Single { mut flags, mut pieces, meta } => {
+                let detached = pieces.first_mut().and_then(|first| Meta::detach(&mut flags, first));
+                let meta = detached.or(meta);
+                Items::Single(Single { flags, pieces, bytes, meta, returned: false })
             }
             Body::Values(queue) if (&*queue as &dyn Any).type_id() == own_values => {
                 Items::Values(queue)
@@ -157,17 +158,24 @@ impl DecodedBatch {
     }
 
     /// Decodes the next message if the batch holds records of a compatible type. Returns `None` for other batches, at
-    /// the end of the batch, and for a message with headers.
+    /// the end of the batch, and for a broadcast copy with metadata. If `headers` is `Some`, the message's headers are
+    /// stored there. Otherwise they are skipped.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn next_record(
         &mut self,
         slot: &mut dyn ValueSlot,
+        headers: &mut Option<Headers>,
         host: &Arc<dyn HostNode>,
     ) -> Option<Item> {
         match &mut self.items {
             Items::Records(records) => records.take(
                 #[cfg_attr(not(debug_assertions), inline(always))]
-                |flags, body| decode(slot, flags, body, None, host),
+                |flags, body| {
+                    let value =
+                        if flags.has(Flags::HEADERS) { skip_block(body, headers) } else { body };
+                    let is_decoded = super::decode(slot, value, host);
+                    Item { is_decoded, flags, bytes: body.len() as u64, meta: None }
+                },
             ),
             _ => None,
         }
@@ -184,8 +192,8 @@ impl DecodedBatch {
         let Items::Values(queue) = &mut self.items else {
             return self.decode_next(slot, reassembly, host);
         };
-        let LocalItem { bytes, flags, receipt, .. } = slot.pop_from(&mut **queue)?;
-        Some(Item { is_decoded: true, flags, bytes: bytes.into(), receipt })
+        let LocalItem { bytes, flags, meta, .. } = slot.pop_from(&mut **queue)?;
+        Some(Item { is_decoded: true, flags, bytes: bytes.into(), meta })
     }
 
     /// The part of [`next`](Self::next) that is too large to be inlined.
@@ -201,8 +209,8 @@ impl DecodedBatch {
             Items::Records(records) => {
                 let Record { mut flags, mut body } = records.next()?;
                 let bytes = body.len() as u64;
-                let receipt = take_headers(&mut flags, &mut body);
-                Some(Item { bytes, ..decode(slot, flags, &body, receipt, host) })
+                let meta = Meta::detach(&mut flags, &mut body);
+                Some(Item { is_decoded: super::decode(slot, &body, host), flags, bytes, meta })
             }
             Items::Unverified(records) => {
                 if announced_type.is_none_or(AnnouncedType::fits) {
@@ -211,22 +219,23 @@ impl DecodedBatch {
                 }
                 let Record { mut flags, mut body } = records.next()?;
                 let bytes = body.len() as u64;
-                let receipt = take_headers(&mut flags, &mut body);
+                let meta = Meta::detach(&mut flags, &mut body);
                 let decoded = decode_as(slot, announced_type, first, flags, &body, host);
                 let is_decoded = decoded.map_err(|why| self.error = Some(why)).is_ok();
-                Some(Item { is_decoded, flags, bytes, receipt })
+                Some(Item { is_decoded, flags, bytes, meta })
             }
             Items::Single(Single { returned: true, .. }) => None,
-            Items::Single(Single { flags, pieces, bytes, receipt, returned }) => {
+            Items::Single(Single { flags, pieces, bytes, meta, returned }) => {
                 *returned = true;
-                let (flags, bytes, receipt) = (*flags, *bytes, receipt.clone());
+                let (flags, bytes, meta) = (*flags, *bytes, meta.clone());
                 let decode =
                     |body: &[u8]| decode_as(slot, announced_type, first, flags, body, host);
                 let decoded = reassembly.join(pieces, decode);
                 let is_decoded = decoded.map_err(|why| self.error = Some(why)).is_ok();
-                Some(Item { is_decoded, flags, bytes, receipt })
+                Some(Item { is_decoded, flags, bytes, meta })
             }
-            Items::Values(_) => self.next(slot, reassembly, host),
+            // `next` has handled these.
+            Items::Values(_) => None,
             Items::Foreign(values) => values.next(slot, host, &mut self.error),
         }
     }
@@ -236,22 +245,22 @@ impl DecodedBatch {
         self.error.clone().unwrap_or(DecodeError::Value)
     }
 
-    /// Returns the size, the receipt and the sending node of a message that was lost because its decoding panicked.
+    /// Returns the size, the metadata and the sending node of a message that was lost because its decoding panicked.
     /// `before` is the total size of the earlier messages in the batch.
-    pub(super) fn lost(&mut self, before: u64) -> (u64, Option<Arc<ReceiptCell>>, NodeId) {
-        let (behind, receipt) = match &mut self.items {
+    pub(super) fn lost(&mut self, before: u64) -> (u64, Option<Box<Meta>>, NodeId) {
+        let (behind, meta) = match &mut self.items {
             Items::Records(records) | Items::Unverified(records) => {
                 (records.clone().map(|record| record.body.len() as u64).sum(), None)
             }
-            Items::Single(single) => (0, single.receipt.take()),
+            Items::Single(single) => (0, single.meta.take()),
             Items::Values(queue) => (queue.bytes(), None),
             // The message that caused the panic is still in the queue.
             Items::Foreign(ForeignValues { queue, .. }) => {
                 let lost = queue.pop();
-                (queue.bytes(), lost.and_then(|(_, lost)| lost.receipt()))
+                (queue.bytes(), lost.and_then(|(_, lost)| meta_of(&*lost)))
             }
         };
-        (self.bytes.saturating_sub(before + behind), receipt, self.from)
+        (self.bytes.saturating_sub(before + behind), meta, self.from)
     }
 
     /// Puts the most recently removed messages back. Messages from another process stay in `messages`, because the
@@ -293,8 +302,8 @@ impl DecodedBatch {
         let (slot, from) = (self.slot, self.from);
         let body = match self.items {
             Items::Records(records) | Items::Unverified(records) => Body::Records(records),
-            Items::Single(Single { returned: false, flags, pieces, receipt, .. }) => {
-                Body::Single { flags, pieces, receipt }
+            Items::Single(Single { returned: false, flags, pieces, meta, .. }) => {
+                Body::Single { flags, pieces, meta }
             }
             Items::Values(queue) | Items::Foreign(ForeignValues { queue, .. }) => {
                 Body::Values(queue)
@@ -317,7 +326,7 @@ impl ForeignValues {
         let converted = convert(slot, self.queue.first()?, &self.namespace, host);
         let (flags, sent) = self.queue.pop()?;
         let is_decoded = converted.map_err(|why| *error = Some(why)).is_ok();
-        let item = Item { is_decoded, flags, bytes: sent.bytes(), receipt: sent.receipt() };
+        let item = Item { is_decoded, flags, bytes: sent.bytes(), meta: meta_of(&*sent) };
         self.last = Some(sent).filter(|_| self.keeps_last);
         Some(item)
     }
@@ -348,17 +357,19 @@ impl ReassemblyBuffer {
     }
 }
 
-/// Decodes one message. `host` opens the senders in it. If decoding fails, the item has no value, and the caller
-/// settles it as undecodable.
-#[cfg_attr(not(debug_assertions), inline(always))]
-fn decode(
-    slot: &mut dyn ValueSlot,
-    flags: Flags,
-    body: &[u8],
-    receipt: Option<Arc<ReceiptCell>>,
-    host: &Arc<dyn HostNode>,
-) -> Item {
-    Item { is_decoded: super::decode(slot, body, host), flags, bytes: body.len() as u64, receipt }
+/// Returns the value behind the block of a message. Stores the block's headers if `headers` is `Some`.
+#[inline]
+fn skip_block<'a>(message: &'a [u8], headers: &mut Option<Headers>) -> &'a [u8] {
+    let Some((block, value)) = HeaderBlock::split_checked(message) else { return message };
+    if let Some(headers) = headers {
+        (*headers, _) = block.entries();
+    }
+    value
+}
+
+/// Copies the metadata of the first value in a queue.
+fn meta_of(queue: &dyn ErasedQueue) -> Option<Box<Meta>> {
+    queue.meta().cloned().map(Box::new)
 }
 
 /// Decodes a message as the receiver's type. `announced_type` is the sender's type, unless that is known to be

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     Headers, Namespace, NodeId,
     inbox::{Arrived, Body, DecodeError, InboxJobId, JobBody},
-    lane::{ErasedQueue, Outcome, ReceiptCell},
+    lane::{ErasedQueue, Meta},
     router::{LocalItem, Values},
     spans::processing_job,
     wire::{Flags, NackReason, Report},
@@ -40,8 +40,7 @@ pub struct Job<T: Send + 'static> {
     value: Option<T>,
     from: NodeId,
     id: crate::JobId,
-    /// Holds the headers.
-    receipt: Option<Arc<ReceiptCell>>,
+    meta: Option<Box<Meta>>,
     guard: JobGuard,
 }
 
@@ -59,8 +58,8 @@ struct JobGuard {
 enum ReturnParts {
     /// The sending node still has the message.
     Nothing,
-    /// The job was sent in this process: the queue that held the value, its size, and its receipt.
-    Value(Box<dyn ErasedQueue>, u32, Option<Arc<ReceiptCell>>),
+    /// The job was sent in this process: the queue that held the value, and its size.
+    Value(Box<dyn ErasedQueue>, u32),
     /// The message as it was sent. The worker has only a decoded copy.
     Whole(Body),
 }
@@ -103,7 +102,8 @@ impl<T: Send + 'static> Job<T> {
     /// Await the returned [`Done`] to learn whether the sending node accepted the acknowledgement. You can also drop
     /// it.
     pub fn done(mut self) -> Done {
-        let is_first = !self.guard.return_parts.get_mut().is_done_elsewhere();
+        // Only a job from this process has a receipt. Other senders tell the inbox if another worker was first.
+        let is_first = !self.meta.as_ref().is_some_and(|meta| meta.is_taken());
         let report = self.guard.settle_job(None, None).filter(|_| is_first);
         self.value = None;
         Done { shared: self.guard.shared.clone(), id: self.guard.id, report }
@@ -175,7 +175,7 @@ impl<T: Send + 'static> Job<T> {
     /// The headers are empty if the sending or the receiving node is older than version 0.3. See also
     /// [`Permit::header`](crate::Permit::header).
     pub fn headers(&self) -> &Headers {
-        self.receipt.as_ref().map_or(Headers::none(), |receipt| receipt.headers())
+        self.meta.as_ref().map_or(Headers::none(), |meta| &meta.headers)
     }
 
     /// Creates a tracing span for this attempt at the job.
@@ -236,9 +236,9 @@ impl<T: Send + 'static> Job<T> {
         let body = match return_parts {
             ReturnParts::Nothing => None,
             ReturnParts::Whole(body) => Some(body),
-            ReturnParts::Value(mut queue, bytes, receipt) => {
+            ReturnParts::Value(mut queue, bytes) => {
                 if let Some(Values(values)) = Values::<T>::of_mut(&mut *queue) {
-                    values.push_front(LocalItem { value, bytes, flags, receipt });
+                    values.push_front(LocalItem { value, bytes, flags, meta: self.meta.take() });
                 }
                 Some(Body::Values(queue))
             }
@@ -256,24 +256,25 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
         reassembly: &mut ReassemblyBuffer,
     ) -> Option<Self> {
         let Arrived { id, first_id, from, flags, body, is_here, announced_type, .. } = arrived;
-        let receipt = body.receipt();
         let announced_type = announced_type.as_deref();
         let mut value = None;
         let mut decode = |body: &[u8]| {
             decode_as(&mut value, announced_type, id.number, flags, body, &shared.node)
         };
-        let (decoded, return_parts) = match body {
-            JobBody::Record(body) => (catch(|| decode(&body)), ReturnParts::Nothing),
-            JobBody::Pieces(pieces, receipt) => {
+        let (decoded, meta, return_parts) = match body {
+            JobBody::Record(body, meta) => (catch(|| decode(&body)), meta, ReturnParts::Nothing),
+            JobBody::Pieces(pieces, meta) => {
                 let decoded = catch(|| reassembly.join(&pieces, decode));
-                let whole = || ReturnParts::Whole(Body::Single { flags, pieces, receipt });
-                (decoded, if is_here { whole() } else { ReturnParts::Nothing })
+                let whole =
+                    || ReturnParts::Whole(Body::Single { flags, pieces, meta: meta.clone() });
+                let return_parts = if is_here { whole() } else { ReturnParts::Nothing };
+                (decoded, meta, return_parts)
             }
             JobBody::Value(mut queue) => {
                 match Values::<T>::of_mut(&mut *queue).and_then(|values| values.0.pop_front()) {
-                    Some(LocalItem { value: sent, bytes, receipt, .. }) => {
+                    Some(LocalItem { value: sent, bytes, meta, .. }) => {
                         value = Some(sent);
-                        (Ok(()), ReturnParts::Value(queue, bytes, receipt))
+                        (Ok(()), meta, ReturnParts::Value(queue, bytes))
                     }
                     // The sender uses a different Rust type, which may still have a compatible encoding.
                     None => {
@@ -281,7 +282,8 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
                         let convert =
                             |sent| catch(|| convert(&mut value, sent, namespace, &shared.node));
                         let converted = sent.map_or(Err(DecodeError::Value), convert);
-                        (converted, ReturnParts::Whole(Body::Values(queue)))
+                        let meta = queue.meta().cloned().map(Box::new);
+                        (converted, meta, ReturnParts::Whole(Body::Values(queue)))
                     }
                 }
             }
@@ -299,25 +301,12 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
         };
         let (shared, return_parts) = (shared.clone(), Mutex::new(return_parts));
         let guard = JobGuard { shared, id, flags, return_parts, is_settled: false };
-        let id = receipt.as_ref().and_then(|receipt| receipt.job()).unwrap_or(first_id);
-        Some(Self { value: Some(value), from, id, receipt, guard })
+        let id = meta.as_ref().and_then(|meta| meta.job).unwrap_or(first_id);
+        Some(Self { value: Some(value), from, id, meta, guard })
     }
 }
 
 impl ReturnParts {
-    /// Returns whether another worker has completed this job, if it was sent in this process. Remote senders notify the
-    /// inbox instead.
-    fn is_done_elsewhere(&self) -> bool {
-        let receipt = match self {
-            Self::Value(_, _, receipt) | Self::Whole(Body::Single { receipt, .. }) => {
-                receipt.clone()
-            }
-            Self::Whole(Body::Values(queue)) => queue.receipt(),
-            Self::Nothing | Self::Whole(Body::Records(_)) => None,
-        };
-        receipt.is_some_and(|receipt| receipt.outcome() == Some(Outcome::Taken))
-    }
-
     /// Returns the undecodable message, to be handed back to a sender in this process.
     fn into_body(self) -> Option<Body> {
         match self {

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     Headers, Namespace, NodeId, ReceiverId,
     inbox::{AckUrgency, Inbox},
-    lane::{ReceiptCell, Volume},
+    lane::{Meta, Volume},
     router::Values,
     spans::processing,
     trace_context,
@@ -76,6 +76,9 @@ pub(crate) struct RawReceiver {
     /// The stream has returned [`RecvError::NodeStopped`], which ends it.
     has_told_stop: bool,
     reassembly: ReassemblyBuffer,
+    /// Gets the headers of the next message. It is `Some` only while `recv_delivery` is polled, so that other calls do
+    /// not pay for headers.
+    headers: Option<Headers>,
     options: Option<Box<Options>>,
     /// `None` until the first broadcast.
     copies: Option<Box<BroadcastTracker>>,
@@ -91,14 +94,13 @@ pub(crate) struct Settings {
 struct Unacked {
     bytes: u64,
     flags: Flags,
-    receipt: Option<Arc<ReceiptCell>>,
+    meta: Option<Box<Meta>>,
 }
 
 /// What is known of a delivered message besides its value.
 struct Metadata {
     flags: Flags,
     from: NodeId,
-    receipt: Option<Arc<ReceiptCell>>,
 }
 
 /// A received message with its delivery metadata, returned by [`Receiver::recv_delivery`].
@@ -242,11 +244,16 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     pub async fn recv_delivery(&mut self) -> Result<Option<Delivery<T>>, RecvError> {
         self.raw.yield_to_local_sender().await;
         let mut value = None;
-        let next = poll_fn(|cx| self.raw.poll_with_budget(cx, &mut value)).await?;
-        Ok(value.zip(next).map(|(value, metadata)| Delivery {
+        let next = poll_fn(|cx| {
+            self.raw.headers = Some(Headers::default());
+            let next = self.raw.poll_with_budget(cx, &mut value);
+            let headers = self.raw.headers.take().unwrap_or_default();
+            next.map_ok(|next| next.zip(Some(headers)))
+        });
+        Ok(next.await?.zip(value).map(|((metadata, headers), value)| Delivery {
             missed: self.raw.take_missed_before(),
             channel: trace_context::is_used().then(|| self.namespace().clone()),
-            ..Delivery::new(value, metadata)
+            ..Delivery::new(value, metadata, headers)
         }))
     }
 
@@ -331,12 +338,10 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
 }
 
 impl<T> Delivery<T> {
-    /// Combines a message with its origin. The flags show whether it was first sent to another receiver, and the
-    /// receipt holds the headers.
+    /// Combines a message with its origin. The flags show whether it was first sent to another receiver.
     #[inline]
-    fn new(value: T, Metadata { flags, from, receipt }: Metadata) -> Self {
+    fn new(value: T, Metadata { flags, from }: Metadata, headers: Headers) -> Self {
         let (rerouted, redelivered) = (flags.has(Flags::REROUTED), flags.has(Flags::REDELIVERED));
-        let headers = receipt.map(|receipt| receipt.headers().clone()).unwrap_or_default();
         Self { value, from, rerouted, redelivered, missed: 0, headers, channel: None }
     }
 
@@ -396,6 +401,7 @@ impl RawReceiver {
             caught_up: false,
             has_told_stop: false,
             reassembly: ReassemblyBuffer::default(),
+            headers: None,
             options: None,
             copies: None,
         }

@@ -14,8 +14,8 @@ use super::{
 use crate::{
     Headers, Namespace,
     codec::EncodeError,
-    lane::{Key, Ledger, ReceiptCell},
-    router::{Outgoing, Router, receipt_for},
+    lane::{Key, Ledger, Meta, ReceiptCell},
+    router::{Outgoing, Router},
     timers::in_runtime,
     wire::Flags,
 };
@@ -297,7 +297,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// If the future is dropped before it completes, the message is dropped and not sent.
     pub async fn send_with(&self, headers: Headers, value: T) -> Result<(), SendError<T>> {
         match headers.check() {
-            Ok(()) => self.accept(value, receipt_for(headers)).await,
+            Ok(()) => self.accept(value, Meta::with_headers(headers)).await,
             Err(error) => Err(SendError::Encode { value, reason: error.to_string() }),
         }
     }
@@ -313,7 +313,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// If the future is dropped before it completes, the message is dropped and not sent.
     pub async fn send_tracked(&self, value: T) -> Result<Receipt, SendError<T>> {
         let cell = Arc::new(ReceiptCell::default());
-        self.accept(value, Some(cell.clone())).await?;
+        self.accept(value, Some(Meta::with_receipt(cell.clone()))).await?;
         Ok(Receipt::new(cell))
     }
 
@@ -326,10 +326,10 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     pub fn try_send(&self, value: T) -> Result<(), TrySendError<T>> {
         let mut message = Outgoing::new(value, self.flags, None);
         let span = message.begin_span("send", self.name());
-        let copy = self.copy_for_taps(&message);
+        let copy = self.router.copy_for_taps(&message);
         let sent = match self.assign_now(&mut message) {
             Ok(()) => {
-                self.send_to_taps(copy);
+                self.router.send_to_taps(copy);
                 Ok(())
             }
             Err(why) => self.try_send_result(message, why),

@@ -285,7 +285,7 @@ fn sending(input: &mut Input<'_>) {
                 if lane.credit() > 0 {
                     let len = usize::from(input.byte()) * if input.byte() < 16 { 512 } else { 4 };
                     let flags = Flags::of_byte(input.byte() & 8);
-                    let accepted = lane.accept(flags, &mut None, 1 << 20, |writer| {
+                    let accepted = lane.accept(flags, None, 1 << 20, |writer| {
                         writer.write(&vec![0; len]);
                         Ok(())
                     });

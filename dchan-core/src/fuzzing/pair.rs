@@ -77,7 +77,7 @@ impl Pair {
         }
         let accepted = self
             .sender
-            .accept(Flags::default(), &mut None, LARGEST, |writer| codec::encode(value, writer));
+            .accept(Flags::default(), None, LARGEST, |writer| codec::encode(value, writer));
         accepted.expect("a message that can be encoded");
         true
     }

@@ -3,7 +3,7 @@
 //! Entries whose keys begin with `dchan.` are added by the sending node, and come last. Receivers ignore such entries
 //! if they do not know them.
 
-use super::{Entries, Headers, put_length, take_part};
+use super::{Entries, Headers, as_text, is_reserved, put_length, take_part};
 
 /// The maximum size of the entries that a peer may send. It exceeds [`Headers::MAX`], because later versions may add
 /// entries.
@@ -14,18 +14,14 @@ const MAX_BLOCK_BYTES: usize = 2 * Headers::MAX;
 pub(crate) struct HeaderBlock<'a>(&'a [u8]);
 
 /// Encodes a block, and passes its parts to `write`.
+#[inline]
 pub(crate) fn put_block(headers: &Headers, node: &Headers, mut write: impl FnMut(&[u8])) {
     debug_assert!(node.size() <= HeaderBlock::NODE, "{node:?}");
-    match headers.size() + node.size() {
-        size @ ..0x80 => write(&[size as u8]),
-        size => {
-            let mut length = Vec::new();
-            put_length(&mut length, size);
-            write(&length);
-        }
+    put_length(headers.size() + node.size(), &mut write);
+    write(headers.entries.as_slice());
+    if !node.is_empty() {
+        write(node.entries.as_slice());
     }
-    write(&headers.entries);
-    write(&node.entries);
 }
 
 impl<'a> HeaderBlock<'a> {
@@ -33,14 +29,19 @@ impl<'a> HeaderBlock<'a> {
     pub(crate) const NODE: usize = 1024;
 
     /// Splits a message into the block before it and its value. `None` if the block is damaged or too large.
+    #[inline]
     pub(crate) fn split(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (block, value) = Self::split_checked(message)?;
         let mut entries = Entries(block.0);
-        entries.by_ref().for_each(drop);
-        (block.0.len() <= MAX_BLOCK_BYTES && entries.0.is_empty()).then_some((block, value))
+        // Nearly all blocks are ASCII, which is much faster to recognize than UTF-8.
+        let is_ascii = block.0.is_ascii();
+        let is_text = entries.all(|entry| is_ascii || as_text(entry).is_some());
+        let is_valid = is_text && entries.0.is_empty() && block.0.len() <= MAX_BLOCK_BYTES;
+        is_valid.then_some((block, value))
     }
 
     /// Like [`split`](Self::split), for a message that was validated when it arrived.
+    #[inline]
     pub(crate) fn split_checked(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
         take_part(message).map(|(block, value)| (Self(block), value))
     }
@@ -49,12 +50,12 @@ impl<'a> HeaderBlock<'a> {
     pub(crate) fn entries(self) -> (Headers, Headers) {
         let (mut rest, mut node) = (Entries(self.0), self.0);
         while let Some((key, _)) = rest.next()
-            && !key.starts_with(Headers::RESERVED)
+            && !is_reserved(key)
         {
             node = rest.0;
         }
         let (headers, node) = self.0.split_at(self.0.len() - node.len());
-        (Headers { entries: headers.to_vec() }, Headers { entries: node.to_vec() })
+        (Headers { entries: headers.into() }, Headers { entries: node.into() })
     }
 }
 

@@ -28,7 +28,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::{
     Namespace, NodeId, ReceiverId,
     changes::Changes,
-    lane::{ErasedQueue, ReceiptCell, SlotId, Volume},
+    lane::{ErasedQueue, Meta, SlotId, Volume},
     metrics::CallTimes,
     wire::{Flags, Records},
 };
@@ -109,7 +109,7 @@ pub(crate) enum Body {
     Single {
         flags: Flags,
         pieces: Vec<Bytes>,
-        receipt: Option<Arc<ReceiptCell>>,
+        meta: Option<Box<Meta>>,
     },
     /// Values of a sender in this process.
     Values(Box<dyn ErasedQueue>),

@@ -3,3 +3,5 @@
 pub mod environment;
 pub mod files;
 pub mod fs;
+pub mod queue;
+pub mod retry;

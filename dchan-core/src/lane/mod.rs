@@ -4,37 +4,32 @@
 //! [`Outbound`] is the sending side and [`Inbound`] the receiving side. [`Window`] divides the credit of a receiver
 //! among the lanes that lead to it. Comments cite the rules of `docs/protocol.md` as "protocol rule 1".
 
+mod by_number;
 mod copied;
-mod copy_mark;
-mod destination;
 mod fault;
 mod inbound;
-mod key;
 mod ledger;
+mod message;
 #[cfg(test)]
 mod model;
 mod outbound;
-mod receipt;
 mod reports;
-mod requeued;
 mod send_buffer;
 mod window;
 
+pub(crate) use by_number::ByNumber;
 pub(crate) use copied::Copied;
-pub(crate) use copy_mark::CopyMark;
-pub(crate) use destination::Destination;
 pub(crate) use fault::LaneFault;
 pub(crate) use inbound::{Arrival, ArrivalBody, Inbound};
-pub(crate) use key::{Key, MessageKeys, SettledKeys};
 pub use ledger::{Dropped, Ledger};
+pub use message::JobOutcome;
+pub(crate) use message::{
+    Content, CopyMark, Destination, Encodable, Encoded, Encoding, ErasedQueue, ErasedValue,
+    JobOutcomes, Key, Message, Meta, Outcome, Passed, PassedObjects, ReceiptCell, Returned,
+    SettledKeys, Target,
+};
 pub(crate) use outbound::Outbound;
-pub(crate) use receipt::{
-    Outcome, Passed, PassedObjects, ReceiptCell, Target, detach_headers, take_headers,
-};
 pub(crate) use reports::Reports;
-pub(crate) use requeued::{
-    Encodable, Encoded, ErasedQueue, ErasedValue, Failure, Requeued, RequeuedBody, SentType,
-};
 use send_buffer::put;
 pub(crate) use send_buffer::{EncodeFault, RecordWriter};
 #[cfg(test)]

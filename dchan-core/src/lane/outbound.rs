@@ -3,29 +3,29 @@
 mod close;
 mod credit;
 mod feedback;
-mod headers;
 mod jobs;
+mod retained_meta;
 mod transmit;
 mod types;
 mod withdraw;
 
-use std::{any::TypeId, collections::VecDeque, sync::Arc};
+use std::{any::TypeId, collections::VecDeque};
 
 use self::{
     credit::Limits,
-    headers::SentHeaders,
     jobs::Jobs,
+    retained_meta::RetainedMeta,
     types::{LastShape, SentTypes},
 };
 
 use super::{
-    ACK_BATCH, EncodeFault, Epoch, Key, Ledger, MessageKeys, PassedObjects, ReceiptCell,
-    RecordWriter, Requeued, Volume,
+    ACK_BATCH, EncodeFault, Epoch, Key, Ledger, Meta, PassedObjects, RecordWriter, Volume,
     send_buffer::{SendBuffer, SentFrame},
 };
 use crate::{
-    LaneId, Namespace, ReceiverId,
+    Boot, LaneId, Namespace, ReceiverId,
     codec::EncodeError,
+    id::JobOrigin,
     wire::{Flags, RECORD_HEADER, ReceiverKind},
 };
 
@@ -77,17 +77,17 @@ pub(crate) struct Outbound {
     /// Sent frames with unsettled messages, oldest first. The number of the last one is right below `next_frame`.
     retained: VecDeque<SentFrame>,
     next_frame: u64,
-    /// Receipts of unsettled messages, by message number.
-    receipts: VecDeque<(u64, Arc<ReceiptCell>)>,
+    meta: RetainedMeta,
     /// Messages at a worker. `None` if the receiver does not settle by number.
     jobs: Option<Box<Jobs>>,
     types: SentTypes,
-    /// The keys of unsettled messages, if the receiver is a plain one.
-    keys: MessageKeys,
     /// The kind of receiver, once its node has reported it. A worker of an earlier version is recognized only by its
     /// reports.
     kind: Option<ReceiverKind>,
-    headers: SentHeaders,
+    /// Whether the receiver supports headers. Older versions would read them as part of the message.
+    sends_headers: bool,
+    /// The origin of job ids. The worker derives the same ids from it.
+    job_origin: Option<JobOrigin>,
 }
 
 /// The signals that the lane has sent to its receiver on the current connection, and those that are still due.
@@ -137,17 +137,30 @@ impl Outbound {
             held: Volume::default(),
             limits: Limits::default(),
             signals: PendingSignals { wanting: true, ..PendingSignals::default() },
-            receipts: VecDeque::new(),
+            meta: RetainedMeta::default(),
             jobs: None,
             types: SentTypes::new(),
-            keys: MessageKeys::default(),
             kind: None,
-            headers: SentHeaders::default(),
+            sends_headers: false,
+            job_origin: None,
             ledger: Ledger::default(),
         }
     }
 
     // ---- sending ----
+
+    /// Sets the process that sends on the lane. Its jobs keep their ids if they need another worker, unless they are
+    /// requests.
+    pub(crate) fn set_sender(&mut self, process: Boot) {
+        let origin = JobOrigin::new(process, &[self.id.0]);
+        self.job_origin = Some(origin).filter(|_| !self.namespace.is_service());
+    }
+
+    /// Sets whether the receiver supports headers; older versions get messages without them. This is known before the
+    /// receiver grants credit.
+    pub(crate) fn send_headers(&mut self, are_sent: bool) {
+        self.sends_headers = are_sent;
+    }
 
     /// Records the kind of receiver.
     pub(crate) fn set_kind(&mut self, kind: ReceiverKind) {
@@ -198,17 +211,17 @@ impl Outbound {
         }
     }
 
-    /// Encodes a message into the send buffer, and takes its receipt out of `receipt`. An error changes nothing. `max`:
+    /// Encodes a message into the send buffer, and takes its receipt out of `meta`. An error changes nothing. `max`:
     /// the most bytes that the message may have. The caller has checked that there is credit.
     #[inline]
     pub(crate) fn accept(
         &mut self,
         flags: Flags,
-        receipt: &mut Option<Arc<ReceiptCell>>,
+        meta: Option<&mut Meta>,
         max: u64,
         encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<(), EncodeError>,
     ) -> Result<(), EncodeFault> {
-        self.append(flags, receipt, max, |writer, _, _| encode(writer))?;
+        self.append(flags, meta, max, |writer, _, _| encode(writer))?;
         self.ledger.accepted += 1;
         Ok(())
     }
@@ -220,12 +233,12 @@ impl Outbound {
     pub(crate) fn accept_shaped(
         &mut self,
         flags: Flags,
-        receipt: &mut Option<Arc<ReceiptCell>>,
+        meta: Option<&mut Meta>,
         max: u64,
         encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<u64, EncodeError>,
         needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeFault> {
-        self.append(flags, receipt, max, |writer, last, types| {
+        self.append(flags, meta, max, |writer, last, types| {
             let shape = encode(writer)?;
             if last.is_other(shape) { types.on_shape(last, shape, needs) } else { Ok(()) }
         })?;
@@ -241,19 +254,13 @@ impl Outbound {
             passed.iter().for_each(|passed| passed.may_come_again());
         }
         let last = self.accepted.messages.saturating_sub(1);
-        if self.receipts.back().is_none_or(|(number, _)| *number != last) {
-            self.receipts.push_back((last, Arc::new(ReceiptCell::patient())));
-        }
-        if let Some((_, receipt)) = self.receipts.back() {
-            receipt.hold_passed(passed);
-        }
+        self.meta.ensure_receipt(last).hold_passed(passed);
     }
 
-    /// Keeps the key of the message that was accepted last. Jobs keep theirs in their receipts.
+    /// Keeps the key of the message that was accepted last.
+    #[inline]
     pub(crate) fn hold_key(&mut self, key: Key) {
-        if !self.leads_to_worker() {
-            self.keys.push(self.accepted.messages.saturating_sub(1), key);
-        }
+        self.meta.keep_key(self.accepted.messages.saturating_sub(1), key);
     }
 
     /// Whether the message that was accepted last has completed a frame.
@@ -262,12 +269,12 @@ impl Outbound {
         self.unsent.has_filled_frame()
     }
 
-    /// Encodes a message of at most `max` bytes into the send buffer, and keeps its receipt.
+    /// Encodes a message of at most `max` bytes into the send buffer, and keeps its metadata.
     #[inline]
     fn append(
         &mut self,
         flags: Flags,
-        receipt: &mut Option<Arc<ReceiptCell>>,
+        meta: Option<&mut Meta>,
         max: u64,
         encode: impl FnOnce(
             &mut RecordWriter<'_>,
@@ -275,18 +282,18 @@ impl Outbound {
             &mut SentTypes,
         ) -> Result<(), EncodeError>,
     ) -> Result<(), EncodeFault> {
-        let flags = receipt.as_ref().map_or(flags, |receipt| self.flags_with(receipt, flags));
+        let block = meta.as_deref().filter(|meta| self.sends_headers && meta.has_block());
+        let flags = meta.as_ref().map_or(flags, |meta| meta.flags(flags));
+        let flags = if block.is_some() { flags.with(Flags::HEADERS) } else { flags };
         let (last_shape, types) = (&mut self.last_shape, &mut self.types);
         let bytes = self.unsent.append(flags, max, |writer| {
-            if flags.has(Flags::HEADERS) {
-                receipt.iter().for_each(|receipt| receipt.put_block(writer));
+            if let Some(meta) = block {
+                meta.put_block(writer);
             }
             encode(writer, last_shape, types)
         })?;
-        if let Some(cell) = receipt.take()
-            && !(cell.is_for_headers() && flags.has(Flags::HEADERS))
-        {
-            self.receipts.push_back((self.accepted.messages, cell));
+        if let Some(meta) = meta {
+            self.meta.keep(self.accepted.messages, meta, flags);
         }
         self.accepted += Volume::new(1, bytes);
         self.held += Volume::new(1, bytes);

@@ -31,7 +31,7 @@ fn a_stop_lets_a_large_message_that_has_begun_go_to_its_end() {
     assert!(matches!(frames[..], [LaneFrame::Chunk(..), LaneFrame::Fin]), "{frames:?}");
     let back = lane.on_closed(2, &Skipped::default()).unwrap();
     assert_eq!(bodies(&back), [b"behind"]);
-    assert!(back[0].flags.has(Flags::REROUTED) && lane.stop().is_empty());
+    assert!(back[0].message.flags.has(Flags::REROUTED) && lane.stop().is_empty());
     assert_eq!(lane.ledger().taken, 2);
 }
 
@@ -93,7 +93,7 @@ fn a_large_message_that_has_begun_comes_back_whole() {
     // The receiver has only a part of the large message, and cannot have taken it: its outcome is known.
     let back = lane.abort();
     assert_eq!(bodies(&back), [body, b"behind".to_vec()]);
-    assert!(back.iter().all(|message| message.flags.has(Flags::REROUTED)));
+    assert!(back.iter().all(|it| it.message.flags.has(Flags::REROUTED)));
     assert_eq!(account(&lane), [3, 0, 1, 0, 0]);
 }
 
@@ -107,8 +107,14 @@ fn a_death_makes_unknown_what_was_handed() {
     let waits = tracked(&mut lane, b"waits");
     let back = lane.abort();
     assert_eq!(bodies(&back), [b"again".to_vec(), b"waits".to_vec()]);
-    assert!(back[0].flags.has(Flags::REDELIVERED) && !back[0].flags.has(Flags::REROUTED));
-    assert!(back[1].flags.has(Flags::REROUTED) && !back[1].flags.has(Flags::REDELIVERED));
+    assert!(
+        back[0].message.flags.has(Flags::REDELIVERED)
+            && !back[0].message.flags.has(Flags::REROUTED)
+    );
+    assert!(
+        back[1].message.flags.has(Flags::REROUTED)
+            && !back[1].message.flags.has(Flags::REDELIVERED)
+    );
     assert_eq!(sent.outcome(), Some(Outcome::Unknown));
     assert_eq!((cell.outcome(), waits.outcome()), (None, None));
     assert_eq!(account(&lane), [3, 0, 1, 0, 0]);
@@ -119,7 +125,7 @@ fn a_death_makes_unknown_what_was_handed() {
     assert!(polled(&mut lane, 2).is_empty());
 
     let mut other = attached(9, 100);
-    back.iter().for_each(|message| other.accept_requeued(message, MAX).unwrap());
+    back.into_iter().for_each(|mut it| other.adopt(&mut it.message, MAX).unwrap());
     assert_eq!(account(&other), [0, 0, 0, 0, 2]);
     polled(&mut other, 1);
     other.on_credit(1, &credit(2, 9, 100)).unwrap();

@@ -1,9 +1,11 @@
+use std::sync::Arc;
+
 use super::*;
 use crate::{
     Boot, FrameBatch,
     lane::{
-        Encodable, Encoded, ErasedQueue, ErasedValue, LaneFault, Outcome, PassedObjects,
-        RecordWriter, RequeuedBody,
+        Content, Encodable, Encoded, ErasedQueue, ErasedValue, LaneFault, Message, Outcome,
+        PassedObjects, ReceiptCell, RecordWriter, Returned,
     },
     wire::{self, Attach, CHUNK, LaneFrame, Skipped, Want},
 };
@@ -65,8 +67,8 @@ fn send(lane: &mut Outbound, body: &[u8]) {
     send_as(lane, body, Flags::default(), None);
 }
 
-fn send_as(lane: &mut Outbound, body: &[u8], flags: Flags, mut receipt: Option<Arc<ReceiptCell>>) {
-    lane.accept(flags, &mut receipt, MAX, |writer| {
+fn send_as(lane: &mut Outbound, body: &[u8], flags: Flags, receipt: Option<Arc<ReceiptCell>>) {
+    lane.accept(flags, receipt.map(Meta::with_receipt).as_mut(), MAX, |writer| {
         writer.write(body);
         Ok(())
     })
@@ -80,12 +82,12 @@ fn tracked(lane: &mut Outbound, body: &[u8]) -> Arc<ReceiptCell> {
     cell
 }
 
-fn bodies(requeued: &[Requeued]) -> Vec<Vec<u8>> {
-    requeued
+fn bodies(returned: &[Returned]) -> Vec<Vec<u8>> {
+    returned
         .iter()
-        .map(|message| match &message.body {
-            RequeuedBody::Encoded(pieces) => pieces.concat(),
-            RequeuedBody::Value(_) => panic!("a value"),
+        .map(|returned| match &returned.message.content {
+            Content::Encoded { pieces, .. } => pieces.concat(),
+            Content::Value(_) => panic!("a value"),
         })
         .collect()
 }
@@ -197,8 +199,8 @@ fn messages_settle_inside_a_segment() {
 
     let back = lane.on_closed(4, &Skipped::from_iter([1])).unwrap();
     assert_eq!(bodies(&back), [[4]]);
-    assert!(back[0].flags.has(Flags::REROUTED.with(Flags::TRACKED)));
-    assert!(Arc::ptr_eq(back[0].receipt.as_ref().unwrap(), &cells[4]));
+    assert!(back[0].message.flags.has(Flags::REROUTED.with(Flags::TRACKED)));
+    assert!(back[0].message.meta.has_receipt(&cells[4]));
     assert_eq!((cells[3].outcome(), cells[4].outcome()), (taken, None));
     assert_eq!(account(&lane), [5, 3, 0, 1, 0]);
     assert!(lane.ledger().rerouted == 1 && !lane.is_open() && !lane.has_frames_for(2));
@@ -231,10 +233,10 @@ fn what_is_held_is_freed_frame_by_frame() {
     assert_eq!(stopped.held(), large + 8, "all stays until the lane is over");
     stopped.on_credit(1, &credit(3, 9, 1 << 20)).unwrap();
     assert_eq!(stopped.held(), 8);
-    assert_eq!(stopped.stop().iter().map(Requeued::held).sum::<u64>(), 8);
+    assert_eq!(stopped.stop().iter().map(|it| it.message.held()).sum::<u64>(), 8);
     assert_eq!(stopped.held(), 0);
     let back = lane.on_closed(2, &Skipped::default()).unwrap();
-    assert_eq!(back.iter().map(Requeued::held).sum::<u64>(), large + 8);
+    assert_eq!(back.iter().map(|it| it.message.held()).sum::<u64>(), large + 8);
     assert_eq!(lane.held(), 0);
 }
 
@@ -317,7 +319,7 @@ struct Text(&'static str);
 
 impl ErasedValue for Text {
     fn value(&self) -> &dyn Encodable {
-        unreachable!("there is no receiver in this process")
+        &self.0
     }
     fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError> {
         writer.write(self.0.as_bytes());
@@ -336,7 +338,7 @@ impl ErasedValue for Text {
     fn size(&self) -> u64 {
         self.0.len() as u64
     }
-    fn into_queue(self: Box<Self>, _: Flags, _: Option<Arc<ReceiptCell>>) -> Box<dyn ErasedQueue> {
+    fn into_queue(self: Box<Self>, _: Flags, _: Option<Box<Meta>>) -> Box<dyn ErasedQueue> {
         unreachable!("there is no receiver in this process")
     }
 }
@@ -345,14 +347,14 @@ impl ErasedValue for Text {
 fn a_value_is_adopted_or_leaves_no_trace() {
     let mut lane = attached(2, 100);
     let value = |text| {
-        let body = RequeuedBody::Value(Box::new(Text(text)));
-        Requeued::new(Flags::REROUTED, body, Some(Arc::default()))
+        let content = Content::Value(Box::new(Text(text)));
+        Message { flags: Flags::REROUTED, content, meta: Meta::with_receipt(Arc::default()) }
     };
-    assert_eq!(lane.accept_requeued(&value("a"), MAX), Ok(()));
+    assert_eq!(lane.adopt(&mut value("a"), MAX), Ok(()));
     let fails = EncodeError::Panicked;
-    assert_eq!(lane.accept_requeued(&value(""), MAX), Err(EncodeFault::Encode(fails)));
+    assert_eq!(lane.adopt(&mut value(""), MAX), Err(EncodeFault::Encode(fails)));
     assert_eq!(
-        lane.accept_requeued(&value("too large"), 3),
+        lane.adopt(&mut value("too large"), 3),
         Err(EncodeFault::TooLarge { len: 9, max: 3 })
     );
     assert_eq!(lane.ledger().in_flight, 1);
@@ -383,7 +385,7 @@ fn what_is_larger_than_the_receiver_takes_is_refused_and_leaves_no_trace() {
     lane.on_resumed(1, &wire::Resumed { next_frame: 0, largest: small, credit }).unwrap();
     let body = vec![7; small as usize + 1];
     let mut accept = |body: &[u8]| {
-        lane.accept(Flags::default(), &mut None, MAX, |writer| {
+        lane.accept(Flags::default(), None, MAX, |writer| {
             writer.write(body);
             Ok(())
         })

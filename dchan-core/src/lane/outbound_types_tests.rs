@@ -3,7 +3,7 @@ use serde::Serialize;
 
 use crate::{
     codec::{self, schema::SentSchema},
-    lane::SentType,
+    lane::Encoding,
 };
 
 /// Sends a message of type `T`, with its body as the trace.
@@ -21,7 +21,7 @@ fn accept(lane: &mut Outbound, body: &[u8]) {
         writer.write(body);
         Ok(())
     };
-    lane.accept(Flags::default(), &mut None, MAX, write).unwrap();
+    lane.accept(Flags::default(), None, MAX, write).unwrap();
 }
 
 /// An announced type (`Err`), or the messages of a frame.
@@ -82,14 +82,17 @@ fn a_large_message_has_its_type_ahead_of_its_first_part() {
     assert_eq!(told(&mut lane, 1), expected);
 }
 
+fn rerouted(body: &'static [u8], encoding: Encoding) -> Message {
+    Message::encoded(Flags::default(), vec![body.into()], encoding, Meta::default())
+}
+
 #[test]
 fn a_trace_goes_with_its_message_or_not_at_all() {
     let mut lane = attached(100, 1 << 20);
     lane.announce_types(true);
     // This message cannot be encoded, and the next one had another lane before.
     lane.begin_type(TypeId::of::<u8>(), || b"a".to_vec());
-    let requeued = Requeued::encoded(Flags::default(), vec![b"b"[..].into()], None);
-    lane.accept_requeued(&requeued, MAX).unwrap();
+    lane.adopt(&mut rerouted(b"b", Encoding::Unknown), MAX).unwrap();
     send_typed::<u8>(&mut lane, b"c");
     assert_eq!(told(&mut lane, 1), [Ok(b"b".to_vec()), Err((1, b"c".to_vec())), Ok(b"c".to_vec())]);
 }
@@ -98,14 +101,11 @@ fn a_trace_goes_with_its_message_or_not_at_all() {
 fn dead_letters_are_not_of_the_type_of_others() {
     let mut lane = attached(100, 1 << 20);
     lane.announce_types(true);
-    let letter = |body: &'static [u8]| Requeued {
-        sent_type: Some(SentType { of: SentType::of_letter(), trace: None }),
-        ..Requeued::encoded(Flags::default(), vec![body.into()], None)
-    };
-    lane.accept_requeued(&letter(b"a"), MAX).unwrap();
+    let letter = |body: &'static [u8]| rerouted(body, Encoding::Letter(None));
+    lane.adopt(&mut letter(b"a"), MAX).unwrap();
     send_typed::<u8>(&mut lane, b"b");
-    lane.accept_requeued(&letter(b"c"), MAX).unwrap();
-    lane.accept_requeued(&letter(b"d"), MAX).unwrap();
+    lane.adopt(&mut letter(b"c"), MAX).unwrap();
+    lane.adopt(&mut letter(b"d"), MAX).unwrap();
     send_typed::<u8>(&mut lane, b"e");
     let expected = [
         Ok(b"a".to_vec()),
@@ -162,7 +162,7 @@ fn send_value<T: Serialize + 'static>(lane: &mut Outbound, value: &T) {
     let encode = |writer: &mut RecordWriter<'_>| codec::encode_shaped(value, writer);
     let needs = |shape| SentSchema::of(of).needs(value, shape);
     let encode = |writer: &mut RecordWriter<'_>| encode(writer).map(|((), shape)| shape);
-    lane.accept_shaped(Flags::default(), &mut None, MAX, encode, needs).unwrap();
+    lane.accept_shaped(Flags::default(), None, MAX, encode, needs).unwrap();
     if is_new {
         lane.on_type_begun(of);
     }

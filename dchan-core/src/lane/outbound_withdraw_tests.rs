@@ -4,7 +4,7 @@ use super::*;
 use crate::lane::Destination;
 
 fn request(lane: &mut Outbound, body: &[u8]) -> Arc<ReceiptCell> {
-    let cell = Arc::new(ReceiptCell::of_call(Destination::Any));
+    let cell = Arc::new(ReceiptCell::patient());
     send_as(lane, body, Flags::default(), Some(cell.clone()));
     cell
 }
@@ -28,7 +28,7 @@ fn only_what_no_connection_has_had_is_withdrawn() {
     assert!(!lane.withdraw(&handed));
     assert!(lane.withdraw(&requests[1]) && lane.withdraw(&requests[3]));
     assert!(!lane.withdraw(&requests[1]), "once");
-    assert!(!lane.withdraw(&Arc::new(ReceiptCell::of_call(Destination::Any))), "of another lane");
+    assert!(!lane.withdraw(&Arc::new(ReceiptCell::patient())), "of another lane");
     let expected: Vec<_> = bodies
         .iter()
         .zip([false, true, false, true])
@@ -77,13 +77,17 @@ fn a_large_request_is_withdrawn_as_long_as_no_part_of_it_is_sent() {
 #[test]
 fn a_lane_that_ends_says_that_a_request_was_withdrawn() {
     let mut lane = attached(9, 900);
-    let (first, second) = (request(&mut lane, b"first"), request(&mut lane, b"second"));
+    let (first, only) = (request(&mut lane, b"first"), Destination::Only(lane.receiver));
+    let mut meta = Meta { destination: only.clone(), ..Meta::default() };
+    let write = |writer: &mut RecordWriter<'_>| {
+        writer.write(b"second");
+        Ok(())
+    };
+    lane.accept(Flags::default(), Some(&mut meta), MAX, write).unwrap();
     assert!(lane.withdraw(&first));
-    let only = Destination::Only(lane.receiver);
-    second.set_destination(only.clone());
     let requeued = lane.abort();
     assert_eq!(bodies(&requeued), [b"first", &b"second"[..]]);
-    let withdrawn = requeued.iter().map(|message| message.flags.is_withdrawn());
+    let withdrawn = requeued.iter().map(|it| it.message.flags.is_withdrawn());
     assert_eq!(withdrawn.collect::<Vec<_>>(), [true, false]);
-    assert_eq!(requeued[1].destination, only, "it goes with the request");
+    assert_eq!(requeued[1].message.meta.destination, only, "it goes with the request");
 }

@@ -195,7 +195,7 @@ impl Inner {
         self.shared.spawn_until_stopped(async move {
             router.without_lanes().await;
             router.close();
-            router.drop_requeued();
+            router.abandon_backlog();
         });
     }
 }

@@ -52,7 +52,7 @@ pub use activity::{ActivityKind, ReceiverActivity, WorkerActivity};
 pub use call::{OpenClient, OpenServer};
 pub use health::{Health, NotReady};
 pub use open::{OpenReceiver, OpenSender};
-pub use queue::{JobOutcome, JobState, LentJob, QueueSender, QueuedJob};
+pub use queue::{JobState, LentJob, QueueHost, QueueSender, QueuedJob};
 pub use shutdown::ShutdownError;
 pub use tags::TagError;
 pub use work::OpenWorker;

@@ -260,7 +260,7 @@ impl Inner {
         self.peers.all().iter().for_each(|peer| peer.give_up());
         self.routers_with_answers().iter().for_each(|router| {
             router.give_up_local();
-            router.drop_requeued();
+            router.abandon_backlog();
         });
     }
 

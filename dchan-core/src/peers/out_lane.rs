@@ -24,20 +24,19 @@ use super::{Peer, shared::ViewSync};
 use crate::{
     LaneId, NodeId, ReceiverId,
     budget::{Allowance, Budget},
-    lane::{Copied, Epoch, Outbound, ReceiptCell, Requeued},
+    lane::{Copied, Epoch, Outbound, ReceiptCell, Returned},
     link::Outbox,
     wire::ReceiverKind,
 };
 
 /// The callbacks from a lane to the router of its channel, which assigns messages to it.
 pub(crate) trait LaneOwner: Send + Sync {
-    /// Called when the lane may have gained or lost credit, memory, or space in its connection's backlog.
-    fn credit_changed(&self, lane: &Arc<OutLane>);
+    /// Called when messages of the lane may have been settled, or when it may have gained or lost credit, memory, or
+    /// space in its connection's backlog.
+    fn changed(&self, lane: &Arc<OutLane>);
     /// Removes messages from the lane by calling `take`, and sends them through other lanes. `ended`: the lane has
     /// ended, and is removed. The messages are accounted for at any time.
     fn take_back(&self, lane: &Arc<OutLane>, take: TakeBack<'_>, ended: bool);
-    /// Called when messages of a lane were settled, after [`credit_changed`](Self::credit_changed).
-    fn settled(&self);
     /// Returns how many messages wait for credit and may go to `receiver`.
     fn waiting(&self, receiver: ReceiverId) -> u64;
     /// Called when workers have finished jobs after their lane had ended. `receipts`: those of the jobs, which may have
@@ -53,7 +52,7 @@ pub(crate) trait LaneOwner: Send + Sync {
 }
 
 /// Removes messages from the sending side of a lane.
-pub(crate) type TakeBack<'a> = &'a mut dyn FnMut(&mut Outbound) -> Vec<Requeued>;
+pub(crate) type TakeBack<'a> = &'a mut dyn FnMut(&mut Outbound) -> Vec<Returned>;
 
 /// The sending side of a lane to a receiver in another process.
 ///

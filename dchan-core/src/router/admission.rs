@@ -20,7 +20,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use self::restricted::RestrictedRequest;
 pub(crate) use self::yield_budget::must_yield;
 pub(super) use self::{restricted::Restricted, yield_budget::on_filled_frame};
-use super::{Route, Router};
+use super::{Route, Router, backlog::Backlog};
 use crate::{
     ReceiverId,
     lane::Destination,
@@ -72,13 +72,15 @@ impl Router {
     ) -> Option<R> {
         // Counted before lanes are checked, so that a lane which gets credit later wakes the first in line.
         let _waiting = Waiting::begin(self);
-        let _first: SemaphorePermit<'_> = self.line.first.acquire().await.ok()?;
+        let _first =
+            FirstInLine { router: self, permit: Some(self.line.first.acquire().await.ok()?) };
         while !self.is_closed() {
-            self.place_requeued();
+            // The backlog goes first, and the event for new credit may not have been handled yet.
+            self.dispatch();
             if !self.gate.is_full()
                 && let Some(found) = attempt()
             {
-                self.on_line_served();
+                self.line_served.fetch_add(1, Ordering::SeqCst);
                 return Some(found);
             }
             self.line.credit.notified().await;
@@ -126,17 +128,27 @@ impl Router {
         }
     }
 
-    /// Wakes the first sender in line and those beside it, which check all lanes again, as one may have credit.
-    pub(super) fn wake_first_in_line(&self) {
-        self.line.wake_first();
-        self.readiness.on_change();
+    /// Tells senders and lanes how much credit the backlog needs, and from which receivers.
+    pub(super) fn publish_demand(&self, backlog: &Backlog) {
+        self.restricted.set_keyed(backlog.keyed().demand().collect());
+        self.keys.set_waiting(backlog.keyed().unblocked_len() > 0);
+        let (excluded, demand) = (backlog.unkeyed().excluded(), backlog.unkeyed().len());
+        // In this order: a message must be counted as long as it is excluded anywhere, or a waiting sender would seem
+        // to need no credit.
+        if demand >= self.backlog_demand.load(Ordering::Acquire) {
+            self.backlog_demand.store(demand, Ordering::Release);
+            self.restricted.set_excluded(excluded);
+        } else {
+            self.restricted.set_excluded(excluded);
+            self.backlog_demand.store(demand, Ordering::Release);
+        }
     }
 
-    /// How many messages need credit: those of waiting senders, and requeued ones.
+    /// How many messages need credit: those of waiting senders, and those without a key in the backlog.
     #[inline]
     pub(super) fn credit_needed(&self) -> u64 {
-        let requeued = self.requeued.load(Ordering::Acquire);
-        (self.waiting.load(Ordering::SeqCst) + requeued) as u64
+        let backlog = self.backlog_demand.load(Ordering::Acquire);
+        (self.waiting.load(Ordering::SeqCst) + backlog) as u64
     }
 
     /// How many messages need credit and may go to this receiver.
@@ -161,7 +173,7 @@ impl Router {
         })
     }
 
-    /// Requests what each lane lacks to accept a message, except where no waiting or requeued message may go. For
+    /// Requests what each lane lacks to accept a message, except where no waiting message may go. For
     /// messages with which no sender waits.
     pub(super) fn ask_for_credit(&self) {
         let routes = self.routes.load();
@@ -184,6 +196,22 @@ impl Router {
                 Route::Local(lane) => lane.return_unneeded_places(),
             };
         }
+    }
+}
+
+/// The position of the first sender in line. When it is given up, messages for single receivers may have their turn.
+struct FirstInLine<'a> {
+    router: &'a Router,
+    permit: Option<SemaphorePermit<'a>>,
+}
+
+impl Drop for FirstInLine<'_> {
+    fn drop(&mut self) {
+        self.permit = None;
+        if self.router.keys.have_work() {
+            self.router.dispatch();
+        }
+        self.router.changes.on_change();
     }
 }
 

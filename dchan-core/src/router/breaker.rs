@@ -16,16 +16,18 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{Pauses, Route, Router};
+use super::{Route, Router};
 use crate::{
     Pick, ReceiverId,
-    lane::{Failure, ReceiptCell, Requeued, Target},
+    internal::retry::{ExponentialBackoff, Failure},
+    lane::{Message, ReceiptCell, Returned, Target},
 };
 
 /// The number of consecutive failures that opens the breaker.
 const FAILURE_THRESHOLD: u32 = 5;
 
-const PAUSES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+const PAUSES: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
 /// The circuit breaker state of all receivers at which jobs or calls have failed since their last success.
 #[derive(Default)]
@@ -41,13 +43,25 @@ struct Failing {
     receivers: BTreeMap<ReceiverId, Record>,
     /// There is a healthy receiver: one that has responded and is neither paused nor on trial.
     has_others: bool,
+    /// The receivers that got no new messages as of the last review.
+    left_alone: Vec<ReceiverId>,
+    /// A trial has begun since the last review.
+    has_new_trial: bool,
+}
+
+/// The result of [`Router::review_pauses`].
+pub(super) struct Review {
+    /// Whether other receivers may get messages than before.
+    pub(super) has_changed: bool,
+    /// When the next pause ends.
+    pub(super) next: Option<Instant>,
 }
 
 /// The failures of a receiver since its last success.
 struct Record {
     failures: u32,
     /// How many pauses there were, the present one included.
-    pauses: u8,
+    pauses: u32,
     /// The end of the last pause or, during a trial, the time at which another trial may start.
     until: Instant,
     is_on_trial: bool,
@@ -72,7 +86,7 @@ impl Failing {
 
 impl Breaker {
     /// Counts failures of a receiver that has completed `done` jobs. Returns the pause that they trigger, if any.
-    fn on_failures(
+    pub(super) fn on_failures(
         &self,
         receiver: ReceiverId,
         count: u32,
@@ -104,18 +118,15 @@ impl Breaker {
     }
 
     /// Forgets the failures of a receiver that has succeeded since. `done`: the number of its jobs, if it is a worker.
-    /// Returns whether it was paused or on trial.
-    fn on_success(&self, receiver: ReceiverId, done: Option<u64>) -> bool {
+    fn on_success(&self, receiver: ReceiverId, done: Option<u64>) {
         let mut failing = self.failing.lock();
-        let Some(record) = failing.receivers.get_mut(&receiver) else { return false };
+        let Some(record) = failing.receivers.get_mut(&receiver) else { return };
         if let Some(done) = done.filter(|done| *done <= record.done) {
             record.done = done;
-            return false;
+            return;
         }
-        let had_pauses = record.pauses > 0;
         failing.receivers.remove(&receiver);
         self.any.store(!failing.receivers.is_empty(), Relaxed);
-        had_pauses
     }
 
     /// Records that a receiver has got a message. If its pause was over, that is its trial: until the outcome, or for
@@ -125,15 +136,17 @@ impl Breaker {
         let record = failing.receivers.get_mut(&receiver).filter(|record| record.pauses > 0)?;
         record.is_on_trial = true;
         record.until = now + PAUSES.after(record.pauses);
-        Some(record.until)
+        let until = record.until;
+        failing.has_new_trial |= failing.has_others;
+        Some(until)
     }
 }
 
 /// Counts the jobs among these messages that a worker failed to finish. A worker that asks for a later retry, or
 /// refuses a job permanently, is working as intended, so those jobs are not counted.
-pub(super) fn count_failures(returned: &[Requeued]) -> u32 {
+pub(super) fn count_failures(returned: &[Returned]) -> u32 {
     let has_failed =
-        |message: &&Requeued| matches!(message.failure, Some(Failure::Failed(_, None)));
+        |returned: &&Returned| matches!(returned.failure, Some(Failure::Failed(_, None)));
     returned.iter().filter(has_failed).count().try_into().unwrap_or(u32::MAX)
 }
 
@@ -145,84 +158,56 @@ impl Router {
         }
         let Some(Target { receiver, .. }) = receipt.target() else { return };
         if has_failed {
-            self.on_failures(receiver, 1, 0);
-        } else if self.breaker.on_success(receiver, None) {
-            self.look_again_at(Instant::now());
+            self.change(|dispatch| dispatch.on_failures(receiver, 1, 0));
+        } else {
+            self.breaker.on_success(receiver, None);
+            self.dispatch();
         }
     }
 
-    /// Records that `count` jobs have failed at this worker, which has completed `done` others. The state must not be
-    /// locked.
-    pub(super) fn on_jobs_failed(&self, worker: ReceiverId, count: u32, done: u64) {
-        if count > 0 && !self.namespace.is_service() {
-            self.on_failures(worker, count, done);
-        }
-    }
-
-    /// Records how many jobs this worker has done so far. Asks for their number only if jobs have failed.
-    pub(super) fn on_jobs_done(&self, worker: ReceiverId, done: impl FnOnce() -> u64) {
-        if self.has_failures()
-            && !self.namespace.is_service()
-            && self.breaker.on_success(worker, Some(done()))
-        {
-            self.look_again_at(Instant::now());
+    /// Forgets the failures of a worker that has finished a job since.
+    pub(super) fn on_jobs_done(&self, worker: &Route) {
+        if self.has_failures() && !self.namespace.is_service() {
+            self.breaker.on_success(worker.receiver(), Some(worker.ledger().taken));
         }
     }
 
     /// Whether jobs or calls have failed at some receiver since the last that succeeded there.
-    pub(super) fn has_failures(&self) -> bool {
+    fn has_failures(&self) -> bool {
         self.breaker.any.load(Relaxed)
     }
 
-    fn on_failures(&self, receiver: ReceiverId, count: u32, done: u64) {
-        let (routes, now) = (self.routes.load(), Instant::now());
-        // None if its lane has ended meanwhile.
-        let Some(route) = routes.iter().find(|route| route.receiver() == receiver) else { return };
-        let Some(pause) = self.breaker.on_failures(receiver, count, done, now) else { return };
-        self.review_pauses();
-        if self.leaves_alone(receiver)
+    /// Logs that a pause has begun, unless the receiver still gets messages because there is no better one.
+    pub(super) fn log_pause(&self, receiver: ReceiverId, pause: Duration) {
+        if let Some(route) = self.routes.load().iter().find(|route| route.receiver() == receiver)
+            && self.leaves_alone(receiver)
             && let Some(held) = self.peers.shared.log.pass("left alone")
         {
             let (peer, suppressed) = (self.target(route).node, held.lines());
             warn!(namespace = %self.namespace, %receiver, %peer, ?pause, suppressed, "calls or jobs keep failing at a receiver, which gets no new ones for a while");
         }
-        // Messages that wait may have to go elsewhere.
-        self.look_again_at(now);
     }
 
-    /// Re-evaluates the pauses, because one may have ended. Waiting senders may then use other receivers.
-    pub(super) fn end_pauses(&self) {
-        let had_pauses = self.has_pauses.load(Relaxed);
-        self.review_pauses();
-        if had_pauses {
-            self.wake_first_in_line();
-            self.release_places();
-        }
-    }
-
-    /// Finds out whether there are receivers that do not fail, and when the next pause ends. Called when either may have
-    /// changed.
-    fn review_pauses(&self) {
-        if !self.has_failures() {
-            return self.has_pauses.store(false, Relaxed);
+    /// Determines which receivers get no messages now. The caller holds the lock of the router's state.
+    pub(super) fn review_pauses(&self) -> Review {
+        if !self.has_failures() && !self.has_pauses.load(Relaxed) {
+            return Review { has_changed: false, next: None };
         }
         let (routes, now) = (self.routes.load(), Instant::now());
         let answered: Vec<_> =
             routes.iter().filter(|route| route.is_answered()).map(Route::receiver).collect();
         let mut failing = self.breaker.failing.lock();
-        let Failing { receivers, has_others } = &mut *failing;
+        let Failing { receivers, has_others, left_alone, has_new_trial } = &mut *failing;
         receivers.retain(|id, _| routes.iter().any(|route| route.receiver() == *id));
         let is_other = |id| receivers.get(id).is_none_or(|record| record.pauses == 0);
         *has_others = answered.iter().any(is_other);
-        let has_pauses = receivers.values().any(|record| record.pauses > 0);
-        let ends = receivers.values().filter(|record| record.is_paused(now));
-        let next = ends.map(|record| record.until).min();
         self.breaker.any.store(!receivers.is_empty(), Relaxed);
-        self.has_pauses.store(has_pauses, Relaxed);
-        drop(failing);
-        if let Some(next) = next.filter(|_| !self.peers.shared.stopping.is_cancelled()) {
-            self.look_again_at(next);
-        }
+        self.has_pauses.store(receivers.values().any(|record| record.pauses > 0), Relaxed);
+        let paused = || receivers.iter().filter(|(_, record)| record.is_paused(now));
+        let alone = paused().filter(|_| *has_others).map(|(receiver, _)| *receiver).collect();
+        let has_changed = std::mem::replace(left_alone, alone) != *left_alone;
+        let next = paused().map(|(_, record)| record.until).min();
+        Review { has_changed: has_changed | std::mem::take(has_new_trial), next }
     }
 
     /// Whether the breaker keeps new messages from this receiver now, because healthy receivers exist.
@@ -235,13 +220,13 @@ impl Router {
     #[inline]
     pub(super) fn on_used(&self, receiver: ReceiverId) {
         if self.has_pauses.load(Relaxed) {
-            self.breaker.on_used(receiver, Instant::now()).inspect(|end| self.look_again_at(*end));
+            self.breaker.on_used(receiver, Instant::now()).inspect(|end| self.dispatch_at(*end));
         }
     }
 
     /// Records that a message which had another lane before goes to this one.
-    pub(super) fn on_moved(&self, message: &Requeued, to: &Route) {
-        message.on_moved(self.target(to));
+    pub(super) fn on_moved(&self, message: &Message, to: &Route) {
+        message.meta.receipt.iter().for_each(|receipt| receipt.on_moved(self.target(to)));
         self.on_used(to.receiver());
     }
 

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     LaneId,
-    lane::{CopyMark, EncodeFault, ReceiptCell},
+    lane::{CopyMark, EncodeFault, Meta},
     peers::{AwaitedView, OutLane, OutLaneState},
     timers::in_runtime,
     wire::{Flags, ReceiverKind},
@@ -71,7 +71,7 @@ impl Router {
             }
             copies.is_some() || self.is_closed()
         };
-        self.readiness.wait_until(is_over).await;
+        self.changes.wait_until(is_over).await;
         self.on_ahead(&self.broadcasts);
         match copies {
             None => Err(Unassigned::Closed),
@@ -157,14 +157,18 @@ impl Router {
             message.fail(EncodeFault::TooLarge { len, max });
             return Some(0);
         }
-        let (headers, mut copies) = (message.receipt.clone(), 0);
+        let mut copies = 0;
         for route in lanes {
-            let receipt = route.receipt_for_copy(mark, headers.as_ref());
+            let mut meta = message.meta.clone();
+            if let Some(mark) = route.mark(mark) {
+                meta.get_or_insert_default().copy = Some(mark);
+            }
             let is_put = match route {
-                Route::Remote(lane) => self.copy_to(lane, message, receipt),
+                Route::Remote(lane) => self.copy_to(lane, message, meta.as_mut()),
                 Route::Local(lane) => {
                     let mut value = values.pop();
-                    let item = LocalItem { value: (), bytes, flags: Flags::COPY, receipt };
+                    let meta = meta.map(Box::new);
+                    let item = LocalItem { value: (), bytes, flags: Flags::COPY, meta };
                     let is_put = value.is_some() && lane.put_copy(&mut value, item).is_ok();
                     values.extend(value);
                     is_put
@@ -184,14 +188,14 @@ impl Router {
         &self,
         lane: &Arc<OutLane>,
         message: &mut Outgoing,
-        mut receipt: Option<Arc<ReceiptCell>>,
+        meta: Option<&mut Meta>,
     ) -> bool {
         let Some(value) = message.value.get() else { return false };
         let copied = lane.update(|out| {
             if !out.lane.is_open() {
                 return Ok(false);
             }
-            self.accept(out, value, Flags::COPY, &mut receipt)?;
+            self.accept(out, value, Flags::COPY, meta)?;
             out.on_copied();
             Ok(true)
         });
@@ -230,17 +234,10 @@ impl Route {
         matches!(self, Self::Local(lane) if !lane.leads_to_worker())
     }
 
-    /// The receipt that brings headers to the lane, and the mark if the receiver could not tell which broadcast this is.
-    pub(super) fn receipt_for_copy(
-        &self,
-        mark: CopyMark,
-        headers: Option<&Arc<ReceiptCell>>,
-    ) -> Option<Arc<ReceiptCell>> {
+    /// Returns the mark for a copy in this lane, or `None` if the receiver can tell without it which broadcast this is.
+    pub(super) fn mark(&self, mark: CopyMark) -> Option<CopyMark> {
         let follows = self.ahead().next_copy.load(Ordering::Relaxed) == mark.number;
-        if follows && mark.time.is_none() {
-            return headers.cloned();
-        }
-        Some(mark.receipt_with(headers.map(|receipt| &**receipt)))
+        (!follows || mark.time.is_some()).then_some(mark)
     }
 
     /// Records that the lane has accepted a copy of the last broadcast. The caller holds the lock of the router's state.

@@ -5,13 +5,10 @@
 //! receiver id. Adding a receiver therefore moves only the slots that it wins, and nodes need no coordination.
 //!
 //! A message for a plain receiver goes straight into the lane if that has credit. All other messages are held in the
-//! router's [`waiting`] list: jobs, of which only one per key is at a worker at a time, the message whose lane lacks
+//! [backlog](super::backlog): jobs, of which only one per key is at a worker at a time, the message whose lane lacks
 //! credit, and messages that a receiver has returned.
 
-mod assign;
-mod place;
 mod slots;
-mod waiting;
 
 use std::{
     collections::BTreeMap,
@@ -25,14 +22,16 @@ use std::{
 use siphasher::sip::SipHasher24;
 
 use self::slots::Slot;
-pub(super) use self::{
-    slots::{KeySlot, SlotLanes},
-    waiting::KeyedMessages,
+pub(super) use self::slots::{KeySlot, SlotLanes};
+use super::{
+    Route, Router,
+    admission::Claim,
+    receivers::Routes,
+    selection::{Outgoing, Unassigned},
 };
-use super::{Route, receivers::Routes};
 use crate::{
     ReceiverId,
-    lane::{Key, SettledKeys},
+    lane::{Key, ReceiptCell, SettledKeys},
     wire::ReceiverKind,
 };
 
@@ -42,9 +41,90 @@ pub(super) struct Keys {
     lanes_version: AtomicU64,
     /// Created by the first message with a key.
     slots: OnceLock<Box<[Slot]>>,
-    /// Messages wait in [`KeyedMessages`], besides those behind a job with their key.
+    /// Keyed messages wait in the backlog, besides those behind a job with their key.
     are_waiting: AtomicBool,
     settled: Arc<SettledKeys>,
+}
+
+impl Router {
+    /// Puts a message into the lane to the receiver of its key, or into the backlog. Jobs are always accepted while there
+    /// is memory, so that a job may send others with its own key. Returns `Full` if the receiver is a plain one for
+    /// which another message waits, or if there is none.
+    #[inline]
+    pub(crate) fn assign_by_key(&self, key: Key, message: &mut Outgoing) -> Result<(), Unassigned> {
+        message.check_not_encoding()?;
+        self.gate.check()?;
+        match self.put_known(key, message) {
+            Some(put @ Some(())) => message.result(put),
+            tried => self.assign_under_lock(key, message, tried.is_none()),
+        }
+    }
+
+    /// As [`assign_by_key`](Self::assign_by_key), and waits instead of returning `Full`.
+    pub(crate) async fn assign_by_key_in_turn(
+        &self,
+        key: Key,
+        message: &mut Outgoing,
+    ) -> Result<(), Unassigned> {
+        let mut assigned = Err(Unassigned::Full);
+        let is_over = || {
+            assigned = self.assign_by_key(key, message);
+            assigned != Err(Unassigned::Full)
+        };
+        self.changes.wait_until(is_over).await;
+        assigned
+    }
+
+    /// Waits until there is a receiver and no message with a key waits for credit, so that the next one can be accepted.
+    /// `None` if the router is closed.
+    pub(crate) async fn wait_for_keyed(&self) -> Option<()> {
+        let is_free = || self.gate.check().is_ok() && self.has_lanes() && !self.keys.have_work();
+        self.changes.wait_until(|| self.is_closed() || is_free()).await;
+        (!self.is_closed()).then_some(())
+    }
+
+    /// Puts a message into the lane to the plain receiver of its key, as [`put`](Self::put). `None` if that lane is not
+    /// known without the lock of the router's state, or if other messages must go first.
+    #[inline]
+    fn put_known(&self, key: Key, message: &mut Outgoing) -> Option<Option<()>> {
+        let (slot, position) = self.keys.known(key)?;
+        let claim = Claim::Beyond(self.credit_needed());
+        self.routes.look(|routes| {
+            let route = routes.get(position)?;
+            Some(self.put_in_slot(route, message, claim, slot))
+        })
+    }
+
+    /// The slow path of [`assign_by_key`](Self::assign_by_key). With `tries_lane`, a message for a plain receiver goes
+    /// straight into the lane if that has credit, so that the sender learns if it is too large for that receiver.
+    #[cold]
+    fn assign_under_lock(
+        &self,
+        key: Key,
+        message: &mut Outgoing,
+        tries_lane: bool,
+    ) -> Result<(), Unassigned> {
+        let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
+        let lane = self.change(|dispatch| {
+            let lane = dispatch.lane_for(key).ok_or(Unassigned::Full)?;
+            if !lane.leads_to_worker() {
+                let keyed = dispatch.state.backlog.keyed();
+                if !lane.has_answered() || keyed.must_precede(key, lane.receiver()) {
+                    return Err(Unassigned::Full);
+                }
+                if tries_lane {
+                    return Ok(Some(lane));
+                }
+            }
+            dispatch.accept(message.take_message(bytes).ok_or(Unassigned::Full)?);
+            Ok(None)
+        })?;
+        let Some((lane, slot)) = lane.zip(self.keys.slot(key)) else { return Ok(()) };
+        match self.put_in_slot(&lane, message, Claim::Beyond(self.credit_needed()), slot) {
+            None => self.assign_under_lock(key, message, false),
+            put => message.result(put),
+        }
+    }
 }
 
 impl Default for Keys {
@@ -62,6 +142,26 @@ impl Keys {
     /// Whether any messages with keys can be placed now.
     pub(super) fn have_work(&self) -> bool {
         self.are_waiting.load(Ordering::Acquire) || self.settled.exist()
+    }
+
+    /// Records whether keyed messages wait in the backlog, besides those behind a job.
+    pub(super) fn set_waiting(&self, are_waiting: bool) {
+        self.are_waiting.store(are_waiting, Ordering::Release);
+    }
+
+    /// Makes the job with this receipt block its key until it is settled.
+    pub(super) fn block(&self, key: Key, receipt: &ReceiptCell) {
+        receipt.block_key(key, &self.settled);
+    }
+
+    /// Removes the keys whose blocking jobs have been settled.
+    pub(super) fn take_settled(&self) -> Vec<Key> {
+        if self.settled.exist() { self.settled.take() } else { Vec::new() }
+    }
+
+    /// Records that a message from the backlog has entered the lane to a plain receiver.
+    pub(super) fn on_placed(&self, key: Key, route: &Route) {
+        self.slot(key).inspect(|slot| slot.on_placed(route));
     }
 
     /// Invalidates all slots, because lanes were added, removed or reordered. The caller holds the lock of the router's
@@ -90,7 +190,7 @@ impl Keys {
     /// Finds the lane for the next message with that key. `None` if there is no receiver, or if messages with the key
     /// may come back from a lane that is ending, and must go first. The caller holds the lock of the router's state,
     /// which has these `lanes`; `routes` are the same.
-    fn find_lane(
+    pub(super) fn find_lane(
         &self,
         key: Key,
         slot_lanes: &mut SlotLanes,

@@ -1,5 +1,6 @@
 //! In-process lanes. They pass values without network or encoding, but have the same semantics as remote lanes.
 
+mod account;
 mod copies;
 mod handle;
 mod jobs;
@@ -13,21 +14,18 @@ use std::{
     },
 };
 
-use self::{handle::Handle, types::LocalTypes};
+pub(super) use self::account::TrackedMessage;
+use self::{account::Account, handle::Handle, types::LocalTypes};
 use super::{
-    LocalItem, Router,
-    admission::Claim,
-    keys::KeySlot,
-    outcome::{Account, TrackedMessage},
-    values::{Payload, body_of},
+    LocalItem, Route, Router, admission::Claim, keys::KeySlot, selection::Outgoing, values::Payload,
 };
 use crate::{
     NodeId, ReceiverId,
     id::JobOrigin,
     inbox::{AckUrgency, Body, Core, Inbox, LocalSender},
-    lane::{Copied, Ledger, Outcome, Requeued, SlotId},
+    lane::{Content, Copied, Encoding, Ledger, Message, Meta, Outcome, SlotId},
     peers::Ahead,
-    wire::ReceiverKind,
+    wire::{Flags, ReceiverKind},
 };
 use parking_lot::Mutex;
 
@@ -124,14 +122,6 @@ impl LocalLane {
         admits
     }
 
-    /// If a message waits for credit at the router: wakes the first sender in line if the lane has some, and requests
-    /// some from the receiver if not.
-    fn credit_changed(&self, router: &Router) {
-        if router.credit_needed_at(self.receiver()) > 0 && self.admit_or_ask() {
-            router.wake_first_in_line();
-        }
-    }
-
     /// The credit that no permit has reserved, or 0 if the lane is closed.
     fn free(&self, core: &Core) -> u64 {
         if !self.is_open() {
@@ -193,23 +183,22 @@ impl LocalLane {
     }
 
     /// Releases the credit of a permit that is dropped, and offers it to messages that wait.
-    pub(super) fn release(&self, router: &Router) {
+    pub(super) fn release(self: &Arc<Self>, router: &Router) {
         self.unreserve();
-        router.place_requeued();
-        self.credit_changed(router);
+        router.on_lane_changed(&Route::Local(self.clone()));
         self.inbox.with(Core::on_local_permit_released);
     }
 
-    /// Puts a message into the inbox, and counts it in the same step. Returns its `item` and leaves its
-    /// `value` if there is no credit, if the receiver
-    /// accepts no more messages, or if the `slot` of its key has another lane.
+    /// Puts a message of `bytes` bytes into the inbox, and counts it in the same step. Returns `None` and leaves the
+    /// message if there is no credit, if the receiver accepts no more messages, or if the `slot` of its key has another
+    /// lane.
     pub(super) fn put(
         &self,
-        value: &mut dyn Payload,
-        item: LocalItem<()>,
+        message: &mut Outgoing,
+        bytes: u32,
         credit: CreditSource,
         slot: Option<KeySlot<'_>>,
-    ) -> Result<(), LocalItem<()>> {
+    ) -> Option<()> {
         let address = std::ptr::from_ref(self).addr();
         self.inbox.with(|core| {
             let admits = match credit {
@@ -221,15 +210,18 @@ impl LocalLane {
                 }
             };
             if !admits || !core.takes_local(self.slot) {
-                return Err(item);
+                return None;
             }
-            self.append(core, value, item);
+            let Outgoing { value, flags, meta, .. } = message;
+            let flags = meta.as_ref().map_or(*flags, |meta| meta.flags(*flags));
+            let meta = if meta.is_some() { meta.take().map(Box::new) } else { None };
+            self.append(core, value, LocalItem { value: (), bytes, flags, meta });
             if let Some(slot) = slot {
                 let mut account = self.account.lock();
-                account.hold_key(self.leads_to_worker(), slot.key());
+                account.hold_key(slot.key());
                 slot.on_accepted(account.next);
             }
-            Ok(())
+            Some(())
         })
     }
 
@@ -238,8 +230,8 @@ impl LocalLane {
         {
             let mut account = self.account.lock();
             account.ledger.accepted += 1;
-            let needed = item.receipt.as_ref().filter(|receipt| !receipt.is_for_headers());
-            account.add(self.leads_to_worker(), Outcome::NoReceiver, needed);
+            let receipt = item.meta.as_ref().and_then(|meta| meta.receipt.as_ref());
+            account.add(self.leads_to_worker(), Outcome::NoReceiver, receipt);
         }
         core.put_local(self.slot, item.bytes.into(), None, |last, spare| {
             let last = match last {
@@ -250,40 +242,41 @@ impl LocalLane {
         });
     }
 
-    /// Puts a message that had another lane before into the inbox. Returns it if the receiver accepts no more messages.
-    /// The caller has checked that there is [`credit`](Self::credit), holds the lock of the router's state, and wakes
-    /// the receiver with [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
-    pub(super) fn put_requeued(&self, message: Requeued) -> Result<(), Box<Requeued>> {
-        self.inbox.with_deferred_effects(|core| self.put_requeued_in(core, message))
+    /// Puts a message from the backlog into the inbox. Returns it if the receiver accepts no more messages. The caller
+    /// has checked that there is [`credit`](Self::credit), holds the lock of the router's state, and wakes the receiver
+    /// with [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
+    pub(super) fn adopt(&self, message: Message) -> Result<(), Box<Message>> {
+        self.inbox.with_deferred_effects(|core| self.adopt_in(core, message))
     }
 
-    /// As [`put_requeued`](Self::put_requeued). `core`: the state of the inbox, which is locked.
-    fn put_requeued_in(&self, core: &mut Core, message: Requeued) -> Result<(), Box<Requeued>> {
+    /// As [`adopt`](Self::adopt). `core`: the state of the inbox, which is locked.
+    fn adopt_in(&self, core: &mut Core, mut message: Message) -> Result<(), Box<Message>> {
         if !core.takes_local(self.slot) {
             return Err(Box::new(message));
         }
-        let message = message.with_schema();
-        let (outcome, receipt) = (message.outcome_if_dropped(), message.receipt.as_ref());
         let mut account = self.account.lock();
+        let (outcome, receipt) = (message.outcome_if_dropped(), message.meta.receipt.as_ref());
         account.add(self.leads_to_worker(), outcome, receipt);
-        message.key.inspect(|key| account.hold_key(self.leads_to_worker(), *key));
+        if let Some(key) = message.meta.key.take_if(|_| !self.leads_to_worker()) {
+            account.hold_key(key);
+        }
         drop(account);
-        let announced_type = self.describe(core, &message);
-        let (bytes, body) = body_of(message);
-        let mut body = Some(body);
+        message.content.prepend_schema();
+        let (bytes, announced_type) = (message.size(), self.describe(core, &message.content));
+        let mut body = Some(into_body(message));
         core.put_local(self.slot, bytes, announced_type, |_, _| body.take());
         Ok(())
     }
 
     /// Ends the lane: it accepts no more messages, and is removed when all are settled.
-    pub(super) fn stop_sending(&self) {
+    pub(super) fn stop_sending(self: &Arc<Self>) {
         self.stopped.store(true, Ordering::Release);
         self.inbox.with(|core| core.finish_local(self.slot));
         self.forget_if_settled();
     }
 
     /// Removes the lane from the router if it accepts no more messages and all are settled.
-    fn forget_if_settled(&self) {
+    fn forget_if_settled(self: &Arc<Self>) {
         // Checked under the lock of the inbox, so that a message counts which a sender began to put in while the lane
         // was open.
         let settled = self.inbox.with_deferred_effects(|_| {
@@ -301,13 +294,13 @@ impl LocalLane {
     }
 
     /// Closes the account of a lane that was removed, and returns its last ledger. Jobs without an outcome end as
-    /// unknown. `requeued`: how many messages the receiver has returned.
-    pub(super) fn end(&self, requeued: u64) -> Ledger {
+    /// unknown. `returned`: how many messages the receiver has returned.
+    pub(super) fn end(&self, returned: u64) -> Ledger {
         let mut account = self.account.lock();
         account.lose_jobs().for_each(|message| message.settle_receipt());
         let Account { ledger, tracked, .. } = &mut *account;
         tracked.clear();
-        ledger.rerouted += requeued;
+        ledger.rerouted += returned;
         ledger.in_flight = 0;
         std::mem::take(ledger)
     }
@@ -354,5 +347,35 @@ impl LocalLane {
             let (settled, open) = self.settled_and_open();
             look(settled, open)
         })
+    }
+}
+
+/// Converts a message to the form in which an inbox stores it.
+fn into_body(Message { flags, content, meta }: Message) -> Body {
+    let flags = if content.needs_schemas() { flags.with(Flags::DESCRIBED) } else { flags };
+    match content {
+        Content::Encoded { pieces, .. } => Body::Single { flags, pieces, meta: meta.into_boxed() },
+        Content::Value(value) => Body::Values(value.into_queue(flags, meta.into_boxed())),
+    }
+}
+
+/// Converts messages from an inbox to a form that any lane can accept.
+fn into_messages(body: Body) -> Vec<Message> {
+    match body {
+        Body::Values(queue) => queue.into_messages(),
+        Body::Single { flags, pieces, meta } => {
+            let is_described = flags.has(Flags::DESCRIBED);
+            let encoding = if is_described { Encoding::SelfDescribing } else { Encoding::Unknown };
+            let (flags, meta) = (flags.without(Flags::DESCRIBED), Meta::from_boxed(meta));
+            let mut message = Message::encoded(flags, pieces, encoding, meta);
+            message.content.detach_schema();
+            vec![message]
+        }
+        Body::Records(records) => {
+            let (encoding, meta) = (|| Encoding::Unknown, Meta::default);
+            records
+                .map(|it| Message::encoded(it.flags, vec![it.body], encoding(), meta()))
+                .collect()
+        }
     }
 }

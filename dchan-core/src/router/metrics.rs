@@ -15,7 +15,7 @@ impl Router {
             senders: state.handles,
             waiting: self.waiting.load(Ordering::Relaxed),
             credit: self.routes.load().iter().map(Route::credit).sum(),
-            homeless: state.requeued.len(),
+            homeless: state.backlog.len() - state.backlog.delayed_len(),
             receivers: self.receivers.load(Ordering::Relaxed),
             ..NamespaceMetrics::default()
         }

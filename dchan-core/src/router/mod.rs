@@ -1,27 +1,54 @@
 //! Routing and load balancing: assigns each message of a namespace to one of its receivers.
 //!
-//! All senders of a namespace on a node that have the same [routing options](choice) share one router. It has four
-//! parts:
+//! All senders of a namespace on a node that have the same [routing options](choice) share one router. It keeps a lane
+//! to each receiver in the membership view ([`receivers`]), in another process ([`OutLane`]) or in this one
+//! ([`LocalLane`]).
 //!
-//! - [`receivers`] maintains a lane to each receiver in the membership view.
-//! - [`selection`] chooses the lane for the next message.
-//! - [`admission`] decides whether a lane may accept another message, and queues the senders that must wait.
-//! - [`outcome`] tracks the outcomes of messages, and reroutes or retries them.
+//! # The states of a message
 //!
-//! The circuit [`breaker`] temporarily excludes receivers at which jobs or calls keep failing.
+//! ```text
+//!                 fast path                  acknowledged
+//! send ──────────────────────────▶ lane ──────────────────────▶ settled
+//!   │                              ▲  │                            ▲
+//!   │ keyed jobs, queued jobs,     │  │ returned, failed or lost   │
+//!   │ dead letters        dispatch │  ▼                            │
+//!   │                              │ fate ─────────────────────────┘
+//!   │                              │  │             given up
+//!   │                              │  ▼ rerouted or retried
+//!   └────────────────────────────▶ backlog
+//! ```
 //!
-//! A lane leads to a receiver in another process ([`OutLane`]) or in this one ([`LocalLane`]).
+//! On the fast path, [`selection`] chooses a lane and [`admission`] checks its credit, or makes the sender wait in line.
+//! That takes only the lock of the lane. Every other accepted message is in the [`backlog`].
+//!
+//! # Who calls what
+//!
+//! - Lanes report to [`events`]. They never touch the backlog.
+//! - Only [`dispatch`] changes the backlog and the set of lanes. It also sets the timer and wakes waiting tasks.
+//! - [`backlog`] and [`fate`] are pure: they take no lock, and read no clock.
+//! - The circuit [`breaker`] temporarily excludes receivers at which jobs or calls keep failing.
+//!
+//! # Locks
+//!
+//! The router's state is locked before a lane or an inbox. The application's `Drop` and `Clone` never run under it,
+//! because they may send messages.
 
 mod admission;
+mod backlog;
 mod breaker;
 mod broadcast;
 mod choice;
+mod dead_letter;
+mod dispatch;
+mod drain;
 mod encode;
+mod events;
+mod fate;
+mod flush;
 mod gate;
 mod keys;
 mod local;
 mod metrics;
-mod outcome;
 mod queued;
 mod receivers;
 mod selection;
@@ -37,34 +64,37 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use self::{
     admission::{Line, Restricted},
-    breaker::{Breaker, count_failures},
+    backlog::Backlog,
+    breaker::Breaker,
     broadcast::{Kept, Stalls},
+    dispatch::{Dispatched, Timer},
+    flush::Flushes,
     gate::Gate,
     keys::{Keys, SlotLanes},
-    outcome::{DelayedMessages, Flushes, RequeuedMessages},
-    receivers::{RemovedLane, Routes},
+    receivers::Routes,
     taps::Taps,
 };
 use crate::{
     Namespace, NodeId, ReceiverId,
+    budget::MemoryReservation,
     changes::Changes,
-    lane::{Ledger, ReceiptCell, Requeued},
-    peers::{Ahead, LaneOwner, Missing, OutLane, OutLaneState, Peers, TakeBack},
+    lane::Ledger,
+    peers::{Ahead, OutLane, Peers},
 };
 
 pub use self::choice::Pick;
 pub(crate) use self::{
     admission::must_yield,
     choice::Choice,
+    dead_letter::Policy,
     encode::{is_encoding, is_sending, pass},
+    fate::AttemptRules,
     local::LocalLane,
-    outcome::{AttemptRules, Pauses, Policy},
     receivers::follow_round_trips,
-    selection::{OpenCall, Outgoing, Reserved, Unassigned, receipt_for},
+    selection::{OpenCall, Outgoing, Reserved, Unassigned},
     values::{LocalItem, Values},
 };
 
@@ -76,8 +106,8 @@ pub(crate) use self::{
 pub(crate) struct Router {
     /// How many senders wait for credit.
     waiting: AtomicUsize,
-    /// How many messages have left a lane and need another one.
-    requeued: AtomicUsize,
+    /// How many messages without a key wait for credit in the backlog.
+    backlog_demand: AtomicUsize,
     /// The position of the next lane in turn, modulo their number.
     next: AtomicUsize,
     /// The size limit of a message, in bytes.
@@ -106,20 +136,18 @@ pub(crate) struct Router {
     has_kept: AtomicBool,
     keys: Keys,
     state: Mutex<State>,
-    settled: Changes,
+    /// Notified after each change that a task may wait for, except credit for the senders in line.
+    changes: Changes,
     /// How many receivers of the namespace the membership view has that the senders choose from.
     receivers: AtomicUsize,
     /// The receiver of a private channel, which is not in the membership view, and its node.
     only_receiver: OnceLock<(ReceiverId, NodeId)>,
-    /// Notified when a lane was added, removed or answered, and when the router is closed.
-    readiness: Changes,
     /// Some lanes lead to workers, to which unneeded slots must be returned.
     pub(crate) has_workers: AtomicBool,
     pub(crate) policy: OnceLock<Policy>,
     /// The router has logged that it drops dead letters.
     has_dropped_letters: AtomicBool,
-    /// When a task will [look at the messages without a lane](Self::look_again_at).
-    next_look: Mutex<Option<Instant>>,
+    timer: Timer,
 }
 
 /// A lane to a receiver.
@@ -136,54 +164,28 @@ impl Route {
             Self::Local(lane) => &lane.ahead,
         }
     }
-
-    /// Whether the lane has credit for a message, besides those of permits. Requests none.
-    fn has_credit(&self) -> bool {
-        match self {
-            Self::Remote(lane) => lane.read(|out| out.admission() != Err(Missing::Credit)),
-            Self::Local(lane) => lane.credit() > 0,
-        }
-    }
-
-    /// Whether the receiver may understand the message: older ones know no schemas.
-    fn understands(&self, message: &Requeued) -> bool {
-        match self {
-            Self::Remote(lane) if message.needs_schemas() => {
-                lane.read(|out| !out.lane.is_attached() || out.lane.takes_schemas())
-            }
-            _ => true,
-        }
-    }
-
-    /// Whether the receiver will compare the type of a message that had another lane before with its own. Also `true`
-    /// while it has not answered.
-    fn can_describe(&self, message: &Requeued) -> bool {
-        match self {
-            Self::Remote(lane) => {
-                lane.read(|out| !out.lane.is_attached() || out.lane.can_describe(message))
-            }
-            Self::Local(lane) => lane.can_describe(message),
-        }
-    }
 }
 
-/// The mutable state of a router: its lanes, the messages without a lane, and the ledgers of ended lanes.
+/// The mutable state of a router: its lanes, its backlog, and the ledgers of ended lanes.
 struct State {
     /// The lanes that accept new messages. Sorted, so that a run can be repeated exactly.
-    lanes: BTreeMap<ReceiverId, Route>,
+    lanes: Dispatched<BTreeMap<ReceiverId, Route>>,
     /// The lanes of messages with keys.
     slots: SlotLanes,
     /// Lanes to receivers that have left the view, until their last message is settled.
-    draining: Vec<Route>,
-    requeued: RequeuedMessages,
-    delayed: DelayedMessages,
+    draining: Dispatched<Vec<Route>>,
+    backlog: Dispatched<Backlog>,
+    /// The memory of the backlog.
+    memory: Dispatched<MemoryReservation>,
+    /// The source of jitter.
+    random: fastrand::Rng,
     flushes: Flushes,
     /// The number of the next broadcast. From 1 on.
     next_copy: u64,
     /// The last broadcast, if new receivers get it.
     kept: Option<Arc<dyn Kept>>,
     stalls: Stalls,
-    /// The sum of the ledgers of lanes that have ended.
+    /// The sum of the ledgers of lanes that have ended, and of messages that were accepted or given up in the backlog.
     retired: Ledger,
     /// All lanes were told to end, and no more are opened.
     ended: bool,
@@ -209,25 +211,21 @@ impl Router {
         let mut random = peers.shared.random();
         let (start, stream) = (random.usize(..), random.u64(..));
         let max_message = peers.shared.config.limits.message;
-        let requeued = RequeuedMessages::new(peers.shared.budget.clone());
-        let delayed = DelayedMessages::new(peers.shared.job_budget.clone(), random);
-        let (lanes, slots, draining, flushes, retired) = Default::default();
-        let (ended, handles, retiring) = (false, 0, false);
-        let (next_copy, kept) = (1, None);
         let state = State {
-            lanes,
-            slots,
-            draining,
-            requeued,
-            delayed,
-            flushes,
-            next_copy,
-            kept,
+            lanes: Dispatched::default(),
+            slots: SlotLanes::default(),
+            draining: Dispatched::default(),
+            backlog: Dispatched::default(),
+            memory: Dispatched::new(peers.shared.budget.clone()),
+            random,
+            flushes: Flushes::default(),
+            next_copy: 1,
+            kept: None,
             stalls: Stalls::default(),
-            retired,
-            ended,
-            handles,
-            retiring,
+            retired: Ledger::default(),
+            ended: false,
+            handles: 0,
+            retiring: false,
         };
         Arc::new_cyclic(|me| Self {
             namespace,
@@ -247,18 +245,17 @@ impl Router {
             routes: Routes::new(),
             next: AtomicUsize::new(start),
             waiting: AtomicUsize::new(0),
-            requeued: AtomicUsize::new(0),
+            backlog_demand: AtomicUsize::new(0),
             state: Mutex::new(state),
             gate: Gate::default(),
             taps: Taps::default(),
-            settled: Changes::default(),
+            changes: Changes::default(),
             receivers: AtomicUsize::new(0),
             only_receiver: OnceLock::new(),
-            readiness: Changes::default(),
             has_workers: AtomicBool::new(false),
             policy: OnceLock::new(),
             has_dropped_letters: AtomicBool::new(false),
-            next_look: Mutex::default(),
+            timer: Timer::default(),
             max_message,
         })
     }
@@ -267,7 +264,7 @@ impl Router {
     pub(crate) fn close(&self) {
         self.gate.close();
         self.line.close();
-        self.readiness.on_change();
+        self.changes.on_change();
     }
 
     /// Whether the router accepts no more messages, so that senders must return an error.
@@ -277,112 +274,12 @@ impl Router {
 
     /// Waits until the router is closed.
     pub(crate) async fn closed(&self) {
-        self.readiness.wait_until(|| self.is_closed()).await;
+        self.changes.wait_until(|| self.is_closed()).await;
     }
 
     /// Whether the membership view has receivers of the namespace that the senders choose from. Always `true` for a
     /// private channel: without its receiver, the router is closed.
     pub(crate) fn has_receivers(&self) -> bool {
         self.receivers.load(Ordering::Relaxed) > 0 || self.only_receiver().is_some()
-    }
-}
-
-impl LaneOwner for Router {
-    /// Gives the credit to messages that need another lane, then wakes the first waiting sender if there is more.
-    fn credit_changed(&self, lane: &Arc<OutLane>) {
-        if self.choice.for_queue && !self.has_found_worker(lane) {
-            return;
-        }
-        self.on_jobs_done(lane.receiver, || lane.read(|out| out.lane.ledger().taken));
-        if self.has_pauses.load(Ordering::Relaxed) && !lane.read(OutLaneState::is_answered) {
-            // It may have been the last that does not fail.
-            self.look_again_at(Instant::now());
-        }
-        self.place_requeued();
-        let may_send = lane.update(|out| {
-            if out.lane.leads_to_worker() {
-                self.has_workers.store(true, Ordering::Relaxed);
-                out.hold_as_jobs(&self.peers.shared.job_budget);
-            }
-            self.credit_needed_at(lane.receiver) > 0 && out.admit_or_ask()
-        });
-        if may_send {
-            self.line.wake_first();
-        }
-        if lane.ahead.next_copy.load(Ordering::Relaxed) == 0 {
-            self.give_kept();
-        }
-        if lane.ahead.has_missed.load(Ordering::Acquire) {
-            self.catch_up(&Route::Remote(lane.clone()));
-        }
-        self.readiness.on_change();
-    }
-
-    /// Requeues the messages that `take` removes from the lane, and removes the lane if it has `ended`.
-    fn take_back(&self, lane: &Arc<OutLane>, take: TakeBack<'_>, ended: bool) {
-        let mut state = self.lock_requeued();
-        let mut failures = 0;
-        let (ledger, given_up) = lane.update(|out| {
-            let messages = take(&mut out.lane);
-            failures = count_failures(&messages);
-            // Before the lane returns its memory, so that no new message can take that.
-            let given_up = self.requeue(&mut state, messages, lane.receiver);
-            state.publish();
-            out.on_less();
-            (out.lane.ledger(), given_up)
-        });
-        let it = |route: &Route| matches!(route, Route::Remote(known) if Arc::ptr_eq(known, lane));
-        let removed = if ended { self.remove(&mut state, lane.receiver, it) } else { None };
-        if removed.is_some() {
-            state.retired += ledger;
-        }
-        drop(state);
-        self.on_jobs_failed(lane.receiver, failures, ledger.taken);
-        self.give_up(given_up);
-        self.place_requeued();
-        self.on_settled();
-        if removed == Some(RemovedLane::Draining) {
-            self.reopen(lane.receiver);
-        }
-    }
-
-    /// Wakes the tasks that wait until messages are settled.
-    fn settled(&self) {
-        self.settled.on_change();
-    }
-
-    fn waiting(&self, receiver: ReceiverId) -> u64 {
-        self.credit_needed_at(receiver)
-    }
-
-    /// Unblocks messages that were waiting for the receiver, if it has never responded.
-    fn unreachable(&self, lane: &OutLane) {
-        if lane.kind().is_none() {
-            self.lock_requeued().requeued.on_lanes_changed();
-            self.place_requeued();
-            self.readiness.on_change();
-        }
-    }
-
-    /// Abandons the lane if it has messages and all of them can be redelivered, or if they are requests, whose callers
-    /// then learn that the server is lost. Otherwise it waits for the peer, which may still be alive. It also waits for
-    /// a private channel, whose only receiver would mistake this for the end of the channel.
-    fn presumed_gone(&self, lane: &Arc<OutLane>) {
-        let can_move = |out: &OutLaneState| out.lane.unsettled() > 0 && out.lane.may_redeliver();
-        let may_give_up = self.only_receiver().is_none() && lane.read(can_move);
-        if self.namespace.is_service() || may_give_up {
-            lane.peer().inspect(|peer| peer.give_up_lane(lane));
-        }
-        // Broadcasts do not wait for a process that is lost.
-        self.readiness.on_change();
-    }
-
-    fn done_late(&self, receipts: &[Arc<ReceiptCell>]) -> Vec<bool> {
-        self.settle_late(receipts)
-    }
-
-    /// Opens another lane if the membership view still has the receiver.
-    fn lost(&self, lane: &OutLane) {
-        self.reopen(lane.receiver);
     }
 }

@@ -4,36 +4,36 @@
 //! its queue, which schedules the next attempt. A job that a worker has returned or lost also returns to the queue if
 //! the queue [takes its jobs back](super::Choice::takes_back); otherwise another worker gets it at once.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
-use super::{Route, Router, State};
+use super::{Route, Router, State, fate::Reason, taps::TapCopy};
 use crate::{
-    lane::{Failure, ReceiptCell, Requeued, SentType},
-    peers::OutLane,
+    internal::retry::RetryPolicy,
+    lane::{Destination, Encoding, Message, Meta},
     wire::Flags,
 };
 
 impl Router {
-    /// Accepts a job from a queue. It waits here if no worker has a free slot. `message` begins with its schema, and
-    /// `earlier` is the number of previous attempts.
-    pub(crate) fn send_queued(&self, message: Vec<u8>, earlier: u8, receipt: Arc<ReceiptCell>) {
-        let mut flags = Flags::AT_LEAST_ONCE;
-        if earlier > 0 {
-            flags =
-                (0..earlier).fold(flags.with(Flags::REDELIVERED), |flags, _| flags.after_attempt());
-        }
-        let message = Bytes::from(message);
-        let sent_type = Some(SentType { of: SentType::of_described(), trace: None });
-        let copy = self.is_tapped().then(|| {
-            let headers = ReceiptCell::for_headers(receipt.headers().clone());
-            let copy = Requeued::encoded(Flags::COPY, vec![message.clone()], Some(headers.into()));
-            Requeued { sent_type: sent_type.clone(), ..copy }
-        });
-        let job = Requeued::encoded(flags, vec![message], Some(receipt));
-        self.keep(Requeued { sent_type, ..job });
-        copy.inspect(|copy| self.send_to_taps(copy));
+    /// Accepts a job from a queue. It waits in the backlog if no worker has a free slot. `message` begins with its
+    /// schema, and `earlier` is the number of previous attempts.
+    pub(crate) fn send_queued(&self, message: Vec<u8>, earlier: u32, meta: Meta) {
+        let after_attempt = |flags: Flags, _| flags.with(Flags::REDELIVERED).after_attempt();
+        let attempts = 0..earlier.min(RetryPolicy::MAX_ATTEMPTS);
+        let flags = attempts.fold(Flags::AT_LEAST_ONCE, after_attempt);
+        let pieces = vec![Bytes::from(message)];
+        let copy = self.is_tapped().then(|| TapCopy::new(pieces.clone(), Some(&meta)));
+        let job = Message::encoded(flags, pieces, Encoding::SelfDescribing, meta);
+        self.change(|dispatch| dispatch.accept(job));
+        self.send_to_taps(copy);
+    }
+
+    /// Gives all jobs in the backlog back to their queue.
+    pub(crate) fn recall(&self) {
+        let reason = |job: &Message| match job.meta.destination {
+            Destination::Unreadable(_) => Reason::Unreadable,
+            _ => Reason::Recalled,
+        };
+        self.change(|dispatch| dispatch.clear(reason));
     }
 
     /// Whether messages may take this lane, which is open.
@@ -48,23 +48,12 @@ impl Router {
     }
 
     /// Adds the lane of a queue if it has turned out to lead to a worker. Returns whether messages may take it.
-    pub(super) fn has_found_worker(&self, lane: &Arc<OutLane>) -> bool {
-        let is_it =
-            |route: &Route| matches!(route, Route::Remote(known) if Arc::ptr_eq(known, lane));
-        let is_known = || self.routes.look(|routes| routes.iter().any(is_it));
+    pub(super) fn has_found_worker(&self, route: &Route) -> bool {
+        let is_known = || self.routes.look(|routes| routes.iter().any(|known| known.is(route)));
         if !is_known() {
             self.reorder();
         }
         is_known()
-    }
-
-    /// Tells the queue of a job why a worker has not finished it. Returns `false` if there is no queue.
-    pub(super) fn tells_queue(&self, message: &Requeued, why: &Failure) -> bool {
-        let is_queued = self.choice.for_queue;
-        if is_queued && let Some(receipt) = &message.receipt {
-            receipt.tell_failure(why);
-        }
-        is_queued
     }
 
     /// Gives up all lanes, as the node stops. Workers keep the jobs that they have begun.
@@ -75,7 +64,7 @@ impl Router {
                 lane.peer().inspect(|peer| peer.give_up_lane(&lane));
             }
         }
-        self.drop_requeued();
+        self.abandon_backlog();
     }
 }
 

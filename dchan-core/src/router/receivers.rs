@@ -6,15 +6,12 @@ mod routes;
 
 use std::sync::{Arc, atomic::Ordering};
 
-use tokio::time::Instant;
 use tracing::debug;
 
 pub(crate) use self::order::follow_round_trips;
 pub(super) use self::routes::Routes;
-use super::{LocalLane, Route, Router, State, breaker::count_failures, outcome::TrackedMessage};
-use crate::{
-    NodeId, ReceiverId, View, inbox::Body, lane::Requeued, peers::stop_lane, wire::NackReason,
-};
+use super::{LocalLane, Route, Router, State, dispatch::Dispatch, local::TrackedMessage};
+use crate::{NodeId, ReceiverId, View, peers::stop_lane};
 
 impl Router {
     /// Opens lanes to receivers that were added to the view, and ends those to receivers that were removed. Does nothing
@@ -25,24 +22,14 @@ impl Router {
         added: &[(ReceiverId, NodeId)],
         removed: &[ReceiverId],
     ) {
-        let mut state = self.state.lock();
-        let mut opened = Vec::new();
-        for (receiver, node) in added {
-            if self.choice.includes(view, *node)
-                && state.may_open(*receiver)
-                && let Some(route) = self.open(view, *receiver, *node)
+        self.change(|dispatch| {
+            for (receiver, node) in
+                added.iter().filter(|(_, node)| self.choice.includes(view, *node))
             {
-                debug!(namespace = %self.namespace, %receiver, peer = %node, "lane opened");
-                opened.push(route.clone());
-                state.lanes.insert(*receiver, route);
+                self.add_lane(dispatch, view, *receiver, *node);
             }
-        }
-        let ended: Vec<Route> = removed.iter().filter_map(|id| state.lanes.remove(id)).collect();
-        state.draining.extend(ended.iter().cloned());
-        self.publish(&mut state);
-        drop(state);
-        ended.iter().for_each(Route::stop);
-        self.on_lanes_opened(&opened);
+            removed.iter().for_each(|receiver| dispatch.stop_lane(*receiver));
+        });
         self.receivers.store(self.chosen(view).count(), Ordering::Relaxed);
     }
 
@@ -88,7 +75,7 @@ impl Router {
 
     /// Waits until the router has no lanes, except ones that it has ended itself.
     pub(crate) async fn without_lanes(&self) {
-        self.readiness.wait_until(|| !self.has_lanes()).await;
+        self.changes.wait_until(|| !self.has_lanes()).await;
     }
 
     /// Opens another lane to a receiver whose lane has ended, if the membership view still has the receiver and the
@@ -104,31 +91,29 @@ impl Router {
     /// Opens a lane to a receiver that has none, unless the router is closed. `node` finds the receiver's node, given
     /// the membership view, or returns `None` if no lane must be opened.
     fn open_lane(&self, receiver: ReceiverId, node: impl FnOnce(&View) -> Option<NodeId>) {
-        let mut state = self.state.lock();
-        // Read under the lock, so that `update` applies any later change of the view after this.
-        let view = self.peers.shared.view.borrow().clone();
-        if let Some(node) = node(&view)
-            && !self.is_closed()
-            && state.may_open(receiver)
-            && let Some(route) = self.open(&view, receiver, node)
-        {
-            debug!(namespace = %self.namespace, %receiver, peer = %node, "lane opened");
-            state.lanes.insert(receiver, route.clone());
-            self.publish(&mut state);
-            drop(state);
-            self.on_lanes_opened(&[route]);
-        }
+        self.change(|dispatch| {
+            // Read under the lock, so that `update` applies any later change of the view after this.
+            let view = self.peers.shared.view.borrow().clone();
+            if let Some(node) = node(&view).filter(|_| !self.is_closed()) {
+                self.add_lane(dispatch, &view, receiver, node);
+            }
+        });
     }
 
-    /// Assigns requeued messages to new lanes, and wakes senders that wait for credit. The state must not be locked:
-    /// this notifies inboxes of this process, which may end other lanes.
-    fn on_lanes_opened(&self, opened: &[Route]) {
-        opened.iter().for_each(Route::run_deferred_effects);
-        let receivers: Vec<_> = opened.iter().map(Route::receiver).collect();
-        self.offer_unreadable(&receivers);
-        self.place_requeued();
-        self.give_kept();
-        self.wake_first_in_line();
+    /// Opens a lane to a receiver on `node`, if it may have one.
+    fn add_lane(
+        &self,
+        dispatch: &mut Dispatch<'_>,
+        view: &View,
+        receiver: ReceiverId,
+        node: NodeId,
+    ) {
+        if dispatch.state.may_open(receiver)
+            && let Some(route) = self.open(view, receiver, node)
+        {
+            debug!(namespace = %self.namespace, %receiver, peer = %node, "lane opened");
+            dispatch.add_lane(route);
+        }
     }
 
     /// Creates the lane to a receiver, in this process or through the peer `node`. `None` if the receiver is in this
@@ -149,70 +134,28 @@ impl Router {
         Some(Route::Remote(lane))
     }
 
-    /// Removes the lane to `receiver` for which `it` returns `true`. Returns what kind of lane it was, or `None` if it
-    /// was removed before.
-    pub(super) fn remove(
-        &self,
-        state: &mut State,
-        receiver: ReceiverId,
-        it: impl Fn(&Route) -> bool,
-    ) -> Option<RemovedLane> {
-        if state.lanes.get(&receiver).is_some_and(&it) {
-            state.lanes.remove(&receiver);
-            self.publish(state);
-            return Some(RemovedLane::Open);
-        }
-        let before = state.draining.len();
-        state.draining.retain(|route| !it(route));
-        (state.draining.len() < before).then_some(RemovedLane::Draining)
-    }
-
-    /// Updates the list of lanes that senders read, and wakes the tasks that wait for such a change.
-    fn publish(&self, state: &mut State) {
-        state.requeued.on_lanes_changed();
-        self.keys.on_lanes_changed();
-        self.routes.store(self.ordered(state).into());
-        self.readiness.on_change();
-        if self.has_failures() {
-            // The breaker may know receivers that are gone, or have kept messages from the last one.
-            self.look_again_at(Instant::now());
-        }
-    }
-
     /// Ends all lanes and opens no more. Call this when the router is closed and its messages are settled: unsent ones
     /// would get no other lane.
     pub(crate) fn end_lanes(&self) {
-        let mut state = self.state.lock();
-        state.ended = true;
-        let routes: Vec<Route> = std::mem::take(&mut state.lanes).into_values().collect();
-        state.draining.extend(routes.iter().cloned());
-        self.publish(&mut state);
-        drop(state);
-        routes.iter().for_each(Route::stop);
+        self.change(|dispatch| {
+            dispatch.state.ended = true;
+            let receivers: Vec<_> = dispatch.state.lanes.keys().copied().collect();
+            receivers.into_iter().for_each(|receiver| dispatch.stop_lane(receiver));
+        });
     }
 
     /// Ends all lanes to receivers in this process, as the node stops, and settles their messages in flight: the
     /// receivers may never do so.
     pub(crate) fn give_up_local(&self) {
-        let mut state = self.state.lock();
-        let local = |route: &Route| match route {
-            Route::Local(lane) => Some(lane.clone()),
-            Route::Remote(_) => None,
-        };
-        let lanes: Vec<_> = state.all().filter_map(local).collect();
-        let mut given_up = Vec::new();
-        for lane in lanes {
-            let it =
-                |route: &Route| matches!(route, Route::Local(known) if Arc::ptr_eq(known, &lane));
-            self.remove(&mut state, lane.receiver(), it);
-            let (ledger, noted) = lane.give_up();
-            state.retired += ledger;
-            given_up.extend(noted);
-        }
-        drop(state);
-        // The application may never use these receivers again, and then they would never settle their messages.
-        given_up.iter().for_each(TrackedMessage::settle_receipt);
-        self.on_settled();
+        self.change(|dispatch| {
+            for route in dispatch.state.all().cloned().collect::<Vec<_>>() {
+                let Route::Local(lane) = &route else { continue };
+                dispatch.remove_lane(&route);
+                let (ledger, given_up) = lane.give_up();
+                dispatch.state.retired += ledger;
+                given_up.iter().for_each(TrackedMessage::settle_receipt);
+            }
+        });
     }
 
     // ---- handles ----
@@ -237,54 +180,6 @@ impl Router {
         state.retiring = state.handles == 0;
         state.retiring
     }
-
-    /// Requeues or gives up a job that a worker of this process has [returned](LocalLane::take_back_job) unfinished.
-    pub(super) fn take_back_job(
-        &self,
-        lane: &LocalLane,
-        number: u64,
-        why: NackReason,
-        value: Body,
-    ) {
-        let mut state = self.lock_requeued();
-        let returned = lane.take_back_job(number, why, value);
-        let failures = count_failures(&returned);
-        let given_up = self.requeue(&mut state, returned, lane.receiver());
-        drop(state);
-        self.on_jobs_failed(lane.receiver(), failures, lane.ledger().taken);
-        self.give_up(given_up);
-        self.place_requeued();
-    }
-
-    /// Removes a lane within this process that has ended, and requeues the messages that its receiver has returned.
-    pub(super) fn remove_local(&self, lane: &LocalLane, returned: Vec<Requeued>) {
-        let mut state = self.lock_requeued();
-        let it =
-            |route: &Route| matches!(route, Route::Local(known) if std::ptr::eq(&**known, lane));
-        if self.remove(&mut state, lane.receiver(), it).is_none() {
-            drop(state);
-            // The lane was given up before, and these messages with it.
-            returned
-                .iter()
-                .for_each(|message| message.settle_receipt(message.outcome_if_dropped()));
-            return;
-        }
-        state.retired += lane.end(returned.len() as u64);
-        let given_up = self.requeue(&mut state, returned, lane.receiver());
-        drop(state);
-        self.give_up(given_up);
-        self.place_requeued();
-        self.on_settled();
-    }
-}
-
-/// The kind of a lane that was removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RemovedLane {
-    /// A lane to a receiver in the membership view.
-    Open,
-    /// A lane to a receiver that had left the view, and may have come back.
-    Draining,
 }
 
 impl State {
@@ -311,8 +206,8 @@ impl Route {
     }
 
     /// Stops the lane: it accepts no more messages, and ends when those that were sent are settled. Unsent ones are
-    /// requeued for other receivers.
-    fn stop(&self) {
+    /// rerouted to other receivers.
+    pub(super) fn stop(&self) {
         match self {
             Self::Remote(lane) => stop_lane(lane),
             Self::Local(lane) => lane.stop_sending(),

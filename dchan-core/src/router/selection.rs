@@ -8,11 +8,7 @@ mod reserved;
 
 use std::sync::atomic::Ordering;
 
-pub(crate) use self::{
-    open_call::OpenCall,
-    outgoing::{Outgoing, receipt_for},
-    reserved::Reserved,
-};
+pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
 use super::{Route, Router, admission::Claim};
 use crate::lane::{Destination, Target};
 
@@ -187,7 +183,7 @@ impl Router {
             found = self.visit(&self.routes.load(), |route| visit(route, Claim::FirstInLine));
             found.is_some() || self.is_closed()
         };
-        self.readiness.wait_until(is_over).await;
+        self.changes.wait_until(is_over).await;
         found
     }
 

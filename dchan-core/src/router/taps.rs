@@ -8,12 +8,15 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use bytes::Bytes;
+use parking_lot::Mutex;
+
 use super::{Route, Router, selection::Outgoing};
 use crate::{
-    lane::{ReceiptCell, Requeued, RequeuedBody, SentType},
+    Headers,
+    lane::{Encoding, Message, Meta},
     wire::Flags,
 };
-use parking_lot::Mutex;
 
 /// Whether a channel is tapped, and the router for the copies.
 #[derive(Default)]
@@ -21,6 +24,23 @@ pub(super) struct Taps {
     /// Read for each message.
     exist: AtomicBool,
     router: Mutex<Option<Arc<Router>>>,
+}
+
+/// The copy of a message for all taps. Its pieces begin with their schema, because it goes to many lanes. Nodes that do
+/// not support schemas have no taps.
+pub(crate) struct TapCopy {
+    pieces: Vec<Bytes>,
+    headers: Headers,
+}
+
+impl TapCopy {
+    /// Copies only the headers of `meta`. A tap must not affect the outcome of the message.
+    pub(super) fn new(pieces: Vec<Bytes>, meta: Option<&Meta>) -> Box<Self> {
+        Box::new(Self {
+            pieces,
+            headers: meta.map(|meta| meta.headers.clone()).unwrap_or_default(),
+        })
+    }
 }
 
 impl Router {
@@ -40,7 +60,7 @@ impl Router {
         let exist = to.is_some();
         let before = std::mem::replace(&mut *self.taps.router.lock(), to);
         self.taps.exist.store(exist, Ordering::Relaxed);
-        self.readiness.on_change();
+        self.changes.on_change();
         before
     }
 
@@ -50,44 +70,36 @@ impl Router {
             if let Some(tap) = self.tap() {
                 return tap;
             }
-            self.readiness.wait_until(|| self.is_tapped()).await;
+            self.changes.wait_until(|| self.is_tapped()).await;
         }
     }
 
-    /// Encodes a copy of a message that is about to be sent. Returns `None` if it cannot be encoded; the taps then miss
-    /// it.
-    #[cold]
-    pub(crate) fn copy_for_taps(&self, message: &Outgoing) -> Option<Box<Requeued>> {
-        let value = message.value.get()?;
-        // Each copy brings its schema, as it goes to many lanes. Nodes without schemas have no taps.
-        let described = value.describe()?;
-        let sent_type = SentType { of: SentType::of_described(), trace: None };
-        let pieces = vec![described.prefix().into(), described.message.into()];
-        // The copy gets its own receipt, because the original one reports the outcome of the message itself.
-        let headers = message.receipt.as_ref().map(|receipt| receipt.headers().clone());
-        let headers = headers.filter(|headers| !headers.is_empty());
-        let receipt = headers.map(|headers| Arc::new(ReceiptCell::for_headers(headers)));
-        let copy = Requeued::encoded(Flags::COPY, pieces, receipt);
-        Some(Box::new(Requeued { sent_type: Some(sent_type), ..copy }))
+    /// Encodes a copy of a message that is about to be sent, if the channel is tapped. If it cannot be encoded, the taps
+    /// miss it.
+    #[inline]
+    pub(crate) fn copy_for_taps(&self, message: &Outgoing) -> Option<Box<TapCopy>> {
+        if self.is_tapped() { encode_copy(message) } else { None }
     }
 
-    /// Sends a copy of an accepted message to all taps. A tap with a full buffer misses it.
-    #[cold]
-    pub(crate) fn send_to_taps(&self, copy: &Requeued) {
-        self.tap().inspect(|router| router.copy_to_all(copy));
+    /// Sends the copy of an accepted message to all taps. A tap with a full buffer misses it.
+    #[inline]
+    pub(crate) fn send_to_taps(&self, copy: Option<Box<TapCopy>>) {
+        if let Some(copy) = copy {
+            self.tap().inspect(|router| router.copy_to_all(&copy));
+        }
     }
 
     /// Puts a copy into the lane of each receiver that has buffer capacity.
-    fn copy_to_all(&self, copy: &Requeued) {
-        let RequeuedBody::Encoded(pieces) = &copy.body else { return };
+    #[cold]
+    fn copy_to_all(&self, TapCopy { pieces, headers }: &TapCopy) {
         let mut state = self.state.lock();
         let mark = self.next_mark(&state, None);
         state.next_copy += 1;
         let mut accepted = 0;
         for route in state.lanes.values() {
-            let receipt = route.receipt_for_copy(mark, copy.receipt.as_ref());
-            let message = Requeued::encoded(copy.flags, pieces.clone(), receipt);
-            let message = Requeued { sent_type: copy.sent_type.clone(), ..message };
+            let meta = Meta { headers: headers.clone(), copy: route.mark(mark), ..Meta::default() };
+            let encoding = Encoding::SelfDescribing;
+            let message = Message::encoded(Flags::COPY, pieces.clone(), encoding, meta);
             if route.copy_if_free(message, self.max_message) {
                 route.ahead().next_copy.store(mark.number + 1, Ordering::Relaxed);
                 accepted += 1;
@@ -99,9 +111,16 @@ impl Router {
     }
 }
 
+#[cold]
+fn encode_copy(message: &Outgoing) -> Option<Box<TapCopy>> {
+    let described = message.value.get()?.describe()?;
+    let pieces = vec![described.prefix().into(), described.message.into()];
+    Some(TapCopy::new(pieces, message.meta.as_ref()))
+}
+
 impl Route {
     /// Puts a copy into the lane if that has credit. Returns whether it did.
-    fn copy_if_free(&self, message: Requeued, most: u64) -> bool {
+    fn copy_if_free(&self, mut message: Message, most: u64) -> bool {
         if !self.admit_missable_or_ask() {
             return false;
         }
@@ -111,11 +130,11 @@ impl Route {
                 out.lane.announce_types(true);
                 out.lane.announce_schemas(true);
                 out.lane.send_headers(true);
-                let is_put = out.lane.accept_requeued(&message, most).is_ok();
+                let is_put = out.lane.adopt(&mut message, most).is_ok();
                 out.on_more();
                 is_put
             }),
-            Self::Local(lane) => lane.put_requeued(message).is_ok(),
+            Self::Local(lane) => lane.adopt(message).is_ok(),
         }
     }
 }

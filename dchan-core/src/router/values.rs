@@ -9,7 +9,6 @@ use std::{
     any::Any,
     collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
 };
 
 use serde::Serialize;
@@ -17,10 +16,9 @@ use serde::Serialize;
 use super::encode::{encode, encode_described, needs};
 use crate::{
     codec::EncodeError,
-    inbox::Body,
     lane::{
-        Encodable, Encoded, ErasedQueue, ErasedValue, PassedObjects, ReceiptCell, RecordWriter,
-        Requeued, RequeuedBody, SentType,
+        Content, Encodable, Encoded, ErasedQueue, ErasedValue, Message, Meta, PassedObjects,
+        RecordWriter,
     },
     wire::Flags,
 };
@@ -34,7 +32,7 @@ pub(crate) struct LocalItem<T> {
     /// The encoded size, or the largest number if that is too small for it.
     pub(crate) bytes: u32,
     pub(crate) flags: Flags,
-    pub(crate) receipt: Option<Arc<ReceiptCell>>,
+    pub(crate) meta: Option<Box<Meta>>,
 }
 
 impl<T: 'static> Values<T> {
@@ -53,12 +51,13 @@ impl<T: 'static> Values<T> {
 }
 
 impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
-    fn into_requeued(mut self: Box<Self>) -> Vec<Requeued> {
-        let mut requeued = Vec::with_capacity(self.0.len());
-        while let Some(item) = self.0.pop_front() {
-            requeued.push(requeued_value(item));
+    fn into_messages(mut self: Box<Self>) -> Vec<Message> {
+        let mut messages = Vec::with_capacity(self.0.len());
+        while let Some(LocalItem { value, bytes, flags, meta }) = self.0.pop_front() {
+            let content = Content::Value(erase(value, bytes));
+            messages.push(Message { flags, content, meta: Meta::from_boxed(meta) });
         }
-        requeued
+        messages
     }
 
     fn len(&self) -> usize {
@@ -95,9 +94,9 @@ impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
         }
     }
 
-    fn receipt(&self) -> Option<Arc<ReceiptCell>> {
+    fn meta(&self) -> Option<&Meta> {
         let Some(item) = self.0.front() else { return None };
-        item.receipt.clone()
+        item.meta.as_deref()
     }
 }
 
@@ -114,8 +113,8 @@ pub(crate) trait Payload: Send {
         last: Option<&mut dyn ErasedQueue>,
         spare: &mut Option<Box<dyn ErasedQueue>>,
     ) -> Option<Box<dyn ErasedQueue>>;
-    /// Moves the value into a message that needs a lane. Returns `None` if it has been moved out before.
-    fn requeue(&mut self, rest: LocalItem<()>) -> Option<Requeued>;
+    /// Moves the value out. `bytes` is its encoded size. Returns `None` if it has been moved out before.
+    fn take_erased(&mut self, bytes: u32) -> Option<Box<dyn ErasedValue>>;
 }
 
 impl<T: Serialize + Send + 'static> Payload for Option<T> {
@@ -126,12 +125,12 @@ impl<T: Serialize + Send + 'static> Payload for Option<T> {
 
     fn enqueue(
         &mut self,
-        LocalItem { bytes, flags, receipt, .. }: LocalItem<()>,
+        LocalItem { bytes, flags, meta, .. }: LocalItem<()>,
         last: Option<&mut dyn ErasedQueue>,
         spare: &mut Option<Box<dyn ErasedQueue>>,
     ) -> Option<Box<dyn ErasedQueue>> {
         let Some(value) = self.take() else { unreachable!("a value goes into one lane only") };
-        let item = LocalItem { value, bytes, flags, receipt };
+        let item = LocalItem { value, bytes, flags, meta };
         if let Some(last) = last
             && let Some(Values(values)) = Values::of_mut(last)
         {
@@ -147,27 +146,15 @@ impl<T: Serialize + Send + 'static> Payload for Option<T> {
         Some(Values::with_one(item))
     }
 
-    fn requeue(
-        &mut self,
-        LocalItem { bytes, flags, receipt, .. }: LocalItem<()>,
-    ) -> Option<Requeued> {
+    fn take_erased(&mut self, bytes: u32) -> Option<Box<dyn ErasedValue>> {
         let Some(value) = self.take() else { return None };
-        Some(requeued_value(LocalItem { value, bytes, flags, receipt }))
+        Some(erase(value, bytes))
     }
 }
 
-/// Turns a value into a message that needs a lane.
-pub(super) fn requeued_value<T: Serialize + Send + 'static>(item: LocalItem<T>) -> Requeued {
-    requeued_erased(Box::new(Value(item.value, item.bytes)), item.flags, item.receipt)
-}
-
-fn requeued_erased(
-    value: Box<dyn ErasedValue>,
-    flags: Flags,
-    receipt: Option<Arc<ReceiptCell>>,
-) -> Requeued {
-    let sent_type = Some(SentType { of: value.value().sent_type(), trace: None });
-    Requeued { sent_type, ..Requeued::new(flags, RequeuedBody::Value(value), receipt) }
+/// Hides the type of a value whose encoded size is `bytes`.
+pub(super) fn erase<T: Serialize + Send + 'static>(value: T, bytes: u32) -> Box<dyn ErasedValue> {
+    Box::new(Value(value, bytes))
 }
 
 /// A value without a lane, and its encoded size.
@@ -199,13 +186,9 @@ impl<T: Serialize + Send + 'static> ErasedValue for Value<T> {
         self.1.into()
     }
 
-    fn into_queue(
-        self: Box<Self>,
-        flags: Flags,
-        receipt: Option<Arc<ReceiptCell>>,
-    ) -> Box<dyn ErasedQueue> {
+    fn into_queue(self: Box<Self>, flags: Flags, meta: Option<Box<Meta>>) -> Box<dyn ErasedQueue> {
         let Self(value, bytes) = *self;
-        Values::with_one(LocalItem { value, bytes, flags, receipt })
+        Values::with_one(LocalItem { value, bytes, flags, meta })
     }
 }
 
@@ -216,19 +199,4 @@ fn catch<A, R>(
     argument: A,
 ) -> Result<R, EncodeError> {
     catch_unwind(AssertUnwindSafe(|| run(value, argument))).unwrap_or(Err(EncodeError::Panicked))
-}
-
-/// The content of a requeued message for an inbox in this process, and its size in bytes.
-pub(super) fn body_of(message: Requeued) -> (u64, Body) {
-    let Requeued { flags, body, receipt, .. } = message;
-    match body {
-        RequeuedBody::Encoded(pieces) => {
-            let headers = receipt.as_ref().map_or(0, |receipt| receipt.headers_size());
-            let bytes = headers + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-            (bytes, Body::Single { flags, pieces, receipt })
-        }
-        RequeuedBody::Value(value) => {
-            (value.size(), Body::Values(value.into_queue(flags, receipt)))
-        }
-    }
 }

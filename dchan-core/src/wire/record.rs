@@ -128,6 +128,7 @@ fn record_header(records: &[u8]) -> Option<(Flags, usize)> {
 }
 
 /// Validates the header block in front of a message, so that decoding it later cannot fail.
+#[inline]
 pub(crate) fn check_headers(message: &[u8]) -> Result<(), WireError> {
     let damaged = WireError::Undecodable { what: "message with headers", len: message.len() };
     HeaderBlock::split(message).map(|_| ()).ok_or(damaged)
@@ -169,11 +170,12 @@ impl Records {
 
 impl Records {
     /// Removes the next record and returns what `read` makes of it. The record is removed even if `read` panics. `None`
-    /// at the end, and for a record with headers, which stays. [`check`](Self::check) must have succeeded before.
+    /// at the end, and for a broadcast copy with headers, which stays because it may have a mark.
+    /// [`check`](Self::check) must have succeeded before.
     #[inline(always)]
     pub(crate) fn take<R>(&mut self, read: impl FnOnce(Flags, &[u8]) -> R) -> Option<R> {
-        let (flags, len) =
-            record_header(&self.0).filter(|(flags, _)| !flags.has(Flags::HEADERS))?;
+        let may_have_mark = |flags: Flags| flags.has(Flags::HEADERS) && flags.is_copy();
+        let (flags, len) = record_header(&self.0).filter(|(flags, _)| !may_have_mark(*flags))?;
         self.0.advance(RECORD_HEADER);
         let len = len.min(self.0.len());
         let record = Front { records: &mut self.0, len };

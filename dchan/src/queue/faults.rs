@@ -7,7 +7,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dchan_core::{JobCounts, Namespace, Node, internal::fs};
+use dchan_core::{
+    JobCounts, Namespace, Node,
+    internal::{fs, queue::QueueHost},
+};
 use tokio::time::Instant;
 use tracing::error;
 
@@ -100,11 +103,11 @@ impl Faults {
             .extend(self.closed.iter().map(|(name, closed)| (name.clone(), closed.reason.clone())));
         for name in std::mem::replace(&mut self.published, faults.keys().cloned().collect()) {
             if !faults.contains_key(&name) {
-                node.set_queue_fault(&name, None);
+                QueueHost(node).set_fault(&name, None);
             }
         }
         for (name, fault) in faults {
-            if node.set_queue_fault(&name, Some(fault.clone())) {
+            if QueueHost(node).set_fault(&name, Some(fault.clone())) {
                 let is_closed = self.closed.contains_key(&name);
                 let line = if is_closed { "cannot open a queue" } else { "a queue is damaged" };
                 error!(target: "dchan::queue::queues", queue = %name, error = fault, "{line}");

@@ -11,7 +11,13 @@ use std::{
 };
 
 use dchan_core::{
-    JobId, JobOutcome, JobState as StateAtWorker, LentJob, Node, QueueSender, QueuedJob,
+    JobId, Node,
+    internal::{
+        queue::{
+            JobOutcome, JobState as StateAtWorker, LentJob, QueueHost, QueueSender, QueuedJob,
+        },
+        retry::{Failure, Retry},
+    },
 };
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use tracing::{error, info, warn};
@@ -30,8 +36,6 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
 /// How often the feeder recalls jobs from the router. A job that one worker cannot decode waits
 /// there for another worker.
 const RECALL_PERIOD: Duration = Duration::from_secs(1);
-/// The failure reason of an attempt whose worker was lost.
-const WORKER_GONE_REASON: &str = "the process that had it is gone";
 
 /// The task that delivers the jobs of a queue to workers until the node stops.
 pub(super) struct Feeder {
@@ -157,7 +161,7 @@ impl Feeder {
                 (Some(_), JobOutcome::Done) => done.push(id.0),
                 (Some(job), JobOutcome::Lost) => {
                     self.home.setbacks.lock().on_lost(id, job.stamp, job.lent);
-                    self.home.on_worker_gone(id, job.attempt);
+                    self.home.retry_or_fail(id, job.attempt, &Failure::Lost);
                 }
                 (Some(job), outcome) => self.home.on_failure(id, job.attempt, outcome),
                 (None, JobOutcome::Done) => {
@@ -188,15 +192,11 @@ impl Home {
             self.setbacks.lock().forget(&[id.0]);
         }
         match outcome {
-            JobOutcome::Failed { reason, .. } if attempt >= self.settings().most() => {
-                self.fail(id, attempt, &reason, "job has failed: it stays in the queue");
-            }
             JobOutcome::Failed { reason, retry_in } => {
-                let pause = retry_in.unwrap_or_else(|| self.settings().pause_after(attempt));
-                self.store.retry_after(id.0, pause, &reason, true);
+                self.retry_or_fail(id, attempt, &Failure::Failed(reason, retry_in));
             }
             JobOutcome::Refused { reason } => {
-                self.fail(id, attempt, &reason, "job was refused: it stays in the queue");
+                self.retry_or_fail(id, attempt, &Failure::Refused(reason));
             }
             JobOutcome::Unreadable => {
                 let reason = "no free worker can read it, or takes one so large";
@@ -209,17 +209,14 @@ impl Home {
         }
     }
 
-    /// Records an attempt whose worker was lost. The job is redelivered without backoff.
-    fn on_worker_gone(&self, id: JobId, attempt: u32) {
-        if attempt >= self.settings().most() {
-            self.fail(id, attempt, WORKER_GONE_REASON, "job has failed: it stays in the queue");
-        } else {
-            self.store.retry_after(id.0, Duration::ZERO, WORKER_GONE_REASON, true);
-        }
-    }
-
-    /// Marks a job as permanently failed, and logs `line`.
-    fn fail(&self, id: JobId, attempt: u32, reason: &str, line: &'static str) {
+    /// Applies the retry policy to a failed attempt.
+    fn retry_or_fail(&self, id: JobId, attempt: u32, failure: &Failure) {
+        let (policy, reason) = (self.settings().retry_policy(), failure.reason());
+        let line = match (policy.decide(failure, attempt, fastrand::f64()), failure) {
+            (Retry::After(delay), _) => return self.store.retry_after(id.0, delay, reason, true),
+            (Retry::GiveUp, Failure::Refused(_)) => "job was refused: it stays in the queue",
+            (Retry::GiveUp, _) => "job has failed: it stays in the queue",
+        };
         if let Some(held) = self.log.pass(line) {
             warn!(queue = %self.name, job = %id, attempt, reason, suppressed = held.lines(), "{line}");
         }
@@ -236,7 +233,7 @@ impl Home {
         }
         info!(queue = %self.name, jobs = open.len(), "asking workers for the jobs that they had before the restart");
         // Processes that join later cannot have these jobs.
-        let (mut processes, mut failed) = (node.processes(), HashMap::new());
+        let (mut processes, mut failed) = (QueueHost(&node).processes(), HashMap::new());
         while !open.is_empty() && !self.is_stopping() {
             let asked: Vec<_> = open.clone().into_iter().collect();
             let mut in_hand = BTreeSet::new();
@@ -250,7 +247,8 @@ impl Home {
                 StateAtWorker::Over(outcome) => _ = failed.insert(job, outcome),
                 StateAtWorker::InHand => _ = in_hand.insert(job),
             };
-            if node.find_queued_jobs(&mut processes, Some(&self.name), &asked, on_found).await {
+            if QueueHost(&node).find_jobs(&mut processes, Some(&self.name), &asked, on_found).await
+            {
                 open.retain(|id, _| {
                     // A job that failed on one worker may be running on another.
                     let (outcome, is_in_hand) = (failed.remove(id), in_hand.contains(id));
@@ -259,7 +257,7 @@ impl Home {
                         _ if is_in_hand => {}
                         Some(why) => self.on_failure(*id, attempt, why),
                         // Either no worker had started the job, or the worker's process has ended.
-                        None => self.on_worker_gone(*id, attempt),
+                        None => self.retry_or_fail(*id, attempt, &Failure::Lost),
                     }
                     is_in_hand
                 });

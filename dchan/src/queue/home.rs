@@ -192,7 +192,7 @@ impl Home {
             name: self.name.clone(),
             jobs: self.counts(),
             is_paused: self.is_paused(),
-            attempts: Some(self.settings().most()),
+            attempts: Some(self.settings().retry_policy().attempts),
             fault: self.store.fault().map(|fault| fault.to_string()),
             is_closed: false,
             is_paused_everywhere: *self.pause.lock() == Some(Pause::Everywhere),

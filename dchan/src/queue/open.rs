@@ -5,13 +5,16 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{Namespace, NamespaceError, Node, OpenError};
+use dchan_core::{
+    Namespace, NamespaceError, Node, OpenError,
+    internal::retry::{ExponentialBackoff, RetryPolicy},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Queue, queues::Queues, store::StoreError};
 
-/// The maximum number of attempts of a job. The attempt count is sent to workers in 4 bits.
-const MAX_ATTEMPTS: u32 = 15;
+/// The longest delay before an attempt. It only keeps the arithmetic from overflowing.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The longest directory name that common file systems allow, in bytes.
 const MAX_DIR_NAME_LEN: usize = 255;
@@ -47,17 +50,14 @@ impl Settings {
         self.copies.unwrap_or(0)
     }
 
-    /// Returns the maximum number of attempts of a job.
-    pub(super) fn most(&self) -> u32 {
-        self.most.unwrap_or(MAX_ATTEMPTS)
-    }
-
-    /// Returns the delay after `attempts` failed attempts: exponential backoff with up to 25%
-    /// jitter, so that jobs which failed together are not retried together.
-    pub(super) fn pause_after(&self, attempts: u32) -> Duration {
+    /// Returns the policy for failed jobs.
+    pub(super) fn retry_policy(&self) -> RetryPolicy {
         let (first, longest) = self.pauses.unwrap_or(DEFAULT_BACKOFF);
-        let pause = first.saturating_mul(1 << attempts.saturating_sub(1).min(30)).min(longest);
-        pause.mul_f64(1.0 + fastrand::f64() / 4.0)
+        RetryPolicy {
+            attempts: self.most.unwrap_or(RetryPolicy::MAX_ATTEMPTS),
+            backoff: ExponentialBackoff { first, longest },
+            max_delay: MAX_RETRY_DELAY,
+        }
     }
 }
 
@@ -158,7 +158,7 @@ impl<T> OpenQueue<T> {
     /// A job that has used all its attempts stays in the queue as a
     /// [failed](super::JobState::Failed) job, so the queue is its own dead-letter queue.
     pub fn attempts(mut self, attempts: u8) -> Self {
-        self.settings.most = Some(u32::from(attempts).clamp(1, MAX_ATTEMPTS));
+        self.settings.most = Some(u32::from(attempts).clamp(1, RetryPolicy::MAX_ATTEMPTS));
         self
     }
 
@@ -244,10 +244,9 @@ mod tests {
 
     #[test]
     fn pauses_grow_up_to_the_longest() {
-        let attempts = Settings::default();
-        for (after, least) in [(1, 1), (2, 2), (5, 16), (11, 600), (4_000_000_000, 600)] {
-            let pause = attempts.pause_after(after).as_secs_f64() / f64::from(least);
-            assert!((1.0..=1.25).contains(&pause), "{after}: {pause}");
+        let backoff = Settings::default().retry_policy().backoff;
+        for (after, seconds) in [(1, 1), (2, 2), (5, 16), (11, 600), (4_000_000_000, 600)] {
+            assert_eq!(backoff.after(after), Duration::from_secs(seconds), "{after}");
         }
     }
 }

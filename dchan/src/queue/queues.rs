@@ -13,7 +13,7 @@ use std::{
 
 use dchan_core::{
     Namespace, Node, NodeId, OpenError,
-    internal::{environment, fs},
+    internal::{environment, fs, queue::QueueHost},
 };
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -190,7 +190,7 @@ impl Queues {
         if self.open.lock().len() >= MAX_QUEUES {
             return Err(OpenQueueError::TooMany { most: MAX_QUEUES });
         }
-        let sender = self.node.queue_lender(name.as_str())?;
+        let sender = QueueHost(&self.node).lender(name.as_str())?;
         let is_paused = !fs::exists(&dir) && self.is_paused_elsewhere(name).await;
         let (node, opened, recent) = (self.node.clone(), name.clone(), self.recent.clone());
         let limit = sender.max_message();
@@ -209,7 +209,7 @@ impl Queues {
         let counted = Arc::downgrade(&home);
         let count =
             move || counted.upgrade().filter(|home| !home.is_deleted()).map(|home| home.counts());
-        self.node.count_jobs(name.clone(), count);
+        QueueHost(&self.node).count_jobs(name.clone(), count);
         Ok(home)
     }
 

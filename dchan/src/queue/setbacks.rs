@@ -2,11 +2,15 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use dchan_core::{JobId, LentJob};
+use dchan_core::{
+    JobId,
+    internal::{queue::LentJob, retry::ExponentialBackoff},
+};
 
 /// The first and the longest delay before a job that no worker could decode is offered again. A
 /// worker of the new version may be about to start, or may only be busy.
-const UNREADABLE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const UNREADABLE_BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
 /// The jobs of a queue whose worker was lost or could not decode them. It only contains jobs that
 /// are still in the queue.
@@ -35,10 +39,8 @@ impl Setbacks {
     /// jitter.
     pub(super) fn on_unreadable(&mut self, id: JobId) -> Duration {
         let times = self.unreadable.entry(id).or_default();
-        let (first, longest) = UNREADABLE_BACKOFF;
-        let pause = first.saturating_mul(1 << (*times).min(30)).min(longest);
         *times = times.saturating_add(1);
-        pause.mul_f64(1.0 - fastrand::f64() / 4.0)
+        UNREADABLE_BACKOFF.after(*times).mul_f64(1.0 - fastrand::f64() / 4.0)
     }
 
     /// Returns the number of jobs that no worker could decode when they were last offered.

@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{Boot, JobId, JobOutcome, JobState as StateAtWorker, Namespace, NodeId};
+use dchan_core::{
+    Boot, JobId, Namespace, NodeId,
+    internal::queue::{JobOutcome, JobState as StateAtWorker, QueueHost},
+};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -136,14 +139,14 @@ impl Queues {
         let taken = self.taken_by_others(queue, home, &holders).await;
         let ids: Vec<_> = orphans.iter().map(|orphan| (orphan.job.id, None)).collect();
         let (mut processes, mut done, mut in_hand) =
-            (self.node().processes(), BTreeSet::new(), BTreeSet::new());
+            (QueueHost(self.node()).processes(), BTreeSet::new(), BTreeSet::new());
         let on_found = |job, state| match state {
             StateAtWorker::Over(JobOutcome::Done) => _ = done.insert(job),
             StateAtWorker::InHand => _ = in_hand.insert(job),
             StateAtWorker::Over(_) => {}
         };
         let have_all =
-            self.node().find_queued_jobs(&mut processes, Some(queue), &ids, on_found).await;
+            QueueHost(self.node()).find_jobs(&mut processes, Some(queue), &ids, on_found).await;
         let copies = orphans.first().map_or(0, |orphan| orphan.holders.len());
         let own = self.open_here(queue.clone(), Settings::with_copies(copies)).await?;
         let (mut over, mut moved) = (Vec::new(), Vec::new());

@@ -7,7 +7,7 @@ use crate::{
     NodeId,
     channel::decode::Item,
     inbox::{MAX_STREAMS, Stream},
-    lane::{CopyMark, ReceiptCell, SlotId},
+    lane::{CopyMark, SlotId},
 };
 
 /// Tracks which broadcasts a receiver has received.
@@ -94,7 +94,7 @@ impl RawReceiver {
         self.copies.as_mut().map_or(0, |copies| std::mem::take(&mut copies.missed))
     }
 
-    /// Counts a copy without a receipt, which follows the last one of its lane.
+    /// Counts a copy without metadata, which follows the last one of its lane.
     #[cold]
     pub(super) fn count_copy(&mut self) {
         if let (Some(copies), Some(batch)) = (&mut self.copies, &self.batch) {
@@ -102,22 +102,22 @@ impl RawReceiver {
         }
     }
 
-    /// Counts a message if it is a copy with a receipt. Returns whether to deliver the message to the application.
+    /// Counts a message if it is a copy with metadata. Returns whether to deliver the message to the application.
     #[inline]
     pub(super) fn needs(&mut self, item: &Item) -> bool {
-        let Some(receipt) = item.receipt.as_deref().filter(|_| item.flags.is_copy()) else {
+        let Some(meta) = item.meta.as_deref().filter(|_| item.flags.is_copy()) else {
             return true;
         };
-        self.needs_copy(receipt)
+        self.needs_copy(meta.copy)
     }
 
     #[cold]
-    fn needs_copy(&mut self, receipt: &ReceiptCell) -> bool {
+    fn needs_copy(&mut self, mark: Option<CopyMark>) -> bool {
         let Some((lane, from)) = self.batch.as_ref().map(|batch| (batch.slot, batch.from)) else {
             return true;
         };
         let copies = self.copies.get_or_insert_default();
-        match CopyMark::of(receipt) {
+        match mark {
             Some(mark) => copies.on_marked(lane, from, mark),
             None => {
                 copies.on_next(lane);

@@ -1,18 +1,15 @@
 //! Passes messages from the inbox to the application, and acknowledges them.
 
-use std::{
-    sync::Arc,
-    task::{Context, Poll, Waker, ready},
-};
+use std::task::{Context, Poll, Waker, ready};
 
 use serde::de::DeserializeOwned;
 
 use super::{Metadata, RawReceiver, Unacked};
 use crate::{
-    NodeId, RecvError,
+    Headers, NodeId, RecvError,
     channel::decode::{DecodedBatch, Item, ValueSlot},
     inbox::{AckUrgency, Batch, DecodeError, Next, State},
-    lane::{Outcome, ReceiptCell, Volume},
+    lane::{Meta, Outcome, Volume},
     router::LocalItem,
     timers::on_delivery,
 };
@@ -58,7 +55,7 @@ impl RawReceiver {
         });
         if is_late {
             untaken.extend(items.into_iter().map(|item| {
-                item.receipt.inspect(|receipt| receipt.settle(Outcome::Taken));
+                item.meta.inspect(|meta| meta.settle(Outcome::Taken));
                 item.value
             }));
         }
@@ -92,8 +89,8 @@ impl RawReceiver {
             self.unacked.iter().map(|unacked| unacked.flags.into()).max().unwrap_or_default();
         self.consumed += Volume::new(self.unacked.len() as u64, bytes);
         self.inbox.advance(self.consumed);
-        for receipt in self.unacked.drain(..).filter_map(|unacked| unacked.receipt) {
-            receipt.settle(Outcome::Taken);
+        for meta in self.unacked.drain(..).filter_map(|unacked| unacked.meta) {
+            meta.settle(Outcome::Taken);
         }
         urgency
     }
@@ -103,27 +100,28 @@ impl RawReceiver {
     #[cold]
     fn skip_panicked(&mut self) {
         if let Some(batch) = &mut self.batch {
-            let (bytes, receipt, from) = batch.lost(self.consumed.bytes);
+            let (bytes, meta, from) = batch.lost(self.consumed.bytes);
             self.inbox.on_undecodable(from, &DecodeError::Panicked);
-            self.skip(bytes, receipt);
+            self.skip(bytes, meta);
         }
     }
 
     /// Counts, logs and settles a message that cannot be decoded, and returns the error.
     #[cold]
-    fn reject(&mut self, bytes: u64, receipt: Option<Arc<ReceiptCell>>, from: NodeId) -> RecvError {
+    fn reject(&mut self, bytes: u64, meta: Option<Box<Meta>>, from: NodeId) -> RecvError {
         let why = self.batch.as_ref().map_or(DecodeError::Value, DecodedBatch::error);
         self.inbox.on_undecodable(from, &why);
-        self.skip(bytes, receipt);
+        self.skip(bytes, meta);
         RecvError::Undecodable { from }
     }
 
     /// Settles a message that cannot be decoded.
-    fn skip(&mut self, bytes: u64, receipt: Option<Arc<ReceiptCell>>) {
+    fn skip(&mut self, bytes: u64, meta: Option<Box<Meta>>) {
+        self.forget_headers();
         self.inbox.skip(bytes);
         self.consumed += Volume::new(1, bytes);
-        if let Some(receipt) = receipt {
-            receipt.settle(Outcome::Undecodable);
+        if let Some(meta) = meta {
+            meta.settle(Outcome::Undecodable);
         }
     }
 
@@ -178,9 +176,9 @@ impl RawReceiver {
 
 impl Unacked {
     /// Restores a message as it was in the batch.
-    fn into_item<T>((value, Self { bytes, flags, receipt }): (T, Self)) -> LocalItem<T> {
+    fn into_item<T>((value, Self { bytes, flags, meta }): (T, Self)) -> LocalItem<T> {
         // The size was a `u32` before.
-        LocalItem { value, bytes: bytes as u32, flags, receipt }
+        LocalItem { value, bytes: bytes as u32, flags, meta }
     }
 }
 
@@ -222,7 +220,7 @@ impl RawReceiver {
             return self.discard_batch();
         }
         let item = batch
-            .next_record(slot, &self.node)
+            .next_record(slot, &mut self.headers, &self.node)
             .or_else(|| batch.next(slot, &mut self.reassembly, &self.node));
         let (Some(item), from) = (item, batch.from) else { return };
         if !self.needs(&item) {
@@ -279,7 +277,9 @@ impl RawReceiver {
                 }
                 let from = batch.from;
                 // The most common case needs none of the checks below.
-                if !undecodable && let Some(item) = batch.next_record(slot, &self.node) {
+                if !undecodable
+                    && let Some(item) = batch.next_record(slot, &mut self.headers, &self.node)
+                {
                     return Poll::Ready(self.deliver(item, from).map(Some));
                 }
                 let item = if undecodable {
@@ -310,6 +310,14 @@ impl RawReceiver {
     fn leave_out(&mut self, item: Item, from: NodeId, slot: &mut dyn ValueSlot) {
         let _need_not_be_decodable = self.deliver(item, from);
         slot.clear();
+        self.forget_headers();
+    }
+
+    /// Clears the headers of a message that the application does not get, because the next message may have none.
+    fn forget_headers(&mut self) {
+        if let Some(headers) = &mut self.headers {
+            *headers = Headers::default();
+        }
     }
 
     /// Ends the batch after the inbox has handed its messages back to their senders. Values from this process, which
@@ -346,24 +354,27 @@ impl RawReceiver {
     /// a value becomes an error.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn deliver(&mut self, item: Item, from: NodeId) -> Result<Metadata, RecvError> {
-        let Item { is_decoded, flags, bytes, receipt } = item;
-        if flags.is_copy() && receipt.is_none() {
+        let Item { is_decoded, flags, bytes, meta } = item;
+        if flags.is_copy() && meta.is_none() {
             self.count_copy();
         }
         if !is_decoded {
-            return Err(self.reject(bytes, receipt, from));
+            return Err(self.reject(bytes, meta, from));
+        }
+        if let (Some(meta), Some(headers)) = (&meta, &mut self.headers) {
+            headers.clone_from(&meta.headers);
         }
         if self.settings.settle_on_next {
-            self.unacked.push(Unacked { bytes, flags, receipt: receipt.clone() });
+            self.unacked.push(Unacked { bytes, flags, meta });
         } else {
             self.consumed += Volume::new(1, bytes);
             self.inbox.advance(self.consumed);
-            if let Some(receipt) = receipt.as_ref().filter(|receipt| !receipt.is_for_headers()) {
-                receipt.settle(Outcome::Taken);
+            if let Some(meta) = meta {
+                meta.settle(Outcome::Taken);
             }
             self.send_ack(flags.into());
         }
-        Ok(Metadata { flags, from, receipt })
+        Ok(Metadata { flags, from })
     }
 }
 

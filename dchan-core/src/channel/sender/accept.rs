@@ -1,15 +1,13 @@
 //! Passes messages to the router, and returns rejected messages to the caller.
 
-use std::sync::Arc;
-
 use serde::Serialize;
 use tokio::task::yield_now;
 
 use super::Sender;
 use crate::{
     Headers, PermitError, SendError, TrySendError,
-    lane::{EncodeFault, ReceiptCell, Requeued},
-    router::{Outgoing, Reserved, Router, Unassigned, must_yield, receipt_for},
+    lane::{EncodeFault, Meta},
+    router::{Outgoing, Reserved, Router, Unassigned, must_yield},
     trace_context,
 };
 
@@ -42,14 +40,14 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         headers: Headers,
         value: T,
     ) -> Result<(), TrySendError<T>> {
-        let mut message = Outgoing::new(value, self.flags, receipt_for(headers));
+        let mut message = Outgoing::new(value, self.flags, Meta::with_headers(headers));
         let span = message.begin_span("send", self.name());
-        let copy = self.copy_for_taps(&message);
+        let copy = self.router.copy_for_taps(&message);
         self.find_key(&mut message);
         let keyed = if message.fault.is_some() { Err(Unassigned::Faulty) } else { Ok(()) };
         let sent = keyed.and_then(|()| self.router().send_reserved(reserved, &mut message));
         if sent.is_ok() {
-            self.send_to_taps(copy);
+            self.router.send_to_taps(copy);
         }
         let sent = sent.or_else(|why| self.try_send_result(message, why));
         span.end(sent.as_ref().err().map(TrySendError::kind));
@@ -64,9 +62,9 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     pub(super) fn accept(
         &self,
         value: T,
-        receipt: Option<Arc<ReceiptCell>>,
+        meta: Option<Meta>,
     ) -> impl Future<Output = Result<(), SendError<T>>> + Send {
-        let mut message = Outgoing::new(value, self.flags, receipt);
+        let mut message = Outgoing::new(value, self.flags, meta);
         async move {
             // Yield only once, not after each wait for credit: other tasks could exhaust one budget after another.
             if must_yield() {
@@ -84,20 +82,6 @@ impl<T: Serialize + Send + 'static> Sender<T> {
             } else {
                 self.send_result(message)
             }
-        }
-    }
-
-    /// Encodes a copy of the message if the channel has a tap.
-    #[inline]
-    pub(super) fn copy_for_taps(&self, message: &Outgoing) -> Option<Box<Requeued>> {
-        copy_for_taps(self.router(), message)
-    }
-
-    /// Sends the copy of an accepted message to the channel's taps.
-    #[inline]
-    pub(super) fn send_to_taps(&self, copy: Option<Box<Requeued>>) {
-        if let Some(copy) = copy {
-            self.router().send_to_taps(&copy);
         }
     }
 
@@ -156,7 +140,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
 #[inline]
 async fn route(router: &Router, message: &mut Outgoing, tried: Option<Unassigned>) -> bool {
     let span = message.begin_span("send", &router.namespace);
-    let copy = copy_for_taps(router, message);
+    let copy = router.copy_for_taps(message);
     let mut assigned = match (tried, message.key) {
         (Some(why), _) => Err(why),
         _ if message.fault.is_some() => Err(Unassigned::Faulty),
@@ -173,16 +157,8 @@ async fn route(router: &Router, message: &mut Outgoing, tried: Option<Unassigned
         span.end(Some(error_for((), message.fault.clone()).kind()));
         return false;
     }
-    if let Some(copy) = copy {
-        router.send_to_taps(&copy);
-    }
+    router.send_to_taps(copy);
     true
-}
-
-/// Encodes a copy of a message if the channel has a tap.
-#[inline]
-fn copy_for_taps(router: &Router, message: &Outgoing) -> Option<Box<Requeued>> {
-    if router.is_tapped() { router.copy_for_taps(message) } else { None }
 }
 
 /// Builds the error that returns a value to the application. Without a fault, the router is closed.

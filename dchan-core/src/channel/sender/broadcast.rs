@@ -4,7 +4,8 @@ use tokio::task::yield_now;
 use super::Sender;
 use crate::{
     Headers, SendError,
-    router::{Outgoing, must_yield, receipt_for},
+    lane::Meta,
+    router::{Outgoing, must_yield},
     wire::Flags,
 };
 
@@ -80,12 +81,12 @@ impl<T: Serialize + Clone + Send + 'static> Sender<T> {
         if must_yield() {
             yield_now().await;
         }
-        let mut message = Outgoing::new(value, Flags::COPY, receipt_for(headers));
+        let mut message = Outgoing::new(value, Flags::COPY, Meta::with_headers(headers));
         let span = message.begin_span("broadcast", self.name());
-        let tapped = self.copy_for_taps(&message);
+        let tapped = self.router.copy_for_taps(&message);
         let sent = match self.router().broadcast(&mut message, self.keeps_last).await {
             Ok(copies) => {
-                self.send_to_taps(tapped);
+                self.router.send_to_taps(tapped);
                 Ok(copies)
             }
             Err(_) => self.send_result(message).map(|()| 0),

@@ -58,7 +58,7 @@ impl Core {
         let from = lane.source.node();
         let body = match arrival.body {
             ArrivalBody::Records(records) => Body::Records(records),
-            ArrivalBody::Large { flags, pieces } => Body::Single { flags, pieces, receipt: None },
+            ArrivalBody::Large { flags, pieces } => Body::Single { flags, pieces, meta: None },
         };
         let count = u64::from(arrival.count);
         let first = lane.inbound.received() - count;

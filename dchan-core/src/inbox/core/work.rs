@@ -74,7 +74,7 @@ pub(crate) struct InboxJobId {
 /// A job for the application.
 pub(crate) struct Arrived {
     pub(crate) id: InboxJobId,
-    /// The id that the job has for applications, unless its receipt has one from an earlier attempt.
+    /// The id that the job has for applications, unless its metadata has one from an earlier attempt.
     pub(crate) first_id: crate::JobId,
     pub(crate) from: NodeId,
     pub(crate) flags: Flags,

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    super::{Ledger, Outbound, ReceiptCell, Requeued},
+    super::{Encoding, Ledger, Message, Meta, Outbound, ReceiptCell},
     Epoch, Kind, Mutation, Rules, World,
 };
 use crate::{
@@ -146,20 +146,24 @@ impl World {
         if let Some(stray) = sender.requeued.pop_front() {
             assigned.push(stray.id);
             let Stray { flags, pieces, receipt, .. } = stray;
-            let requeued = Requeued::encoded(flags, pieces, receipt);
-            state.out.accept_requeued(&requeued, MAX_MESSAGE_BYTES).unwrap();
+            let meta = Meta { receipt, ..Meta::default() };
+            let mut message = Message::encoded(flags, pieces, Encoding::Unknown, meta);
+            state.out.adopt(&mut message, MAX_MESSAGE_BYTES).unwrap();
             return;
         }
         let (id, kind) = (sender.next as u32, rules.script[sender.next]);
         let flags = if kind.at_least_once { Flags::AT_LEAST_ONCE } else { Flags::default() };
-        let mut receipt = kind.tracked.then(Arc::<ReceiptCell>::default);
+        let receipt = kind.tracked.then(Arc::<ReceiptCell>::default);
         sender.receipts.extend(receipt.clone().map(|cell| (id, cell)));
         let bytes = body(id, kind);
         let encode = |writer: &mut super::super::RecordWriter<'_>| {
             writer.write(&bytes);
             Ok(())
         };
-        state.out.accept(flags, &mut receipt, MAX_MESSAGE_BYTES, encode).unwrap();
+        state
+            .out
+            .accept(flags, receipt.map(Meta::with_receipt).as_mut(), MAX_MESSAGE_BYTES, encode)
+            .unwrap();
         assigned.push(id);
         sender.next += 1;
     }

@@ -1,12 +1,13 @@
 //! Receivers that are workers: how they report outcomes, and how sending nodes handle the reports.
 
 use super::{
-    super::{Failure, Reports, Volume},
+    super::{Reports, Volume},
     Epoch, Rules, World,
     receiver::{Entry, Key},
 };
 use crate::{
     LaneId,
+    internal::retry::Failure,
     wire::{Control, Flags, NackReason, Report, ReportAck},
 };
 
@@ -72,16 +73,16 @@ impl World {
             Ok(_) => {}
             Err(fault) => self.fail(format!("the sender found a fault in {report:?}: {fault}")),
         }
-        for message in nacked {
-            let begun = matches!(message.failure, Some(Failure::Failed(..)));
-            if message.failure == Some(Failure::Unreadable) {
+        for super::super::Returned { message, failure, .. } in nacked {
+            let begun = matches!(failure, Some(Failure::Failed(..)));
+            if failure == Some(Failure::Unreadable) {
                 // There is no other worker.
                 self.senders[s].done.dropped.decode += 1;
-                message.receipt.inspect(|cell| cell.settle(super::super::Outcome::Undecodable));
+                message.meta.settle(super::super::Outcome::Undecodable);
             } else if begun && !message.flags.has(Flags::AT_LEAST_ONCE) {
                 // The message gets no other attempt.
                 self.senders[s].done.dropped.failed += 1;
-                message.receipt.inspect(|cell| cell.settle(super::super::Outcome::Failed));
+                message.meta.settle(super::super::Outcome::Failed);
             } else {
                 self.take_in_stray(s, message);
             }

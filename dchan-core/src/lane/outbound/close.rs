@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Limits, Outbound, Phase};
+use super::{Limits, Outbound, Phase, RetainedMeta};
 use crate::{
+    internal::retry::Failure,
     lane::{
-        Failure, LaneFault, MessageKeys, Outcome, Requeued, RequeuedBody, SentType, Volume,
-        detach_headers, send_buffer::SentFrame,
+        Content, Encoding, LaneFault, Message, Outcome, Returned, Volume, send_buffer::SentFrame,
     },
     wire::{DataHeader, Flags, Skipped},
 };
@@ -21,7 +21,7 @@ impl Outbound {
     /// lane to a worker, it also returns none while sent messages may still come back, because those must be rerouted
     /// first (protocol rule 21); all are then returned when the lane ends. The receiver repeats its `Stop` on each
     /// connection, so messages that were lost with the last connection are returned as well.
-    pub(crate) fn stop(&mut self) -> Vec<Requeued> {
+    pub(crate) fn stop(&mut self) -> Vec<Returned> {
         if self.phase == Phase::Ended {
             return Vec::new();
         }
@@ -31,15 +31,15 @@ impl Outbound {
         if comes_first || self.unsent.is_mid_large_message() {
             return Vec::new();
         }
-        let mut requeued = Vec::new();
-        self.drain_unsent(self.sent.messages, &mut requeued);
+        let mut messages = Vec::new();
+        self.drain_unsent(self.sent.messages, &mut messages);
         self.held = self.held.saturating_sub(self.accepted.saturating_sub(self.sent));
         self.accepted = self.sent;
         if self.newest == 0 {
             // The receiver does not know of the lane, and need not confirm its end.
             self.end();
         }
-        self.requeue(requeued, |_| Flags::REROUTED)
+        self.return_unbegun(messages)
     }
 
     /// Whether a stopped lane has unsent jobs that have since become returnable, because the connection broke or a
@@ -58,12 +58,12 @@ impl Outbound {
         &mut self,
         settled: u64,
         skipped: &Skipped,
-    ) -> Result<Vec<Requeued>, LaneFault> {
+    ) -> Result<Vec<Returned>, LaneFault> {
         self.settle_below(settled, skipped)?;
         // Jobs that the worker had begun and did not report.
         let mut begun = Vec::new();
         self.drain_jobs(&mut begun);
-        let mut requeued = self.requeue_begun(
+        let mut messages = self.return_begun(
             begun,
             &Failure::Failed("the worker stopped".into(), Some(Duration::ZERO)),
         );
@@ -71,44 +71,48 @@ impl Outbound {
         self.drain_retained(&mut rest);
         self.drain_unsent(self.sent.messages, &mut rest);
         self.end();
-        requeued.extend(self.requeue(rest, |_| Flags::REROUTED));
-        Ok(requeued)
+        messages.extend(self.return_unbegun(rest));
+        Ok(messages)
     }
 
     /// Ends the lane without a response from its receiver, because the receiver does not know the lane, its process is
     /// gone, or it was unreachable for too long. Returns the unsent messages and the at-least-once messages. The
     /// outcome of the others is unknown (protocol rule 23).
-    pub(crate) fn abort(&mut self) -> Vec<Requeued> {
+    pub(crate) fn abort(&mut self) -> Vec<Returned> {
         let sent = self.sent.messages;
-        let mut requeued = Vec::new();
-        self.drain_jobs(&mut requeued);
-        self.drain_retained(&mut requeued);
-        self.drain_unsent(sent, &mut requeued);
+        let mut messages = Vec::new();
+        self.drain_jobs(&mut messages);
+        self.drain_retained(&mut messages);
+        self.drain_unsent(sent, &mut messages);
         self.end();
-        let rest = requeued.split_off(requeued.partition_point(|(seq, _)| *seq < sent));
-        let why = Failure::Lost { at_worker: self.leads_to_worker() };
-        let mut kept = self.requeue_begun(requeued, &why);
-        kept.extend(self.requeue(rest, |_| Flags::REROUTED));
+        let rest = messages.split_off(messages.partition_point(|(seq, _)| *seq < sent));
+        let mut kept = self.return_begun(messages, &Failure::Lost);
+        kept.extend(self.return_unbegun(rest));
         kept
     }
 
     /// Returns the at-least-once messages, marked as redelivered, and settles the others as unknown. `why` is the
     /// reason that their receiver did not finish them, and decides whether they get another attempt.
-    fn requeue_begun(&mut self, messages: Vec<(u64, Requeued)>, why: &Failure) -> Vec<Requeued> {
-        let mut kept = Vec::new();
+    fn return_begun(&mut self, messages: Vec<(u64, Message)>, why: &Failure) -> Vec<Returned> {
+        let mut returned = Vec::new();
         for (seq, message) in messages {
             if message.flags.has(Flags::AT_LEAST_ONCE) {
                 let number_at_worker = self.leads_to_worker().then_some(seq);
-                let failure = Some(why.clone());
-                kept.push((seq, Requeued { failure, number_at_worker, ..message }));
-                continue;
-            }
-            self.ledger.unknown += 1;
-            if let Some(receipt) = message.receipt {
-                receipt.settle(Outcome::Unknown);
+                let message = Returned::new(message, Some(why.clone()));
+                returned.push(Returned { number_at_worker, ..message });
+                self.ledger.rerouted += 1;
+            } else {
+                message.meta.settle(Outcome::Unknown);
+                self.ledger.unknown += 1;
             }
         }
-        self.requeue(kept, |_| Flags::REDELIVERED)
+        returned
+    }
+
+    /// Returns messages that their receiver has not started, marked as rerouted.
+    fn return_unbegun(&mut self, messages: Vec<(u64, Message)>) -> Vec<Returned> {
+        self.ledger.rerouted += messages.len() as u64;
+        messages.into_iter().map(|(_, message)| Returned::new(message, None)).collect()
     }
 
     /// Whether all sent but unsettled messages are at-least-once, and may therefore be redelivered.
@@ -128,31 +132,15 @@ impl Outbound {
         self.held = Volume::default();
         self.sent = self.accepted;
         self.settled = self.accepted.messages;
-        self.keys = MessageKeys::default();
+        self.meta = RetainedMeta::default();
         self.end_jobs();
         // Senders may hold the lane for as long as the channel exists.
         self.release_memory();
         self.retained.shrink_to_fit();
-        self.receipts.shrink_to_fit();
-    }
-
-    /// Adds the flag that `flag` returns for its number to each message that leaves the lane, and returns the messages.
-    /// The ledger counts them as rerouted.
-    fn requeue(
-        &mut self,
-        messages: Vec<(u64, Requeued)>,
-        flag: impl Fn(u64) -> Flags,
-    ) -> Vec<Requeued> {
-        self.ledger.rerouted += messages.len() as u64;
-        let flagged = |(seq, message): (u64, Requeued)| Requeued {
-            flags: message.flags.with(flag(seq)),
-            ..message
-        };
-        messages.into_iter().map(flagged).collect()
     }
 
     /// Removes all sent frames, and appends their unsettled messages to `into`.
-    fn drain_retained(&mut self, into: &mut Vec<(u64, Requeued)>) {
+    fn drain_retained(&mut self, into: &mut Vec<(u64, Message)>) {
         let sent_frames: Vec<SentFrame> = self.retained.drain(..).collect();
         let settled = self.settled;
         self.unpack(sent_frames, |seq| seq >= settled, into);
@@ -160,7 +148,7 @@ impl Outbound {
 
     /// Removes all unsent messages, and appends them to `into`. `seq`: the number of the first one. If a part of it was
     /// sent, that part must be the last one in `into`.
-    fn drain_unsent(&mut self, mut seq: u64, into: &mut Vec<(u64, Requeued)>) {
+    fn drain_unsent(&mut self, mut seq: u64, into: &mut Vec<(u64, Message)>) {
         let mut sent_frames = Vec::new();
         while let Some(frame) = self.unsent.pop_front() {
             let count = frame.count;
@@ -172,56 +160,56 @@ impl Outbound {
     }
 
     /// Splits frames into messages, and appends those for which `is_open` returns `true` to `into`, with their
-    /// receipts. The first frames may continue a large message that is the last one in `into`.
+    /// metadata. The first frames may continue a large message that is the last one in `into`.
     pub(super) fn unpack(
         &mut self,
         frames: Vec<SentFrame>,
         is_open: impl Fn(u64) -> bool,
-        into: &mut Vec<(u64, Requeued)>,
+        into: &mut Vec<(u64, Message)>,
     ) {
         for frame in frames {
             if let Some(chunk) = frame.chunk {
                 // A large message is settled as a whole, so this one is unsettled.
                 let piece = frame.chunk_body();
                 match into.last_mut() {
-                    Some((_, Requeued { body: RequeuedBody::Encoded(pieces), .. }))
+                    Some((_, Message { content: Content::Encoded { pieces, .. }, .. }))
                         if !chunk.first =>
                     {
                         pieces.push(piece);
                     }
                     _ => {
-                        let sent_type = self.type_of(frame.first_seq, &frame);
-                        self.push_requeued(frame.first_seq, chunk.flags, piece, sent_type, into);
+                        let seq = frame.first_seq;
+                        let encoding = self.encoding_of(seq, &frame);
+                        into.push((seq, self.restore(seq, chunk.flags, piece, encoding)));
                     }
                 }
                 continue;
             }
             for (seq, record) in (frame.first_seq..).zip(frame.records()) {
                 if is_open(seq) {
-                    let sent_type = self.type_of(seq, &frame);
-                    self.push_requeued(seq, record.flags, record.body, sent_type, into);
+                    let encoding = self.encoding_of(seq, &frame);
+                    into.push((seq, self.restore(seq, record.flags, record.body, encoding)));
                 }
             }
         }
     }
 
-    /// Appends a message to `into`, with its receipt. `piece`: the message, or its first part.
-    fn push_requeued(
+    /// Restores the message `seq` with its metadata. `piece` is the message, or its first part.
+    fn restore(
         &mut self,
         seq: u64,
         mut flags: Flags,
         mut piece: Bytes,
-        sent_type: Option<SentType>,
-        into: &mut Vec<(u64, Requeued)>,
-    ) {
-        let at = self.receipts.binary_search_by_key(&seq, |(seq, _)| *seq).ok();
-        let mut receipt = at.and_then(|at| self.receipts.remove(at)).map(|(_, cell)| cell);
-        detach_headers(&mut flags, &mut piece, &mut receipt);
-        self.keep_job_id(seq, &mut receipt);
-        let message = Requeued::encoded(flags, vec![piece], receipt);
-        let key = self.keys.get(seq).or(message.key);
-        let message = Requeued { sent_type, key, ..message };
-        let is_described = message.needs_schemas();
-        into.push((seq, if is_described { message.without_schema() } else { message }));
+        encoding: Encoding,
+    ) -> Message {
+        let mut meta = self.meta.take(seq);
+        meta.read_block(&mut flags, &mut piece);
+        if self.leads_to_worker() && seq < self.sent.messages {
+            // The worker may have seen this id, so later attempts must have the same.
+            meta.job = meta.job.or(self.job_origin.map(|origin| origin.job(seq)));
+        }
+        let mut message = Message::encoded(flags, vec![piece], encoding, meta);
+        message.content.detach_schema();
+        message
     }
 }

@@ -129,13 +129,11 @@ impl Outbound {
         let failed = skipped.count_from(self.settled);
         self.ledger.dropped.decode += failed;
         self.ledger.taken += settled - self.settled - failed;
-        self.settled = settled;
-        self.keys.forget_below(settled);
-        while self.receipts.front().is_some_and(|(seq, _)| *seq < settled) {
-            let Some((seq, cell)) = self.receipts.pop_front() else { break };
+        for (seq, receipt) in self.meta.settle(self.settled..settled) {
             let failed = skipped.contains(seq);
-            cell.settle(if failed { Outcome::Undecodable } else { Outcome::Taken });
+            receipt.settle(if failed { Outcome::Undecodable } else { Outcome::Taken });
         }
+        self.settled = settled;
         while self.retained.front().is_some_and(|oldest| oldest.is_settled_by(settled)) {
             let Some(oldest) = self.retained.pop_front() else { break };
             self.held = self.held.saturating_sub(oldest.volume());

@@ -11,9 +11,9 @@ use std::{
 
 use rangemap::RangeSet;
 
-use super::{Outbound, Phase, Requeued};
+use super::{Outbound, Phase};
 use crate::{
-    lane::{Epoch, LaneFault, Outcome, ReceiptCell, send_buffer::SentFrame},
+    lane::{Epoch, LaneFault, Message, Outcome, ReceiptCell, Returned, send_buffer::SentFrame},
     wire::{NackReason, Report},
 };
 
@@ -137,7 +137,7 @@ impl Outbound {
         &mut self,
         epoch: Epoch,
         report: &Report,
-        nacked: &mut Vec<Requeued>,
+        nacked: &mut Vec<Returned>,
     ) -> Result<bool, LaneFault> {
         if epoch != self.epoch || self.phase != Phase::Attached {
             return Ok(false);
@@ -187,7 +187,7 @@ impl Outbound {
 
     /// Removes the unsettled messages at the worker, as it will not report them any more. Appends them to `into` with
     /// their numbers, oldest first.
-    pub(super) fn drain_jobs(&mut self, into: &mut Vec<(u64, Requeued)>) {
+    pub(super) fn drain_jobs(&mut self, into: &mut Vec<(u64, Message)>) {
         let Some(mut jobs) = self.jobs.take() else { return };
         self.unpack(jobs.drain(), |number| !jobs.is_settled(number), into);
         self.jobs = Some(Box::default());
@@ -213,9 +213,7 @@ impl Outbound {
         self.ledger.taken += count;
         let mut elsewhere = Vec::new();
         for run in news {
-            let from = self.receipts.partition_point(|(number, _)| *number < run.start);
-            let to = self.receipts.partition_point(|(number, _)| *number < run.end);
-            let receipts = self.receipts.drain(from..to);
+            let receipts = self.meta.settle(run);
             let is_second = |(_, cell): &(u64, Arc<ReceiptCell>)| !cell.try_settle(Outcome::Taken);
             elsewhere.extend(receipts.filter(is_second).map(|(number, _)| number));
         }
@@ -235,7 +233,7 @@ impl Outbound {
     }
 
     /// Removes a message that the worker has returned unfinished. `None` if it is settled already.
-    fn take_nacked(&mut self, number: u64, why: &NackReason) -> Option<Requeued> {
+    fn take_nacked(&mut self, number: u64, why: &NackReason) -> Option<Returned> {
         let numbers = number..number + 1;
         let jobs = self.jobs.as_mut().filter(|jobs| !jobs.is_settled(number))?;
         let in_frame = |frame: &&SentFrame| frame.numbers().contains(&number);
@@ -249,8 +247,9 @@ impl Outbound {
         }
         self.release_frames(&numbers);
         self.ledger.rerouted += 1;
-        let (_, message) = found.pop()?;
-        Some(message.into_owned_bytes().after_nack(why.clone()))
+        let (_, mut message) = found.pop()?;
+        message.content.unshare();
+        Some(Returned::nacked(message, why.clone()))
     }
 
     /// Returns the unused slots that the worker has reclaimed, except those that permits hold or that messages are

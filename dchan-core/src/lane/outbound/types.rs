@@ -10,7 +10,7 @@
 //! message of that type, and again whenever that frame is retransmitted. The type applies to all following messages
 //! until another one is announced. A rerouted message is announced in the same way, if its type is known.
 
-mod requeued;
+mod rerouted;
 
 use std::{any::TypeId, collections::VecDeque};
 
@@ -18,11 +18,8 @@ use bytes::Bytes;
 
 use super::Outbound;
 use crate::{
-    codec::{
-        EncodeError,
-        schema::{Described, SentSchema},
-    },
-    lane::{SentType, send_buffer::SentFrame},
+    codec::{EncodeError, schema::SentSchema},
+    lane::{Encoding, send_buffer::SentFrame},
     wire::{LaneFrame, MessageType, TypeSchema},
 };
 
@@ -82,6 +79,11 @@ impl SentTypes {
     /// The value of `last_type` in a lane whose next message must announce its type.
     pub(super) fn no_type() -> TypeId {
         TypeId::of::<NoType>()
+    }
+
+    /// Stands for the type of all dead letters, which only their receiver knows.
+    fn letter_type() -> TypeId {
+        TypeId::of::<DeadLetterType>()
     }
 
     /// The value of `last_type` after a message whose type is not known, if the receiver reads by schemas.
@@ -169,7 +171,7 @@ impl Outbound {
         (self.last_shape, self.types.shapes, self.types.needs) = Default::default();
         let known = self.types.position(of);
         let at = known.unwrap_or(self.types.announced.len()) as u8;
-        let frame = if of == SentType::of_described() {
+        let frame = if of == Outbound::described_type() {
             LaneFrame::TypeSchema(TypeSchema { number: 0, news: Bytes::new() })
         } else if at == MessageType::MAX_TYPES {
             LaneFrame::MessageType(MessageType { number: 0, trace: Bytes::new() })
@@ -197,7 +199,7 @@ impl Outbound {
     pub(crate) fn on_type_begun(&mut self, of: TypeId) {
         self.last_type = of;
         if self.types.are_announced
-            && of != SentType::of_described()
+            && of != Outbound::described_type()
             && self.types.has_number_for(of)
             && self.types.position(of).is_none()
         {
@@ -241,45 +243,31 @@ impl Outbound {
         runs.push_back((self.accepted.messages.saturating_sub(1), of));
     }
 
-    /// The type of the unsettled message `number`. `None` if it is not known. `frame`: the frame that the message is
-    /// in.
-    pub(super) fn type_of(&self, number: u64, frame: &SentFrame) -> Option<SentType> {
+    /// Returns what this lane knows about the type of the message `number`, which is in `frame`.
+    pub(super) fn encoding_of(&self, number: u64, frame: &SentFrame) -> Encoding {
         let runs = &self.types.runs;
-        let at = runs.partition_point(|(first, _)| *first <= number).checked_sub(1)?;
-        let of = runs[at].1;
-        let announced = frame.type_frame.clone().filter(|_| frame.first_seq == number);
-        let trace = match announced.map(LaneFrame::decode) {
-            Some(Ok(LaneFrame::MessageType(MessageType { trace, .. }))) => Some(trace),
-            _ => None,
-        };
-        let trace = trace.filter(|trace| !trace.is_empty());
-        let is_known = ![SentTypes::no_type(), SentTypes::unknown_type()].contains(&of);
-        is_known.then_some(SentType { of, trace })
-    }
-}
-
-impl SentType {
-    /// Stands for the type of all dead letters, which only their receiver knows.
-    pub(crate) fn of_letter() -> TypeId {
-        TypeId::of::<DeadLetterType>()
-    }
-
-    /// Adds the schema to a message of this type, which is given in pieces. `None` if it is not known.
-    pub(crate) fn describe(&self, pieces: &[Bytes]) -> Option<Described> {
-        let message = pieces.concat();
-        if self.of == Self::of_described() {
-            return Described::split(&message);
+        let at = runs.partition_point(|(first, _)| *first <= number).checked_sub(1);
+        match at.map_or_else(SentTypes::no_type, |at| runs[at].1) {
+            of if of == SentTypes::no_type() || of == SentTypes::unknown_type() => {
+                Encoding::Unknown
+            }
+            of if of == Self::described_type() => Encoding::SelfDescribing,
+            of if of == SentTypes::letter_type() => Encoding::Letter(None),
+            of => Encoding::Typed { of, trace: announced_trace(number, frame) },
         }
-        SentSchema::find(self.of).map(|schema| schema.describe(message))
-    }
-
-    /// Returns the prefix of a message of this type that carries its own schema, or `None` if the schema is unknown.
-    pub(crate) fn schema_prefix(&self) -> Option<Bytes> {
-        SentSchema::find(self.of).map(|schema| schema.prefix().into())
     }
 
     /// Stands for the type of all messages that begin with their schema.
-    pub(crate) fn of_described() -> TypeId {
+    pub(crate) fn described_type() -> TypeId {
         TypeId::of::<SelfDescribingMarker>()
+    }
+}
+
+/// Returns the trace that was announced for the message `number`, if it is the first in its frame.
+fn announced_trace(number: u64, frame: &SentFrame) -> Option<Bytes> {
+    let announced = frame.type_frame.clone().filter(|_| frame.first_seq == number)?;
+    match LaneFrame::decode(announced) {
+        Ok(LaneFrame::MessageType(MessageType { trace, .. })) if !trace.is_empty() => Some(trace),
+        _ => None,
     }
 }

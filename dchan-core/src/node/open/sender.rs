@@ -9,9 +9,10 @@ use super::{Opening, Typed};
 use crate::{
     Namespace, NamespaceError, Node,
     channel::{KeyOf, OpenError, Sender},
+    internal::retry::ExponentialBackoff,
     lane::Key,
     node::guard::NodeGuard,
-    router::{AttemptRules, Choice, Pauses, Pick},
+    router::{AttemptRules, Choice, Pick},
     wire::Flags,
 };
 
@@ -132,7 +133,8 @@ impl<T> OpenSender<T> {
     /// All senders of a channel on one node must use the same value.
     pub fn retry_after(mut self, pauses: RangeInclusive<Duration>) -> Self {
         let (first, longest) = pauses.into_inner();
-        self.options.rules.pauses = Some(Pauses { first, longest: longest.max(first) });
+        self.options.rules.backoff =
+            Some(ExponentialBackoff { first, longest: longest.max(first) });
         self
     }
 

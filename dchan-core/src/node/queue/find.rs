@@ -6,13 +6,14 @@ use std::{collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 
-use super::JobOutcome;
+use super::QueueHost;
 use crate::{
     Boot, CallError, JobId, Namespace, NodeId,
     channel::OpenError,
     inbox::AskedJobs,
+    lane::JobOutcome,
     node::{
-        Inner, Node,
+        Inner,
         node_service::{JOBS, JOBS_OF_QUEUE},
     },
     peers::Shared,
@@ -49,53 +50,25 @@ const MAX_JOBS_PER_REQUEST: usize = 10_000;
 /// The timeout for a node's reply.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Node {
-    /// Asks all nodes for the state of the given jobs.
-    ///
-    /// Returns the reported states, and whether every node replied. Only if every node replied does a missing job prove
-    /// that no worker has it. If several nodes report the same job, the authoritative state comes last. Jobs are
-    /// matched by id, regardless of their queue.
-    ///
-    /// All nodes are asked because a worker that is closing still finishes its jobs, but is no longer in the membership
-    /// view.
-    pub async fn find_jobs(&self, jobs: &[JobId]) -> (Vec<(JobId, JobState)>, bool) {
-        let (mut processes, mut found) = (self.processes(), Vec::new());
-        let have_all =
-            self.find_jobs_at(&mut processes, jobs, |job, state| found.push((job, state))).await;
-        // A job that failed on one node may have had another attempt elsewhere.
-        found.sort_by_key(|(_, state)| match state {
-            JobState::Over(JobOutcome::Done) => 2,
-            JobState::InHand => 1,
-            JobState::Over(_) => 0,
-        });
-        (found, have_all)
-    }
-
+impl QueueHost<'_> {
     /// Returns the boot id of each node in the membership view, which identifies the node's current process.
-    pub fn processes(&self) -> BTreeMap<NodeId, Boot> {
-        let view = self.inner().shared.view.borrow();
+    pub fn processes(self) -> BTreeMap<NodeId, Boot> {
+        let view = self.0.inner().shared.view.borrow();
         view.nodes.iter().map(|(node, entry)| (*node, entry.boot)).collect()
     }
 
     /// Asks the given processes for the state of jobs, and calls `on_found` for each job as soon as its reply arrives.
+    /// The jobs are those of `queue` that were [lent](super::QueueSender::lend) with the given stamps. `None` matches any
+    /// queue or any stamp. Nodes of release 0.3 compare only the ids.
     ///
-    /// Returns whether every process has replied or ended. Afterwards, `processes` contains only the processes that
-    /// must be asked again, because they did not reply or still hold some of the jobs.
-    pub async fn find_jobs_at(
-        &self,
-        processes: &mut BTreeMap<NodeId, Boot>,
-        jobs: &[JobId],
-        on_found: impl FnMut(JobId, JobState),
-    ) -> bool {
-        let jobs: Vec<_> = jobs.iter().map(|job| (*job, None)).collect();
-        self.find_queued_jobs(processes, None, &jobs, on_found).await
-    }
-
-    /// Like [`find_jobs_at`](Self::find_jobs_at), for the jobs of `queue` that were [lent](super::QueueSender::lend)
-    /// with the given stamps. `None` matches any queue or any stamp. Nodes of release 0.3 compare only the ids.
-    #[doc(hidden)]
-    pub async fn find_queued_jobs(
-        &self,
+    /// Ask all [processes](Self::processes), because a worker that is closing still finishes its jobs, but is no longer in
+    /// the membership view.
+    ///
+    /// Returns whether every process has replied or ended. Only then does a missing job prove that no worker has it.
+    /// Afterwards, `processes` contains only the processes that must be asked again, because they did not reply or still
+    /// hold some of the jobs.
+    pub async fn find_jobs(
+        self,
         processes: &mut BTreeMap<NodeId, Boot>,
         queue: Option<&Namespace>,
         jobs: &[(JobId, Option<u64>)],
@@ -123,13 +96,13 @@ impl Node {
     }
 
     /// Whether a process has ended, or has left the membership view.
-    fn has_ended(&self, node: NodeId, process: Boot) -> bool {
-        let listed = self.inner().shared.view.borrow().nodes.get(&node).map(|entry| entry.boot);
-        listed != Some(process) || self.inner().peers.has_lost(node, process)
+    fn has_ended(self, node: NodeId, process: Boot) -> bool {
+        let listed = self.0.inner().shared.view.borrow().nodes.get(&node).map(|entry| entry.boot);
+        listed != Some(process) || self.0.inner().peers.has_lost(node, process)
     }
 
     async fn ask_for_jobs(
-        &self,
+        self,
         node: NodeId,
         queue: Option<&Namespace>,
         jobs: &[(JobId, Option<u64>)],
@@ -146,21 +119,21 @@ impl Node {
     }
 
     async fn ask_for_part(
-        &self,
+        self,
         node: NodeId,
         queue: Option<&Namespace>,
         jobs: &[(JobId, Option<u64>)],
     ) -> Result<JobsHere, CallError> {
         if let Some(queue) = queue {
             let asked = JobsOfQueue { queue: queue.clone(), jobs: jobs.to_vec() };
-            match self.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER_TIMEOUT).await {
+            match self.0.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER_TIMEOUT).await {
                 // The node runs release 0.3, or has no worker.
                 Err(CallError::NoServer { .. }) => {}
                 answer => return answer,
             }
         }
         let ids: Vec<JobId> = jobs.iter().map(|(job, _)| *job).collect();
-        self.inner().ask_node(node, JOBS, ids, ANSWER_TIMEOUT).await
+        self.0.inner().ask_node(node, JOBS, ids, ANSWER_TIMEOUT).await
     }
 }
 

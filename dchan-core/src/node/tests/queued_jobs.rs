@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     CallError, Change, Headers, Incarnation, JobId, JobOutcome, JobState, MemoryNetwork, Node,
-    QueueSender, QueuedJob, StaticMembership, StoredMessage,
+    QueueSender, QueuedJob, StaticMembership, StoredMessage, node::QueueHost,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -194,7 +194,7 @@ async fn a_later_process_finds_out_what_has_become_of_them() {
 #[tokio::test(start_paused = true)]
 async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
     let (_network, _list, [home, other, asking]) = three().await;
-    let queue = home.queue_lender("mails").unwrap();
+    let queue = QueueHost(&home).lender("mails").unwrap();
     let mut worker = other.worker::<u64>("mails").at_once(2).await.unwrap();
     assert!(soon("room", queue.has_room()).await);
     let _lent = [7, 8].map(|id| queue.lend(job(id, 0), Some(1), None));
@@ -204,7 +204,7 @@ async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
         let (queue, mut found) = (crate::Namespace::new(queue).unwrap(), Vec::new());
         let (mut processes, jobs) = (asking.processes(), [7, 8].map(|id| (JobId(id), stamp)));
         let on_found = |_, state| found.push(state);
-        assert!(asking.find_queued_jobs(&mut processes, Some(&queue), &jobs, on_found).await);
+        assert!(QueueHost(&asking).find_jobs(&mut processes, Some(&queue), &jobs, on_found).await);
         found
     };
     let both = [JobState::Over(JobOutcome::Done), JobState::InHand];
@@ -217,7 +217,7 @@ async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
 #[tokio::test(start_paused = true)]
 async fn a_lender_gets_back_what_a_worker_has_lost_and_hears_of_a_late_done() {
     let (network, _list, [home, first, second]) = three().await;
-    let queue = home.queue_lender("jobs").unwrap();
+    let queue = QueueHost(&home).lender("jobs").unwrap();
     let mut cut_off = first.worker::<u64>("jobs").await.unwrap();
     assert!(soon("room", queue.has_room()).await);
     let lent = queue.lend(job(1, 10), None, None);

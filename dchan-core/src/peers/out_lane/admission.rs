@@ -45,7 +45,7 @@ impl OutLaneState {
     }
 
     /// Returns whether the lane may accept a message now. If not, requests the missing resource;
-    /// [`LaneOwner::credit_changed`](super::LaneOwner::credit_changed) is called when it arrives.
+    /// [`LaneOwner::changed`](super::LaneOwner::changed) is called when it arrives.
     ///
     /// One call of [`admission`](Self::admission) decides both, because the writer can free space at any time. With two
     /// calls, a sender could be refused, then skip the request because space had become free, and never be woken.

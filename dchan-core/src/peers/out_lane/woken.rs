@@ -18,7 +18,7 @@ impl BudgetWaiter for OutLane {
         state.allowance.on_turn(memory, needed);
         drop(state);
         if let Some(owner) = self.owner() {
-            owner.credit_changed(&self);
+            owner.changed(&self);
         }
     }
 }
@@ -45,7 +45,7 @@ impl ReadyLane for OutLane {
     fn on_room(self: Arc<Self>) {
         self.lock().slot.on_room();
         if let Some(owner) = self.owner() {
-            owner.credit_changed(&self);
+            owner.changed(&self);
         }
     }
 }

@@ -111,7 +111,7 @@ impl Peer {
             if Some(lane.receiver.boot) == boot {
                 lane.on_connected(outbox);
                 if let Some(owner) = lane.owner() {
-                    owner.credit_changed(&lane);
+                    owner.changed(&lane);
                 }
             } else {
                 // The lane may also lead to a later process than this one.
@@ -221,7 +221,7 @@ impl Peer {
         for lane in lanes {
             lane.on_disconnected();
             if let Some(owner) = lane.owner() {
-                owner.credit_changed(&lane);
+                owner.changed(&lane);
             }
         }
         self.detach_incoming();

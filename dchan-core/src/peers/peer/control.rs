@@ -42,7 +42,7 @@ impl Peer {
                 if let Some(lane) = self.out_lane(id) {
                     lane.update(|out| out.lane.set_kind(kind));
                     // Broadcasts and messages with keys may wait for this.
-                    lane.owner().inspect(|owner| owner.credit_changed(&lane));
+                    lane.owner().inspect(|owner| owner.changed(&lane));
                 }
             }
             Control::Resumed(resumed) => {
@@ -196,7 +196,7 @@ impl Endpoint for Arc<Peer> {
             for lane in lanes {
                 lane.suspend(epoch, suspect);
                 if let Some(owner) = lane.owner() {
-                    owner.credit_changed(&lane);
+                    owner.changed(&lane);
                 }
             }
             self.publish();

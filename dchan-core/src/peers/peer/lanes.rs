@@ -61,10 +61,7 @@ impl Peer {
         if rests {
             self.idle_lanes.lock().push(Arc::downgrade(&lane));
         }
-        if let Some(owner) = lane.owner() {
-            owner.credit_changed(&lane);
-            owner.settled();
-        }
+        lane.owner().inspect(|owner| owner.changed(&lane));
         changed.map_err(|fault| {
             self.abort_and_replace_lane(&lane);
             ProtocolError::in_lane(id, &fault)
@@ -122,7 +119,7 @@ impl Peer {
                 nacked
             };
             lane.take_back(&mut take, false);
-            lane.owner().inspect(|owner| owner.credit_changed(&lane));
+            lane.owner().inspect(|owner| owner.changed(&lane));
         }
         match heard {
             Ok(true) if number > 0 => {

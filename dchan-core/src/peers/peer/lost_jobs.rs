@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     LaneId,
-    lane::{Epoch, Outbound, ReceiptCell, Requeued},
+    lane::{Epoch, Outbound, ReceiptCell, Returned},
     link::ProtocolError,
     peers::{LaneOwner, OutLane},
     wire::{Control, Counted, Features, LateDone, Report},
@@ -99,16 +99,16 @@ impl Peer {
     pub(super) fn take_back_all(
         &self,
         lane: &Arc<OutLane>,
-        mut take: impl FnMut(&mut Outbound) -> Vec<Requeued>,
+        mut take: impl FnMut(&mut Outbound) -> Vec<Returned>,
     ) {
         let (mut lost, mut settled) = (Vec::new(), None);
         let mut take = |out: &mut Outbound| {
             let is_work = out.leads_to_worker() && !out.namespace.is_service();
             settled = is_work.then(|| out.counted_jobs());
             let mut messages = take(out);
-            for message in messages.iter_mut().filter(|_| is_work) {
-                if let Some(number) = message.number_at_worker {
-                    lost.push((number, message.receipt().clone()));
+            for returned in messages.iter_mut().filter(|_| is_work) {
+                if let Some(number) = returned.number_at_worker {
+                    lost.push((number, returned.message.meta.ensure_receipt().clone()));
                 }
             }
             messages

@@ -338,12 +338,11 @@ mod tests {
     struct Owner(Mutex<Vec<Instant>>);
 
     impl LaneOwner for Owner {
-        fn credit_changed(&self, _: &Arc<OutLane>) {}
+        fn changed(&self, _: &Arc<OutLane>) {}
         fn unreachable(&self, _: &OutLane) {}
         fn take_back(&self, lane: &Arc<OutLane>, take: TakeBack<'_>, _: bool) {
             lane.update(|out| take(&mut out.lane));
         }
-        fn settled(&self) {}
         fn waiting(&self, _: crate::ReceiverId) -> u64 {
             0
         }

@@ -40,7 +40,7 @@ impl Router {
             }
             found.is_some()
         };
-        self.readiness.wait_until(is_over).await;
+        self.changes.wait_until(is_over).await;
         found
     }
 
@@ -53,14 +53,5 @@ impl Router {
     pub(in crate::router) fn has_turn(&self, ahead: &Ahead) -> bool {
         let has_line = self.line.first.available_permits() == 0;
         !has_line || ahead.line_served.load(SeqCst) != self.line_served.load(SeqCst)
-    }
-
-    /// Counts a sender in line that was served, which gives messages for single receivers their turn.
-    pub(super) fn on_line_served(&self) {
-        self.line_served.fetch_add(1, SeqCst);
-        if self.keys.have_work() {
-            self.place_requeued();
-        }
-        self.readiness.on_change();
     }
 }

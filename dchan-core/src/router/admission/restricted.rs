@@ -25,7 +25,7 @@ pub(in crate::router) struct Restricted {
 struct Messages {
     /// Where each request may go that waits beside the line.
     requests: Vec<Destination>,
-    /// How many requeued messages must not go to a receiver.
+    /// How many messages in the backlog must not go to a receiver.
     excluded: BTreeMap<ReceiverId, u64>,
     /// How many messages with a key wait for a receiver. They do not count among the others.
     keyed: BTreeMap<ReceiverId, u64>,
@@ -71,14 +71,14 @@ impl Restricted {
     }
 
     /// Sets how many messages with keys wait for which receivers.
-    pub(in crate::router) fn set_keyed(&self, keyed: BTreeMap<ReceiverId, u64>) {
+    pub(super) fn set_keyed(&self, keyed: BTreeMap<ReceiverId, u64>) {
         if self.exist() || !keyed.is_empty() {
             self.change(|messages| messages.keyed = keyed);
         }
     }
 
-    /// Sets how many requeued messages must not go to which receivers.
-    pub(in crate::router) fn set_excluded(&self, excluded: &BTreeMap<ReceiverId, u64>) {
+    /// Sets how many messages in the backlog must not go to which receivers.
+    pub(super) fn set_excluded(&self, excluded: &BTreeMap<ReceiverId, u64>) {
         if self.exist() || !excluded.is_empty() {
             self.change(|messages| messages.excluded.clone_from(excluded));
         }

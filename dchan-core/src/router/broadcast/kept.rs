@@ -6,49 +6,35 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::{
-    lane::{CopyMark, ReceiptCell, Requeued},
-    router::{LocalItem, Route, Router, State, selection::Outgoing, values::requeued_value},
+    Headers,
+    lane::{Content, CopyMark, Message, Meta},
+    router::{Route, Router, State, selection::Outgoing, values::erase},
     wire::Flags,
 };
 
 /// A retained broadcast, which new receivers also get.
 pub(in crate::router) trait Kept: Send + Sync {
     /// Clones the value, which runs code of the application: no lock may be held.
-    fn copy(&self) -> Requeued;
+    fn copy(&self) -> Message;
     fn mark(&self) -> CopyMark;
 }
 
 struct KeptValue<T> {
     value: Mutex<T>,
     bytes: u32,
-    headers: Option<Arc<ReceiptCell>>,
+    headers: Headers,
     mark: CopyMark,
 }
 
 impl<T: Serialize + Clone + Send + 'static> Kept for KeptValue<T> {
-    fn copy(&self) -> Requeued {
-        let value = self.value.lock().clone();
-        let receipt = self.mark.receipt_with(self.headers.as_deref());
-        requeued_value(LocalItem {
-            value,
-            bytes: self.bytes,
-            flags: Flags::COPY,
-            receipt: Some(receipt),
-        })
+    fn copy(&self) -> Message {
+        let content = Content::Value(erase(self.value.lock().clone(), self.bytes));
+        let meta = Meta { headers: self.headers.clone(), copy: Some(self.mark), ..Meta::default() };
+        Message { flags: Flags::COPY, content, meta }
     }
 
     fn mark(&self) -> CopyMark {
         self.mark
-    }
-}
-
-impl CopyMark {
-    /// A receipt that brings the mark, and headers, to a lane.
-    pub(super) fn receipt_with(&self, headers: Option<&ReceiptCell>) -> Arc<ReceiptCell> {
-        let headers = headers.map(|receipt| receipt.headers().clone()).unwrap_or_default();
-        let receipt = ReceiptCell::for_headers(headers);
-        self.attach_to(&receipt);
-        Arc::new(receipt)
     }
 }
 
@@ -62,7 +48,7 @@ impl Router {
         mark: CopyMark,
     ) -> Option<Arc<dyn Kept>> {
         let value = Mutex::new(message.value.take()?);
-        let headers = message.receipt.take();
+        let headers = message.meta.take().map(|meta| meta.headers).unwrap_or_default();
         let mark = CopyMark { is_late: true, ..mark };
         self.has_kept.store(true, Ordering::Release);
         state.kept.replace(Arc::new(KeptValue { value, bytes, headers, mark }))
@@ -98,11 +84,11 @@ impl Router {
     }
 
     /// Puts a copy into a lane, ahead of its credit if it has none. Returns whether the lane has accepted it.
-    fn put_kept(&self, route: &Route, copy: Requeued) -> bool {
+    fn put_kept(&self, route: &Route, mut copy: Message) -> bool {
         match route {
             Route::Remote(lane) => lane.update(|out| {
                 let is_put =
-                    out.lane.is_open() && out.lane.accept_requeued(&copy, self.max_message).is_ok();
+                    out.lane.is_open() && out.lane.adopt(&mut copy, self.max_message).is_ok();
                 if is_put {
                     out.on_copied();
                     out.on_more();

@@ -1,12 +1,10 @@
 //! Delivers broadcast copies to a receiver in the same process.
 
-use std::sync::{Arc, atomic::Ordering};
-
 use super::LocalLane;
 use crate::{
     inbox::Stream,
-    lane::Requeued,
-    router::{LocalItem, Route, Router, values::Payload},
+    lane::Message,
+    router::{LocalItem, values::Payload},
     wire::ReceiverKind,
 };
 
@@ -59,9 +57,9 @@ impl LocalLane {
     }
 
     /// As [`put_copy`](Self::put_copy), for the kept broadcast.
-    pub(in crate::router) fn put_kept(&self, copy: Requeued) -> Result<(), Box<Requeued>> {
+    pub(in crate::router) fn put_kept(&self, copy: Message) -> Result<(), Box<Message>> {
         self.inbox.with_deferred_effects(|core| {
-            self.put_requeued_in(core, copy)?;
+            self.adopt_in(core, copy)?;
             self.copied.lock().on_copy(core.local_received(self.slot));
             Ok(())
         })
@@ -81,13 +79,5 @@ impl LocalLane {
             self.inbox.missed.record(stream, next);
         }
         is_settled
-    }
-
-    /// Lets the receiver [catch up](Router::catch_up) if it has missed the last broadcast.
-    #[inline]
-    pub(super) fn catch_up(self: &Arc<Self>, router: &Router) {
-        if self.ahead.has_missed.load(Ordering::Acquire) {
-            router.catch_up(&Route::Local(self.clone()));
-        }
     }
 }

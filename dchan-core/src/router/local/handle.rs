@@ -2,25 +2,20 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
-use super::{LocalLane, jobs::into_requeued};
+use super::{LocalLane, into_messages};
 use crate::{
     inbox::{Batch, Body, LocalSender},
-    lane::{Ledger, Outcome, Requeued},
-    wire::{Flags, NackReason},
+    lane::{Ledger, Outcome, Returned},
+    router::Route,
+    wire::NackReason,
 };
 
 /// The reference to a [`LocalLane`] that its inbox holds.
 pub(super) struct Handle(pub(super) Weak<LocalLane>);
 
 impl LocalSender for Handle {
-    /// Gives the credit to messages that need another lane, then to waiting senders.
     fn granted(&self) {
-        if let Some(lane) = self.0.upgrade() {
-            let Some(router) = lane.router.upgrade() else { return };
-            router.place_requeued();
-            lane.credit_changed(&router);
-            lane.catch_up(&router);
-        }
+        self.0.upgrade().into_iter().for_each(report_change);
     }
 
     fn reserved(&self) -> u64 {
@@ -46,13 +41,12 @@ impl LocalSender for Handle {
     /// Removes the lane, and gives its messages other lanes, marked as rerouted.
     fn returned(&self, batches: Vec<Batch>) {
         let Some(lane) = self.0.upgrade() else { return };
-        let returned = batches.into_iter().flat_map(|batch| into_requeued(batch.body));
-        let mut flagged: Vec<_> = returned
-            .map(|message| Requeued { flags: message.flags.with(Flags::REROUTED), ..message })
-            .collect();
-        lane.account.lock().restore_keys(&mut flagged);
+        let mut messages: Vec<_> =
+            batches.into_iter().flat_map(|it| into_messages(it.body)).collect();
+        lane.account.lock().restore_keys(&mut messages);
         if let Some(router) = lane.router.upgrade() {
-            router.remove_local(&lane, flagged);
+            let returned = messages.into_iter().map(|message| Returned::new(message, None));
+            router.remove_local(&lane, returned.collect());
         }
     }
 
@@ -63,17 +57,12 @@ impl LocalSender for Handle {
         let outcome = if settled.taken > 0 { Outcome::Taken } else { Outcome::Undecodable };
         open.iter().for_each(|receipt| receipt.settle(outcome));
         lane.forget_if_settled();
-        if let Some(router) = lane.router.upgrade() {
-            router.on_settled();
-            lane.credit_changed(&router);
-            lane.catch_up(&router);
-        }
+        report_change(lane);
     }
 
     /// Settles a job that is done or has failed for good. One that its worker has returned may get another lane.
     fn job_settled(&self, number: u64, undone: Option<NackReason>, value: Option<Body>) {
         let Some(lane) = self.0.upgrade() else { return };
-        let router = lane.router.upgrade();
         match (undone, value) {
             (None, _) => lane.finish_job(number, Outcome::Taken),
             (Some(NackReason::Undecodable), None) => {
@@ -82,16 +71,18 @@ impl LocalSender for Handle {
             // The handler of a call had begun.
             (Some(_), None) => lane.finish_job(number, Outcome::Failed),
             (Some(why), Some(value)) => {
-                if let Some(router) = &router {
+                if let Some(router) = lane.router.upgrade() {
                     router.take_back_job(&lane, number, why, value);
                 }
             }
         }
         lane.forget_if_settled();
-        if let Some(router) = router {
-            router.on_settled();
-            router.on_jobs_done(lane.receiver(), || lane.ledger().taken);
-            lane.credit_changed(&router);
-        }
+        report_change(lane);
+    }
+}
+
+fn report_change(lane: Arc<LocalLane>) {
+    if let Some(router) = lane.router.upgrade() {
+        router.on_lane_changed(&Route::Local(lane));
     }
 }

@@ -2,11 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
-use super::LocalLane;
+use super::{LocalLane, into_messages};
 use crate::{
     inbox::Body,
-    lane::{Outcome, Requeued, SentType},
-    wire::{Flags, NackReason, ReceiverKind},
+    lane::{Outcome, Returned},
+    wire::{NackReason, ReceiverKind},
 };
 
 impl LocalLane {
@@ -46,34 +46,18 @@ impl LocalLane {
         number: u64,
         why: NackReason,
         value: Body,
-    ) -> Vec<Requeued> {
+    ) -> Vec<Returned> {
         let mut account = self.account.lock();
         if account.settle_job(number).is_none() {
             return Vec::new();
         }
         account.ledger.rerouted += 1;
         drop(account);
-        let mut requeued = into_requeued(value);
-        if !self.inbox.namespace.is_service() {
-            requeued.iter_mut().for_each(|job| job.receipt().set_job(self.job_origin.job(number)));
+        let mut jobs = into_messages(value);
+        for job in jobs.iter_mut().filter(|_| !self.inbox.namespace.is_service()) {
+            // The worker has seen this id, so later attempts must have the same.
+            job.meta.job.get_or_insert(self.job_origin.job(number));
         }
-        requeued.into_iter().map(|message| message.after_nack(why.clone())).collect()
-    }
-}
-
-/// Turns stored messages into ones that any lane can accept.
-pub(super) fn into_requeued(body: Body) -> Vec<Requeued> {
-    match body {
-        Body::Values(queue) => queue.into_requeued(),
-        Body::Single { flags, pieces, receipt } if flags.has(Flags::DESCRIBED) => {
-            let flags = flags.without(Flags::DESCRIBED);
-            let sent_type = Some(SentType { of: SentType::of_described(), trace: None });
-            let message = Requeued::encoded(flags, pieces, receipt);
-            vec![Requeued { sent_type, ..message }.without_schema()]
-        }
-        Body::Single { flags, pieces, receipt } => vec![Requeued::encoded(flags, pieces, receipt)],
-        Body::Records(records) => {
-            records.map(|record| Requeued::encoded(record.flags, vec![record.body], None)).collect()
-        }
+        jobs.into_iter().map(|job| Returned::nacked(job, why.clone())).collect()
     }
 }

@@ -8,42 +8,44 @@ use parking_lot::Mutex;
 use super::LocalLane;
 use crate::{
     inbox::{AnnouncedType, Core},
-    lane::{Requeued, RequeuedBody, SentType},
+    lane::{Content, Encoding},
     wire::MessageType,
 };
 
-/// The types that were compared in a lane within a process, or soon will be.
+/// The types that were compared in a lane within a process, or soon will be. `None` stands for all messages that begin
+/// with their schema.
 #[derive(Default)]
-pub(super) struct LocalTypes(Mutex<VecDeque<(TypeId, Arc<AnnouncedType>)>>);
+pub(super) struct LocalTypes(Mutex<VecDeque<(Option<TypeId>, Arc<AnnouncedType>)>>);
 
 impl LocalLane {
     /// Whether the type of a message can be compared with that of the receiver. A value needs no description.
-    pub(in crate::router) fn can_describe(&self, message: &Requeued) -> bool {
-        let is_known = |sent_type: &SentType| {
-            self.types.0.lock().iter().any(|(known, _)| *known == sent_type.of)
-        };
-        message.describes_itself() || message.sent_type.as_ref().is_some_and(is_known)
+    pub(in crate::router) fn can_describe(&self, content: &Content) -> bool {
+        let is_known = |of| self.types.0.lock().iter().any(|(known, _)| *known == Some(of));
+        content.describes_itself() || content.rust_type().is_some_and(is_known)
     }
 
     /// The type of an encoded message, for the receiver. `None` if it is not known.
-    pub(super) fn describe(&self, core: &Core, message: &Requeued) -> Option<Arc<AnnouncedType>> {
-        let SentType { of, trace } = message.sent_type.as_ref()?;
-        if matches!(message.body, RequeuedBody::Value(_)) {
-            return None;
-        }
+    pub(super) fn describe(&self, core: &Core, content: &Content) -> Option<Arc<AnnouncedType>> {
+        let (of, trace) = match content {
+            Content::Encoded { encoding: Encoding::SelfDescribing, .. } => (None, None),
+            Content::Encoded { encoding: Encoding::Typed { of, trace }, .. } => {
+                (Some(*of), trace.as_ref())
+            }
+            Content::Encoded { .. } | Content::Value(_) => return None,
+        };
         let mut types = self.types.0.lock();
-        if let Some((_, known)) = types.iter().find(|(known, _)| known == of) {
+        if let Some((_, known)) = types.iter().find(|(known, _)| *known == of) {
             return Some(known.clone());
         }
-        let described = if message.brings_schema() {
+        let described = if of.is_none() {
             // The router is putting the message.
             let here = self.router.upgrade()?.peers.shared.me.id;
             Arc::new(AnnouncedType::with_schema(&self.inbox.namespace, here, false))
         } else {
-            core.describe_local(self.slot, trace.as_ref()?)?
+            core.describe_local(self.slot, trace?)?
         };
         types.truncate(usize::from(MessageType::MAX_TYPES) - 1);
-        types.push_front((*of, described.clone()));
+        types.push_front((of, described.clone()));
         Some(described)
     }
 }

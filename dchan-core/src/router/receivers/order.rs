@@ -15,7 +15,7 @@ const REORDER_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Router {
     /// The lanes that accept new messages, in the order in which senders see them.
-    pub(super) fn ordered(&self, state: &State) -> Vec<Route> {
+    pub(in crate::router) fn ordered(&self, state: &State) -> Vec<Route> {
         let mut routes: Vec<Route> = state.usable(self).cloned().collect();
         if self.pick == Some(Pick::Nearest) {
             routes.sort_by_cached_key(Route::distance);
@@ -25,14 +25,13 @@ impl Router {
 
     /// Puts the lanes in order again if the round trips have changed that, or if one can be used by now.
     pub(in crate::router) fn reorder(&self) {
-        let state = self.state.lock();
-        let (routes, before) = (self.ordered(&state), self.routes.load());
-        if routes.len() != before.len()
-            || !routes.iter().zip(&*before).all(|(new, old)| new.is(old))
-        {
-            self.keys.on_lanes_changed();
-            self.routes.store(routes.into());
-        }
+        self.change(|dispatch| {
+            let (routes, before) = (self.ordered(&dispatch.state), self.routes.load());
+            let is_same = routes.iter().zip(&*before).all(|(new, old)| new.is(old));
+            if !is_same || routes.len() != before.len() {
+                dispatch.on_lanes_changed();
+            }
+        });
     }
 }
 

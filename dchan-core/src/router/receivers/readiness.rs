@@ -11,7 +11,7 @@ impl Router {
     pub(crate) async fn wait_for_receivers(&self, count: usize) {
         let are_enough =
             || self.routes.load().iter().filter(|route| route.is_answered()).count() >= count;
-        self.readiness.wait_until(are_enough).await;
+        self.changes.wait_until(are_enough).await;
     }
 
     /// Waits until there are lanes to at least `listed` receivers, and each has answered or its node could not be
@@ -22,7 +22,7 @@ impl Router {
             let routes = self.routes.load();
             routes.len() >= listed && routes.iter().all(is_done)
         };
-        self.readiness.wait_until(are_done).await;
+        self.changes.wait_until(are_done).await;
     }
 }
 

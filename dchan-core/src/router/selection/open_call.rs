@@ -1,8 +1,15 @@
-//! Counts the unanswered calls of each lane, so that clients can choose the less busy server.
+//! Unanswered calls: counted for each lane, so that clients can choose the less busy server, and withdrawn when their
+//! callers stop waiting.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
-use crate::{lane::Target, router::Route};
+use crate::{
+    lane::{ReceiptCell, Target},
+    router::{Route, Router, encode::is_encoding, fate::Reason},
+};
 
 /// A request that is in a lane. Its call counts as open there until this is dropped.
 pub(crate) struct OpenCall {
@@ -21,6 +28,30 @@ impl OpenCall {
 impl Drop for OpenCall {
     fn drop(&mut self) {
         self.route.calls().fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Router {
+    /// Tries to withdraw the request with that receipt, which works only while no receiver has it. `None`: no receiver
+    /// runs it. Otherwise returns the receiver that may run it, which the caller must notify. If that one returns the
+    /// request, no other gets it. `first`: the receiver to which the request went at first.
+    pub(crate) fn withdraw(&self, receipt: &Arc<ReceiptCell>, first: Target) -> Option<Target> {
+        if is_encoding() {
+            // This thread may hold the lock of the lane.
+            return Some(first);
+        }
+        self.change(|dispatch| {
+            let target = receipt.target().unwrap_or(first);
+            receipt.withdraw();
+            let has_withdrawn = |route: &Route| match route {
+                Route::Remote(lane) if lane.receiver == target.receiver => {
+                    lane.update(|state| state.lane.withdraw(receipt))
+                }
+                Route::Remote(_) | Route::Local(_) => false,
+            };
+            let removed = dispatch.remove(|it| it.meta.has_receipt(receipt), &Reason::NoReceiver);
+            (removed == 0 && !dispatch.state.all().any(has_withdrawn)).then_some(target)
+        })
     }
 }
 

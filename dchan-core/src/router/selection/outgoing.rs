@@ -1,14 +1,11 @@
 //! A new message on its way from a sender into a lane.
 
-use std::sync::Arc;
-
 use super::Unassigned;
 use crate::{
     Headers, Namespace,
     codec::EncodeError,
-    lane::{EncodeFault, Key, ReceiptCell, Requeued},
+    lane::{Content, EncodeFault, Key, Message, Meta},
     router::{
-        LocalItem,
         encode::{is_encoding, size},
         values::Payload,
     },
@@ -24,7 +21,7 @@ pub(crate) struct Outgoing<V: ?Sized = dyn Payload> {
     /// The encoded size, if it was measured for a lane within this process.
     pub(super) bytes: Option<u32>,
     pub(in crate::router) flags: Flags,
-    pub(crate) receipt: Option<Arc<ReceiptCell>>,
+    pub(crate) meta: Option<Meta>,
     /// Which messages go to the same receiver, in order.
     pub(crate) key: Option<Key>,
     /// Why no lane can take it.
@@ -34,10 +31,10 @@ pub(crate) struct Outgoing<V: ?Sized = dyn Payload> {
 }
 
 impl<T> Outgoing<Option<T>> {
-    /// A message that needs a lane. `receipt`: where its outcome is stored, if the application waits for it.
+    /// A message that needs a lane.
     #[inline]
-    pub(crate) fn new(value: T, flags: Flags, receipt: Option<Arc<ReceiptCell>>) -> Self {
-        Self { value: Some(value), bytes: None, flags, receipt, key: None, fault: None }
+    pub(crate) fn new(value: T, flags: Flags, meta: Option<Meta>) -> Self {
+        Self { value: Some(value), bytes: None, flags, meta, key: None, fault: None }
     }
 }
 
@@ -47,7 +44,7 @@ impl<V: Payload + ?Sized> Outgoing<V> {
     #[inline]
     pub(crate) fn begin_span(&mut self, operation: &'static str, channel: &Namespace) -> OpenSpan {
         if trace_context::is_used() {
-            return begin_span(&mut self.receipt, operation, channel);
+            return begin_span(&mut self.meta, operation, channel);
         }
         OpenSpan::default()
     }
@@ -73,7 +70,7 @@ impl<V: Payload + ?Sized> Outgoing<V> {
     /// [fault](Self::fault) then.
     pub(in crate::router) fn measure(&mut self, max: u64) -> Option<u32> {
         if self.bytes.is_none() {
-            let headers = self.receipt.as_ref().map_or(0, |receipt| receipt.headers_size());
+            let headers = self.meta.as_ref().map_or(0, Meta::headers_size);
             match size(self.value.get()?).map(|len| len + headers) {
                 // A larger size than this type holds is as good as the largest.
                 Ok(len) if len <= max => self.bytes = Some(len.try_into().unwrap_or(u32::MAX)),
@@ -84,11 +81,12 @@ impl<V: Payload + ?Sized> Outgoing<V> {
         self.bytes
     }
 
-    /// Moves the message into one that waits in the router. `bytes` is its [size](Self::measure). Returns `None` if it is
-    /// in a lane already.
-    pub(in crate::router) fn requeue(&mut self, bytes: u32) -> Option<Requeued> {
-        let rest = LocalItem { value: (), bytes, flags: self.flags, receipt: self.receipt.take() };
-        Some(Requeued { key: self.key, ..self.value.requeue(rest)? })
+    /// Moves the message out, for the backlog. `bytes` is its [size](Self::measure). Returns `None` if it is in a lane
+    /// already.
+    pub(in crate::router) fn take_message(&mut self, bytes: u32) -> Option<Message> {
+        let content = Content::Value(self.value.take_erased(bytes)?);
+        let meta = Meta { key: self.key, ..self.meta.take().unwrap_or_default() };
+        Some(Message { flags: self.flags, content, meta })
     }
 
     /// Turns what a lane has returned into a result. Without a fault, `None` means that no lane has credit.
@@ -102,28 +100,14 @@ impl<V: Payload + ?Sized> Outgoing<V> {
     }
 }
 
-/// A receipt that brings headers to a lane. `None` if there are none.
-#[inline]
-pub(crate) fn receipt_for(headers: Headers) -> Option<Arc<ReceiptCell>> {
-    let has_some = !headers.is_empty();
-    has_some.then(|| Arc::new(ReceiptCell::for_headers(headers)))
-}
-
-/// See [`Outgoing::begin_span`]. `receipt`: has the headers of the message, or none.
+/// See [`Outgoing::begin_span`].
 #[cold]
-fn begin_span(
-    receipt: &mut Option<Arc<ReceiptCell>>,
-    operation: &'static str,
-    channel: &Namespace,
-) -> OpenSpan {
-    let mut headers = receipt.as_ref().map_or(Headers::none(), |receipt| receipt.headers()).clone();
-    if trace_context::of(&headers).is_some() {
-        return OpenSpan::default();
+fn begin_span(meta: &mut Option<Meta>, operation: &'static str, channel: &Namespace) -> OpenSpan {
+    if let Some(meta) = meta {
+        return begin_sending(operation, channel, &mut meta.headers);
     }
+    let mut headers = Headers::default();
     let span = begin_sending(operation, channel, &mut headers);
-    match receipt {
-        Some(receipt) if !receipt.is_for_headers() => receipt.set_headers(headers),
-        _ => *receipt = receipt_for(headers),
-    }
+    *meta = Meta::with_headers(headers);
     span
 }

@@ -1,14 +1,14 @@
 //! Puts a message into a lane, and encodes it if that leads to another process.
 
-use std::{any::TypeId, sync::Arc};
+use std::any::TypeId;
 
 use super::Outgoing;
 use crate::{
     codec::schema::SentSchema,
-    lane::{Encodable, EncodeFault, PassedObjects, ReceiptCell, SentType},
+    lane::{Encodable, EncodeFault, Meta, Outbound, PassedObjects},
     peers::OutLaneState,
     router::{
-        LocalItem, LocalLane, Route, Router,
+        Route, Router,
         admission::{Claim, on_filled_frame},
         encode::{encode, encode_described, needs, trace},
         keys::KeySlot,
@@ -32,7 +32,7 @@ impl Router {
                 lane.send_with_credit(|out| self.put_with_credit(out, message, claim))
             }
             Route::Local(lane) => match message.measure(self.max_message) {
-                Some(bytes) => put_local(lane, message, bytes, CreditSource::Lane(claim), None),
+                Some(bytes) => lane.put(message, bytes, CreditSource::Lane(claim), None),
                 None => Some(()),
             },
         };
@@ -61,9 +61,7 @@ impl Router {
                 put
             }),
             Route::Local(lane) => match message.measure(self.max_message) {
-                Some(bytes) => {
-                    put_local(lane, message, bytes, CreditSource::Lane(claim), Some(slot))
-                }
+                Some(bytes) => lane.put(message, bytes, CreditSource::Lane(claim), Some(slot)),
                 None => Some(()),
             },
         };
@@ -85,8 +83,8 @@ impl Router {
         if !self.may_claim_or_ask(out, claim) {
             return None;
         }
-        let Outgoing { value, flags, receipt, .. } = message;
-        match self.accept(out, value.get()?, *flags, receipt) {
+        let Outgoing { value, flags, meta, .. } = message;
+        match self.accept(out, value.get()?, *flags, meta.as_mut()) {
             Ok(()) => out.on_credit_used(),
             Err(fault) => message.fail(fault),
         }
@@ -100,20 +98,20 @@ impl Router {
         out: &mut OutLaneState,
         value: &dyn Encodable,
         flags: Flags,
-        receipt: &mut Option<Arc<ReceiptCell>>,
+        mut meta: Option<&mut Meta>,
     ) -> Result<(), EncodeFault> {
         let of = value.sent_type();
         let is_new = !out.lane.is_of_last_type(of);
         if is_new {
             if out.lane.lacks_number_for(of) || (out.lane.takes_schemas() && is_named(of)) {
-                return self.accept_described(out, value, flags, receipt);
+                return self.accept_described(out, value, flags, meta);
             }
             out.lane.begin_type(of, || trace(value));
         }
         let mut passed = None;
         let accepted = out.lane.accept_shaped(
             flags,
-            receipt,
+            meta.as_deref_mut(),
             self.max_message,
             |writer| {
                 let encoded = encode(value, writer)?;
@@ -127,7 +125,7 @@ impl Router {
                 return Err(why);
             }
             SentSchema::of(of).begin_names();
-            return self.accept_described(out, value, flags, receipt);
+            return self.accept_described(out, value, flags, meta);
         }
         if is_new {
             out.lane.on_type_begun(of);
@@ -144,15 +142,15 @@ impl Router {
         out: &mut OutLaneState,
         value: &dyn Encodable,
         flags: Flags,
-        receipt: &mut Option<Arc<ReceiptCell>>,
+        meta: Option<&mut Meta>,
     ) -> Result<(), EncodeFault> {
-        let of = SentType::of_described();
+        let of = Outbound::described_type();
         let is_new = !out.lane.is_of_last_type(of);
         if is_new {
             out.lane.begin_type(of, Vec::new);
         }
         let mut passed = None;
-        out.lane.accept(flags, receipt, self.max_message, |writer| {
+        out.lane.accept(flags, meta, self.max_message, |writer| {
             passed = encode_described(value, writer)?;
             Ok(())
         })?;
@@ -187,24 +185,4 @@ fn is_named(of: TypeId) -> bool {
 #[cold]
 fn needs_names(fault: &EncodeFault) -> bool {
     matches!(fault, EncodeFault::Encode(why) if why.needs_names())
-}
-
-/// Puts a value into a lane within this process. `None` if the lane has refused it.
-pub(super) fn put_local(
-    lane: &LocalLane,
-    message: &mut Outgoing,
-    bytes: u32,
-    credit: CreditSource,
-    slot: Option<KeySlot<'_>>,
-) -> Option<()> {
-    let Outgoing { flags, receipt, .. } = message;
-    let flags = receipt.as_ref().map_or(*flags, |receipt| receipt.flags(*flags));
-    let rest = LocalItem { value: (), bytes, flags, receipt: receipt.take() };
-    match lane.put(&mut message.value, rest, credit, slot) {
-        Ok(()) => Some(()),
-        Err(refused) => {
-            message.receipt = refused.receipt;
-            None
-        }
-    }
 }

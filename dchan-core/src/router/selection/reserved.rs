@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Outgoing, Unassigned, put::put_local};
+use super::{Outgoing, Unassigned};
 use crate::{
     lane::Epoch,
     peers::{LaneOwner, OutLane},
@@ -20,7 +20,7 @@ pub(crate) enum Reserved {
     /// One message of credit of a lane, granted in connection `epoch`.
     Credit { route: Route, epoch: Epoch },
     /// No reservation: a worker had a free slot. Slots are not reserved, because the message may never come. If the
-    /// slot is taken by then, the message waits in the router.
+    /// slot is taken by then, the message waits in the backlog.
     Nothing,
 }
 
@@ -75,7 +75,7 @@ impl Router {
 
     /// Sends a message with reserved credit, which is used up or released in any case. If the lane that granted it has
     /// ended, the message needs credit of another one: [`Unassigned::Full`] if there is none. With
-    /// [`Reserved::Nothing`], the message waits in the router if no lane has credit. A closed router sends nothing, as
+    /// [`Reserved::Nothing`], the message waits in the backlog if no lane has credit. A closed router sends nothing, as
     /// no task may be left to deliver it.
     pub(crate) fn send_reserved(
         &self,
@@ -93,7 +93,7 @@ impl Router {
         let sent = match route {
             Route::Remote(lane) => self.send_on(lane, *epoch, message),
             Route::Local(lane) => match message.measure(self.max_message) {
-                Some(bytes) => put_local(lane, message, bytes, CreditSource::Permit, None),
+                Some(bytes) => lane.put(message, bytes, CreditSource::Permit, None),
                 None => {
                     lane.release(self);
                     Some(())
@@ -109,16 +109,16 @@ impl Router {
     fn send_on(&self, lane: &Arc<OutLane>, epoch: Epoch, message: &mut Outgoing) -> Option<()> {
         lane.send_with_permit(|out| {
             out.lane.unreserve(epoch);
-            let Outgoing { value, flags, receipt, .. } = message;
+            let Outgoing { value, flags, meta, .. } = message;
             let value = value.get().filter(|_| out.lane.is_open())?;
-            if let Err(fault) = self.accept(out, value, *flags, receipt) {
+            if let Err(fault) = self.accept(out, value, *flags, meta.as_mut()) {
                 message.fail(fault);
             }
             Some(())
         })?;
         if message.fault.is_some() {
             // The message was not accepted, so its credit is free.
-            self.credit_changed(lane);
+            self.changed(lane);
         }
         Some(())
     }
@@ -136,14 +136,14 @@ impl Router {
         match reserved {
             Reserved::Credit { route: Route::Remote(lane), epoch } => {
                 lane.update(|out| out.lane.unreserve(*epoch));
-                self.credit_changed(lane);
+                self.changed(lane);
             }
             Reserved::Credit { route: Route::Local(lane), .. } => lane.release(self),
             Reserved::Nothing => {}
         }
     }
 
-    /// Assigns a message that a permit has promised to accept. If no lane has credit, the message waits in the router.
+    /// Assigns a message that a permit has promised to accept. If no lane has credit, the message waits in the backlog.
     fn assign_or_keep(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         let assigned = match message.key {
             Some(key) => self.assign_by_key(key, message),
@@ -153,7 +153,8 @@ impl Router {
             return assigned;
         }
         let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
-        self.keep(message.requeue(bytes).ok_or(Unassigned::Faulty)?);
+        let message = message.take_message(bytes).ok_or(Unassigned::Faulty)?;
+        self.change(|dispatch| dispatch.accept(message));
         Ok(())
     }
 }

@@ -1,31 +1,28 @@
 //! Extracts the payload of a single job from a batch.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use crate::{
     inbox::{Batch, Body},
-    lane::{ErasedQueue, ReceiptCell, detach_headers},
+    lane::{ErasedQueue, Meta},
     wire::{Flags, Record},
 };
 
 /// The payload of a job.
 pub(crate) enum JobBody {
-    Record(Bytes),
+    Record(Bytes, Option<Box<Meta>>),
     /// A message in pieces: see [`Body::Single`].
-    Pieces(Vec<Bytes>, Option<Arc<ReceiptCell>>),
+    Pieces(Vec<Bytes>, Option<Box<Meta>>),
     /// A queue with just this value, of a sender in this process.
     Value(Box<dyn ErasedQueue>),
 }
 
 impl JobBody {
-    /// Returns the receipt, which the message shares with a local sender, or which holds the headers of a remote one.
-    pub(crate) fn receipt(&self) -> Option<Arc<ReceiptCell>> {
+    /// Returns the job's metadata, if it has any.
+    pub(crate) fn meta(&self) -> Option<&Meta> {
         match self {
-            Self::Record(_) => None,
-            Self::Pieces(_, receipt) => receipt.clone(),
-            Self::Value(queue) => queue.receipt(),
+            Self::Record(_, meta) | Self::Pieces(_, meta) => meta.as_deref(),
+            Self::Value(queue) => queue.meta(),
         }
     }
 
@@ -33,8 +30,8 @@ impl JobBody {
     /// their jobs the result may be `None`, and is not used.
     pub(crate) fn into_value(self, flags: Flags) -> Option<Body> {
         match self {
-            Self::Record(_) => None,
-            Self::Pieces(pieces, receipt) => Some(Body::Single { flags, pieces, receipt }),
+            Self::Record(..) => None,
+            Self::Pieces(pieces, meta) => Some(Body::Single { flags, pieces, meta }),
             Self::Value(queue) => Some(Body::Values(queue)),
         }
     }
@@ -46,19 +43,15 @@ impl Batch {
         let (flags, bytes, body) = match &mut self.body {
             Body::Records(records) => {
                 let Record { mut flags, mut body } = records.next()?;
-                let (bytes, mut receipt) = (body.len() as u64, None);
-                detach_headers(&mut flags, &mut body, &mut receipt);
-                let body = match receipt {
-                    None => JobBody::Record(body),
-                    Some(_) => JobBody::Pieces(vec![body], receipt),
-                };
-                (flags, bytes, body)
+                let bytes = body.len() as u64;
+                let meta = Meta::detach(&mut flags, &mut body);
+                (flags, bytes, JobBody::Record(body, meta))
             }
-            Body::Single { flags, pieces, receipt } => {
-                // It is the only message. Its headers may be among the pieces, or in the receipt.
-                let bytes = self.bytes;
-                pieces.iter_mut().take(1).for_each(|first| detach_headers(flags, first, receipt));
-                (*flags, bytes, JobBody::Pieces(std::mem::take(pieces), receipt.take()))
+            Body::Single { flags, pieces, meta } => {
+                // It is the only message. Its metadata is in the first piece if it comes from another node.
+                let detached = pieces.first_mut().and_then(|first| Meta::detach(flags, first));
+                let meta = detached.or(meta.take());
+                (*flags, self.bytes, JobBody::Pieces(std::mem::take(pieces), meta))
             }
             Body::Values(queue) => {
                 let (flags, value) = queue.pop()?;

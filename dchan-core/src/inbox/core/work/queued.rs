@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Core, InboxJobId, JobBody, Work};
 use crate::{
     inbox::{Batch, Body, QueueOutcomes, Source, StampedJob},
-    lane::{ReceiptCell, detach_headers},
+    lane::Meta,
     wire::NackReason,
 };
 
@@ -26,7 +26,7 @@ impl Core {
 
     /// Records that a job has left the inbox.
     pub(super) fn on_begun(&mut self, job: InboxJobId, body: &JobBody) {
-        let Some(id) = body.receipt().as_deref().and_then(queued_id) else { return };
+        let Some(id) = body.meta().and_then(queued_id) else { return };
         if let Some(lane) = self.lanes.get_mut(&job.slot)
             && matches!(lane.source, Source::Remote { .. })
         {
@@ -55,24 +55,20 @@ impl Work {
 impl Batch {
     /// The ids of its jobs that a queue of another process keeps.
     fn queued_jobs(&self) -> Vec<StampedJob> {
-        let read = |mut flags, mut body, mut receipt| {
-            detach_headers(&mut flags, &mut body, &mut receipt);
-            receipt.as_deref().and_then(queued_id)
-        };
+        let read = |mut flags, mut body| queued_id(&*Meta::detach(&mut flags, &mut body)?);
         match &self.body {
             Body::Records(records) => {
-                records.clone().filter_map(|record| read(record.flags, record.body, None)).collect()
+                records.clone().filter_map(|record| read(record.flags, record.body)).collect()
             }
-            Body::Single { flags, pieces, receipt } => {
-                let first = pieces.first().cloned().unwrap_or_default();
-                read(*flags, first, receipt.clone()).into_iter().collect()
+            Body::Single { meta: Some(meta), .. } => queued_id(meta).into_iter().collect(),
+            Body::Single { flags, pieces, meta: None } => {
+                pieces.first().and_then(|first| read(*flags, first.clone())).into_iter().collect()
             }
             Body::Values(_) => Vec::new(),
         }
     }
 }
 
-fn queued_id(receipt: &ReceiptCell) -> Option<StampedJob> {
-    let stamp = receipt.stamp()?;
-    Some(StampedJob { id: receipt.job()?, stamp })
+fn queued_id(meta: &Meta) -> Option<StampedJob> {
+    Some(StampedJob { id: meta.job?, stamp: meta.queued? })
 }

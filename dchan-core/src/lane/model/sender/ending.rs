@@ -2,7 +2,7 @@
 
 use super::{
     super::{
-        super::{LaneFault, Requeued, RequeuedBody},
+        super::{Content, LaneFault, Message, Returned},
         Mutation, Rules, World,
     },
     Stray, read,
@@ -86,11 +86,11 @@ impl World {
 
     /// Queues messages that have left a lane for another one, in order. `unknown`: how many others have an unknown
     /// outcome, if the lane was aborted.
-    fn requeue(&mut self, s: usize, lane: u64, requeued: Vec<Requeued>, unknown: Option<u64>) {
+    fn requeue(&mut self, s: usize, lane: u64, requeued: Vec<Returned>, unknown: Option<u64>) {
         let mut ids = Vec::new();
         let died = unknown.is_some();
         let unknown = unknown.unwrap_or(0);
-        for message in requeued {
+        for Returned { message, .. } in requeued {
             ids.extend(self.take_in_stray(s, message));
         }
         let state = self.senders[s].lanes.get_mut(&lane).unwrap();
@@ -116,9 +116,9 @@ impl World {
     pub(in crate::lane::model) fn take_in_stray(
         &mut self,
         s: usize,
-        message: Requeued,
+        message: Message,
     ) -> Option<u32> {
-        let Requeued { flags, body: RequeuedBody::Encoded(pieces), receipt, .. } = message else {
+        let Message { flags, content: Content::Encoded { pieces, .. }, meta } = message else {
             panic!("a lane holds no values");
         };
         if !flags.has(Flags::REROUTED) && !flags.has(Flags::REDELIVERED) {
@@ -128,7 +128,7 @@ impl World {
             self.fail("a message came back that is not as it was");
             return None;
         };
-        self.senders[s].requeued.push_back(Stray { id, flags, pieces, receipt });
+        self.senders[s].requeued.push_back(Stray { id, flags, pieces, receipt: meta.receipt });
         Some(id)
     }
 

@@ -1,6 +1,4 @@
-//! The shared state behind a receipt: the outcome of one message, and the metadata that travels with it.
-
-mod attached;
+//! The shared state behind a receipt: the outcome of one message, and the parties that wait for it.
 
 use std::{
     fmt,
@@ -14,9 +12,8 @@ use std::{
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-pub(crate) use self::attached::{detach_headers, take_headers};
-use super::{Destination, Failure, Key, SettledKeys};
-use crate::{Headers, NodeId, ReceiverId, wire::Flags};
+use super::{JobOutcome, JobOutcomes, Key, SettledKeys};
+use crate::{JobId, NodeId, ReceiverId, internal::retry::Failure, wire::Flags};
 
 /// The final outcome of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,14 +32,6 @@ pub(crate) struct Target {
     pub(crate) receiver: ReceiverId,
 }
 
-/// The routing state that stays with a message when it moves to another lane.
-#[derive(Debug, Default)]
-struct Journey {
-    /// The receiver that has the message, if it is a request.
-    target: Option<Target>,
-    destination: Destination,
-}
-
 /// A write-once cell for the outcome of one tracked message. One task can await it.
 #[derive(Debug, Default)]
 pub(crate) struct ReceiptCell {
@@ -50,21 +39,16 @@ pub(crate) struct ReceiptCell {
     waker: AtomicWaker,
     /// The receiver may delay its acknowledgement of the message.
     is_patient: bool,
-    /// The node is shutting down, so the current attempt is the last.
-    is_last_attempt: AtomicBool,
-    journey: Mutex<Journey>,
+    /// The caller of a request has stopped waiting, so no other receiver may get it.
+    is_withdrawn: AtomicBool,
+    /// The receiver that has the message, if it is a request.
+    target: Mutex<Option<Target>>,
     /// Objects in the message that must learn its outcome.
     passed: OnceLock<Vec<Arc<dyn Passed>>>,
-    /// The key of a job that blocks later jobs with the same key.
-    key: OnceLock<(Key, Arc<SettledKeys>)>,
-    /// The headers of the message, if the receipt was created with them. Otherwise `more_headers` has them: most messages
-    /// with headers need nothing else of a receipt, and setting them later takes longer.
-    headers: Headers,
-    more_headers: OnceLock<Headers>,
-    /// The internal header entries that the sending node attaches for the receiving node.
-    node_entries: OnceLock<Mutex<Headers>>,
-    /// The receipt exists only to carry the headers to a lane.
-    is_for_headers: bool,
+    /// The key that this job blocks, and where to release it.
+    blocked_key: OnceLock<(Key, Arc<SettledKeys>)>,
+    /// The id of a job from a durable queue, and where to report its outcome.
+    queue: Option<(JobId, Arc<JobOutcomes>)>,
 }
 
 /// An object inside a message that must be notified of the message's outcome, such as a [`Sender`](crate::Sender).
@@ -72,9 +56,6 @@ pub(crate) trait Passed: fmt::Debug + Send + Sync {
     /// Called when a lane accepts the message, if other receivers may still get it after the first one. The object is
     /// then needed until the outcome. The caller may hold locks.
     fn may_come_again(&self);
-    /// Called before the outcome if the message goes back to its [queue](crate::QueueSender), with the reason. The caller
-    /// may hold locks.
-    fn on_failure(&self, _why: &Failure) {}
     /// Called once with the outcome. The caller may hold locks.
     fn on_outcome(&self, outcome: Outcome);
 }
@@ -90,43 +71,36 @@ impl ReceiptCell {
         Self { is_patient: true, ..Self::default() }
     }
 
-    /// The receipt of a request for the receivers of `destination`.
-    pub(crate) fn of_call(destination: Destination) -> Self {
-        let journey = Mutex::new(Journey { destination, ..Journey::default() });
-        Self { journey, ..Self::patient() }
+    /// Creates the receipt of a job from a durable queue, which reads `outcomes`.
+    pub(crate) fn of_queued_job(id: JobId, outcomes: Arc<JobOutcomes>) -> Self {
+        Self { queue: Some((id, outcomes)), ..Self::patient() }
     }
 
-    /// Which receivers may get the message.
-    pub(crate) fn destination(&self) -> Destination {
-        self.journey.lock().destination.clone()
+    /// Keeps the request from any other receiver, if its present one returns it.
+    pub(crate) fn withdraw(&self) {
+        self.is_withdrawn.store(true, Ordering::Relaxed);
     }
 
-    /// Changes which receivers may get the message if the present one returns it.
-    pub(crate) fn set_destination(&self, destination: Destination) {
-        self.journey.lock().destination = destination;
-    }
-
-    /// Records that the next attempt is the last one, as the node stops. Returns whether it was recorded before.
-    pub(crate) fn begin_last_attempt(&self) -> bool {
-        self.is_last_attempt.swap(true, Ordering::Relaxed)
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.is_withdrawn.load(Ordering::Relaxed)
     }
 
     /// Records the first receiver of a request, unless another one has got the request since.
     pub(crate) fn on_sent(&self, to: Target) {
-        self.journey.lock().target.get_or_insert(to);
+        self.target.lock().get_or_insert(to);
     }
 
     /// Records the new receiver of a request that is given to another one.
     pub(crate) fn on_moved(&self, to: Target) {
         if self.is_patient {
-            self.journey.lock().target = Some(to);
+            *self.target.lock() = Some(to);
         }
     }
 
     /// The receiver that has the request, or had it last. `None` if none was recorded yet, even if the request was
     /// sent.
     pub(crate) fn target(&self) -> Option<Target> {
-        self.journey.lock().target
+        *self.target.lock()
     }
 
     /// Adds the flag that makes the receiver report at once that the message was taken, unless this receipt is
@@ -143,18 +117,33 @@ impl ReceiptCell {
 
     /// As [`settle`](Self::settle). Returns `false` if there was an outcome already.
     pub(crate) fn try_settle(&self, outcome: Outcome) -> bool {
+        self.finish(outcome, None)
+    }
+
+    /// Settles the message as failed. A queue also learns the `failure`.
+    pub(crate) fn fail(&self, failure: Failure) {
+        let _is_first = self.finish(Outcome::Failed, Some(failure));
+    }
+
+    fn finish(&self, outcome: Outcome, failure: Option<Failure>) -> bool {
         let is_first = self.outcome.set(outcome).is_ok();
         if is_first {
             self.passed.get().into_iter().flatten().for_each(|passed| passed.on_outcome(outcome));
-            self.key.get().inspect(|(key, settled)| settled.push(*key));
+            self.blocked_key.get().inspect(|(key, settled)| settled.push(*key));
+            if let Some((id, outcomes)) = &self.queue {
+                outcomes.add(*id, JobOutcome::new(outcome, failure));
+            }
         }
         self.waker.wake();
         is_first
     }
 
-    /// Tells the [objects](Passed) in the message why it goes back to its queue. The outcome must follow.
-    pub(crate) fn tell_failure(&self, why: &Failure) {
-        self.passed.get().into_iter().flatten().for_each(|passed| passed.on_failure(why));
+    /// Tells the queue of the job, if there is one, that its worker is lost. The receipt stays open, because that worker
+    /// may still finish the job.
+    pub(crate) fn on_worker_lost(&self) {
+        if let Some((id, outcomes)) = &self.queue {
+            outcomes.add(*id, JobOutcome::Lost);
+        }
     }
 
     /// Sets the objects that [learn](Passed::on_outcome) the outcome. Only the first call has an effect. The caller
@@ -164,13 +153,13 @@ impl ReceiptCell {
     }
 
     /// Arranges for `settled` to be notified of the outcome, because other jobs with the same key are waiting for it.
-    pub(crate) fn hold_key(&self, key: Key, settled: &Arc<SettledKeys>) {
-        let _once = self.key.set((key, settled.clone()));
+    pub(crate) fn block_key(&self, key: Key, settled: &Arc<SettledKeys>) {
+        self.blocked_key.get_or_init(|| (key, settled.clone()));
     }
 
-    /// Returns the key, if this job blocks later jobs with the same key.
-    pub(crate) fn key(&self) -> Option<Key> {
-        self.key.get().map(|(key, _)| *key)
+    /// Whether later jobs with the same key wait for this one.
+    pub(crate) fn blocks_key(&self) -> bool {
+        self.blocked_key.get().is_some()
     }
 
     /// Returns the outcome, or registers `waker` to be called when there is one. This replaces the last waker, so only

@@ -2,7 +2,6 @@
 //! receiver, in order (protocol rule 43).
 
 use std::{
-    collections::VecDeque,
     hash::Hasher,
     num::NonZeroU64,
     sync::atomic::{AtomicBool, Ordering},
@@ -13,8 +12,10 @@ use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use siphasher::sip::SipHasher24;
 
-use super::put;
-use crate::codec::{self, EncodeError};
+use crate::{
+    codec::{self, EncodeError},
+    lane::put,
+};
 
 /// The hash of a message's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -89,32 +90,6 @@ impl Flavor for Hashing {
     }
 }
 
-/// The keys of unsettled messages in a lane to a plain receiver, by number. Jobs keep theirs in their receipts.
-#[derive(Debug, Default)]
-#[cfg_attr(test, derive(Clone, Hash))]
-pub(crate) struct MessageKeys(VecDeque<(u64, Key)>);
-
-impl MessageKeys {
-    /// Adds the key of the message `number`, which is the newest.
-    pub(crate) fn push(&mut self, number: u64, key: Key) {
-        self.0.push_back((number, key));
-    }
-
-    /// Forgets the messages below `number`, which are settled.
-    #[inline]
-    pub(crate) fn forget_below(&mut self, number: u64) {
-        if !self.0.is_empty() {
-            self.0.drain(..self.0.partition_point(|(oldest, _)| *oldest < number));
-        }
-    }
-
-    /// The key of the message `number`, if it has one.
-    pub(crate) fn get(&self, number: u64) -> Option<Key> {
-        let at = self.0.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-        self.0.get(at).map(|(_, key)| *key)
-    }
-}
-
 /// The keys whose running job has been settled, so that the next job with the same key may start.
 #[derive(Debug, Default)]
 pub(crate) struct SettledKeys {
@@ -155,15 +130,4 @@ mod tests {
 
     const HASHES: [u64; 3] =
         [14_064_331_134_786_511_772, 5_246_596_770_454_668_870, 7_292_023_949_110_522_514];
-
-    #[test]
-    fn keys_are_known_until_their_message_is_settled() {
-        let [a, b] = [1, 2].map(|key: u8| Key::of(&key).unwrap());
-        let mut keys = MessageKeys::default();
-        keys.push(3, a);
-        keys.push(5, b);
-        assert_eq!([3, 4, 5].map(|number| keys.get(number)), [Some(a), None, Some(b)]);
-        keys.forget_below(5);
-        assert_eq!([3, 5].map(|number| keys.get(number)), [None, Some(b)]);
-    }
 }

@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 
 use crate::{
     ReceiverId,
-    lane::{ReceiptCell, Requeued},
+    lane::{Message, ReceiptCell},
     router::{Route, Router, State},
 };
 
 /// The flushes that are in progress at one router.
 #[derive(Default)]
-pub(in crate::router) struct Flushes(Vec<Arc<Mutex<Flush>>>);
+pub(super) struct Flushes(Vec<Arc<Mutex<Flush>>>);
 
 /// The messages that one flush is waiting for.
 struct Flush {
@@ -51,17 +51,16 @@ impl Router {
 
     /// Notes what a flush that begins now waits for, and asks receivers to report it at once.
     fn begin_flush(&self) -> FlushGuard<'_> {
-        let mut state = self.state.lock();
         let target = |route: &Route| {
             route.settle_early();
             LaneTarget { route: route.clone(), settled: route.flush_target() }
         };
-        let lanes = state.all().map(target).collect();
-        let State { requeued, delayed, .. } = &mut *state;
-        let moved = requeued.iter_mut().chain(delayed.iter_mut()).map(follow).collect();
-        let flush = Arc::new(Mutex::new(Flush { lanes, moved }));
-        state.flushes.0.push(flush.clone());
-        FlushGuard { router: self, flush }
+        self.change(|dispatch| {
+            let lanes = dispatch.state.all().map(target).collect();
+            let flush = Arc::new(Mutex::new(Flush { lanes, moved: dispatch.follow_backlog() }));
+            dispatch.state.flushes.0.push(flush.clone());
+            FlushGuard { router: self, flush }
+        })
     }
 }
 
@@ -88,12 +87,12 @@ impl Drop for FlushGuard<'_> {
 
 impl Flushes {
     /// Whether any flush waits.
-    pub(in crate::router) fn are_waiting(&self) -> bool {
+    pub(super) fn are_waiting(&self) -> bool {
         !self.0.is_empty()
     }
 
     /// Lets the flushes that wait for the lane to `from` wait for a message that has left it.
-    pub(super) fn on_left(&self, message: &mut Requeued, from: ReceiverId) {
+    pub(super) fn on_left(&self, message: &mut Message, from: ReceiverId) {
         for flush in &self.0 {
             let mut flush = flush.lock();
             if flush.lanes.iter().any(|target| target.route.receiver() == from) {
@@ -117,6 +116,6 @@ impl LaneTarget {
 }
 
 /// Gives a message a receipt if it has none, which goes with it from lane to lane.
-fn follow(message: &mut Requeued) -> Weak<ReceiptCell> {
-    Arc::downgrade(message.receipt())
+pub(super) fn follow(message: &mut Message) -> Weak<ReceiptCell> {
+    Arc::downgrade(message.meta.ensure_receipt())
 }

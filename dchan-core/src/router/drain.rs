@@ -1,23 +1,8 @@
 //! Tracks the outcomes of a namespace's messages, and drains the router until all are settled.
 
-mod account;
-mod attempts;
-mod delayed;
-mod flush;
-mod late;
-mod requeue;
-mod withdraw;
-
 use std::time::Duration;
 
-pub(crate) use self::attempts::{AttemptRules, Pauses, Policy};
-pub(super) use self::{
-    account::{Account, TrackedMessage},
-    delayed::DelayedMessages,
-    flush::Flushes,
-    requeue::{Offer, Placed, RequeuedMessages},
-};
-use super::{Route, Router, State};
+use super::{Route, Router, State, fate::Reason};
 use crate::lane::Ledger;
 
 impl Router {
@@ -29,7 +14,7 @@ impl Router {
         for route in state.all() {
             ledger += route.ledger();
         }
-        ledger.in_flight += (state.requeued.len() + state.delayed.len()) as u64;
+        ledger.in_flight += state.backlog.len() as u64;
         ledger
     }
 
@@ -48,9 +33,9 @@ impl Router {
         let look_again = self.peers.shared.config.times.heartbeat;
         loop {
             let has_receivers = self.has_lanes_elsewhere();
-            self.hurry_delayed(has_receivers);
+            self.change(|dispatch| dispatch.end_delays(has_receivers));
             if !has_receivers {
-                self.drop_requeued();
+                self.abandon_backlog();
             }
             if self.ledger().in_flight == 0 {
                 return;
@@ -65,23 +50,18 @@ impl Router {
         self.state.lock().lanes.values().any(|route| matches!(route, Route::Remote(_)))
     }
 
-    /// Wakes the tasks that wait until messages are settled, and gives the next jobs with the same keys to their workers.
-    /// Called after messages were settled, without any lock.
-    pub(super) fn on_settled(&self) {
-        self.settled.on_change();
-        if self.keys.have_work() {
-            self.place_requeued();
-        }
-        self.readiness.on_change();
+    /// Gives up all messages in the backlog, because no receiver will get them.
+    pub(crate) fn abandon_backlog(&self) {
+        self.change(|dispatch| dispatch.clear(|_| Reason::NoReceiver));
     }
 
     /// Waits until `done` returns `true`, which may be so after messages were settled, or for the time `at_most`.
-    async fn wait_for_settling(&self, at_most: Duration, done: impl Fn(&Self) -> bool) {
-        let _later = tokio::time::timeout(at_most, self.settled.wait_until(|| done(self))).await;
+    pub(super) async fn wait_for_settling(&self, at_most: Duration, done: impl Fn(&Self) -> bool) {
+        let _later = tokio::time::timeout(at_most, self.changes.wait_until(|| done(self))).await;
     }
 
     /// Makes receivers of this process settle what they have taken of their current batch.
-    fn sync_local(&self) {
+    pub(super) fn sync_local(&self) {
         let local = |route: &Route| match route {
             Route::Local(lane) => Some(lane.clone()),
             Route::Remote(_) => None,
@@ -100,13 +80,13 @@ impl Router {
 impl State {
     /// All lanes, including those that are draining.
     pub(super) fn all(&self) -> impl Iterator<Item = &Route> {
-        self.lanes.values().chain(&self.draining)
+        self.lanes.values().chain(&*self.draining)
     }
 }
 
 impl Route {
     /// How many of the lane's messages were taken, dropped or lost, or are on their way.
-    fn ledger(&self) -> Ledger {
+    pub(super) fn ledger(&self) -> Ledger {
         match self {
             Self::Remote(lane) => lane.read(|out| out.lane.ledger()),
             Self::Local(lane) => lane.ledger(),

@@ -1,0 +1,6 @@
+//! The interface between a node and the durable queues of the `dchan` crate, which store jobs until they are done.
+
+pub use crate::{
+    lane::JobOutcome,
+    node::{JobState, LentJob, QueueHost, QueueSender, QueuedJob},
+};

@@ -1,0 +1,121 @@
+//! A message outside a lane: its content, its metadata and its receipt.
+//!
+//! A message has this form only on the slow path, between two lanes or in the router's backlog. On the fast path, the
+//! sender's value goes straight into a lane.
+
+mod content;
+mod copy_mark;
+mod destination;
+mod job_outcomes;
+mod key;
+mod meta;
+mod receipt;
+
+use std::{fmt, time::Duration};
+
+use bytes::Bytes;
+
+pub use self::job_outcomes::JobOutcome;
+pub(crate) use self::{
+    content::{Content, Encodable, Encoded, Encoding, ErasedQueue, ErasedValue},
+    copy_mark::CopyMark,
+    destination::Destination,
+    job_outcomes::JobOutcomes,
+    key::{Key, SettledKeys},
+    meta::Meta,
+    receipt::{Outcome, Passed, PassedObjects, ReceiptCell, Target},
+};
+use crate::{
+    internal::retry::Failure,
+    wire::{Flags, NackReason, RECORD_HEADER},
+};
+
+/// An accepted message that is in no lane.
+pub(crate) struct Message {
+    pub(crate) flags: Flags,
+    pub(crate) content: Content,
+    pub(crate) meta: Meta,
+}
+
+/// A message that has left a lane without an outcome.
+#[derive(Debug)]
+pub(crate) struct Returned {
+    pub(crate) message: Message,
+    /// Why the receiver did not finish the message. `None` if it had not started.
+    pub(crate) failure: Option<Failure>,
+    /// The message's number in that lane, if the lane led to a worker which may still finish it.
+    pub(crate) number_at_worker: Option<u64>,
+}
+
+impl Message {
+    /// Creates a message from its encoding, in pieces.
+    pub(crate) fn encoded(
+        flags: Flags,
+        pieces: Vec<Bytes>,
+        encoding: Encoding,
+        meta: Meta,
+    ) -> Self {
+        Self { flags, content: Content::Encoded { pieces, encoding }, meta }
+    }
+
+    /// Returns the key that decides the receiver. If that receiver cannot decode the message, any other may try.
+    pub(crate) fn routing_key(&self) -> Option<Key> {
+        self.meta.key.filter(|_| !matches!(self.meta.destination, Destination::Unreadable(_)))
+    }
+
+    /// Returns the outcome of the message if no other receiver gets it. It is unknown for a redelivered message, because
+    /// an earlier receiver may have taken it.
+    pub(crate) fn outcome_if_dropped(&self) -> Outcome {
+        if self.flags.has(Flags::REDELIVERED) { Outcome::Unknown } else { Outcome::NoReceiver }
+    }
+
+    /// Returns the bytes that the message counts towards memory limits: its encoded size plus a record header, even if
+    /// it is not encoded. For a keyed message the size of this struct counts too, because millions of small messages may
+    /// queue behind one job.
+    pub(crate) fn held(&self) -> u64 {
+        let overhead = if self.meta.key.is_some() { size_of::<Self>() as u64 } else { 0 };
+        overhead + RECORD_HEADER as u64 + self.size()
+    }
+
+    /// Returns the encoded size in bytes, with the headers.
+    pub(crate) fn size(&self) -> u64 {
+        match &self.content {
+            Content::Value(value) => value.size(),
+            Content::Encoded { pieces, encoding } => {
+                let pieces = pieces.iter().chain(encoding.schema());
+                self.meta.headers_size() + pieces.map(|piece| piece.len() as u64).sum::<u64>()
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Message").field("flags", &self.flags).finish_non_exhaustive()
+    }
+}
+
+impl Returned {
+    /// Marks a message as rerouted if its receiver had not started it, and otherwise as redelivered.
+    pub(crate) fn new(mut message: Message, failure: Option<Failure>) -> Self {
+        message.flags = message.flags.with(match failure {
+            None | Some(Failure::Unreadable) => Flags::REROUTED,
+            Some(_) => Flags::REDELIVERED,
+        });
+        Self { message, failure, number_at_worker: None }
+    }
+
+    /// Like [`new`](Self::new), for a job that a worker has returned with a negative acknowledgement.
+    pub(crate) fn nacked(message: Message, why: NackReason) -> Self {
+        let failure = match why {
+            NackReason::Returned => None,
+            NackReason::Undecodable => Some(Failure::Unreadable),
+            NackReason::Failed(reason) => Some(Failure::Failed(reason, None)),
+            NackReason::Later(reason, millis) => {
+                Some(Failure::Failed(reason, Some(Duration::from_millis(millis))))
+            }
+            NackReason::Refused(reason) => Some(Failure::Refused(reason)),
+        };
+        Self::new(message, failure)
+    }
+}

@@ -1,0 +1,185 @@
+//! The content of a message without its type: encoded bytes, or a value that has never left the process.
+
+use std::any::{Any, TypeId};
+
+use bytes::Bytes;
+
+use super::{Message, Meta, PassedObjects};
+use crate::{
+    codec::{
+        EncodeError,
+        schema::{Described, SentSchema, Serializable},
+    },
+    lane::RecordWriter,
+    wire::Flags,
+};
+
+/// The content of a [`Message`].
+pub(crate) enum Content {
+    Encoded { pieces: Vec<Bytes>, encoding: Encoding },
+    Value(Box<dyn ErasedValue>),
+}
+
+/// What is known about the type of an encoded message, which its next receiver compares with its own.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Encoding {
+    /// Postcard, of an unknown type.
+    Unknown,
+    /// Postcard, of a type that this process sends. `trace` is the [trace](crate::codec::trace) of this message, unless
+    /// another message of its lane has described the type.
+    Typed { of: TypeId, trace: Option<Bytes> },
+    /// Postcard, with this schema. Receivers that do not support schemas get the message without it.
+    WithSchema(Bytes),
+    /// A [dead letter](crate::DeadLetter) in postcard, with its schema if that is known. Receivers that do not support
+    /// schemas get it without a type check.
+    Letter(Option<Bytes>),
+    /// The bytes begin with their schema. Only receivers that support schemas can read them.
+    SelfDescribing,
+}
+
+/// The value of a message, without its type.
+pub(crate) trait Encodable: Serializable {
+    /// Identifies the type.
+    fn sent_type(&self) -> TypeId;
+    /// Appends the value to a lane with postcard, and returns its shape.
+    fn encode_into(&self, writer: &mut RecordWriter<'_>) -> Result<u64, EncodeError>;
+}
+
+/// Information about a value that was encoded into a lane.
+pub(crate) struct Encoded {
+    /// Values with the same calls of `serde` have the same shape.
+    pub(crate) shape: u64,
+    /// Objects in the value that learn the outcome of its message. `None` if there are none.
+    pub(crate) passed: Option<Box<PassedObjects>>,
+}
+
+/// A value of unknown type that has not been encoded yet.
+pub(crate) trait ErasedValue: Send {
+    /// The value itself.
+    fn value(&self) -> &dyn Encodable;
+    /// Encodes the value into a lane.
+    fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError>;
+    /// How much of its schema a receiver must know, if it has this shape.
+    fn needs(&self, shape: u64) -> Result<usize, EncodeError>;
+    /// Encodes the value with names, preceded by its schema. Returns the [objects](Encoded::passed) in it.
+    fn encode_described(
+        &self,
+        writer: &mut RecordWriter<'_>,
+    ) -> Result<Option<Box<PassedObjects>>, EncodeError>;
+    /// The encoded size of the value in bytes, as it is counted in an inbox.
+    fn size(&self) -> u64;
+    /// Makes a queue of this value alone, for a receiver in this process.
+    fn into_queue(self: Box<Self>, flags: Flags, meta: Option<Box<Meta>>) -> Box<dyn ErasedQueue>;
+}
+
+/// A queue of values whose type only the sender and the receiver know.
+pub(crate) trait ErasedQueue: Any + Send {
+    /// Turns the values into messages that any lane can take.
+    fn into_messages(self: Box<Self>) -> Vec<Message>;
+    /// How many values there are.
+    fn len(&self) -> usize;
+    /// The first value.
+    fn first(&self) -> Option<&dyn Encodable>;
+    /// The encoded size of all values in bytes, as it is counted in an inbox.
+    fn bytes(&self) -> u64;
+    /// The memory that the queue has allocated, in bytes.
+    fn allocated(&self) -> usize;
+    /// Removes the first value, and returns it in a queue of its own.
+    fn pop(&mut self) -> Option<(Flags, Box<dyn ErasedQueue>)>;
+    /// Puts a value back that was removed by [`pop`](Self::pop).
+    fn push_front(&mut self, popped: Box<dyn ErasedQueue>);
+    /// The metadata of the first value.
+    fn meta(&self) -> Option<&Meta>;
+}
+
+impl Content {
+    /// Returns the Rust type of the message, if this process knows it.
+    pub(crate) fn rust_type(&self) -> Option<TypeId> {
+        match self {
+            Self::Value(value) => Some(value.value().sent_type()),
+            Self::Encoded { encoding: Encoding::Typed { of, .. }, .. } => Some(*of),
+            Self::Encoded { .. } => None,
+        }
+    }
+
+    /// Whether only receivers that support schemas can read the message.
+    pub(crate) fn needs_schemas(&self) -> bool {
+        matches!(self, Self::Encoded { encoding: Encoding::SelfDescribing, .. })
+    }
+
+    /// Whether the type can be described to a receiver without the help of another message.
+    pub(crate) fn describes_itself(&self) -> bool {
+        match self {
+            Self::Value(_) => true,
+            Self::Encoded { encoding, .. } => match encoding {
+                Encoding::Unknown | Encoding::Letter(None) => false,
+                Encoding::Typed { of, trace } => trace.is_some() || SentSchema::find(*of).is_some(),
+                Encoding::WithSchema(_) | Encoding::Letter(Some(_)) => true,
+                Encoding::SelfDescribing => true,
+            },
+        }
+    }
+
+    /// Returns the encoded message with its schema. `None` if that is not known, or if the value cannot be encoded.
+    pub(crate) fn describe(&self) -> Option<Described> {
+        let (message, encoding) = match self {
+            Self::Value(value) => return value.value().describe(),
+            Self::Encoded { pieces, encoding } => (pieces.concat(), encoding),
+        };
+        match encoding {
+            Encoding::Typed { of, .. } => Some(SentSchema::find(*of)?.describe(message)),
+            Encoding::SelfDescribing => Described::split(&message),
+            _ => Described::split(&[&encoding.schema()?[..], &message].concat()),
+        }
+    }
+
+    /// Separates the schema from a message that begins with it, so that receivers of earlier versions can get the
+    /// message. Does nothing if the message is written with names.
+    pub(crate) fn detach_schema(&mut self) {
+        if let Self::Encoded { pieces, encoding: encoding @ Encoding::SelfDescribing } = self
+            && let Some(first) = pieces.first_mut()
+            && let Some(len) = Described::schema_len(first)
+        {
+            *encoding = Encoding::WithSchema(first.split_to(len));
+        }
+    }
+
+    /// Puts the schema in front of an encoded message, if it is known.
+    pub(crate) fn prepend_schema(&mut self) {
+        if let Self::Encoded { pieces, encoding } = self
+            && let Some(schema) = encoding.prefix()
+        {
+            pieces.insert(0, schema);
+            *encoding = Encoding::SelfDescribing;
+        }
+    }
+
+    /// Copies the message if it is in one piece. That piece may be a small part of a frame, and would keep the whole
+    /// frame in memory.
+    pub(crate) fn unshare(&mut self) {
+        if let Self::Encoded { pieces, .. } = self
+            && let [piece] = &mut pieces[..]
+        {
+            *piece = Bytes::copy_from_slice(piece);
+        }
+    }
+}
+
+impl Encoding {
+    /// Returns the schema that accompanies the bytes.
+    pub(crate) fn schema(&self) -> Option<&Bytes> {
+        match self {
+            Self::WithSchema(schema) | Self::Letter(Some(schema)) => Some(schema),
+            _ => None,
+        }
+    }
+
+    /// Returns what must precede the bytes to make them self-describing. `None` if they already are, or if the schema
+    /// is not known.
+    pub(crate) fn prefix(&self) -> Option<Bytes> {
+        match self {
+            Self::Typed { of, .. } => SentSchema::find(*of).map(|schema| schema.prefix().into()),
+            _ => self.schema().cloned(),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The metadata of a message, and its encoding in the [block](HeaderBlock) that precedes the message on the wire.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+
+use super::{CopyMark, Destination, Key, Outcome, ReceiptCell};
+use crate::{
+    Headers, JobId,
+    headers::{HeaderBlock, put_block},
+    lane::RecordWriter,
+    wire::Flags,
+};
+
+/// The keys of the entries that the sending node adds to the block: see `docs/wire.md`.
+const JOB_KEY: &str = "dchan.job";
+const QUEUED_KEY: &str = "dchan.queued";
+const COPY_KEY: &str = "dchan.copy";
+
+/// Everything that accompanies the content of a message. Most messages have none of it.
+///
+/// The first four fields are sent to the receiver. The others stay in the sending process.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Meta {
+    pub(crate) headers: Headers,
+    /// The id of a job, if it comes from a queue or has had an attempt. Otherwise the id is derived from its lane.
+    pub(crate) job: Option<JobId>,
+    /// `Some` if a queue stores the job until it is done. Workers remember the outcomes of such jobs. The inner value is
+    /// the stamp that distinguishes the job from others with the same id, if its queue has assigned one.
+    pub(crate) queued: Option<Option<u64>>,
+    /// Identifies a copy of a broadcast, unless it follows the previous copy in its lane.
+    pub(crate) copy: Option<CopyMark>,
+    pub(crate) key: Option<Key>,
+    pub(crate) destination: Destination,
+    /// The node is shutting down, so the current attempt is the last.
+    pub(crate) is_last_attempt: bool,
+    pub(crate) receipt: Option<Arc<ReceiptCell>>,
+}
+
+impl Meta {
+    /// Returns the metadata of a message with these headers, or `None` if they are empty.
+    #[inline]
+    pub(crate) fn with_headers(headers: Headers) -> Option<Self> {
+        if headers.is_empty() { None } else { Some(Self { headers, ..Self::default() }) }
+    }
+
+    /// Returns the metadata of a message whose outcome is stored in `receipt`.
+    pub(crate) fn with_receipt(receipt: Arc<ReceiptCell>) -> Self {
+        Self { receipt: Some(receipt), ..Self::default() }
+    }
+
+    /// Removes the block in front of a message, if its flags announce one, and decodes it. `first` is the message or its
+    /// first piece, which was validated when it arrived.
+    pub(crate) fn detach(flags: &mut Flags, first: &mut Bytes) -> Option<Box<Self>> {
+        let mut meta = flags.has(Flags::HEADERS).then(Box::<Self>::default)?;
+        meta.read_block(flags, first);
+        Some(meta)
+    }
+
+    /// Like [`detach`](Self::detach), and stores the result in the fields that are sent to the receiver.
+    pub(crate) fn read_block(&mut self, flags: &mut Flags, first: &mut Bytes) {
+        if !flags.has(Flags::HEADERS) {
+            return;
+        }
+        *flags = flags.without(Flags::HEADERS);
+        let Some((block, value)) = HeaderBlock::split_checked(first) else { return };
+        let ((headers, node), len) = (block.entries(), first.len() - value.len());
+        first.advance(len);
+        self.headers = headers;
+        self.job = node.get(JOB_KEY).and_then(|id| id.parse().ok());
+        self.queued = node.get(QUEUED_KEY).map(|stamp| u64::from_str_radix(stamp, 16).ok());
+        self.copy = node.get(COPY_KEY).and_then(CopyMark::parse);
+    }
+
+    /// Whether a block must precede the message on its way to another node.
+    #[inline]
+    pub(crate) fn has_block(&self) -> bool {
+        !self.headers.is_empty() || self.has_node_entries()
+    }
+
+    /// Writes the block that precedes the message.
+    #[inline]
+    pub(crate) fn put_block(&self, writer: &mut RecordWriter<'_>) {
+        if self.has_node_entries() {
+            return self.put_block_with_node_entries(writer);
+        }
+        put_block(&self.headers, Headers::none(), |part| writer.write(part));
+    }
+
+    /// The node's entries do not count towards the size limit. A message that has reached its first worker must not
+    /// become too large for the next.
+    fn put_block_with_node_entries(&self, writer: &mut RecordWriter<'_>) {
+        let mut size = 0;
+        put_block(&self.headers, &self.node_entries(), |part| {
+            size += part.len() as u64;
+            writer.write(part);
+        });
+        writer.raise_limit(size - self.headers_size());
+    }
+
+    #[inline]
+    fn has_node_entries(&self) -> bool {
+        self.job.is_some() || self.queued.is_some() || self.copy.is_some()
+    }
+
+    fn node_entries(&self) -> Headers {
+        let stamp = |stamp: Option<u64>| stamp.map_or_else(String::new, |it| format!("{it:x}"));
+        let entries = [
+            self.job.map(|id| (JOB_KEY, id.to_string())),
+            self.queued.map(|queued| (QUEUED_KEY, stamp(queued))),
+            self.copy.map(|mark| (COPY_KEY, mark.to_string())),
+        ];
+        entries.into_iter().flatten().collect()
+    }
+
+    /// Returns how many bytes the headers add to the size of the message. The node's entries add none.
+    pub(crate) fn headers_size(&self) -> u64 {
+        if self.headers.is_empty() { 0 } else { self.headers.size_in_message() as u64 }
+    }
+
+    /// Whether there are restrictions for the next receiver or attempt.
+    #[inline]
+    pub(crate) fn is_restricted(&self) -> bool {
+        !matches!(self.destination, Destination::Any) || self.is_last_attempt
+    }
+
+    /// Moves the metadata to the heap, unless it is empty.
+    pub(crate) fn into_boxed(self) -> Option<Box<Self>> {
+        let is_used = self.has_block() || self.is_restricted();
+        (is_used || self.key.is_some() || self.receipt.is_some()).then(|| Box::new(self))
+    }
+
+    /// Reverses [`into_boxed`](Self::into_boxed).
+    pub(crate) fn from_boxed(boxed: Option<Box<Self>>) -> Self {
+        boxed.map_or_else(Self::default, |meta| *meta)
+    }
+
+    /// Returns the receipt, and creates it if there is none.
+    pub(crate) fn ensure_receipt(&mut self) -> &Arc<ReceiptCell> {
+        self.receipt.get_or_insert_with(|| ReceiptCell::patient().into())
+    }
+
+    /// Returns the flags with which the message enters a lane.
+    #[inline]
+    pub(crate) fn flags(&self, flags: Flags) -> Flags {
+        self.receipt.as_ref().map_or(flags, |receipt| receipt.flags(flags))
+    }
+
+    /// Whether a receiver has taken the message. Only a worker that was considered lost does so while the message is
+    /// elsewhere.
+    pub(crate) fn is_taken(&self) -> bool {
+        self.receipt.as_ref().is_some_and(|receipt| receipt.outcome() == Some(Outcome::Taken))
+    }
+
+    /// Whether the message has this receipt.
+    pub(crate) fn has_receipt(&self, receipt: &Arc<ReceiptCell>) -> bool {
+        self.receipt.as_ref().is_some_and(|own| Arc::ptr_eq(own, receipt))
+    }
+
+    /// Settles the receipt, if there is one.
+    pub(crate) fn settle(&self, outcome: Outcome) {
+        if let Some(receipt) = &self.receipt {
+            receipt.settle(outcome);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If this fails, nodes of different versions disagree. Fix the code, not the texts.
+    #[test]
+    fn the_entries_of_the_node_stay() {
+        let copy = Some(CopyMark { stream: 10, number: 11, time: Some(12), is_late: true });
+        let (headers, job) = (Headers::from_iter([("shop", "eu")]), Some(JobId(0xab)));
+        for (queued, stamp) in [(Some(Some(255)), "ff"), (Some(None), "")] {
+            let meta = Meta { headers: headers.clone(), job, queued, copy, ..Meta::default() };
+            let node = meta.node_entries();
+            let id = "000000000000000000000000000000ab";
+            let expected =
+                [("dchan.job", id), ("dchan.queued", stamp), ("dchan.copy", "a b c late")];
+            assert_eq!(node.iter().collect::<Vec<_>>(), expected);
+
+            let mut message = Vec::new();
+            put_block(&headers, &node, |part| message.extend_from_slice(part));
+            let (mut flags, mut message) =
+                (Flags::HEADERS, [&message[..], b"value"].concat().into());
+            let read = Meta::detach(&mut flags, &mut message).unwrap();
+            assert_eq!(
+                (&read.headers, read.job, read.queued, read.copy),
+                (&headers, job, queued, copy)
+            );
+            assert_eq!((flags, &message[..]), (Flags::default(), &b"value"[..]));
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Sends the jobs of durable queues to workers, and reports their outcomes.
+
+use std::{fmt, sync::Arc};
+
+use crate::{
+    Headers, JobId, Namespace, StoredMessage,
+    channel::{HostNode, OpenError},
+    lane::{JobOutcome, JobOutcomes, Meta, ReceiptCell},
+    node::{Node, guard::NodeGuard},
+    router::{Choice, Router},
+};
+
+/// Sends jobs to workers on behalf of a durable queue, which stores them until they are done.
+///
+/// Jobs go only to the workers of the channel, never to its plain receivers. A `QueueSender` does not keep its node
+/// running.
+pub struct QueueSender {
+    router: Arc<Router>,
+    host: NodeGuard,
+    outcomes: Arc<JobOutcomes>,
+}
+
+/// A job that a queue has [lent](QueueSender::lend) to a worker. As long as this value exists, a worker that was
+/// considered lost can still report the job as done.
+#[derive(Debug)]
+pub struct LentJob(Arc<ReceiptCell>);
+
+impl LentJob {
+    /// Returns whether the job has a final outcome.
+    pub fn is_settled(&self) -> bool {
+        self.0.outcome().is_some()
+    }
+}
+
+/// A job that a durable queue sends to a worker.
+#[derive(Clone, Debug)]
+pub struct QueuedJob {
+    /// The id of the job, which is visible to workers.
+    pub id: JobId,
+    /// The number of previous attempts.
+    pub attempts: u32,
+    /// The headers of the job.
+    pub headers: Headers,
+    /// The payload of the job.
+    pub message: StoredMessage,
+}
+
+impl QueueSender {
+    pub(super) fn open(node: &Node, name: &str, choice: Choice) -> Result<Self, OpenError> {
+        let router = node.inner().acquire_router_with(Namespace::new(name)?, choice)?;
+        let host = NodeGuard::that_lets_stop(node.inner().clone());
+        Ok(Self { router, host, outcomes: Arc::default() })
+    }
+
+    /// Waits until a worker has a free slot. Returns `false` if the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn has_room(&self) -> bool {
+        self.router.reserve_in_line().await.is_some()
+    }
+
+    /// Returns whether a worker has a free slot right now.
+    pub fn has_room_now(&self) -> bool {
+        self.router.reserve().is_ok()
+    }
+
+    /// Waits until the node stops.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn closed(&self) {
+        self.router.closed().await;
+    }
+
+    /// Sends a job. If no worker has a free slot, the job is buffered in this process, so call
+    /// [`has_room`](Self::has_room) first.
+    pub fn send(&self, job: QueuedJob) {
+        self.lend(job, None, None);
+    }
+
+    /// Like [`has_room`](Self::has_room), but reserves the worker's slot against other nodes until the result is
+    /// dropped.
+    pub async fn keep_place(&self) -> Option<impl Send + '_> {
+        self.router.keep_place().await
+    }
+
+    /// Like [`send`](Self::send), but returns a handle to the job.
+    ///
+    /// `stamp` distinguishes the job from earlier and later jobs with the same id. `lost` is the handle from an earlier
+    /// attempt whose worker was lost; passing it ensures that only the first `done` counts.
+    pub fn lend(&self, job: QueuedJob, stamp: Option<u64>, lost: Option<LentJob>) -> LentJob {
+        let QueuedJob { id, attempts, headers, message } = job;
+        let new = || LentJob(ReceiptCell::of_queued_job(id, self.outcomes.clone()).into());
+        let lent = lost.unwrap_or_else(new);
+        let (job, queued) = (Some(id), Some(stamp));
+        let meta = Meta { headers, job, queued, ..Meta::with_receipt(lent.0.clone()) };
+        self.router.send_queued(message.to_bytes(), attempts, meta);
+        lent
+    }
+
+    /// Takes back the jobs that are waiting in this process for a worker. The outcome of each is `Unreadable` if a
+    /// worker failed to decode it, and `Returned` otherwise.
+    pub fn recall(&self) {
+        self.router.recall();
+    }
+
+    /// Returns whether the node is stopping or has stopped.
+    pub fn is_closed(&self) -> bool {
+        self.router.is_closed()
+    }
+
+    /// Waits until at least one outcome is available, then moves all available outcomes to `into`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn outcomes(&self, into: &mut Vec<(JobId, JobOutcome)>) {
+        self.outcomes.wait(into).await;
+    }
+
+    /// Moves all available outcomes to `into` without waiting. Returns whether there were any.
+    pub fn take_outcomes(&self, into: &mut Vec<(JobId, JobOutcome)>) -> bool {
+        self.outcomes.take(into)
+    }
+
+    /// Returns the maximum size of a job in bytes, including the schema of its type.
+    pub fn max_message(&self) -> u64 {
+        self.router.max_message
+    }
+}
+
+impl Drop for QueueSender {
+    fn drop(&mut self) {
+        self.host.release_router(&self.router);
+    }
+}
+
+impl fmt::Debug for QueueSender {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QueueSender").field("namespace", &self.router.namespace).finish()
+    }
+}

@@ -1,0 +1,306 @@
+//! The backlog: all accepted messages of a router that are in no lane.
+//!
+//! This is a pure data structure, without locks, tasks or a clock. Only [`dispatch`](super::dispatch) changes it. Each
+//! message is in one of three parts:
+//!
+//! | part | the message waits for |
+//! |---|---|
+//! | [`unkeyed`] | credit of any receiver that may have it |
+//! | [`keyed`] | credit of the receiver of its key, or the end of the previous job with that key |
+//! | delayed | the time of its next attempt, or a receiver that can decode it |
+
+mod keyed;
+#[cfg(test)]
+mod tests;
+mod unkeyed;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use tokio::time::Instant;
+
+use self::{keyed::Keyed, unkeyed::Unkeyed};
+use crate::{
+    ReceiverId,
+    lane::{Key, Message},
+};
+
+/// The maximum number and bytes of dead letters that may wait for a receiver. Beyond that, the oldest are dropped.
+pub(super) const MAX_LETTERS: (usize, u64) = (1000, 16 << 20);
+
+/// The messages that wait for a lane.
+#[derive(Default)]
+pub(super) struct Backlog {
+    unkeyed: Unkeyed,
+    keyed: Keyed,
+    /// Ordered by the end of the delay, and then by a number that counts the delays.
+    delayed: BTreeMap<(Instant, u64), Delayed>,
+    delays: u64,
+    /// The memory that all messages take, in bytes.
+    held: u64,
+}
+
+/// A message that can enter a lane.
+pub(super) struct Waiting {
+    pub(super) message: Message,
+    /// The receiver at which its last attempt has failed, and the time until which other receivers are preferred.
+    /// Otherwise a worker that fails every job at once would always be free, and would attract all of them.
+    pub(super) avoids: Option<(ReceiverId, Instant)>,
+    /// Later jobs with the same key wait until this one is settled.
+    pub(super) blocks_key: bool,
+    is_letter: bool,
+}
+
+/// A message that cannot enter a lane yet.
+pub(super) enum Delayed {
+    Failed(FailedAttempt),
+    /// All present receivers have failed to decode the message.
+    Unreadable(Message),
+}
+
+/// A message that gets another attempt.
+pub(super) struct FailedAttempt {
+    pub(super) message: Message,
+    pub(super) at: ReceiverId,
+    pub(super) reason: String,
+    /// For how long the next attempt [avoids](Waiting::avoids) that receiver.
+    pub(super) avoid_for: Duration,
+}
+
+/// The result of offering a message to the lanes.
+pub(super) enum Offered {
+    /// The message has left the backlog.
+    Taken,
+    /// No lane that may have the message has credit.
+    NoCredit(Waiting),
+    /// No receiver can decode the message.
+    Unreadable(Waiting),
+}
+
+impl Backlog {
+    /// Adds a message that was just sent.
+    pub(super) fn push(&mut self, message: Message) {
+        self.held += message.held();
+        match message.routing_key() {
+            Some(_) => self.keyed.push(message.into()),
+            None => self.unkeyed.push(message.into()),
+        }
+    }
+
+    /// Adds messages that have left a lane, oldest first. They were sent before all others with their keys.
+    pub(super) fn push_returned(&mut self, returned: Vec<Waiting>) {
+        let mut keyed = Vec::new();
+        for waiting in returned {
+            self.held += waiting.message.held();
+            match waiting.message.routing_key() {
+                // The key decides the receiver, even if the job has failed there.
+                Some(_) => keyed.push(Waiting { avoids: None, ..waiting }),
+                None => self.unkeyed.push(waiting),
+            }
+        }
+        self.keyed.push_returned(keyed);
+    }
+
+    /// Adds a dead letter. Returns the oldest letters if there are [too many](MAX_LETTERS).
+    pub(super) fn push_letter(&mut self, letter: Message) -> Vec<Message> {
+        let dropped = self.unkeyed.make_room_for_letter();
+        self.held += letter.held();
+        self.unkeyed.push(Waiting { is_letter: true, ..letter.into() });
+        self.release(dropped)
+    }
+
+    /// Adds a message that must wait until the given time.
+    pub(super) fn delay(&mut self, delayed: Delayed, until: Instant) {
+        self.held += delayed.message().held();
+        self.delays += 1;
+        self.delayed.insert((until, self.delays), delayed);
+    }
+
+    /// Ends the delays that are over. Returns the messages for which no receiver has appeared that can decode them.
+    pub(super) fn advance(&mut self, now: Instant) -> Vec<Message> {
+        self.unkeyed.advance(now);
+        let (mut retried, mut unreadable) = (Vec::new(), Vec::new());
+        while let Some(first) = self.delayed.first_entry().filter(|first| first.key().0 <= now) {
+            let delayed = first.remove();
+            self.held -= delayed.message().held();
+            match delayed {
+                Delayed::Failed(attempt) => retried.push(attempt.into_waiting(now)),
+                Delayed::Unreadable(message) => unreadable.push(message),
+            }
+        }
+        self.push_returned(retried);
+        unreadable
+    }
+
+    /// Returns the next time at which [`advance`](Self::advance) changes anything.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let delayed = self.delayed.first_key_value().map(|((until, _), _)| *until);
+        delayed.into_iter().chain(self.unkeyed.next_deadline()).min()
+    }
+
+    /// Lets the next job with this key go, because the one before it is settled.
+    pub(super) fn on_key_settled(&mut self, key: Key) {
+        self.keyed.on_settled(key);
+    }
+
+    /// Reconsiders all messages, because receivers have come or gone. Unreadable messages get a chance with the `new`
+    /// ones.
+    pub(super) fn on_receivers_changed(&mut self, new: &[ReceiverId]) {
+        self.unkeyed.reconsider();
+        self.keyed.forget_receivers();
+        if !new.is_empty() {
+            let has_chance = |delayed: &Delayed| match delayed {
+                Delayed::Failed(_) => false,
+                Delayed::Unreadable(message) => {
+                    new.iter().any(|receiver| message.meta.destination.includes(*receiver))
+                }
+            };
+            let messages = self.remove_delayed(has_chance).into_iter().map(Delayed::into_message);
+            self.push_returned(messages.map(Waiting::from).collect());
+        }
+    }
+
+    /// Reconsiders the messages without a key, because the circuit breaker has excluded or readmitted receivers.
+    pub(super) fn on_pauses_changed(&mut self) {
+        self.unkeyed.reconsider();
+    }
+
+    /// Determines the receivers of keyed messages that have none. `find` returns `None` if a key has none at the moment.
+    pub(super) fn assign_keys(&mut self, find: impl FnMut(Key) -> Option<ReceiverId>) {
+        self.keyed.assign(find);
+    }
+
+    /// Offers the keyed messages of a receiver in order, until one finds no credit. A worker gets only one job of each
+    /// key at a time. Returns the messages that were unreadable.
+    pub(super) fn offer_keyed(
+        &mut self,
+        receiver: ReceiverId,
+        is_worker: bool,
+        offer: impl FnMut(Waiting) -> Offered,
+    ) -> Vec<Message> {
+        let unreadable = self.keyed.offer(receiver, is_worker, accounted(&mut self.held, offer));
+        self.release(unreadable)
+    }
+
+    /// Offers the messages without a key, oldest first, until one that may go anywhere finds no credit. Returns the
+    /// messages that were unreadable.
+    pub(super) fn offer_unkeyed(&mut self, offer: impl FnMut(Waiting) -> Offered) -> Vec<Message> {
+        let unreadable = self.unkeyed.offer(accounted(&mut self.held, offer));
+        self.release(unreadable)
+    }
+
+    /// Removes the messages for which `is` returns true, except jobs that wait behind another one with their key.
+    pub(super) fn remove(&mut self, is: impl Fn(&Message) -> bool) -> Vec<Message> {
+        let mut waiting = self.unkeyed.remove(&is);
+        waiting.extend(self.keyed.remove(&is));
+        let mut removed = self.release(waiting);
+        let delayed = self.remove_delayed(|delayed| is(delayed.message()));
+        removed.extend(delayed.into_iter().map(Delayed::into_message));
+        removed
+    }
+
+    /// Removes the delayed messages for which `is` returns true.
+    pub(super) fn remove_delayed(&mut self, is: impl Fn(&Delayed) -> bool) -> Vec<Delayed> {
+        let found: Vec<_> =
+            self.delayed.iter().filter(|(_, it)| is(it)).map(|(at, _)| *at).collect();
+        let removed: Vec<_> = found.iter().filter_map(|at| self.delayed.remove(at)).collect();
+        self.held -= removed.iter().map(|delayed| delayed.message().held()).sum::<u64>();
+        removed
+    }
+
+    /// Removes all messages.
+    pub(super) fn take_all(&mut self) -> Vec<Message> {
+        let Self { mut unkeyed, keyed, delayed, .. } = std::mem::take(self);
+        let waiting = unkeyed.remove(|_| true).into_iter().chain(keyed.into_all());
+        let delayed = delayed.into_values().map(Delayed::into_message);
+        waiting.map(|waiting| waiting.message).chain(delayed).collect()
+    }
+
+    /// Subtracts the memory of messages that were removed.
+    fn release(&mut self, removed: Vec<Waiting>) -> Vec<Message> {
+        self.held -= removed.iter().map(|waiting| waiting.message.held()).sum::<u64>();
+        removed.into_iter().map(|waiting| waiting.message).collect()
+    }
+
+    /// Returns all messages, so that a flush can give them receipts.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Message> {
+        let waiting = self.unkeyed.iter_mut().chain(self.keyed.iter_mut());
+        let delayed = self.delayed.values_mut().map(Delayed::message_mut);
+        waiting.map(|waiting| &mut waiting.message).chain(delayed)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.unkeyed.len() + self.keyed.len() + self.delayed.len()
+    }
+
+    /// Returns how many messages wait for their next attempt, or for a receiver that can decode them.
+    pub(super) fn delayed_len(&self) -> usize {
+        self.delayed.len()
+    }
+
+    /// Returns the memory that the messages take, in bytes.
+    pub(super) fn held(&self) -> u64 {
+        self.held
+    }
+
+    pub(super) fn unkeyed(&self) -> &Unkeyed {
+        &self.unkeyed
+    }
+
+    pub(super) fn keyed(&self) -> &Keyed {
+        &self.keyed
+    }
+}
+
+/// Wraps `offer` so that it subtracts the memory of each message that is taken from `held`.
+fn accounted(
+    held: &mut u64,
+    mut offer: impl FnMut(Waiting) -> Offered,
+) -> impl FnMut(Waiting) -> Offered {
+    move |waiting| {
+        let bytes = waiting.message.held();
+        let offered = offer(waiting);
+        if matches!(offered, Offered::Taken) {
+            *held -= bytes;
+        }
+        offered
+    }
+}
+
+impl Waiting {
+    /// Whether this receiver may get the message now.
+    pub(super) fn may_go_to(&self, receiver: ReceiverId) -> bool {
+        let is_avoided = self.avoids.is_some_and(|(avoided, _)| avoided == receiver);
+        !is_avoided && self.message.meta.destination.includes(receiver)
+    }
+}
+
+impl From<Message> for Waiting {
+    fn from(message: Message) -> Self {
+        let blocks_key = message.meta.receipt.as_ref().is_some_and(|receipt| receipt.blocks_key());
+        Self { message, avoids: None, blocks_key, is_letter: false }
+    }
+}
+
+impl FailedAttempt {
+    /// Makes the message ready for its next attempt.
+    pub(super) fn into_waiting(self, now: Instant) -> Waiting {
+        Waiting { avoids: Some((self.at, now + self.avoid_for)), ..self.message.into() }
+    }
+}
+
+impl Delayed {
+    fn message(&self) -> &Message {
+        let (Self::Failed(FailedAttempt { message, .. }) | Self::Unreadable(message)) = self;
+        message
+    }
+
+    fn message_mut(&mut self) -> &mut Message {
+        let (Self::Failed(FailedAttempt { message, .. }) | Self::Unreadable(message)) = self;
+        message
+    }
+
+    fn into_message(self) -> Message {
+        let (Self::Failed(FailedAttempt { message, .. }) | Self::Unreadable(message)) = self;
+        message
+    }
+}

@@ -1,0 +1,199 @@
+//! The part of the backlog whose receivers are decided by keys, with the order of each key preserved.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
+
+use super::{Offered, Waiting};
+use crate::{
+    ReceiverId,
+    lane::{Key, Message},
+};
+
+/// Keyed messages. Each goes from `unassigned` to `by_receiver`, and from there into a lane or behind a job.
+#[derive(Default)]
+pub(in crate::router) struct Keyed {
+    /// Messages whose receiver is not determined yet, oldest first.
+    unassigned: VecDeque<Waiting>,
+    /// Messages that wait for credit, by receiver.
+    by_receiver: BTreeMap<ReceiverId, VecDeque<Waiting>>,
+    /// The hash slots of these messages: the receiver of each, and how many wait for it. The next ones must follow them.
+    slots: BTreeMap<usize, (ReceiverId, u64)>,
+    /// The keys that an unsettled job blocks, and the messages behind each of these jobs.
+    blocked: BTreeMap<Key, VecDeque<Waiting>>,
+    /// How many messages are in `blocked`.
+    blocked_len: usize,
+}
+
+impl Keyed {
+    pub(super) fn len(&self) -> usize {
+        self.unblocked_len() + self.blocked_len
+    }
+
+    /// Returns how many messages wait, besides those behind a job.
+    pub(in crate::router) fn unblocked_len(&self) -> usize {
+        self.unassigned.len() + self.by_receiver.values().map(VecDeque::len).sum::<usize>()
+    }
+
+    /// Returns the receivers for whose credit messages wait, and the number of messages for each.
+    pub(in crate::router) fn demand(&self) -> impl Iterator<Item = (ReceiverId, u64)> {
+        self.by_receiver.iter().map(|(receiver, queue)| (*receiver, queue.len() as u64))
+    }
+
+    /// Returns the receiver that messages in the slot of this key wait for. `None` if there are none.
+    pub(in crate::router) fn receiver_of(&self, key: Key) -> Option<ReceiverId> {
+        self.slots.get(&key.slot()).map(|(receiver, _)| *receiver)
+    }
+
+    /// Whether messages wait that the next one with this key must not overtake on its way to `receiver`.
+    pub(in crate::router) fn must_precede(&self, key: Key, receiver: ReceiverId) -> bool {
+        self.receiver_of(key).is_some()
+            || self.by_receiver.contains_key(&receiver)
+            || self.unassigned.iter().any(|waiting| waiting.slot() == Some(key.slot()))
+    }
+
+    pub(super) fn push(&mut self, waiting: Waiting) {
+        self.unassigned.push_back(waiting);
+    }
+
+    /// Adds messages that were sent before all others with their keys.
+    pub(super) fn push_returned(&mut self, returned: Vec<Waiting>) {
+        // A job that blocks its key cannot be overtaken, wherever it is.
+        let (jobs, mut first): (VecDeque<_>, VecDeque<_>) =
+            returned.into_iter().partition(|waiting| waiting.blocks_key);
+        if !first.is_empty() {
+            self.forget_receivers();
+            first.append(&mut self.unassigned);
+            self.unassigned = first;
+        }
+        self.unassigned.extend(jobs);
+    }
+
+    /// Makes [`assign`](Self::assign) determine the receiver of each message again.
+    pub(super) fn forget_receivers(&mut self) {
+        self.slots.clear();
+        let assigned = std::mem::take(&mut self.by_receiver).into_values().flatten();
+        assigned.rev().for_each(|waiting| self.unassigned.push_front(waiting));
+    }
+
+    /// See [`Backlog::assign_keys`](super::Backlog::assign_keys).
+    pub(super) fn assign(&mut self, mut find: impl FnMut(Key) -> Option<ReceiverId>) {
+        // A slot may get a receiver at any moment. The messages that were passed over must then still be the first.
+        let mut passed_over = BTreeSet::new();
+        for _ in 0..self.unassigned.len() {
+            let Some(waiting) = self.unassigned.pop_front() else { break };
+            let key = waiting.message.meta.key.filter(|key| !passed_over.contains(&key.slot()));
+            match key.and_then(|key| self.receiver_of(key).or_else(|| find(key))) {
+                Some(receiver) => self.queue_of(receiver, waiting.slot()).push_back(waiting),
+                None => {
+                    passed_over.extend(waiting.slot());
+                    self.unassigned.push_back(waiting);
+                }
+            }
+        }
+    }
+
+    /// See [`Backlog::offer_keyed`](super::Backlog::offer_keyed).
+    pub(super) fn offer(
+        &mut self,
+        receiver: ReceiverId,
+        is_worker: bool,
+        mut offer: impl FnMut(Waiting) -> Offered,
+    ) -> Vec<Waiting> {
+        let mut unreadable = Vec::new();
+        while let Some(waiting) = self.pop(receiver) {
+            let first = if is_worker { self.block_key(waiting) } else { Some(waiting) };
+            match first.map(&mut offer) {
+                None | Some(Offered::Taken) => {}
+                Some(Offered::Unreadable(waiting)) => unreadable.push(waiting),
+                Some(Offered::NoCredit(waiting)) => {
+                    self.queue_of(receiver, waiting.slot()).push_front(waiting);
+                    break;
+                }
+            }
+        }
+        unreadable
+    }
+
+    /// Passes the key on to the next job that waits behind the settled one, or unblocks it.
+    pub(super) fn on_settled(&mut self, key: Key) {
+        let Entry::Occupied(mut behind) = self.blocked.entry(key) else { return };
+        match behind.get_mut().pop_front() {
+            Some(next) => {
+                self.blocked_len -= 1;
+                self.unassigned.push_back(Waiting { blocks_key: true, ..next });
+            }
+            None => drop(behind.remove()),
+        }
+    }
+
+    /// Removes the messages for which `is` returns true, except those behind a job.
+    pub(super) fn remove(&mut self, is: impl Fn(&Message) -> bool) -> Vec<Waiting> {
+        let mut unblocked = self.unassigned.iter().chain(self.by_receiver.values().flatten());
+        if !unblocked.any(|waiting| is(&waiting.message)) {
+            return Vec::new();
+        }
+        self.forget_receivers();
+        let all = std::mem::take(&mut self.unassigned).into_iter();
+        let (removed, rest): (Vec<_>, Vec<_>) = all.partition(|waiting| is(&waiting.message));
+        self.unassigned = rest.into();
+        removed
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Waiting> {
+        let queues = self.by_receiver.values_mut().chain(self.blocked.values_mut());
+        self.unassigned.iter_mut().chain(queues.flatten())
+    }
+
+    pub(super) fn into_all(self) -> impl Iterator<Item = Waiting> {
+        let queues = self.by_receiver.into_values().chain(self.blocked.into_values());
+        self.unassigned.into_iter().chain(queues.flatten())
+    }
+
+    /// Returns a job that may go to a worker, and now blocks its key. If another job blocks the key, this one waits behind
+    /// it.
+    fn block_key(&mut self, waiting: Waiting) -> Option<Waiting> {
+        let Some(key) = waiting.message.meta.key.filter(|_| !waiting.blocks_key) else {
+            return Some(waiting);
+        };
+        match self.blocked.entry(key) {
+            Entry::Vacant(free) => {
+                free.insert(VecDeque::new());
+                Some(Waiting { blocks_key: true, ..waiting })
+            }
+            Entry::Occupied(behind) => {
+                behind.into_mut().push_back(waiting);
+                self.blocked_len += 1;
+                None
+            }
+        }
+    }
+
+    /// Counts one more message of `slot` for a receiver, and returns the queue that the caller must add it to.
+    fn queue_of(&mut self, receiver: ReceiverId, slot: Option<usize>) -> &mut VecDeque<Waiting> {
+        if let Some(slot) = slot {
+            self.slots.entry(slot).or_insert((receiver, 0)).1 += 1;
+        }
+        self.by_receiver.entry(receiver).or_default()
+    }
+
+    /// Removes the first message for a receiver.
+    fn pop(&mut self, receiver: ReceiverId) -> Option<Waiting> {
+        let queue = self.by_receiver.get_mut(&receiver)?;
+        let waiting = queue.pop_front()?;
+        if queue.is_empty() {
+            self.by_receiver.remove(&receiver);
+        }
+        if let Some(Entry::Occupied(mut slot)) = waiting.slot().map(|slot| self.slots.entry(slot)) {
+            slot.get_mut().1 -= 1;
+            if slot.get().1 == 0 {
+                slot.remove();
+            }
+        }
+        Some(waiting)
+    }
+}
+
+impl Waiting {
+    fn slot(&self) -> Option<usize> {
+        self.message.meta.key.map(Key::slot)
+    }
+}

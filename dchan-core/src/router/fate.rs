@@ -1,0 +1,200 @@
+//! Decides what happens to a message that has left a lane without an outcome: it is rerouted, retried or given up.
+//!
+//! The decision has no side effects beyond the message itself. [`dispatch`](super::dispatch) carries it out.
+
+use std::time::Duration;
+
+use super::{Choice, backlog::FailedAttempt};
+use crate::{
+    ReceiverId,
+    internal::retry::{ExponentialBackoff, Failure, Retry, RetryPolicy},
+    lane::{Destination, Ledger, Message, Outcome, Returned},
+    wire::Flags,
+};
+
+const _: () = assert!(RetryPolicy::MAX_ATTEMPTS == Flags::MAX_ATTEMPTS as u32);
+
+/// The default backoff. With it, 15 attempts outlast an outage of five minutes.
+const DEFAULT_BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+
+/// The longest delay before an attempt. The message stays in memory meanwhile.
+const MAX_DELAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The retry settings of a channel's senders. `None` selects the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AttemptRules {
+    /// How many times a receiver may begin to process a message.
+    pub(crate) attempts: Option<u8>,
+    pub(crate) backoff: Option<ExponentialBackoff>,
+}
+
+/// Everything besides the message that its fate depends on.
+pub(super) struct Circumstances<'a> {
+    pub(super) rules: AttemptRules,
+    pub(super) choice: &'a Choice,
+    /// The router is closed, because the node is shutting down.
+    pub(super) is_closed: bool,
+    /// The receiver whose lane the message has left.
+    pub(super) from: ReceiverId,
+}
+
+/// The next step for a message that has left a lane.
+pub(super) enum Fate {
+    /// It can go to another receiver at once.
+    Reroute(Message),
+    /// Its next attempt begins after this delay, which may be zero.
+    Retry(FailedAttempt, Duration),
+    GiveUp(Message, Reason),
+}
+
+/// Why a message leaves the router without entering another lane.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    /// No receiver is left that may have it.
+    NoReceiver,
+    /// Its last attempt has failed.
+    Failed(Failure),
+    /// No receiver can decode it.
+    Unreadable,
+    /// It cannot be encoded, or is too large for the receivers.
+    Unsendable,
+    /// It is a copy of a broadcast for a receiver that has left.
+    Left,
+    /// A worker that was considered lost has finished it.
+    Done,
+    /// No worker has begun it, and its queue will send it again.
+    Recalled,
+    /// Its worker is lost, and its queue will send it again. The receipt stays open, because the worker may still report
+    /// the job as done.
+    WorkerLost,
+}
+
+impl Circumstances<'_> {
+    /// Decides the fate of a message. `jitter` is a random number from 0 to 1.
+    pub(super) fn decide(&self, returned: Returned, jitter: f64) -> Fate {
+        let Returned { mut message, failure, number_at_worker } = returned;
+        if let Some(reason) = self.reason_to_end(&message, failure.as_ref()) {
+            return Fate::GiveUp(message, reason);
+        }
+        match failure {
+            None => Fate::Reroute(message),
+            Some(Failure::Unreadable) => {
+                let others = message.meta.destination.unreadable_by(self.from);
+                message.meta.destination = others.unwrap_or_default();
+                Fate::Reroute(message)
+            }
+            Some(failure) => {
+                self.after_attempt(message, failure, number_at_worker.is_some(), jitter)
+            }
+        }
+    }
+
+    /// Returns why the message cannot have another receiver, however many attempts it has left.
+    fn reason_to_end(&self, message: &Message, failure: Option<&Failure>) -> Option<Reason> {
+        let Message { flags, meta, .. } = message;
+        let is_bound = flags.is_withdrawn()
+            || meta.receipt.as_ref().is_some_and(|receipt| receipt.is_withdrawn())
+            || matches!(meta.destination, Destination::Only(_));
+        // Once the node stops, workers keep their jobs, and the next process of the queue asks for them.
+        let goes_back = self.choice.takes_back && !self.is_closed;
+        Some(match failure {
+            _ if flags.is_copy() => Reason::Left,
+            _ if meta.is_taken() => Reason::Done,
+            Some(failure @ (Failure::Failed(..) | Failure::Refused(_)))
+                if is_bound || self.choice.for_queue =>
+            {
+                Reason::Failed(failure.clone())
+            }
+            Some(Failure::Unreadable) if is_bound => Reason::Unreadable,
+            _ if is_bound => Reason::NoReceiver,
+            None if goes_back => Reason::Recalled,
+            Some(Failure::Lost) if goes_back => Reason::WorkerLost,
+            _ => return None,
+        })
+    }
+
+    /// Counts the failed attempt, and applies the retry policy.
+    fn after_attempt(
+        &self,
+        mut message: Message,
+        failure: Failure,
+        was_at_worker: bool,
+        jitter: f64,
+    ) -> Fate {
+        let policy = self.policy(message.flags, &failure, was_at_worker);
+        message.flags = message.flags.after_attempt();
+        let attempts = message.flags.attempts().into();
+        let delay = match (policy.decide(&failure, attempts, jitter), &failure) {
+            (Retry::After(_), Failure::Lost) => return Fate::Reroute(message),
+            (Retry::After(delay), _) if !self.is_closed => delay,
+            // During a shutdown, the message gets one last attempt at once.
+            (Retry::After(_), _) if !message.meta.is_last_attempt => Duration::ZERO,
+            (_, Failure::Lost) => {
+                let failure = Failure::Failed(failure.reason().into(), None);
+                return Fate::GiveUp(message, Reason::Failed(failure));
+            }
+            _ => return Fate::GiveUp(message, Reason::Failed(failure)),
+        };
+        message.meta.is_last_attempt = self.is_closed;
+        let (reason, avoid_for) = (failure.reason().into(), DEFAULT_BACKOFF.after(attempts));
+        Fate::Retry(FailedAttempt { message, at: self.from, reason, avoid_for }, delay)
+    }
+
+    fn policy(&self, flags: Flags, failure: &Failure, was_at_worker: bool) -> RetryPolicy {
+        let attempts = match self.rules.attempts {
+            // The message may have had effects already, and must not be delivered twice.
+            _ if !flags.has(Flags::AT_LEAST_ONCE) => 1,
+            Some(limit) => limit.into(),
+            // The end of a plain receiver's process does not mean that the message was its cause.
+            None if *failure == Failure::Lost && !was_at_worker => u32::MAX,
+            None => RetryPolicy::MAX_ATTEMPTS,
+        };
+        let backoff = self.rules.backoff.unwrap_or(DEFAULT_BACKOFF);
+        RetryPolicy { attempts, backoff, max_delay: MAX_DELAY }
+    }
+}
+
+impl Reason {
+    /// Counts a message that is given up for this reason.
+    pub(super) fn count(&self, message: &Message, ledger: &mut Ledger) {
+        match self {
+            Self::Done => ledger.taken += 1,
+            Self::NoReceiver if message.outcome_if_dropped() == Outcome::Unknown => {
+                ledger.unknown += 1;
+            }
+            Self::NoReceiver => ledger.dropped.no_receiver += 1,
+            // The queue still has the job, and it will be accepted again.
+            Self::Recalled | Self::WorkerLost => {
+                ledger.accepted = ledger.accepted.saturating_sub(1)
+            }
+            _ if message.meta.queued.is_some() => {
+                ledger.accepted = ledger.accepted.saturating_sub(1);
+            }
+            Self::Failed(_) => ledger.dropped.failed += 1,
+            Self::Unreadable | Self::Unsendable => ledger.dropped.decode += 1,
+            Self::Left => ledger.dropped.left += 1,
+        }
+    }
+
+    /// Settles the receipt of a message that is given up for this reason.
+    pub(super) fn settle(&self, message: &Message) {
+        let Some(receipt) = &message.meta.receipt else { return };
+        match self {
+            Self::NoReceiver | Self::Left => receipt.settle(message.outcome_if_dropped()),
+            Self::Failed(failure) => receipt.fail(failure.clone()),
+            Self::Unreadable | Self::Unsendable => receipt.settle(Outcome::Undecodable),
+            Self::Recalled => receipt.settle(Outcome::NoReceiver),
+            Self::Done | Self::WorkerLost => {}
+        }
+    }
+
+    /// Returns the text for the dead letter. `None` if this reason does not lead to one.
+    pub(super) fn for_letter(&self) -> Option<&str> {
+        match self {
+            Self::Failed(failure) => Some(failure.reason()),
+            Self::Unreadable => Some(Failure::Unreadable.reason()),
+            _ => None,
+        }
+    }
+}
