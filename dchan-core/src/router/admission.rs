@@ -131,7 +131,7 @@ impl Router {
     /// Tells senders and lanes how much credit the backlog needs, and from which receivers.
     pub(super) fn publish_demand(&self, backlog: &Backlog) {
         self.restricted.set_keyed(backlog.keyed().demand().collect());
-        self.keys.set_waiting(backlog.keyed().unblocked_len() > 0);
+        self.keys.publish(backlog);
         let (excluded, demand) = (backlog.unkeyed().excluded(), backlog.unkeyed().len());
         // In this order: a message must be counted as long as it is excluded anywhere, or a waiting sender would seem
         // to need no credit.

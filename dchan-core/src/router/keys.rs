@@ -26,6 +26,7 @@ pub(super) use self::slots::{KeySlot, SlotLanes};
 use super::{
     Route, Router,
     admission::Claim,
+    backlog::Backlog,
     receivers::Routes,
     selection::{Outgoing, Unassigned},
 };
@@ -43,6 +44,8 @@ pub(super) struct Keys {
     slots: OnceLock<Box<[Slot]>>,
     /// Keyed messages wait in the backlog, besides those behind a job with their key.
     are_waiting: AtomicBool,
+    /// Jobs block their keys. Such a key may have moved to a plain receiver meanwhile.
+    are_blocked: AtomicBool,
     settled: Arc<SettledKeys>,
 }
 
@@ -133,6 +136,7 @@ impl Default for Keys {
             lanes_version: AtomicU64::new(1),
             slots: OnceLock::new(),
             are_waiting: AtomicBool::new(false),
+            are_blocked: AtomicBool::new(false),
             settled: Arc::default(),
         }
     }
@@ -144,9 +148,11 @@ impl Keys {
         self.are_waiting.load(Ordering::Acquire) || self.settled.exist()
     }
 
-    /// Records whether keyed messages wait in the backlog, besides those behind a job.
-    pub(super) fn set_waiting(&self, are_waiting: bool) {
-        self.are_waiting.store(are_waiting, Ordering::Release);
+    /// Records whether new messages may have to wait behind those in the backlog, or behind running jobs.
+    pub(super) fn publish(&self, backlog: &Backlog) {
+        // In the opposite order to `known`, so that a message is seen when it turns from one kind into the other.
+        self.are_blocked.store(backlog.keyed().has_blocked_keys(), Ordering::Release);
+        self.are_waiting.store(backlog.keyed().unblocked_len() > 0, Ordering::Release);
     }
 
     /// Makes the job with this receipt block its key until it is settled.
@@ -179,7 +185,7 @@ impl Keys {
     /// Returns the slot of a key and the position of its lane, if that leads to a plain receiver and is known without
     /// the lock of the router's state, and no other messages must go first.
     fn known(&self, key: Key) -> Option<(KeySlot<'_>, usize)> {
-        if self.are_waiting.load(Ordering::Acquire) {
+        if self.are_waiting.load(Ordering::Acquire) || self.are_blocked.load(Ordering::Acquire) {
             return None;
         }
         let found = self.slot(key)?;

@@ -33,6 +33,11 @@ impl Keyed {
         self.unassigned.len() + self.by_receiver.values().map(VecDeque::len).sum::<usize>()
     }
 
+    /// Whether any job blocks its key.
+    pub(in crate::router) fn has_blocked_keys(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
     /// Returns the receivers for whose credit messages wait, and the number of messages for each.
     pub(in crate::router) fn demand(&self) -> impl Iterator<Item = (ReceiverId, u64)> {
         self.by_receiver.iter().map(|(receiver, queue)| (*receiver, queue.len() as u64))
@@ -46,6 +51,7 @@ impl Keyed {
     /// Whether messages wait that the next one with this key must not overtake on its way to `receiver`.
     pub(in crate::router) fn must_precede(&self, key: Key, receiver: ReceiverId) -> bool {
         self.receiver_of(key).is_some()
+            || self.blocked.contains_key(&key)
             || self.by_receiver.contains_key(&receiver)
             || self.unassigned.iter().any(|waiting| waiting.slot() == Some(key.slot()))
     }
@@ -100,8 +106,7 @@ impl Keyed {
     ) -> Vec<Waiting> {
         let mut unreadable = Vec::new();
         while let Some(waiting) = self.pop(receiver) {
-            let first = if is_worker { self.block_key(waiting) } else { Some(waiting) };
-            match first.map(&mut offer) {
+            match self.first_of_key(waiting, is_worker).map(&mut offer) {
                 None | Some(Offered::Taken) => {}
                 Some(Offered::Unreadable(waiting)) => unreadable.push(waiting),
                 Some(Offered::NoCredit(waiting)) => {
@@ -148,13 +153,14 @@ impl Keyed {
         self.unassigned.into_iter().chain(queues.flatten())
     }
 
-    /// Returns a job that may go to a worker, and now blocks its key. If another job blocks the key, this one waits behind
-    /// it.
-    fn block_key(&mut self, waiting: Waiting) -> Option<Waiting> {
+    /// Returns the message unless a job blocks its key, behind which it then waits. A job for a worker blocks its key
+    /// from now on.
+    fn first_of_key(&mut self, waiting: Waiting, is_worker: bool) -> Option<Waiting> {
         let Some(key) = waiting.message.meta.key.filter(|_| !waiting.blocks_key) else {
             return Some(waiting);
         };
         match self.blocked.entry(key) {
+            Entry::Vacant(_) if !is_worker => Some(waiting),
             Entry::Vacant(free) => {
                 free.insert(VecDeque::new());
                 Some(Waiting { blocks_key: true, ..waiting })

@@ -163,3 +163,19 @@ fn returned_messages_go_before_later_ones_with_their_key() {
     backlog.offer_keyed(B, false, lane(B, 9, &mut taken));
     assert_eq!(taken.iter().map(|waiting| id(&waiting.message)).collect::<Vec<_>>(), [1, 2, 3]);
 }
+
+#[test]
+fn a_key_that_moves_to_a_plain_receiver_stays_behind_its_job() {
+    let (mut backlog, mut taken) = (Backlog::default(), Vec::new());
+    [1, 2].into_iter().for_each(|id| backlog.push(message(id, Some(key(0)))));
+    backlog.assign_keys(|_| Some(A));
+    backlog.offer_keyed(A, true, lane(A, 9, &mut taken));
+    assert!(backlog.keyed().must_precede(key(0), B));
+    backlog.push(message(3, Some(key(0))));
+    for expected in [&[1][..], &[1, 2], &[1, 2, 3]] {
+        backlog.assign_keys(|_| Some(B));
+        backlog.offer_keyed(B, false, lane(B, 9, &mut taken));
+        assert_eq!(taken.iter().map(|waiting| id(&waiting.message)).collect::<Vec<_>>(), expected);
+        backlog.on_key_settled(key(0));
+    }
+}

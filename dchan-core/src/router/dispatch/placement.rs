@@ -69,8 +69,13 @@ impl<'a> Placement<'a> {
         if !router.has_turn(route.ahead()) {
             return Offered::NoCredit(waiting);
         }
+        let is_awaited = waiting.blocks_key && !is_worker;
         let offered = self.offer(waiting, slice::from_ref(route), Needs::NoOverdraft);
         if !matches!(offered, Offered::NoCredit(_)) {
+            if is_awaited {
+                // Otherwise the next message with this key would wait for a delayed acknowledgement.
+                route.settle_early();
+            }
             key.filter(|_| !is_worker).inspect(|key| router.keys.on_placed(*key, route));
             router.on_ahead(route.ahead());
         }
