@@ -268,10 +268,16 @@ impl Window {
     /// Takes back the credit that a sender in this process has not used, except the `reserved` messages that permits
     /// hold. If the sender waits for credit (`wanting`), it keeps its share. Returns whether any credit was returned.
     pub(crate) fn return_credit(&mut self, id: SlotId, reserved: u64, wanting: bool) -> bool {
-        let (share, mut given) = (self.share(), Volume::default());
+        let (share, lends_places, mut given) = (self.share(), self.lends_places, Volume::default());
         self.change(id, |slot| {
             let free = slot.unused().saturating_sub(Volume::for_permits(reserved));
             given = if wanting { free.min(slot.to_spare(share)) } else { free };
+            if lends_places && wanting {
+                // A waiting job is about to use one slot and its bytes. If two lanes gave these up, the worker would
+                // move them from one to the other without end.
+                let spare = given.messages.min(slot.unused().messages.saturating_sub(1));
+                given = if spare > 0 { Volume::new(spare, given.bytes) } else { Volume::default() };
+            }
             slot.returned += given;
             slot.reclaiming = false;
         });
@@ -322,7 +328,7 @@ impl Window {
     /// Whether a local sender has sent a message ahead of its lane's credit, and no grant has covered it yet. A worker
     /// has at most one such lane.
     pub(crate) fn is_overdrawn(&self, id: SlotId) -> bool {
-        let is_beyond = |slot: &Slot| slot.received.messages > slot.limit().messages;
+        let is_beyond = |slot: &Slot| slot.reach() != slot.limit();
         if self.lends_places {
             self.excess() > 0
         } else {

@@ -364,3 +364,41 @@ fn bytes_alone_are_asked_back_too() {
 fn whoever_reads_may_be_behind_by_what_the_inbox_and_a_frame_hold() {
     assert_eq!(window(4, 400).max_unconfirmed(), 4 + MAX_MESSAGES_IN_FRAME);
 }
+
+#[test]
+fn an_odd_slot_does_not_move_between_two_local_lanes_without_end() {
+    let mut window = window(3, 1 << 20).lends_places();
+    let ids = lanes(&mut window, 2);
+    window.enqueue_all_short();
+    window.balance();
+    ids.iter().for_each(|id| window.on_received_local(*id, Volume::new(1, 10)));
+    let mut is_balanced = || {
+        let reclaim = window.balance().reclaim;
+        !reclaim.into_iter().any(|id| window.return_credit(id, 0, true))
+    };
+    assert!((0..10).any(|_| is_balanced()));
+    assert_eq!(ids.iter().map(|id| window.unused(*id)).sum::<u64>(), 1);
+}
+
+#[test]
+fn a_local_lane_is_also_overdrawn_in_bytes() {
+    let mut window = window(1000, 400);
+    let id = lanes(&mut window, 1)[0];
+    window.balance();
+    window.on_received_local(id, Volume::new(1, 400));
+    assert!(!window.is_overdrawn(id));
+    window.on_received_local(id, Volume::new(1, 400));
+    assert!(window.is_overdrawn(id));
+}
+
+#[test]
+fn a_large_first_message_gets_credit_that_an_idle_lane_holds() {
+    let mut window = window(2, 400);
+    let idle = lanes(&mut window, 1)[0];
+    window.balance();
+    let large = lanes(&mut window, 1)[0];
+    window.on_want(large, &want(NONE, true, 2 * CHUNK as u64)).unwrap();
+    assert_eq!(window.balance().reclaim, [idle]);
+    window.on_want(idle, &want(Volume::new(2, 400), false, 0)).unwrap();
+    assert_eq!(window.balance().granted, [large]);
+}

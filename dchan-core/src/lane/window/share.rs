@@ -124,16 +124,18 @@ impl Window {
         let (room, lacking) = (self.room(), self.share().saturating_sub(slot.used()));
         let needed = slot.need_bytes.saturating_sub(slot.reach().bytes);
         let messages = lacking.messages.min(room.messages);
+        let has_message = slot.unused().messages + messages > 0;
         let bytes = match lacking.bytes.max(needed) {
             _ if needed <= room.bytes => lacking.bytes.max(needed).min(room.bytes),
             // A message larger than the free capacity is granted alone, when the buffer is empty.
-            _ if self.stored == 0
-                && self.oversize.is_none()
-                && slot.unused().messages + messages > 0 =>
-            {
-                needed
+            _ if self.stored == 0 && self.oversize.is_none() && has_message => needed,
+            _ => {
+                if !has_message {
+                    // Idle lanes may hold all credit in messages, and no taken message would free any.
+                    self.reclaim_for(id, grants);
+                }
+                return false;
             }
-            _ => return false,
         };
         if needed > room.bytes {
             self.oversize = Some(id);
