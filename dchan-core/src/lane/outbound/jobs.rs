@@ -188,9 +188,9 @@ impl Outbound {
     /// Removes the unsettled messages at the worker, as it will not report them any more. Appends them to `into` with
     /// their numbers, oldest first.
     pub(super) fn drain_jobs(&mut self, into: &mut Vec<(u64, Message)>) {
-        let Some(mut jobs) = self.jobs.take() else { return };
+        // The lane must still lead to a worker while the jobs are unpacked, or they would lose their ids.
+        let Some(mut jobs) = self.jobs.as_mut().map(std::mem::take) else { return };
         self.unpack(jobs.drain(), |number| !jobs.is_settled(number), into);
-        self.jobs = Some(Box::default());
     }
 
     /// The frames whose arrival the worker has reported, and whose messages are not all settled.
