@@ -110,7 +110,8 @@ pub struct PeerMetrics {
     pub up: bool,
     /// Whether the peer is connected but silent. No new messages are routed to a suspect peer.
     pub suspect: bool,
-    /// How long the peer has been silent. `None` if it sent something recently or has never been connected.
+    /// How long the peer has been silent. `None` if it sent something recently or has never been connected, or if it
+    /// has been silent for `times.lane` and this node is not trying to reach it.
     pub silent: Option<Duration>,
     /// The traffic that this node has passed to the transport for the peer.
     pub sent: Traffic,

@@ -43,6 +43,8 @@ pub(super) struct InLanes {
     listed: usize,
     /// Lanes whose sending node has not answered a request.
     asked: BTreeMap<LaneId, Asked>,
+    /// When this node last sent a heartbeat to the peer.
+    last_heartbeat: Option<Instant>,
     /// Lanes that this node removed on its own during this connection, newest first. Their frames may still be in
     /// flight.
     removed: VecDeque<LaneId>,
@@ -209,6 +211,15 @@ impl InLanes {
         self.removed.clear();
     }
 
+    /// Gives all requests their full time again if the previous heartbeat was more than `pause` ago. This process was
+    /// frozen then, and may not have read the answers yet.
+    pub(super) fn on_heartbeat(&mut self, pause: Duration) {
+        let now = Instant::now();
+        if self.last_heartbeat.replace(now).is_some_and(|last| now - last > pause) {
+            self.asked.values_mut().for_each(|asked| asked.since = now);
+        }
+    }
+
     /// Checks that each request in the connection `epoch` was answered within `limit`.
     pub(super) fn check_answers(&self, epoch: Epoch, limit: Duration) -> Result<(), ProtocolError> {
         let asked = self.asked.iter().filter(|(_, asked)| asked.epoch == epoch);
@@ -298,6 +309,23 @@ mod tests {
         lanes.confirm(1, LaneId(3));
         lanes.confirm(1, LaneId(69));
         assert_eq!(end(&mut lanes, 70), 64);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_was_frozen_does_not_blame_its_peer() {
+        let (mut lanes, id, limit) = (InLanes::default(), LaneId(17), Duration::from_secs(4));
+        assert!(lanes.end(1, Closed { lane: id, settled: 0, skipped: Skipped::default() }));
+        lanes.on_heartbeat(limit / 2);
+        lanes.add_request(1, id, PendingRequest::Credit);
+        let mut is_in_time_after = async |time| {
+            tokio::time::advance(time).await;
+            lanes.on_heartbeat(limit / 2);
+            lanes.check_answers(1, limit).is_ok()
+        };
+        assert!(is_in_time_after(2 * limit).await, "after a freeze");
+        for is_expected in [true, true, false] {
+            assert_eq!(is_in_time_after(limit / 2).await, is_expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -208,6 +208,7 @@ impl Endpoint for Arc<Peer> {
         self.release_lanes();
         self.replace_lanes();
         self.give_up_forgotten(epoch);
+        self.incoming.lock().on_heartbeat(self.shared.config.times.silence);
         self.check_reclaims(epoch)
     }
 

@@ -22,11 +22,18 @@ impl Peer {
         let (lanes_in, lanes_over) = self.incoming.lock().count();
         let counters = &self.counters;
         let state = self.state.lock();
+        // A peer that nobody has tried to reach for long is not silent: it may have been back for hours.
+        let is_awaited = state.connection.is_some() || state.dialling;
+        let is_current = |silent: &Duration| is_awaited || *silent < self.shared.config.times.lane;
         PeerMetrics {
             addr: state.addr.clone(),
             up: state.connection.is_some(),
             suspect: state.connection.is_some() && state.suspect,
-            silent: state.presumption.silent_since().map(|since| since.elapsed()),
+            silent: state
+                .presumption
+                .silent_since()
+                .map(|since| since.elapsed())
+                .filter(is_current),
             sent: counters.sent.read(),
             received: counters.received.read(),
             round_trips: counters.round_trips.lock().clone(),
