@@ -51,7 +51,8 @@ impl Router {
 
     /// Whether the next of these messages may go ahead: no sender waits in line, or one was served since the last time.
     pub(in crate::router) fn has_turn(&self, ahead: &Ahead) -> bool {
-        let has_line = self.line.first.available_permits() == 0;
+        // While the gate is full, the line waits for the backlog, which therefore must not wait for the line.
+        let has_line = self.line.first.available_permits() == 0 && !self.gate.is_full();
         !has_line || ahead.line_served.load(SeqCst) != self.line_served.load(SeqCst)
     }
 }
