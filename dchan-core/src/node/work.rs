@@ -1,6 +1,8 @@
 //! Opening workers, setting the policy for failed jobs, and finishing jobs during shutdown.
 
-use std::{fmt, future::IntoFuture, marker::PhantomData, sync::Arc};
+use std::{
+    fmt, future::IntoFuture, marker::PhantomData, sync::Arc, sync::atomic::Ordering::Relaxed,
+};
 
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
@@ -87,6 +89,10 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
                 core.remember_in(inner.shared.finished_jobs.of_queue(&inbox.namespace));
             });
             let worker = Worker::new(inbox.clone(), self.guard, self.capacity.messages);
+            // A shutdown waits only for the jobs of the workers that it has found.
+            if inner.is_stopping.load(Relaxed) {
+                return Err(OpenError::NodeStopped);
+            }
             // If this is cancelled, dropping the worker removes it from the membership view.
             inner.register(&inbox).await?;
             Ok(worker)
