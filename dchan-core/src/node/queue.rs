@@ -45,6 +45,11 @@ impl QueueHost<'_> {
         QueueSender::open(self.0, name, Choice::for_lender())
     }
 
+    /// Returns the maximum size of a job that this node can send, in bytes.
+    pub fn max_message(self) -> u64 {
+        self.0.inner().shared.config.limits.message
+    }
+
     /// Adds the job counts of a queue to the node's [metrics](Node::metrics).
     ///
     /// `count` is called each time the metrics are collected, and must return `None` once the queue is closed.

@@ -100,7 +100,7 @@ impl Queues {
     ) -> impl Future<Output = Result<PushOutcome, Refusal>> + use<> {
         let (this, key, age) = (self.clone(), (job.queue().clone(), job.id), job.age);
         let is_repeat = age.is_some_and(|age| !age.is_zero());
-        self.recent.run(key, is_repeat, self.runtime(), |turn| this.push_in_turn(job, turn))
+        self.recent.run(key, is_repeat, self.runtime(), move |turn| this.push_in_turn(job, turn))
     }
 
     async fn push_in_turn(

@@ -174,8 +174,9 @@ impl Home {
         let Unstored { id, headers, message: StoredMessage { schema, value }, delay, unique } = job;
         let body = with_headers(&headers, value);
         let new = NewJob { id: id.0, schema, body, delay, unique, attempts: 0 };
+        let len = new.len();
         let pushed = self.store.push(new).await;
-        self.seen.on_pushed(&pushed);
+        self.seen.on_pushed(len, &pushed);
         Ok(match pushed? {
             Insertion::New => PushOutcome::Added(id),
             Insertion::Known(known) => self.known(JobId(known)),

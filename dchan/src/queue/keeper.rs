@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{CallError, LogLimit, Namespace, Node, NodeId};
+use dchan_core::{CallError, LogLimit, Namespace, Node, NodeId, internal::queue::QueueHost};
 use parking_lot::Mutex;
 use tokio::{
     task::coop::unconstrained,
@@ -83,7 +83,11 @@ impl Keepers {
     /// Stores a job on a keeper (protocol rule 50). Pushes reach a keeper in the order in which
     /// they are first polled.
     pub(super) async fn push(&self, job: Unstored) -> Result<PushOutcome, Refusal> {
-        let _under_way = UnderWay::begin(&self.bytes_under_way, job.size());
+        let (size, limit) = (job.size(), QueueHost(&self.node).max_message());
+        if size > limit {
+            return Err(Refusal::TooLarge { size, limit });
+        }
+        let _under_way = UnderWay::begin(&self.bytes_under_way, size);
         let began = Instant::now();
         let (mut deadline, mut failover) = (began + PUSH_TIMEOUT, Failover::default());
         while Instant::now() < deadline {

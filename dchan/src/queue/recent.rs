@@ -77,24 +77,30 @@ impl RecentPushes {
     /// Runs a push in its own task, which completes even if the caller is cancelled.
     ///
     /// If a push of the same job is in progress, this waits for that push instead. The job then
-    /// only counts as added if this call is a retry (`is_repeat`).
+    /// only counts as added if this call is a retry (`is_repeat`). If that push finds its unique key
+    /// taken, this one may have another key, and runs afterwards.
     pub(super) fn run<F>(
         self: &Arc<Self>,
         key: Key,
         is_repeat: bool,
         runtime: &Handle,
-        push: impl FnOnce(Turn) -> F,
+        push: impl FnOnce(Turn) -> F + Send + 'static,
     ) -> BoxFuture<'static, Result<PushOutcome, Refusal>>
     where
         F: Future<Output = Result<PushOutcome, Refusal>> + Send + 'static,
     {
         let mut recent = self.0.lock();
         if let Some(pushing) = recent.under_way.get(&key).cloned() {
-            let for_this = move |outcome| match outcome {
-                PushOutcome::Added(id) if !is_repeat => PushOutcome::Known { id, state: None },
-                outcome => outcome,
-            };
-            return pushing.map(move |pushed| pushed.map(for_this)).boxed();
+            let (this, runtime) = (self.clone(), runtime.clone());
+            return Box::pin(async move {
+                match pushing.await? {
+                    PushOutcome::Added(id) if !is_repeat => {
+                        Ok(PushOutcome::Known { id, state: None })
+                    }
+                    other if other.id() != key.1 => this.run(key, is_repeat, &runtime, push).await,
+                    outcome => Ok(outcome),
+                }
+            });
         }
         if recent.under_way.len() >= MAX_UNDER_WAY {
             let refusal = Refusal::Disk("the disk is too slow for all that is pushed".into());
@@ -219,6 +225,16 @@ mod tests {
         advance(SECOND * 51).await;
         // The second one repeats a later push, which has never arrived.
         assert_eq!([find(0), find(5), find(55), find(60)], [None, None, KNOWN, ADDED]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_push_does_not_get_the_answer_to_another_one_whose_key_was_taken() {
+        let (recent, runtime) = (Arc::<RecentPushes>::default(), Handle::current());
+        let key = (name("mails"), JobId(7));
+        let push = |outcome| recent.run(key.clone(), false, &runtime, move |_| ready(Ok(outcome)));
+        let (taken, added) = (PushOutcome::Known { id: JobId(1), state: None }, ADDED.unwrap());
+        let (first, second) = (push(taken), push(added));
+        assert_eq!((first.await, second.await), (Ok(taken), Ok(added)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -29,13 +29,20 @@ pub(super) struct Seen {
     pushed: AtomicU64,
     done: AtomicU64,
     /// The error of the last push, if it failed.
-    refusal: Mutex<Option<String>>,
+    refusal: Mutex<Option<LastRefusal>>,
     texts: Mutex<HashMap<u128, String>>,
 }
 
+#[derive(Clone, PartialEq)]
+struct LastRefusal {
+    reason: String,
+    /// The size of the job, if it was refused because the disk was full.
+    needed: Option<usize>,
+}
+
 impl Seen {
-    /// Records the result of a push.
-    pub(super) fn on_pushed(&self, pushed: &Result<Insertion, StoreError>) {
+    /// Records the result of a push of `len` bytes.
+    pub(super) fn on_pushed(&self, len: usize, pushed: &Result<Insertion, StoreError>) {
         let refusal = match pushed {
             Ok(Insertion::New) => {
                 self.pushed.fetch_add(1, Relaxed);
@@ -44,7 +51,10 @@ impl Seen {
             Ok(Insertion::Known(_)) => None,
             // This is a problem of the job, not of the queue.
             Err(StoreError::TooLarge { .. }) => return,
-            Err(error) => Some(error.to_string()),
+            Err(error) => {
+                let needed = matches!(error, StoreError::Full { .. }).then_some(len);
+                Some(LastRefusal { reason: error.to_string(), needed })
+            }
         };
         let mut last = self.refusal.lock();
         if *last != refusal {
@@ -78,7 +88,10 @@ impl Home {
             Texts { home: self, before: self.seen.texts.lock().clone(), now: HashMap::new() };
         report.oldest = self.store.list(State::Waiting, None, 1).first().map(age);
         report.unreadable = self.setbacks.lock().unreadable();
-        report.refusal.clone_from(&self.seen.refusal.lock());
+        // A full disk is no longer a problem once it has room, even if no further push shows that.
+        let refusal = self.seen.refusal.lock().clone();
+        let lasts = |last: &LastRefusal| last.needed.is_none_or(|len| !self.store.has_room(len));
+        report.refusal = refusal.filter(lasts).map(|last| last.reason);
         let running = self.store.list(State::Running, None, MAX_SHOWN_RUNNING);
         report.running = running.iter().map(|job| (JobId(job.id), texts.of(job.id))).collect();
         report.failed = by_reason(self.store.last_failed(MAX_SCANNED_JOBS), &mut texts);

@@ -211,6 +211,11 @@ impl Store {
         }
     }
 
+    /// Returns whether the disk is known to have room for a job of `len` bytes.
+    pub(crate) fn has_room(&self, len: usize) -> bool {
+        self.shared.reserve.is_known_to_admit(len)
+    }
+
     /// Returns the fault of this open store: a failed fsync, or the first corruption that was
     /// found. A fault lasts until the store is closed.
     pub(crate) fn fault(&self) -> Option<StoreError> {

@@ -46,6 +46,11 @@ impl Reserve {
         self.has_free(self.bytes + bytes as u64)
     }
 
+    /// Like [`admits`](Self::admits), but returns `false` if the free space is unknown.
+    pub(super) fn is_known_to_admit(&self, bytes: usize) -> bool {
+        self.disk.free().is_some_and(|free| free >= self.bytes + bytes as u64)
+    }
+
     /// Returns whether half of the reserve is used up.
     pub(super) fn is_low(&self) -> bool {
         !self.has_free(self.bytes / 2)

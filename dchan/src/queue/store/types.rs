@@ -29,7 +29,7 @@ pub(crate) struct NewJob {
 
 impl NewJob {
     /// Returns the total size of the body, the schema and the unique key.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.body.len() + self.schema.len() + self.unique.as_ref().map_or(0, |key| key.len())
     }
 }

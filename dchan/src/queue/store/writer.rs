@@ -47,7 +47,7 @@ pub(super) struct Shared {
     pub(super) log: Mutex<Log>,
     pub(super) sizes: Sizes,
     watermark: Mutex<Watermark>,
-    reserve: Reserve,
+    pub(super) reserve: Reserve,
     inbox: Mutex<Inbox>,
     /// Wakes the writer thread or, after that has closed the store, the thread that drops the
     /// store.
