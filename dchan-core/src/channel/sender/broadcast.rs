@@ -29,7 +29,7 @@ impl<T: Serialize + Clone + Send + 'static> Sender<T> {
     /// process has exited.
     ///
     /// All receivers get the broadcasts of one node in the same order. At each receiver, broadcasts are also ordered
-    /// with the other messages of this sender.
+    /// with the other messages of this sender, unless those have a [key](crate::OpenSender::keyed).
     ///
     /// A receiver is guaranteed to be included if this node opened it before the broadcast, or if another node opened
     /// it and has since sent a message, a call or an answer to this node. The broadcast waits up to 2 s for such a
