@@ -1,0 +1,118 @@
+//! Counts how often runs reach each feature, fault, limit and rare outcome. A count of 0 over many seeds means that
+//! the simulation no longer tests something.
+
+use std::{collections::BTreeMap, fmt};
+
+use dchan::{CallError, ReceiptError};
+
+use crate::{
+    history::{
+        CallMode, End, Ending, Entry, Event, Offer, Outcome, PushResult, ReceiverOptions,
+        SenderOptions, StreamEnd,
+    },
+    plan::FaultKind,
+};
+
+/// Declares the goals, each with the pattern of the events that reach it.
+macro_rules! goals {
+    ($($name:literal: $event:pat $(if $condition:expr)?,)*) => {
+        const GOALS: &[(&str, fn(&Event) -> bool)] =
+            &[$(($name, |event| matches!(event, $event $(if $condition)?)),)*];
+    };
+}
+
+goals! {
+    "process: killed": Event::Ended(Ending::Killed),
+    "process: power lost": Event::Ended(Ending::PowerLost),
+    "process: clean shutdown": Event::Ended(Ending::ShutDown { is_clean: true }),
+    "process: unclean shutdown": Event::Ended(Ending::ShutDown { is_clean: false }),
+
+    "limit: memory": Event::Measured(seen) if seen.waits_for_memory,
+    "limit: capacity": Event::Rejected(_, "full" | "timeout"),
+    "limit: message size": Event::Rejected(_, "too large"),
+    "limit: disk": Event::Pushed(_, PushResult::Refused(why)) if why.contains("is full"),
+    "sender: at least once": Event::Opened(_, _, End::Sender(SenderOptions { at_least_once: true, .. })),
+    "sender: keyed": Event::Opened(_, _, End::Sender(SenderOptions { is_keyed: true, .. })),
+    "sender: only": Event::Opened(_, _, End::Sender(SenderOptions { only_tagged: true, .. })),
+    "sender: pick": Event::Opened(_, _, End::Sender(SenderOptions { pick: Some(_), .. })),
+    "sender: keep_last": Event::Opened(_, _, End::Sender(SenderOptions { keeps_last: true, .. })),
+    "sender: broadcast": Event::Offered(_, _, Offer::Broadcast),
+    "sender: cancelled": Event::Rejected(_, "cancelled"),
+    "sender: flush with failures": Event::Flushed(_, 1..),
+    "receipt: taken": Event::Receipt(_, Ok(())),
+    "receipt: unknown": Event::Receipt(_, Err(ReceiptError::Unknown)),
+    "receipt: failed": Event::Receipt(_, Err(ReceiptError::Failed)),
+    "receipt: undecodable": Event::Receipt(_, Err(ReceiptError::Undecodable)),
+    "receiver: tap": Event::Opened(_, _, End::Receiver(ReceiverOptions { is_tap: true, .. })),
+    "receiver: settle_on_next": Event::Opened(_, _, End::Receiver(own)) if own.settles_on_next,
+    "receiver: header": Event::Received(_, content, _) if content.has_header,
+    "receiver: message in parts": Event::Received(_, content, _) if content.len > 70_000,
+    "receiver: rerouted": Event::Received(_, _, arrival) if arrival.rerouted,
+    "receiver: redelivered": Event::Received(_, _, arrival) if arrival.redelivered,
+    "receiver: missed": Event::Received(_, _, arrival) if arrival.missed > 0,
+    "receiver: missed at the end": Event::Missed(..),
+    "receiver: undecodable": Event::Undecodable(_),
+    "receiver: dead letter": Event::DeadLetter(..),
+    "receiver: subscribed and served": Event::Subscribed(_, Ok(true)),
+    "worker: third attempt": Event::Began(_, _, attempt) if attempt.number >= 3,
+    "worker: refused": Event::Settled(_, _, Outcome::Refused),
+    "worker: handed back": Event::Settled(_, _, Outcome::HandedBack),
+    "worker: done counted": Event::DoneCounted(_),
+    "queue: added": Event::Pushed(_, PushResult::Added(_)),
+    "queue: known": Event::Pushed(_, PushResult::Known(_)),
+    "queue: id": Event::Offered(_, _, Offer::Push { id: Some(_), .. }),
+    "queue: unique": Event::Offered(_, _, Offer::Push { unique: Some(_), .. }),
+    "queue: delay": Event::Offered(_, _, Offer::Push { delay, .. }) if !delay.is_zero(),
+    "queue: unconfirmed": Event::Pushed(_, PushResult::Unconfirmed),
+    "queue: paused": Event::Paused(_),
+    "queue: discarded": Event::Discarded(_),
+    "queue: retried": Event::Retried(_),
+    "queue: failed": Event::LeftFailed(_),
+    "queue: damaged": Event::QueueAbandoned(..),
+    "call: answered": Event::Answered(_, Ok(_)),
+    "call: to all": Event::Offered(_, _, Offer::Call { mode: CallMode::All, .. }),
+    "call: timed out": Event::Answered(_, Err(CallError::TimedOut { .. })),
+    "call: busy": Event::Answered(_, Err(CallError::Busy { .. })),
+    "call: server lost": Event::Answered(_, Err(CallError::ServerLost)),
+    "call: panicked": Event::Answered(_, Err(CallError::Panicked)),
+    "call: wrong request": Event::Answered(_, Err(CallError::WrongRequest)),
+    "call: handler cancelled": Event::Settled(_, _, Outcome::Cancelled),
+    "private channel: complete": Event::StreamEnded(_, StreamEnd::Complete),
+    "private channel: sender lost": Event::StreamEnded(_, StreamEnd::SenderLost),
+    "types: converted": Event::Converted(..),
+    "types: refused": Event::ConversionRefused(_),
+}
+
+/// How often each goal was reached. Its `Display` has one line for each goal.
+#[derive(Debug, Default)]
+pub struct Coverage(BTreeMap<String, usize>);
+
+impl Coverage {
+    pub(crate) fn of(history: &[Entry]) -> Self {
+        let count = |is_reached: &dyn Fn(&Event) -> bool| {
+            history.iter().filter(|entry| is_reached(&entry.event)).count()
+        };
+        let goals = GOALS.iter().map(|(name, is_reached)| (name.to_string(), count(is_reached)));
+        let faults = FaultKind::ALL.iter().map(|kind| {
+            let is_kind =
+                |event: &Event| matches!(event, Event::FaultBegan(_, own) if own.kind == *kind);
+            (format!("fault: {kind:?}"), count(&is_kind))
+        });
+        Self(goals.chain(faults).collect())
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        other.0.iter().for_each(|(goal, count)| *self.0.entry(goal.clone()).or_default() += count);
+    }
+
+    /// Returns the goals that were never reached.
+    pub fn unreached(&self) -> Vec<&str> {
+        self.0.iter().filter(|(_, count)| **count == 0).map(|(goal, _)| goal.as_str()).collect()
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(goal, count)| writeln!(f, "{count:10} {goal}"))
+    }
+}

@@ -1,0 +1,246 @@
+//! Injects random faults while the program is active (a nemesis), and ends each of them in time.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::{
+    history::{Ending, Event, Fault},
+    plan::FaultKind,
+    random::{chance, pick},
+    world::{Machine, Process, World},
+};
+
+/// How long a crash waits for the disk operation that it is meant to interrupt.
+const FUSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+struct Nemesis {
+    world: Arc<World>,
+    /// How many faults block each direction between two machines.
+    blocked: Mutex<BTreeMap<(usize, usize), usize>>,
+    /// A cluster that loses the disks of two founders may lose its quorum for good.
+    has_lost_founder: AtomicBool,
+}
+
+/// Injects faults until the program's active time is over. Each fault is work of the simulator's process.
+pub(crate) async fn inject(world: Arc<World>) {
+    let (blocked, has_lost_founder) = Default::default();
+    let nemesis = Arc::new(Nemesis { world: world.clone(), blocked, has_lost_founder });
+    while let Some(kind) = fastrand::choice(&world.plan.faults).copied() {
+        let next = Instant::now() + world.plan.up_to(world.plan.fault_gap);
+        if next >= world.calm_at() {
+            return;
+        }
+        sleep_until(next).await;
+        let (nemesis, machine) = (nemesis.clone(), fastrand::usize(..world.machines.len()));
+        world.simulator.spawn_work(format!("the fault {kind:?}"), async move {
+            nemesis.inject(kind, machine).await;
+        });
+    }
+}
+
+impl Nemesis {
+    async fn inject(self: &Arc<Self>, kind: FaultKind, at: usize) {
+        let machine = &self.world.machines[at];
+        match kind {
+            FaultKind::Partition | FaultKind::OneWay => self.partition(kind, at).await,
+            FaultKind::HalfOpen | FaultKind::Cut | FaultKind::Flaky => self.disturb(kind, at).await,
+            FaultKind::DiskFull => self.fill_disk(machine).await,
+            FaultKind::ClockJump => {
+                let fault = self.begin(kind, at, Vec::new());
+                let millis = pick(&[300, 5000, 3_600_000]) * pick(&[-1, 1]);
+                machine.clock_error.fetch_add(millis, Relaxed);
+                self.end(fault);
+            }
+            _ => {
+                let Ok(_reserved) = machine.reserved.try_lock() else { return };
+                let Some(process) = self.world.process(at) else { return };
+                self.strike(kind, &process).await;
+            }
+        }
+    }
+
+    /// Injects a fault that stops or ends a process.
+    async fn strike(self: &Arc<Self>, kind: FaultKind, process: &Arc<Process>) {
+        let (machine, plan) = (&process.machine, &self.world.plan);
+        if !self.may_strike(kind, machine.number) {
+            return;
+        }
+        let fault = self.begin(kind, machine.number, Vec::new());
+        match kind {
+            FaultKind::Freeze => {
+                process.set_frozen(true);
+                self.last().await;
+                process.set_frozen(false);
+            }
+            FaultKind::Shutdown => shut_down(process).await,
+            FaultKind::PowerLoss => self.cut_power(process).await,
+            FaultKind::DiskLost => {
+                self.cut_power(process).await;
+                machine.disk.erase();
+            }
+            FaultKind::Damage => {
+                process.end(Ending::Killed);
+                let queues = plan.channels.iter().filter(|channel| channel.has_queue);
+                queues.for_each(|queue| machine.disk.damage_queue(&machine.queue_dir(queue.name)));
+            }
+            _ => {
+                let killed = process.clone();
+                crash(process, move || killed.end(Ending::Killed)).await;
+            }
+        }
+        self.end(fault);
+    }
+
+    fn may_strike(&self, kind: FaultKind, at: usize) -> bool {
+        let plan = &self.world.plan;
+        match kind {
+            FaultKind::Damage => plan.machines[at].has_disk,
+            FaultKind::DiskLost if at < plan.founders => {
+                plan.founders > 1 && !self.has_lost_founder.swap(true, Relaxed)
+            }
+            FaultKind::DiskLost => plan.machines[at].has_disk,
+            _ => true,
+        }
+    }
+
+    /// Ends a process without any sign to its peers, and keeps its machine off the network for a while.
+    async fn cut_power(self: &Arc<Self>, process: &Arc<Process>) {
+        let at = process.machine.number;
+        let directions: Vec<_> =
+            self.others(at).flat_map(|peer| [(at, peer), (peer, at)]).collect();
+        let (nemesis, victim, blocked) = (self.clone(), process.clone(), directions.clone());
+        crash(process, move || {
+            nemesis.block(&blocked);
+            victim.end(Ending::PowerLost);
+        })
+        .await;
+        process.machine.disk.lose_power();
+        self.last().await;
+        self.unblock(&directions);
+    }
+
+    /// Drops the traffic between a machine and some or all of the others, in both directions or in one.
+    async fn partition(&self, kind: FaultKind, at: usize) {
+        let share = pick(&[0.5, 1.0]);
+        let peers: Vec<_> = self.others(at).filter(|_| chance(share)).collect();
+        let (outward, inward) = match kind {
+            FaultKind::OneWay => pick(&[(true, false), (false, true)]),
+            _ => (true, true),
+        };
+        let both = |peer: &usize| [outward.then_some((at, *peer)), inward.then_some((*peer, at))];
+        let directions: Vec<_> = peers.iter().flat_map(both).flatten().collect();
+        let fault = self.begin(kind, at, peers);
+        self.block(&directions);
+        self.last().await;
+        self.unblock(&directions);
+        self.end(fault);
+    }
+
+    /// Breaks the connections between a machine and another one, which can reconnect at once.
+    async fn disturb(&self, kind: FaultKind, at: usize) {
+        let (world, peer) = (&self.world, pick(&self.others(at).collect::<Vec<_>>()));
+        let (a, b) = (&world.machines[at].addr, &world.machines[peer].addr);
+        let fault = self.begin(kind, at, vec![peer]);
+        match kind {
+            FaultKind::HalfOpen => world.network.half_open(a, b),
+            FaultKind::Flaky => {
+                world.set_path(at, peer, pick(&[40, 200]));
+                self.last().await;
+                world.set_path(at, peer, 0);
+            }
+            _ => world.network.cut(a, b),
+        }
+        self.end(fault);
+    }
+
+    /// Lets another program fill a disk, either completely or down to the reserve of its queues.
+    async fn fill_disk(&self, machine: &Machine) {
+        if !self.world.plan.machines[machine.number].has_disk {
+            return;
+        }
+        let fault = self.begin(FaultKind::DiskFull, machine.number, Vec::new());
+        machine.disk.leave_free(Some(pick(&[0, 100_000, 900_000, Machine::DISK_BYTES / 4])));
+        self.last().await;
+        machine.disk.leave_free(None);
+        self.end(fault);
+    }
+
+    /// Waits for the length of a fault, which is either well below `times.lane` or may exceed it.
+    async fn last(&self) {
+        let end = Instant::now() + self.world.plan.up_to(pick(&[500, 4000, 14_000]));
+        sleep_until(end.min(self.world.calm_at())).await;
+    }
+
+    fn block(&self, directions: &[(usize, usize)]) {
+        for (from, to) in directions.iter().copied() {
+            *self.blocked.lock().entry((from, to)).or_default() += 1;
+            let machines = &self.world.machines;
+            self.world.network.black_hole(&machines[from].addr, &machines[to].addr);
+        }
+    }
+
+    fn unblock(&self, directions: &[(usize, usize)]) {
+        let (mut blocked, network) = (self.blocked.lock(), &self.world.network);
+        let addr = |at: usize| &self.world.machines[at].addr;
+        for (from, to) in directions.iter().copied() {
+            *blocked.entry((from, to)).or_default() -= 1;
+            network.heal(addr(from), addr(to));
+        }
+        // Healing opens both directions, even if other faults block them.
+        for ((from, to), _) in blocked.iter().filter(|(_, count)| **count > 0) {
+            network.black_hole(addr(*from), addr(*to));
+        }
+    }
+
+    fn others(&self, at: usize) -> impl Iterator<Item = usize> + use<> {
+        (0..self.world.machines.len()).filter(move |other| *other != at)
+    }
+
+    fn begin(&self, kind: FaultKind, machine: usize, peers: Vec<usize>) -> u64 {
+        let (history, fault) = (&self.world.history, Fault { kind, machine, peers });
+        let number = history.next_number();
+        history.record(None, Event::FaultBegan(number, fault));
+        number
+    }
+
+    fn end(&self, fault: u64) {
+        self.world.history.record(None, Event::FaultEnded(fault));
+    }
+}
+
+/// Calls `end`, which must end the process, either now or in the middle of its next disk operations.
+async fn crash(process: &Process, end: impl FnOnce() + Send + 'static) {
+    let disk = &process.machine.disk;
+    disk.set_fuse(fastrand::u32(..12), end);
+    if chance(0.6) {
+        // If the process does not use its disk in time, it ends without that.
+        let _ = timeout(FUSE_TIMEOUT, process.ended()).await;
+    }
+    disk.blow_fuse();
+}
+
+/// Shuts a node down while its program is running, and then ends the process.
+async fn shut_down(process: &Arc<Process>) {
+    let Some(node) = process.node.lock().take() else { return };
+    let (exiting, began) = (process.clone(), Instant::now());
+    let within = Duration::from_millis(pick(&[300, 10_000, 10_000]));
+    process.spawn(async move {
+        let is_ok = node.shutdown_within(within).await.is_ok();
+        // Jobs and handlers are cut off after 80 % of the time.
+        let is_clean = is_ok && began.elapsed() < within * 3 / 4;
+        exiting.end(Ending::ShutDown { is_clean });
+    });
+    if timeout(within + Duration::from_secs(1), process.ended()).await.is_err() {
+        process.record(Event::Unexpected(format!("the shutdown takes longer than {within:?}")));
+        process.end(Ending::Killed);
+    }
+}

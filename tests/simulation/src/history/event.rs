@@ -1,0 +1,291 @@
+//! The vocabulary of a history. The program and the faults write it, and the model reads it.
+
+use std::{fmt, time::Duration};
+
+use dchan::{CallError, JobCounts, JobId, NodeId, Pick, ReceiptError};
+
+use crate::plan::FaultKind;
+
+/// Something that happened.
+#[derive(Debug)]
+pub(crate) enum Event {
+    // Processes and faults.
+    FaultBegan(u64, Fault),
+    FaultEnded(u64),
+    Booted,
+    StartFailed(String),
+    Started(NodeId),
+    Ended(Ending),
+    /// A line of the library's log.
+    Logged(String),
+    /// The program got a result that no page allows, whatever the faults.
+    Unexpected(String),
+    Measured(Measurement),
+    /// The node's tag is about to be set (`true`), or has been removed (`false`).
+    Tagged(bool),
+
+    // Ends of channels.
+    Opened(EndId, &'static str, End),
+    /// The end is about to be closed or dropped.
+    Closing(EndId),
+    /// A closed receiver has returned `None`.
+    Drained(EndId),
+
+    // Messages, from the sender's side.
+    Offered(EndId, Content, Offer),
+    Accepted(MessageId),
+    /// The message was given back, or its send was cancelled.
+    Rejected(MessageId, &'static str),
+    Receipt(MessageId, Result<(), ReceiptError>),
+    /// A flush after the sender's last message has returned, with this number of failed messages.
+    Flushed(EndId, u64),
+    /// The number of messages that the node counts as unknown or dropped when the run ends.
+    Astray(u64),
+
+    // Messages, from the consumer's side.
+    Received(EndId, Content, Arrival),
+    Undecodable(EndId),
+    /// `take_missed` has returned this count.
+    Missed(EndId, u64),
+    Began(EndId, Content, Attempt),
+    Settled(EndId, MessageId, Outcome),
+    /// Awaiting `done` has returned `true`.
+    DoneCounted(MessageId),
+    DeadLetter(Content, u8),
+
+    // Queues.
+    Pushed(MessageId, PushResult),
+    Discarded(MessageId),
+    Retried(MessageId),
+    Paused(&'static str),
+    Resuming(&'static str),
+    /// The counts of a queue on the process's disk, and its waiting and delayed jobs in their order.
+    Inspected(&'static str, JobCounts, [Vec<MessageId>; 2]),
+    /// The job is in the state `Failed` when the run ends.
+    LeftFailed(MessageId),
+    QueueRefused(&'static str, String),
+    /// A queue that would not open was removed from the disk. The flag tells whether the overview had reported it.
+    QueueAbandoned(&'static str, bool),
+
+    // Calls and private channels.
+    Answered(MessageId, Result<Content, CallError>),
+    /// A private channel has ended, which began at the given time.
+    StreamEnded(Duration, StreamEnd),
+    /// A subscriber that began to open its receiver at the given time has got the broadcast that it asked for, or not.
+    Subscribed(Duration, Result<bool, CallError>),
+
+    // Many types on one channel.
+    Converting(MessageId, Conversion),
+    /// The fields `from`, `to` and `small` as they have arrived.
+    Converted(MessageId, (u64, u64, i8)),
+    ConversionRefused(MessageId),
+}
+
+/// One run of the program on a machine.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ProcessId {
+    pub(crate) machine: usize,
+    pub(crate) run: usize,
+}
+
+/// A sender, receiver, worker, queue, client or server.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EndId(pub(crate) u64);
+
+/// A message, job or request. Numbers grow in the order in which messages are made.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MessageId(pub(crate) u64);
+
+/// A fault, which lasts from its `FaultBegan` to its `FaultEnded`.
+#[derive(Clone, Debug)]
+pub(crate) struct Fault {
+    pub(crate) kind: FaultKind,
+    pub(crate) machine: usize,
+    /// For a fault of the network: the machines that `machine` is cut off from.
+    pub(crate) peers: Vec<usize>,
+}
+
+/// How a process has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Killed,
+    PowerLost,
+    /// `is_clean` means that the shutdown returned `Ok`, and did not run out of time.
+    ShutDown {
+        is_clean: bool,
+    },
+}
+
+/// What a node's metrics show. It is recorded whenever it differs from the last one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Measurement {
+    /// The larger use of the two memory budgets, in bytes.
+    pub(crate) retained: u64,
+    pub(crate) waits_for_memory: bool,
+    pub(crate) is_unbalanced: bool,
+    pub(crate) is_dead: bool,
+
+    pub(crate) has_fault: bool,
+    pub(crate) breaches: Vec<&'static str>,
+}
+
+/// The kind and the options of an end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum End {
+    Sender(SenderOptions),
+    Receiver(ReceiverOptions),
+    Worker { slots: usize, is_old: bool, is_steady: bool },
+    Queue,
+    Client,
+    Server { slots: usize, is_old: bool },
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SenderOptions {
+    pub(crate) at_least_once: bool,
+    pub(crate) is_keyed: bool,
+    pub(crate) only_tagged: bool,
+    pub(crate) pick: Option<Pick>,
+    pub(crate) keeps_last: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReceiverOptions {
+    pub(crate) capacity: usize,
+    pub(crate) capacity_bytes: usize,
+    pub(crate) is_tap: bool,
+    pub(crate) may_miss: bool,
+    pub(crate) settles_on_next: bool,
+    /// It has the previous version of the message type.
+    pub(crate) is_old: bool,
+    /// It stays open, and reads everything once the faults have ended.
+    pub(crate) is_steady: bool,
+}
+
+/// What a message says, whichever version of its type carries it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Content {
+    pub(crate) id: MessageId,
+    pub(crate) key: u32,
+    pub(crate) kind: Kind,
+    /// The length of the body, whose bytes follow from `id`.
+    pub(crate) len: usize,
+    pub(crate) has_header: bool,
+    /// Whether the bytes of the body and the header are those that follow from `id`.
+    pub(crate) is_intact: bool,
+}
+
+/// The variant of the enum in a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Paid,
+    /// The previous version of the type lacks this variant.
+    Refunded,
+    Declined,
+    /// It crashes a worker's process, and makes a handler panic.
+    Poison,
+}
+
+/// How a message is offered to the library.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Offer {
+    Send,
+    Broadcast,
+    Push { id: Option<JobId>, unique: Option<&'static str>, delay: Duration },
+    Call { within: Duration, mode: CallMode },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallMode {
+    Once,
+    ToCompletion,
+    Idempotent,
+    Hedged,
+    All,
+}
+
+/// The metadata of a delivery to a plain receiver.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Arrival {
+    pub(crate) from: NodeId,
+    pub(crate) rerouted: bool,
+    pub(crate) redelivered: bool,
+    pub(crate) missed: u64,
+}
+
+/// The metadata of a job, or of a request in its handler.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attempt {
+    pub(crate) from: NodeId,
+    pub(crate) number: u32,
+    pub(crate) job: Option<JobId>,
+}
+
+/// What a consumer did with a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Done,
+    /// The attempt has failed, and the next one must not begin before this time has passed.
+    Failed(Duration),
+    Refused,
+    HandedBack,
+    /// The library has stopped the handler of a call.
+    Cancelled,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PushResult {
+    Added(JobId),
+    Known(JobId),
+    Unconfirmed,
+    TooLarge,
+    Refused(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StreamEnd {
+    Complete,
+    /// `recv` returned `None` before the last item.
+    Short,
+    SenderLost,
+    Abandoned,
+}
+
+/// How the sender's type differs from the receiver's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Conversion {
+    Reordered,
+    Flattened,
+    /// The field `small` has another name.
+    Renamed,
+    NoCommonField,
+    TextForList,
+    NumberTooLarge,
+}
+
+impl fmt::Debug for ProcessId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "n{}.{}", self.machine, self.run)
+    }
+}
+
+impl fmt::Debug for EndId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "e{}", self.0)
+    }
+}
+
+impl fmt::Debug for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "m{}", self.0)
+    }
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { id, key, kind, len, has_header, is_intact } = self;
+        let header = if *has_header { " header" } else { "" };
+        let damage = if *is_intact { "" } else { " DAMAGED" };
+        write!(f, "{id:?} [key {key} {kind:?} {len} B{header}{damage}]")
+    }
+}

@@ -1,0 +1,20 @@
+//! A deterministic simulation of whole clusters. A seed makes a random program and random faults, and a model checks
+//! the resulting history against what the manual promises. `README.md` explains how to run and extend it.
+
+mod coverage;
+mod faults;
+mod history;
+mod log;
+mod model;
+mod plan;
+mod program;
+mod random;
+mod run;
+mod scenario;
+mod sweep;
+mod world;
+
+pub use coverage::Coverage;
+pub use log::record_log;
+pub use run::{Report, simulate, stress};
+pub use sweep::sweep;

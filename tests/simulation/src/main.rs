@@ -1,0 +1,95 @@
+//! Runs many seeds of the simulation, or shows the history of one.
+
+#![expect(clippy::print_stdout, reason = "the results are this program's output")]
+
+use std::{
+    process::ExitCode,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use clap::Parser;
+use dchan_simulation::{record_log, simulate, stress, sweep};
+use tokio::time::Instant;
+use tracing::Level;
+
+/// A line of progress is printed after this many seeds.
+const PROGRESS_SEEDS: u64 = 500;
+
+/// Simulates clusters from seeds, and checks their histories. Exits with code 1 if a seed fails.
+#[derive(Parser)]
+struct Args {
+    /// Print the plan, the history and the failures of this seed, and run no others
+    #[arg(long)]
+    replay: Option<u64>,
+    /// The lowest level of the log lines in a replayed history
+    #[arg(long, default_value = "warn")]
+    log: Level,
+    /// The first seed
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// The number of seeds [default: no limit]
+    #[arg(long)]
+    seeds: Option<u64>,
+    /// Start no further seed after this time, such as 2h
+    #[arg(long, value_parser = humantime::parse_duration)]
+    time: Option<Duration>,
+    /// Start no further seed after this many have failed
+    #[arg(long)]
+    max_failures: Option<u64>,
+    /// The number of seeds that run at a time [default: the number of cores]
+    #[arg(long)]
+    threads: Option<usize>,
+    /// Run in real time on several threads. A failure prints its history, because it does not repeat
+    #[arg(long)]
+    stress: bool,
+    /// Print how often each feature, fault and rare outcome was reached
+    #[arg(long)]
+    coverage: bool,
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    let has_passed = match args.replay {
+        Some(seed) => replay(seed, args.log),
+        None => run_many(&args),
+    };
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn replay(seed: u64, level: Level) -> bool {
+    record_log(level).expect("the only subscriber");
+    let report = simulate(seed);
+    print!("{report}");
+    report.failures.is_empty()
+}
+
+fn run_many(args: &Args) -> bool {
+    let (began, failed, mut count) = (Instant::now(), AtomicU64::new(0), 0);
+    let seeds = (args.from..args.from.saturating_add(args.seeds.unwrap_or(u64::MAX)))
+        .take_while(|_| args.time.is_none_or(|time| began.elapsed() < time))
+        .take_while(|_| args.max_failures.is_none_or(|most| failed.load(Relaxed) < most));
+    let cores = || std::thread::available_parallelism().map_or(1, usize::from);
+    let progress = |count: u64| {
+        println!("{count} seeds in {:.1?}, {} failed", began.elapsed(), failed.load(Relaxed));
+    };
+    let run = if args.stress { stress } else { simulate };
+    let coverage = sweep(seeds, args.threads.unwrap_or_else(cores), run, |seed, report| {
+        if let Some(first) = report.failures.first() {
+            failed.fetch_add(1, Relaxed);
+            if args.stress {
+                print!("{report}");
+            }
+            println!("seed {seed}: {first}");
+        }
+        count += 1;
+        if count % PROGRESS_SEEDS == 0 {
+            progress(count);
+        }
+    });
+    if args.coverage {
+        print!("{coverage}");
+    }
+    progress(count);
+    failed.into_inner() == 0
+}

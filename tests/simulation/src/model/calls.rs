@@ -1,0 +1,128 @@
+//! A call runs at most as often as it allows, ends by its timeout, and fails only for the cause that its error names. A
+//! private channel ends properly unless a process is lost (`docs/calls.md`).
+
+use std::{collections::BTreeSet, time::Duration};
+
+use dchan::CallError;
+
+use super::{
+    Run, Verdict,
+    facts::{Handout, Message},
+    require,
+    timeline::TRANSIT,
+};
+use crate::{
+    history::{CallMode, Entry, Event, Kind, Offer, Outcome, StreamEnd},
+    plan::{FaultKind, MAX_MESSAGE_BYTES},
+};
+
+/// How late a timeout may fire.
+const TIMER_SLACK: Duration = Duration::from_millis(10);
+
+pub(super) fn check(run: &Run<'_>) -> Verdict {
+    for request in run.facts.messages.values() {
+        if let Offer::Call { within, mode } = request.offer {
+            runs(request, mode)?;
+            request.handouts.iter().try_for_each(|one| handler(run, request, one, within, mode))?;
+        }
+    }
+    for Entry { at, process, event } in run.history {
+        match event {
+            Event::Answered(id, answer) => {
+                let error = answer.as_ref().err();
+                end_of_call(run, &run.facts.messages[id], *at, error)?;
+            }
+            Event::StreamEnded(began, end @ (StreamEnd::Short | StreamEnd::SenderLost)) => {
+                let has_cause = match end {
+                    StreamEnd::Short => {
+                        run.timeline.has_fault(FaultKind::Shutdown, None, *began..*at)
+                    }
+                    _ => run.timeline.is_timed() && !run.timeline.is_calm(*began..*at),
+                };
+                require!(has_cause, "a private channel of {process:?} ends as {end:?} at {at:?}");
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn runs(request: &Message<'_>, mode: CallMode) -> Verdict {
+    let most = match mode {
+        CallMode::Once | CallMode::ToCompletion => 1,
+        CallMode::Idempotent => 3,
+        CallMode::Hedged => 4,
+        CallMode::All => {
+            request.handouts.iter().map(|one| one.process).collect::<BTreeSet<_>>().len()
+        }
+    };
+    let count = request.handouts.len();
+    require!(count <= most, "the call {:?} ({mode:?}) runs {count} times", request.id);
+    Ok(())
+}
+
+fn handler(
+    run: &Run<'_>,
+    request: &Message<'_>,
+    handout: &Handout,
+    within: Duration,
+    mode: CallMode,
+) -> Verdict {
+    let (id, timeline) = (request.id, &run.timeline);
+    let period = request.offered.at..handout.ended_at();
+    if mode == CallMode::ToCompletion {
+        let is_stopped =
+            timeline.has_fault(FaultKind::Shutdown, Some(handout.process.machine), period);
+        let is_cancelled = handout.outcome == Some(Outcome::Cancelled);
+        require!(!is_cancelled || is_stopped, "the handler of {id:?} does not run to completion");
+    } else if handout.ended.is_some() && timeline.is_calm(period) {
+        let deadline = request.offered.at + within + TRANSIT / 4;
+        require!(handout.ended_at() <= deadline, "the handler of {id:?} outlasts its deadline");
+    }
+    Ok(())
+}
+
+fn end_of_call(
+    run: &Run<'_>,
+    request: &Message<'_>,
+    at: Duration,
+    error: Option<&CallError>,
+) -> Verdict {
+    let (id, timeline) = (request.id, &run.timeline);
+    let Offer::Call { within, mode } = request.offer else { return Ok(()) };
+    let (period, deadline) = (request.offered.at..at, request.offered.at + within);
+    let is_frozen =
+        timeline.has_fault(FaultKind::Freeze, Some(request.process.machine), period.clone());
+    let is_in_time = at <= deadline + TIMER_SLACK || is_frozen || !timeline.is_timed();
+    require!(is_in_time, "the call {id:?} ends at {at:?}, after its timeout");
+    let Some(error) = error else { return Ok(()) };
+    let has_run = !request.handouts.is_empty() && mode != CallMode::All;
+    require!(error.may_have_run() || !has_run, "the call {id:?} has run, but says {error:?}");
+    let mut servers = run.facts.consumers(request.channel);
+    let has_cause = match error {
+        CallError::TimedOut { .. } | CallError::Busy { .. } => {
+            at + TIMER_SLACK >= deadline || mode == CallMode::All
+        }
+        CallError::NoServer { .. } => {
+            // A server is recorded before it is registered.
+            let is_open = |opened, closing| opened + 2 * TRANSIT < period.start && closing > at;
+            let mut servers =
+                servers.filter(|end| timeline.end_of(end.process) > at && !end.is_old());
+            let is_calm = |opened| timeline.is_calm(opened..at);
+            mode == CallMode::All
+                || !servers
+                    .any(|end| is_open(end.opened.at, end.closing_at()) && is_calm(end.opened.at))
+        }
+        CallError::ServerLost | CallError::ServerStopped | CallError::NodeStopped { .. } => {
+            timeline.is_timed() && !timeline.is_calm(period)
+        }
+        CallError::Panicked => request.content.kind == Kind::Poison,
+        CallError::Unencodable { .. } => request.content.len > MAX_MESSAGE_BYTES,
+        CallError::WrongRequest => {
+            request.content.kind == Kind::Refunded && servers.any(|end| end.is_old())
+        }
+        _ => false,
+    };
+    require!(has_cause, "the call {id:?} ({mode:?}) fails without a cause: {error:?}");
+    Ok(())
+}

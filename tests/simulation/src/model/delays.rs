@@ -1,0 +1,79 @@
+//! A killed process holds up jobs and broadcasts for no longer than "Failover times" in `docs/faults.md` says.
+//!
+//! This can only be told on prompt channels, where a consumer is always ready.
+
+use std::time::Duration;
+
+use super::{
+    Run, Verdict,
+    facts::{Handout, Message},
+    require,
+};
+use crate::history::{End, Ending, Kind, Offer, ProcessId};
+
+/// The promised 2 s, and the time for a redelivery.
+const FAILOVER: Duration = Duration::from_millis(2500);
+
+pub(super) fn check(run: &Run<'_>) -> Verdict {
+    for message in run.facts.messages.values() {
+        let channel = run.plan.channel(message.channel).filter(|channel| channel.is_prompt);
+        let Some(channel) = channel.filter(|_| !message.options.only_tagged) else { continue };
+        match message.offer {
+            Offer::Broadcast => broadcast(run, message)?,
+            Offer::Push { .. } if channel.pauses != crate::plan::Pauses::Never => {}
+            Offer::Send if !message.options.at_least_once || message.options.is_keyed => {}
+            _ => message
+                .handouts
+                .windows(2)
+                .try_for_each(|two| job(run, message, &two[0], &two[1]))?,
+        }
+    }
+    Ok(())
+}
+
+/// Checks a broadcast during which at most one process was killed.
+fn broadcast(run: &Run<'_>, message: &Message<'_>) -> Verdict {
+    let period =
+        message.offered.at..message.returned_at().min(run.timeline.end_of(message.process));
+    let took = period.end - period.start;
+    if took <= FAILOVER || !run.is_complete {
+        return Ok(());
+    }
+    let is_only_kill = |killed: &ProcessId| is_calm_but_for_kill(run, *killed, period.clone());
+    let is_excused = !run.facts.nodes.keys().any(is_only_kill);
+    require!(is_excused, "the broadcast {:?} takes {took:?}", message.id);
+    Ok(())
+}
+
+/// Checks the next attempt of a job whose worker was killed.
+fn job(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) -> Verdict {
+    let killed = run.timeline.end_of(first.process);
+    if first.outcome.is_some() || next.began.at <= killed + FAILOVER || !message.retried.is_empty()
+    {
+        return Ok(());
+    }
+    let has_worker = run.facts.consumers(message.channel).any(|end| {
+        let is_steady = matches!(end.kind, End::Worker { is_steady: true, .. });
+        is_steady
+            && end.opened.at + FAILOVER < killed
+            && run.timeline.end_of(end.process) > next.began.at
+    });
+    let is_own = run.facts.processes_of(first.from).any(|home| home == first.process);
+    let is_due = has_worker && !is_own && message.content.kind != Kind::Refunded;
+    let is_calm = is_calm_but_for_kill(run, first.process, first.began.at..killed + FAILOVER);
+    let late = next.began.at - killed;
+    require!(
+        !(is_due && is_calm),
+        "{:?} begins again {late:?} after its worker was killed",
+        message.id
+    );
+    Ok(())
+}
+
+fn is_calm_but_for_kill(
+    run: &Run<'_>,
+    killed: ProcessId,
+    period: std::ops::Range<Duration>,
+) -> bool {
+    run.timeline.is_calm_but_for(period, |process, how| process == killed && how == Ending::Killed)
+}

@@ -1,0 +1,68 @@
+//! Checks a history against what the manual promises. Each module is one promise, and cites its page.
+//!
+//! A loss, a repeat or an error is allowed only if the history shows a cause for which a page allows it. The
+//! [`timeline`] knows the faults, and the [`facts`] know what happened to each message.
+
+mod accounting;
+mod broadcasts;
+mod calls;
+mod delays;
+mod facts;
+mod health;
+mod memory;
+mod order;
+mod queues;
+mod repeats;
+mod timeline;
+mod values;
+
+use self::{facts::Facts, timeline::Timeline};
+use crate::{history::Entry, plan::Plan};
+
+/// Everything that the checks know about a run.
+struct Run<'a> {
+    plan: &'a Plan,
+    history: &'a [Entry],
+    facts: Facts<'a>,
+    timeline: Timeline,
+    /// Whether all work has ended. Otherwise, what has not happened yet is no violation.
+    is_complete: bool,
+}
+
+/// Either nothing, or the first violation of a promise.
+type Verdict = Result<(), String>;
+
+type Promise = (&'static str, fn(&Run<'_>) -> Verdict);
+
+const PROMISES: &[Promise] = &[
+    ("nodes stay healthy", health::check),
+    ("no value differs", values::check),
+    ("all that is acknowledged is accounted for", accounting::check),
+    ("repeats only where a rule allows them", repeats::check),
+    ("order", order::check),
+    ("broadcasts", broadcasts::check),
+    ("queues", queues::check),
+    ("calls", calls::check),
+    ("memory within its limits", memory::check),
+    ("failover in time", delays::check),
+];
+
+/// Returns the first violation of each promise that the history breaks.
+pub(crate) fn check(plan: &Plan, history: &[Entry], is_complete: bool) -> Vec<String> {
+    let (facts, timeline) = (Facts::of(history), Timeline::of(plan, history));
+    let run = Run { plan, history, facts, timeline, is_complete };
+    let broken = |(promise, check): &Promise| Some(format!("{promise}: {}", check(&run).err()?));
+    PROMISES.iter().filter_map(broken).collect()
+}
+
+/// Returns the formatted violation from the current function unless the condition holds.
+macro_rules! require {
+    ($condition:expr, $($violation:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($violation)+));
+        }
+    };
+}
+
+use require;

@@ -1,0 +1,280 @@
+//! A job whose push has returned is done, failed or discarded in the end, unless its disk is lost. Ids, unique keys,
+//! delays and pauses do what `docs/work-queues-reference.md` says.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    Run, Verdict,
+    facts::{Handout, Message},
+    repeats::may_be_forgotten,
+    require,
+    timeline::{FOREVER, TRANSIT},
+};
+use crate::{
+    history::{End, Entry, Event, Offer, Outcome, ProcessId, PushResult},
+    plan::{FaultKind, MAX_MESSAGE_BYTES, Pauses},
+};
+
+/// How long a keeper treats the id of a stored job as taken, even if the job is done.
+const ID_WINDOW: Duration = Duration::from_secs(11);
+
+pub(super) fn check(run: &Run<'_>) -> Verdict {
+    for job in run.facts.pushed() {
+        result_of_push(run, job)?;
+        job.handouts.iter().try_for_each(|handout| start(run, job, handout))?;
+        if run.is_complete && matches!(job.push, Some(PushResult::Added(_))) {
+            fate(run, job)?;
+        }
+    }
+    pauses(run)?;
+    inspections(run)
+}
+
+fn result_of_push(run: &Run<'_>, job: &Message<'_>) -> Verdict {
+    let (id, Some(result)) = (job.id, job.push) else { return Ok(()) };
+    let is_calm = run.timeline.is_calm(job.offered.at..job.returned_at());
+    let has_run = !job.handouts.is_empty();
+    match result {
+        PushResult::Added(_) => {
+            let holder = run.facts.pushed().find(|other| is_calm && must_hold(run, other, job));
+            require!(holder.is_none(), "{id:?} is added beside {:?}", holder.map(|other| other.id));
+        }
+        PushResult::Known(known) => {
+            // A retry of the push can find the job that its own first request has stored.
+            let is_retried = !is_calm && home_of(run, job) != Some(job.process.machine);
+            let has_holder = run.facts.pushed().any(|other| may_hold(run, other, job));
+            require!(has_holder || is_retried, "{id:?} is known as {known}, which no job has");
+            require!(!has_run || is_retried, "{id:?} runs, though its push added nothing");
+        }
+        PushResult::TooLarge => {
+            require!(job.content.len > MAX_MESSAGE_BYTES && !has_run, "{id:?} is not too large");
+        }
+        PushResult::Refused(why) => {
+            require!(!has_run, "{id:?} runs, though its push was refused: {why}");
+            require!(may_fail(run, job, why), "the push of {id:?} fails without a cause: {why}");
+        }
+        PushResult::Unconfirmed => {
+            require!(!is_calm, "the push of {id:?} is unconfirmed without a cause");
+        }
+    }
+    Ok(())
+}
+
+/// Whether a push may fail. Without a unique key, it fails over to any keeper that works.
+fn may_fail(run: &Run<'_>, job: &Message<'_>, why: &str) -> bool {
+    let (timeline, period) = (&run.timeline, job.offered.at..job.returned_at());
+    let is_unique = matches!(job.offer, Offer::Push { unique: Some(_), .. });
+    let is_working = |(process, (_, started)): (&ProcessId, &(_, Duration))| {
+        let machine = Some(process.machine);
+        run.plan.machines[process.machine].is_keeper
+            && timeline.is_calm(*started..*started + TRANSIT)
+            && *started + TRANSIT < period.start
+            && timeline.end_of(*process) > period.end
+            && !timeline.has_fault(FaultKind::Damage, machine, Duration::ZERO..period.end)
+    };
+    let is_calm = timeline.is_calm_but_for(period.clone(), |_, _| !is_unique);
+    let is_local = run.plan.machines[job.process.machine].has_disk;
+    // Jobs can fill a disk without any fault.
+    why.contains("is full")
+        || why.contains("is damaged")
+        || !is_calm
+        || (!is_local && !run.facts.nodes.iter().any(is_working))
+        || (is_unique && timeline.has_fault(FaultKind::Kill, None, Duration::ZERO..period.end))
+}
+
+/// Whether two jobs have the same id or unique key in queues of the same name.
+fn collide(a: &Message<'_>, b: &Message<'_>) -> (bool, bool) {
+    let (Offer::Push { id, unique, .. }, Offer::Push { id: other, unique: key, .. }) =
+        (a.offer, b.offer)
+    else {
+        return (false, false);
+    };
+    let is_rival = a.id != b.id && a.channel == b.channel;
+    (is_rival && id.is_some() && id == other, is_rival && unique.is_some() && unique == key)
+}
+
+/// Whether `holder` can have had the id or the key of `job` when that was pushed.
+fn may_hold(run: &Run<'_>, holder: &Message<'_>, job: &Message<'_>) -> bool {
+    let (same_id, same_key) = collide(holder, job);
+    if !(same_id || same_key) || job.returned.is_some_and(|returned| holder.offered > returned) {
+        return false;
+    }
+    let is_remote = |one: &Message<'_>| !run.plan.machines[one.process.machine].has_disk;
+    let is_remembered =
+        same_id && is_remote(job) && job.offered.at < holder.returned_at() + ID_WINDOW;
+    let last_done = holder.handouts.iter().filter(|one| one.outcome == Some(Outcome::Done));
+    let over =
+        last_done.map(Handout::ended_at).chain(holder.discarded.map(|moment| moment.at)).max();
+    let is_gone = over.is_some_and(|over| {
+        over + TRANSIT < job.offered.at
+            && run.timeline.is_calm(holder.offered.at..job.returned_at())
+    });
+    let is_stored = match holder.push {
+        Some(PushResult::Known(_)) => {
+            !run.timeline.is_calm(holder.offered.at..holder.returned_at())
+        }
+        Some(PushResult::Refused(_) | PushResult::TooLarge) => false,
+        _ => true,
+    };
+    is_stored && (is_remembered || !is_gone)
+}
+
+/// Whether `holder` was certainly in the same queue as `job`, with its id or key, during the whole push of `job`.
+fn must_hold(run: &Run<'_>, holder: &Message<'_>, job: &Message<'_>) -> bool {
+    let is_later = |moment| job.returned.is_some_and(|returned| returned < moment);
+    collide(holder, job) != (false, false)
+        && matches!(holder.push, Some(PushResult::Added(_)))
+        && holder.returned.is_some_and(|returned| returned < job.offered)
+        && home_of(run, job).is_some_and(|home| home_of(run, holder) == Some(home))
+        && holder.done().is_none_or(is_later)
+        && holder.discarded.is_none_or(is_later)
+        && !may_be_destroyed(run, holder)
+}
+
+/// Returns the machine that stores a job, if there is only one possibility.
+fn home_of(run: &Run<'_>, job: &Message<'_>) -> Option<usize> {
+    let machines = &run.plan.machines;
+    let is_only_keeper = machines.iter().filter(|machine| machine.is_keeper).count() == 1;
+    let own = Some(job.process.machine).filter(|own| machines[*own].has_disk);
+    own.or(is_only_keeper.then_some(0))
+}
+
+/// Whether a disk or a damaged queue that may have had the job was given up after its push.
+fn may_be_destroyed(run: &Run<'_>, job: &Message<'_>) -> bool {
+    let home = home_of(run, job);
+    let is_home = |at: usize| home.map_or(run.plan.machines[at].is_keeper, |home| home == at);
+    let since = job.offered.at..FOREVER;
+    let mut machines = (0..run.plan.machines.len()).filter(|at| is_home(*at));
+    machines.any(|at| run.timeline.has_fault(FaultKind::DiskLost, Some(at), since.clone()))
+        || run.history[job.offered.line..].iter().any(|entry| {
+            matches!(entry.event, Event::QueueAbandoned(queue, _) if queue == job.channel)
+                && entry.process.is_some_and(|process| is_home(process.machine))
+        })
+}
+
+fn start(run: &Run<'_>, job: &Message<'_>, handout: &Handout) -> Verdict {
+    let (id, Offer::Push { delay, .. }) = (job.id, job.offer) else { return Ok(()) };
+    let period = job.offered.at..handout.began.at;
+    // After a restart, the rest of a delay is computed from the wall clock, in whole milliseconds.
+    let has_jumped = run.timeline.has_fault(FaultKind::ClockJump, None, period.clone());
+    let is_due = handout.began.at >= job.offered.at + delay || !job.retried.is_empty();
+    require!(is_due || has_jumped, "{id:?} begins before its delay of {delay:?} has passed");
+    if let (Some(PushResult::Added(pushed)), Some(attempt)) = (job.push, handout.attempt) {
+        require!(attempt.job == Some(*pushed), "{id:?} has another id than its push returned");
+    }
+    let is_discarded = job.discarded.is_some_and(|discarded| discarded < handout.began);
+    let may_return = !run.timeline.is_calm(period) || may_be_forgotten(run, job, handout);
+    require!(!is_discarded || may_return, "{id:?} begins after it was discarded");
+    Ok(())
+}
+
+fn fate(run: &Run<'_>, job: &Message<'_>) -> Verdict {
+    let id = job.id;
+    let is_over = job.done().is_some() || job.discarded.is_some() || job.is_left_failed;
+    // A retry cannot tell whether the job with its id comes from its own first request or from another push.
+    let is_retried = !run.plan.machines[job.process.machine].has_disk
+        && !run.timeline.is_calm(job.offered.at..job.returned_at());
+    let is_duplicate = || {
+        is_retried
+            && run.facts.pushed().any(|other| collide(other, job).0 && may_hold(run, other, job))
+    };
+    require!(
+        is_over || is_duplicate() || may_be_destroyed(run, job),
+        "{id:?} was stored, and is lost without a cause"
+    );
+    if job.is_left_failed && run.timeline.is_calm(job.offered.at..FOREVER) {
+        let most = run.plan.channel(job.channel).map_or(0, |channel| channel.max_attempts());
+        let failures = job.handouts.iter().filter(|handout| handout.has_failed()).count();
+        let is_refused =
+            job.handouts.iter().any(|handout| handout.outcome == Some(Outcome::Refused));
+        require!(is_refused || failures >= most, "{id:?} has failed with attempts left");
+    }
+    Ok(())
+}
+
+/// Checks that a paused queue starts no job, apart from those that were on their way.
+fn pauses(run: &Run<'_>) -> Verdict {
+    // When each queue was paused, by its name and the machine that has paused it.
+    let mut paused = BTreeMap::new();
+    for Entry { at, process, event } in run.history {
+        let Some(process) = process else { continue };
+        match event {
+            Event::Paused(queue) => _ = paused.insert((*queue, process.machine), *at),
+            Event::Resuming(queue) => paused.retain(|(name, at), _| {
+                name != queue || (*at != process.machine && !is_everywhere(run, queue))
+            }),
+            Event::Began(_, content, attempt) if *at < run.plan.active => {
+                let job = run.facts.messages.get(&content.id).filter(|job| job.push.is_some());
+                let (Some(job), Some(home)) = (job, run.facts.processes_of(attempt.from).next())
+                else {
+                    continue;
+                };
+                let pauser = if is_everywhere(run, job.channel) { 0 } else { home.machine };
+                let Some(since) = paused.get(&(job.channel, pauser)).copied() else { continue };
+                // A local pause survives a restart. A node that is down misses a pause of all nodes.
+                let period = since.saturating_sub(TRANSIT)..*at;
+                let is_calm =
+                    run.timeline.is_calm_but_for(period, |_, _| !is_everywhere(run, job.channel));
+                let is_late = *at > since + TRANSIT / 4;
+                require!(!(is_calm && is_late), "{:?} begins in a queue that is paused", job.id);
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn is_everywhere(run: &Run<'_>, queue: &str) -> bool {
+    run.plan.channel(queue).is_some_and(|channel| channel.pauses == Pauses::Everywhere)
+}
+
+/// Checks that a queue lists the pushes of one task in their order, and that only jobs at workers count as running.
+fn inspections(run: &Run<'_>) -> Verdict {
+    for Entry { at, process, event } in run.history {
+        let Event::Inspected(queue, counts, lists) = event else { continue };
+        for list in lists {
+            let mut last = BTreeMap::new();
+            for job in list.iter().filter_map(|id| run.facts.messages.get(id)) {
+                let Some(before) = last.insert(job.origin, job) else { continue };
+                let is_retried = !run.timeline.is_calm(job.offered.at..job.returned_at())
+                    || run
+                        .facts
+                        .nodes
+                        .values()
+                        .any(|(_, started)| started.abs_diff(job.offered.at) < TRANSIT)
+                    || run.facts.pushed().any(|other| collide(other, job).0)
+                    || run
+                        .facts
+                        .pushed()
+                        .any(|other| other.origin == job.origin && is_refused(other));
+                require!(
+                    before.id < job.id || is_retried,
+                    "{:?} has overtaken {:?}",
+                    before.id,
+                    job.id
+                );
+            }
+        }
+        // A job can run for a while after its worker has closed, and a queue needs some time to notice a dead worker.
+        let since = at.saturating_sub(5 * TRANSIT);
+        let slots = run.facts.consumers(queue).filter_map(|end| match end.kind {
+            End::Worker { slots, .. } => {
+                let until = end.closing_at().min(run.timeline.end_of(end.process));
+                (end.opened.at <= *at + TRANSIT && until >= since).then_some(slots)
+            }
+            _ => None,
+        });
+        let has_restarted = process.is_some_and(|process| process.run > 0);
+        let is_calm = run.timeline.is_calm_but_for(since..*at + TRANSIT, |_, _| !has_restarted);
+        let (running, slots) = (counts.running, slots.sum::<usize>());
+        require!(
+            running <= slots || !is_calm,
+            "{process:?} has {running} running in {slots} slots at {at:?}"
+        );
+    }
+    Ok(())
+}
+
+fn is_refused(job: &Message<'_>) -> bool {
+    matches!(job.push, Some(PushResult::Refused(_)))
+}

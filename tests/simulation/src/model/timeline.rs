@@ -1,0 +1,158 @@
+//! When which faults were at work, and what they can excuse.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use crate::{
+    history::{Ending, Entry, Event, Fault, ProcessId},
+    plan::{Clock, FaultKind, Plan},
+};
+
+/// How long two nodes may need to reconnect after a fault: a handshake that was under way has to time out, and the
+/// next one follows after a backoff. A node that was removed from the view also rejoins in this time.
+pub(super) const RECOVERY: Duration = Duration::from_secs(3);
+/// How long an acknowledgement or a change of the view may take to arrive if no fault interferes.
+pub(super) const TRANSIT: Duration = Duration::from_secs(1);
+pub(super) const FOREVER: Duration = Duration::from_secs(1 << 40);
+
+type Period = Range<Duration>;
+
+pub(super) struct Timeline {
+    faults: Vec<(Period, Fault)>,
+    endings: BTreeMap<ProcessId, (Duration, Ending)>,
+    lane: Duration,
+    clock: Clock,
+}
+
+impl Timeline {
+    pub(super) fn of(plan: &Plan, history: &[Entry]) -> Self {
+        let (mut faults, mut endings) = (BTreeMap::new(), BTreeMap::new());
+        for Entry { at, process, event } in history {
+            match (event, process) {
+                (Event::FaultBegan(id, fault), _) => {
+                    faults.insert(*id, (*at..FOREVER, fault.clone()));
+                }
+                (Event::FaultEnded(id), _) => {
+                    faults.entry(*id).and_modify(|(period, _)| period.end = *at);
+                }
+                (Event::Ended(ending), Some(process)) => {
+                    endings.insert(*process, (*at, *ending));
+                }
+                _ => {}
+            }
+        }
+        Self {
+            faults: faults.into_values().collect(),
+            endings,
+            lane: plan.lane(),
+            clock: plan.clock,
+        }
+    }
+
+    /// Whether promises about time can be checked.
+    pub(super) fn is_timed(&self) -> bool {
+        self.clock == Clock::Virtual
+    }
+
+    pub(super) fn ending(&self, process: ProcessId) -> Option<(Duration, Ending)> {
+        self.endings.get(&process).copied()
+    }
+
+    /// Returns when a process has ended, or [`FOREVER`].
+    pub(super) fn end_of(&self, process: ProcessId) -> Duration {
+        self.ending(process).map_or(FOREVER, |(at, _)| at)
+    }
+
+    /// Whether a fault of this kind was at work in the period, on this machine or on any.
+    pub(super) fn has_fault(
+        &self,
+        kind: FaultKind,
+        machine: Option<usize>,
+        period: Period,
+    ) -> bool {
+        self.faults.iter().any(|(own, fault)| {
+            fault.kind == kind && machine.is_none_or(|at| at == fault.machine) && meet(own, &period)
+        })
+    }
+
+    /// Whether every promise about time holds in this period: no fault is at work, the nodes have recovered from the
+    /// last one, and no node waits for a process that has ended.
+    pub(super) fn is_calm(&self, period: Period) -> bool {
+        self.is_calm_but_for(period, |_, _| false)
+    }
+
+    /// Like [`is_calm`](Self::is_calm), but ignores the ends of the processes for which `is_ignored` returns `true`.
+    pub(super) fn is_calm_but_for(
+        &self,
+        period: Period,
+        is_ignored: impl Fn(ProcessId, Ending) -> bool,
+    ) -> bool {
+        let mut faults = self.faults.iter().filter(|(_, fault)| disturbs(fault.kind));
+        let mut endings = self.endings.iter().filter(|(id, (_, how))| !is_ignored(**id, *how));
+        self.is_timed()
+            && !faults.any(|(own, _)| meet(&(own.start..own.end + 2 * RECOVERY), &period))
+            && !endings.any(|(_, (at, _))| meet(&(*at..*at + self.lane + RECOVERY), &period))
+    }
+
+    /// Whether `sender` may have given up on `consumer` without learning what that did with a message in the period.
+    /// This takes either the end of the consumer's process, or an outage of about `times.lane`.
+    pub(super) fn may_lose(&self, sender: ProcessId, consumer: ProcessId, period: Period) -> bool {
+        if sender == consumer {
+            return false;
+        }
+        let period = period.start..period.end + TRANSIT;
+        let mut outages = self.outages(sender.machine, consumer.machine);
+        if let Some(death) = self.death_of(consumer, &outages) {
+            // The sender has given up on the process by the end of this.
+            outages.push(death..death + self.lane + RECOVERY);
+        }
+        let is_long = |outage: &Period| outage.end - outage.start >= self.lane;
+        merged(outages).iter().any(|outage| is_long(outage) && meet(outage, &period))
+    }
+
+    /// Whether any fault kept frames from passing between two machines in the period.
+    pub(super) fn is_separated(&self, a: usize, b: usize, period: Period) -> bool {
+        self.outages(a, b).iter().any(|outage| meet(outage, &period))
+    }
+
+    /// Returns when a process has ended without being able to tell a peer, given the outages between the two.
+    fn death_of(&self, process: ProcessId, outages: &[Period]) -> Option<Duration> {
+        let (at, ending) = self.ending(process)?;
+        let goodbye = at.saturating_sub(self.lane)..at;
+        let was_heard = !outages.iter().any(|outage| meet(outage, &goodbye));
+        (ending != Ending::ShutDown { is_clean: true } || !was_heard).then_some(at)
+    }
+
+    /// Returns the periods in which two machines may have had no working connection.
+    fn outages(&self, a: usize, b: usize) -> Vec<Period> {
+        let separates = |Fault { kind, machine, peers }: &Fault| {
+            let other = if *machine == a { b } else { a };
+            let is_whole =
+                matches!(kind, FaultKind::Freeze | FaultKind::PowerLoss | FaultKind::DiskLost);
+            (*machine == a || *machine == b) && (is_whole || peers.contains(&other))
+        };
+        let faults = self.faults.iter().filter(|(_, fault)| separates(fault));
+        faults.map(|(period, _)| period.start..period.end + RECOVERY).collect()
+    }
+}
+
+/// Whether a fault delays anything, other than by ending a process.
+fn disturbs(kind: FaultKind) -> bool {
+    !matches!(kind, FaultKind::Kill | FaultKind::ClockJump)
+}
+
+/// Whether two periods overlap or touch.
+fn meet(a: &Period, b: &Period) -> bool {
+    a.start <= b.end && b.start <= a.end
+}
+
+fn merged(mut periods: Vec<Period>) -> Vec<Period> {
+    periods.sort_by_key(|period| period.start);
+    periods.dedup_by(|next, last| {
+        let is_joined = meet(last, next);
+        if is_joined {
+            last.end = last.end.max(next.end);
+        }
+        is_joined
+    });
+    periods
+}

@@ -1,0 +1,282 @@
+//! What a seed decides before its run begins: the machines, the channels, and which features and faults are on.
+//!
+//! Each seed switches a random part of the features and faults off (swarm testing). With all of them on, the frequent
+//! ones would hide the rare combinations.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use dchan::{Config, raft::RaftConfig};
+
+use crate::random::{chance, pick};
+
+/// Declares an enum without fields, and the list `ALL` of its variants.
+macro_rules! switches {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum $name { $($(#[$variant_doc])* $variant,)* }
+
+        impl $name {
+            pub(crate) const ALL: &[Self] = &[$(Self::$variant,)*];
+        }
+    };
+}
+
+switches! {
+    /// A part of the API that the program may use.
+    Feature {
+        Receivers,
+        Workers,
+        AtLeastOnce,
+        /// Workers fail, refuse and hand back jobs.
+        FailingJobs,
+        /// Some jobs crash the process of their worker.
+        PoisonJobs,
+        DeadLetters,
+        Keys,
+        /// A sender sends many large messages with one key at once.
+        Floods,
+        Tags,
+        Picks,
+        Headers,
+        Broadcasts,
+        KeepLast,
+        MayMiss,
+        Taps,
+        SettleOnNext,
+        Queues,
+        JobIds,
+        UniqueJobs,
+        Delays,
+        Pauses,
+        /// The program retries and discards jobs.
+        QueueChanges,
+        Calls,
+        Streams,
+        Subscriptions,
+        /// Ends use the previous version of the message type.
+        ChangedTypes,
+        ManyTypes,
+        LargeMessages,
+        LowLimits,
+    }
+}
+
+switches! {
+    /// A kind of [`Fault`](crate::history::Fault).
+    FaultKind {
+        Kill,
+        Shutdown,
+        Freeze,
+        PowerLoss,
+        Partition,
+        OneWay,
+        HalfOpen,
+        Cut,
+        Flaky,
+        DiskFull,
+        DiskLost,
+        Damage,
+        ClockJump,
+    }
+}
+
+/// The maximum size of a message, in bytes.
+pub(crate) const MAX_MESSAGE_BYTES: usize = 150_000;
+/// The first and the longest delay before a failed job is retried.
+pub(crate) const BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_millis(800));
+
+/// The fixed choices of one run.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) clock: Clock,
+    /// How long the program starts new work and faults happen. After that, all work must end.
+    pub(crate) active: Duration,
+    features: BTreeSet<Feature>,
+    pub(crate) faults: Vec<FaultKind>,
+    /// The longest time between two faults, in milliseconds.
+    pub(crate) fault_gap: u64,
+    /// The longest one-way latency between two machines, in milliseconds.
+    pub(crate) latency: u64,
+    /// The first `founders` machines are the founders.
+    pub(crate) founders: usize,
+    pub(crate) machines: Vec<MachinePlan>,
+    pub(crate) channels: Vec<ChannelPlan>,
+}
+
+/// The kind of time that a run takes place in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Clock {
+    /// One thread, simulated disks, and time that passes only while all tasks wait.
+    Virtual,
+    /// Several threads and real files. The model then checks no promise about time.
+    Real,
+}
+
+#[derive(Debug)]
+pub(crate) struct MachinePlan {
+    pub(crate) has_disk: bool,
+    pub(crate) is_keeper: bool,
+    pub(crate) has_strict_names: bool,
+}
+
+/// How the program uses one channel, and the queue with the same name.
+#[derive(Debug)]
+pub(crate) struct ChannelPlan {
+    pub(crate) name: &'static str,
+    pub(crate) has_receivers: bool,
+    pub(crate) has_workers: bool,
+    pub(crate) has_sends: bool,
+    pub(crate) has_broadcasts: bool,
+    /// The first `publishers` machines each have a sender with `keep_last`. Only these broadcast.
+    pub(crate) publishers: usize,
+    pub(crate) has_queue: bool,
+    pub(crate) pauses: Pauses,
+    pub(crate) is_keyed: bool,
+    pub(crate) attempts: Option<u8>,
+    pub(crate) dead_letters: Option<&'static str>,
+    /// Every process always has a consumer, and no consumer stalls. Any delay is then the library's.
+    pub(crate) is_prompt: bool,
+}
+
+/// Who pauses a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pauses {
+    Never,
+    /// Each node pauses its own queue.
+    Locally,
+    /// The first machine pauses the queue on all nodes.
+    Everywhere,
+}
+
+impl Plan {
+    /// Draws a plan from the thread's random numbers.
+    pub(crate) fn draw(clock: Clock) -> Self {
+        let share = if clock == Clock::Real { 0.9 } else { pick(&[0.4, 0.6, 0.8]) };
+        let mut features: BTreeSet<_> =
+            Feature::ALL.iter().copied().filter(|_| chance(share)).collect();
+        let share = pick(&[0.0, 0.1, 0.25, 0.5, 0.9]);
+        let mut faults: Vec<_> = FaultKind::ALL.iter().copied().filter(|_| chance(share)).collect();
+        if chance(0.3) {
+            faults.push(FaultKind::Kill);
+        }
+        let mut active = Duration::from_secs(fastrand::u64(6..=20));
+        let (mut fault_gap, mut latency) = (pick(&[1500, 4000, 12_000]), pick(&[1, 5, 30]));
+        if clock == Clock::Real {
+            features.remove(&Feature::PoisonJobs);
+            faults = vec![FaultKind::Cut, FaultKind::Flaky];
+            (active, fault_gap, latency) = (Duration::from_secs(2), 20_000, 0);
+        }
+        let founders = pick(&[1, 3, 3]);
+        let machines = (0..fastrand::usize(3..=5)).map(|at| MachinePlan::draw(at, founders));
+        let names = [("a", "a.dead"), ("b", "b.dead"), ("c", "c.dead")];
+        let channels = names[..fastrand::usize(1..=3)].iter();
+        let channels = channels.map(|names| ChannelPlan::draw(*names, &features)).collect();
+        let machines = machines.collect();
+        Self { clock, active, features, faults, fault_gap, latency, founders, machines, channels }
+    }
+
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Returns `true` with this probability if the feature is on, and `false` otherwise.
+    pub(crate) fn uses(&self, feature: Feature, probability: f64) -> bool {
+        self.has(feature) && chance(probability)
+    }
+
+    /// Returns a random pause of up to `millis`. Real time is precious, so its pauses are much shorter.
+    pub(crate) fn up_to(&self, millis: u64) -> Duration {
+        let time = Duration::from_millis(fastrand::u64(0..=millis));
+        if self.clock == Clock::Real { time / 40 } else { time }
+    }
+
+    pub(crate) fn channel(&self, name: &str) -> Option<&ChannelPlan> {
+        self.channels.iter().find(|channel| channel.name == name)
+    }
+
+    /// Returns `times.lane`. In virtual time it is short, so that faults outlast it. In real time it is long, so that
+    /// a busy machine does not.
+    pub(crate) fn lane(&self) -> Duration {
+        Duration::from_secs(if self.clock == Clock::Real { 300 } else { 8 })
+    }
+
+    /// Returns `limits.retained`.
+    pub(crate) fn retained(&self) -> u64 {
+        if self.has(Feature::LowLimits) { 64 << 10 } else { 512 << 10 }
+    }
+
+    pub(crate) fn configure(&self, machine: usize, config: &mut Config) {
+        let seconds = Duration::from_secs;
+        config.strict_field_names = self.machines[machine].has_strict_names;
+        config.times.lane = self.lane();
+        config.times.redial.1 = Duration::from_millis(500);
+        config.limits.message = MAX_MESSAGE_BYTES as u64;
+        config.limits.retained = self.retained();
+        if self.clock == Clock::Virtual {
+            (config.times.silence, config.times.handshake) = (seconds(2), seconds(2));
+        }
+        if self.has(Feature::LowLimits) {
+            config.limits.link = 256 << 10;
+            config.limits.handshakes = 4;
+        }
+    }
+
+    pub(crate) fn configure_raft(&self, config: &mut RaftConfig) {
+        config.times = dchan::raft::Times::for_round_trip(Duration::from_millis(150));
+        config.times.removal_after = self.lane() * 5 / 8;
+        if self.clock == Clock::Virtual {
+            config.writes = dchan::raft::Writes::Inline;
+        }
+        if self.has(Feature::LowLimits) {
+            let limits = &mut config.limits;
+            (limits.log_entries, limits.kept_entries, limits.snapshot_chunk) = (30, 5, 1 << 10);
+            limits.waiting = 4;
+        }
+    }
+}
+
+impl MachinePlan {
+    fn draw(at: usize, founders: usize) -> Self {
+        let has_disk = at < founders || chance(0.3);
+        let is_keeper = has_disk && (at == 0 || chance(0.6));
+        Self { has_disk, is_keeper, has_strict_names: chance(0.2) }
+    }
+}
+
+impl ChannelPlan {
+    fn draw((name, dead): (&'static str, &'static str), features: &BTreeSet<Feature>) -> Self {
+        let uses = |feature, probability| features.contains(&feature) && chance(probability);
+        let has_queue = uses(Feature::Queues, 0.7);
+        let has_workers = has_queue || uses(Feature::Workers, 0.6);
+        let has_receivers = !has_workers || uses(Feature::Receivers, 0.4);
+        let publishers =
+            if has_receivers && uses(Feature::KeepLast, 0.4) { pick(&[1, 1, 2]) } else { 0 };
+        let has_broadcasts = publishers == 0 && has_receivers && uses(Feature::Broadcasts, 0.8);
+        let has_other_traffic = has_queue || has_broadcasts || publishers > 0;
+        let pauses = match has_queue && uses(Feature::Pauses, 0.6) {
+            true => pick(&[Pauses::Locally, Pauses::Everywhere]),
+            false => Pauses::Never,
+        };
+        Self {
+            name,
+            has_receivers,
+            has_workers,
+            has_sends: !has_other_traffic || chance(0.6),
+            has_broadcasts,
+            publishers,
+            has_queue,
+            pauses,
+            is_keyed: uses(Feature::Keys, 0.6),
+            attempts: pick(&[None, Some(1), Some(2), Some(2), Some(4)]),
+            dead_letters: (has_workers && uses(Feature::DeadLetters, 0.8)).then_some(dead),
+            is_prompt: chance(0.4),
+        }
+    }
+
+    /// Returns how often a job may be started.
+    pub(crate) fn max_attempts(&self) -> usize {
+        self.attempts.map_or(15, usize::from)
+    }
+}

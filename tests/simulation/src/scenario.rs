@@ -1,0 +1,131 @@
+//! The course of a run: the cluster forms, the program runs under faults, the faults end, and all work must end.
+
+use std::{sync::Arc, time::Duration};
+
+use dchan::{Node, NotReady};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::{
+    faults,
+    history::{Ending, Event},
+    program::{self, App},
+    random::pick,
+    world::{Machine, Process, World},
+};
+
+/// How long the cluster may take to form, and all work may take to end after the faults.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the overview may show a problem after all work has ended.
+const TROUBLE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// These problems describe the last hour rather than the present, so they rightly outlast the faults.
+const PAST_TROUBLES: [&str; 2] = ["failed", "field-names"];
+
+/// Plays the whole run. The error says what has not ended in time.
+pub(crate) async fn play(world: Arc<World>) -> Result<(), String> {
+    for machine in &world.machines {
+        world.simulator.spawn(supervise(world.clone(), machine.clone()));
+    }
+    wait_until(|| started(&world).map(drop)).await?;
+    faults::inject(world.clone()).await;
+    sleep_until(world.calm_at()).await;
+    wait_until(|| settled(&world)).await?;
+    // Counts of missed broadcasts, and the last values of `keep_last`, follow within a heartbeat and a round trip.
+    sleep(program::QUIET_TIME).await;
+    for (process, node) in started(&world)? {
+        program::conclude(App::new(world.clone(), process, node));
+    }
+    wait_until(|| settled(&world)).await?;
+    let (process, node) = started(&world)?.swap_remove(fastrand::usize(..world.machines.len()));
+    process.spawn_work("the overview".into(), expect_no_trouble(process.clone(), node));
+    wait_until(|| settled(&world)).await
+}
+
+/// Starts a new process on a machine whenever the last one has ended, as an init system does.
+async fn supervise(world: Arc<World>, machine: Arc<Machine>) {
+    loop {
+        let process = {
+            let _reserved = machine.reserved.lock().await;
+            world.boot(&machine)
+        };
+        process.spawn(start(world.clone(), process.clone()));
+        process.ended().await;
+        let restart = Instant::now() + world.plan.up_to(pick(&[300, 3000, 14_000]));
+        sleep_until(restart.min(world.calm_at())).await;
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// The `main` function of a process.
+async fn start(world: Arc<World>, process: Arc<Process>) {
+    match world.builder(&process.machine).start().await {
+        Ok(node) => {
+            process.record(Event::Started(node.id()));
+            program::start(&App::new(world, process.clone(), node.clone()));
+            *process.node.lock() = process.is_alive().then_some(node);
+        }
+        Err(error) => {
+            process.record(Event::StartFailed(program::describe(&error)));
+            process.end(Ending::Killed);
+        }
+    }
+}
+
+async fn wait_until(condition: impl Fn() -> Result<(), String>) -> Result<(), String> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    while condition().is_err() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+    condition()
+}
+
+/// Returns the process and the node of every machine.
+fn started(world: &World) -> Result<Vec<(Arc<Process>, Node)>, String> {
+    let of_machine = |at| {
+        let process = world.process(at)?;
+        let node = process.node.lock().clone()?;
+        Some((process, node))
+    };
+    (0..world.machines.len())
+        .map(|at| of_machine(at).ok_or_else(|| format!("n{at} has not started")))
+        .collect()
+}
+
+/// Checks that all faults have ended, all nodes are ready, and no work is left.
+fn settled(world: &World) -> Result<(), String> {
+    world.simulator.unfinished_work().map_or(Ok(()), |work| Err(format!("{work} goes on")))?;
+    for process in (0..world.machines.len()).filter_map(|at| world.process(at)) {
+        let Some(node) = process.node.lock().clone() else { continue };
+        // An operator restarts a node whose Raft storage has failed. The model checks that this had a cause.
+        if node.health().reasons.iter().any(|reason| matches!(reason, NotReady::Fault { .. })) {
+            program::measure(&process, &node);
+            process.end(Ending::Killed);
+            return Err(format!("{:?} has a fault", process.id));
+        }
+    }
+    for (process, node) in &started(world)? {
+        let health = node.health();
+        let left = (!health.ready).then(|| format!("{health}"));
+        let left = left.or_else(|| program::backlog(&world.plan, node));
+        if let Some(left) = left.or_else(|| process.unfinished_work()) {
+            return Err(format!("{:?}: {left}", process.id));
+        }
+    }
+    Ok(())
+}
+
+async fn expect_no_trouble(process: Arc<Process>, node: Node) {
+    let (mut overview, deadline) = (node.overview(), Instant::now() + TROUBLE_TIMEOUT);
+    loop {
+        let mut troubles = overview.next().await.troubles;
+        troubles.retain(|trouble| !PAST_TROUBLES.contains(&&*trouble.kind));
+        // A connection that has dropped often within the last hour is a problem of the past, too.
+        troubles.retain(|trouble| !trouble.what.ends_with("keeps dropping"));
+        let Some(trouble) = troubles.first() else { return };
+        if Instant::now() >= deadline {
+            let text =
+                format!("the overview shows {}: {}. {}", trouble.kind, trouble.what, trouble.why);
+            return process.record(Event::Unexpected(text));
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The simulated world: machines with disks and clocks, the processes on them, and the network between them.
+
+mod disk;
+mod process;
+mod scheduler;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use dchan::{Addr, Builder, MemoryNetwork, Node};
+use dchan_core::Faults;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::disk::Disk;
+pub(crate) use self::{process::Process, scheduler::Scheduler};
+use crate::{
+    history::{Event, History, ProcessId},
+    plan::{Feature, Plan},
+    random::pick,
+};
+
+pub(crate) struct World {
+    pub(crate) plan: Arc<Plan>,
+    pub(crate) history: Arc<History>,
+    pub(crate) network: MemoryNetwork,
+    pub(crate) machines: Vec<Arc<Machine>>,
+    /// The process that injects the faults and ends the run. It has a machine of its own, outside the cluster.
+    pub(crate) simulator: Arc<Process>,
+    scheduler: Option<Arc<Scheduler>>,
+    /// The latest process of each machine.
+    processes: Mutex<Vec<Option<Arc<Process>>>>,
+}
+
+pub(crate) struct Machine {
+    pub(crate) number: usize,
+    pub(crate) addr: Addr,
+    pub(crate) data_dir: PathBuf,
+    /// In real time, processes use the real disk instead.
+    pub(crate) disk: Disk,
+    /// The longest time that a write and its fsync take, in milliseconds.
+    disk_latency: u64,
+    /// How far the wall clock is ahead, in milliseconds.
+    pub(crate) clock_error: AtomicI64,
+    /// Held while a fault keeps the machine from starting a process, or needs its process to itself.
+    pub(crate) reserved: tokio::sync::Mutex<()>,
+    runs: AtomicUsize,
+}
+
+impl World {
+    /// Creates a world in which no process runs yet. The data directories are in `root`.
+    pub(crate) fn new(plan: Plan, scheduler: Option<Arc<Scheduler>>, root: &Path) -> Arc<Self> {
+        let (count, history) = (plan.machines.len(), Arc::new(History::new()));
+        let buffer = if plan.has(Feature::LowLimits) { 16 << 10 } else { MemoryNetwork::BUFFER };
+        let outside = ProcessId { machine: count, run: 0 };
+        let simulator =
+            Process::new(outside, Machine::new(count, root), history.clone(), scheduler.clone());
+        let world = Self {
+            plan: Arc::new(plan),
+            history,
+            network: MemoryNetwork::with_buffer(fastrand::u64(..), buffer),
+            machines: (0..count).map(|number| Machine::new(number, root)).collect(),
+            simulator,
+            scheduler,
+            processes: Mutex::new(vec![None; count]),
+        };
+        for a in 0..count {
+            (0..a).for_each(|b| world.set_path(a, b, 0));
+        }
+        Arc::new(world)
+    }
+
+    /// Returns when the program stops starting new work, and all faults end.
+    pub(crate) fn calm_at(&self) -> Instant {
+        self.history.start + self.plan.active
+    }
+
+    /// Gives the path between two machines a new latency, and breaks its connections about once in `cut_every` frames
+    /// unless that is 0. Paths differ, so that news can arrive through a third node before they arrive directly.
+    pub(crate) fn set_path(&self, a: usize, b: usize, cut_every: u64) {
+        let longest = Duration::from_millis(self.plan.latency) / pick(&[1, 1, 10]);
+        let faults = Faults { delay: longest / 2..longest, cut_every };
+        self.network.set_faults_between(&self.machines[a].addr, &self.machines[b].addr, faults);
+    }
+
+    /// Creates the next process of a machine.
+    pub(crate) fn boot(&self, machine: &Arc<Machine>) -> Arc<Process> {
+        let id = ProcessId { machine: machine.number, run: machine.runs.fetch_add(1, Relaxed) };
+        let process =
+            Process::new(id, machine.clone(), self.history.clone(), self.scheduler.clone());
+        process.record(Event::Booted);
+        self.processes.lock()[machine.number] = Some(process.clone());
+        process
+    }
+
+    /// Returns the process that is running on a machine.
+    pub(crate) fn process(&self, machine: usize) -> Option<Arc<Process>> {
+        self.processes.lock()[machine].clone().filter(|process| process.is_alive())
+    }
+
+    /// Returns the builder for the node of a machine.
+    pub(crate) fn builder(&self, machine: &Machine) -> Builder {
+        let (plan, own) = (&self.plan, &self.plan.machines[machine.number]);
+        let mut builder = Node::builder(&machine.addr)
+            .transport(self.network.transport(&machine.addr))
+            .founders(self.machines[..plan.founders].iter().map(|founder| &founder.addr))
+            .join_unless_founder()
+            .config(|config| plan.configure(machine.number, config))
+            .raft(|config| plan.configure_raft(config));
+        if own.has_disk {
+            builder = builder.data_dir(&machine.data_dir);
+        }
+        if own.is_keeper { builder.keep_queues() } else { builder }
+    }
+}
+
+impl Machine {
+    /// The size of a disk. It is small, so that queues have small segments and can fill it.
+    pub(crate) const DISK_BYTES: u64 = 8 << 20;
+
+    fn new(number: usize, root: &Path) -> Arc<Self> {
+        Arc::new(Self {
+            number,
+            addr: format!("n{number}:7001").parse().expect("a valid address"),
+            data_dir: root.join(format!("n{number}")),
+            disk: Disk::new(Self::DISK_BYTES),
+            disk_latency: pick(&[1, 5, 40]),
+            clock_error: AtomicI64::new(0),
+            reserved: tokio::sync::Mutex::default(),
+            runs: AtomicUsize::new(0),
+        })
+    }
+
+    pub(crate) fn queue_dir(&self, name: &str) -> PathBuf {
+        self.data_dir.join("queues").join(name)
+    }
+}
