@@ -352,7 +352,7 @@ impl Builder {
         let lane = self.config.times.lane;
         options.config = self.config;
         let node = dchan_core::Node::start(options, transport, membership).await?;
-        let node = Node::new(node, self.data_dir.as_deref(), lane);
+        let node = Node::new(node, self.data_dir.as_deref(), lane, identity.map(|(id, _)| id));
         #[cfg(feature = "queue")]
         if self.keeps_queues {
             node.queues().keep_all().await;

@@ -46,13 +46,18 @@ pub struct Node {
 
 impl Node {
     /// Wraps a core node and adds the features of this crate. `data_dir` is the directory for queues, and `lane` is the
-    /// node's `times.lane`.
+    /// node's `times.lane`. `lasting_id` is the node's id if it stays the same after a restart.
     #[cfg_attr(not(feature = "queue"), expect(unused_variables, reason = "they are for queues"))]
-    pub(crate) fn new(core: dchan_core::Node, data_dir: Option<&Path>, lane: Duration) -> Self {
+    pub(crate) fn new(
+        core: dchan_core::Node,
+        data_dir: Option<&Path>,
+        lane: Duration,
+        lasting_id: Option<NodeId>,
+    ) -> Self {
         #[cfg(feature = "opentelemetry")]
         crate::traces::begin();
         #[cfg(feature = "queue")]
-        let queues = Queues::new(&core, data_dir, lane * 4);
+        let queues = Queues::new(&core, data_dir, lane * 4, lasting_id);
         #[cfg(feature = "queue")]
         let offered = offer(&core, queues.clone());
         #[cfg(not(feature = "queue"))]
@@ -153,7 +158,8 @@ impl Node {
     ///
     /// Receivers return the messages that the application has not taken, and senders deliver the messages that they
     /// have accepted. The node then leaves the cluster, closes its connections and ends all of its tasks. Any remaining
-    /// senders and receivers return errors from then on.
+    /// senders and receivers return errors from then on. The node also waits until its queues have fsynced their files,
+    /// so a disk that hangs can delay it beyond that time.
     ///
     /// See [`dchan_core::Node::shutdown`] for how running jobs and handlers are treated.
     ///

@@ -130,7 +130,7 @@ impl Feeder {
             self.home.store.fail(id.0, "this version of dchan cannot read the job");
             return;
         };
-        let stamp = self.home.store.stamp(id.0);
+        let stamp = self.home.stamp(id);
         let lost = self.home.setbacks.lock().take_lost(id, stamp);
         let job = QueuedJob { id, attempts: begun.attempt - 1, headers, message };
         let lent = self.sender.lend(job, stamp, lost);
@@ -165,7 +165,7 @@ impl Feeder {
                 }
                 (Some(job), outcome) => self.home.on_failure(id, job.attempt, outcome),
                 (None, JobOutcome::Done) => {
-                    let stamp = self.home.store.stamp(id.0);
+                    let stamp = self.home.stamp(id);
                     done.extend(self.home.setbacks.lock().take_lost(id, stamp).map(|_| id.0));
                 }
                 (None, _) => {}
@@ -223,10 +223,16 @@ impl Home {
         self.store.fail(id.0, reason);
     }
 
+    /// Returns a number that distinguishes an unfinished job from other jobs with the same id, both
+    /// here and on other nodes.
+    fn stamp(&self, id: JobId) -> Option<u64> {
+        self.store.stamp(id.0).map(|stamp| stamp ^ self.stamp_mask)
+    }
+
     /// Recovers after a restart: asks the workers about the jobs that were running, and requeues
     /// the jobs that no worker has. Returns when all of these jobs are settled.
     pub(super) async fn recover(self: Arc<Self>, node: Node) {
-        let stamped = |id| (JobId(id), self.store.stamp(id));
+        let stamped = |id| (JobId(id), self.stamp(JobId(id)));
         let mut open: BTreeMap<_, _> = self.store.interrupted().into_iter().map(stamped).collect();
         if open.is_empty() {
             return;

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use dchan_core::{
-    Headers, JobCounts, JobId, LogLimit, Namespace, Node, StoredMessage,
+    Headers, JobCounts, JobId, LogLimit, Namespace, Node, NodeId, StoredMessage,
     internal::{environment, fs},
 };
 use parking_lot::Mutex;
@@ -23,6 +23,7 @@ use super::{
     copies::Copies,
     history::{CopyMark, History},
     info::{JobState, QueueJob},
+    keeper::mix,
     open::Settings,
     push::{PushOutcome, Refusal},
     recent::RecentPushes,
@@ -53,6 +54,9 @@ pub(crate) struct Home {
     pub(super) setbacks: Mutex<Setbacks>,
     pub(super) log: LogLimit,
     recent: Arc<RecentPushes>,
+    /// Distinguishes the stamps of this queue from those of the queues with the same name on other
+    /// nodes.
+    pub(super) stamp_mask: u64,
     dir: PathBuf,
     /// Stays locked while the pause file is written.
     pause: Mutex<Option<Pause>>,
@@ -103,6 +107,7 @@ impl Home {
         dir: PathBuf,
         limit: u64,
         recent: Arc<RecentPushes>,
+        lasting_id: Option<NodeId>,
     ) -> Result<Self, StoreError> {
         let store = Store::open(&dir)?;
         let pause = read_pause(&dir);
@@ -125,6 +130,7 @@ impl Home {
             setbacks: Mutex::default(),
             log: LogLimit::default(),
             recent,
+            stamp_mask: lasting_id.map_or(0, |id| mix(id.0)),
             dir,
             pause: Mutex::new(pause),
             is_paused: pause.is_some().into(),

@@ -57,6 +57,8 @@ pub(crate) struct Queues {
     node: Node,
     /// The directory for queues. `None` if the node has no disk.
     dir: Option<PathBuf>,
+    /// The node's id, if it stays the same after a restart.
+    lasting_id: Option<NodeId>,
     runtime: Handle,
     open: Mutex<BTreeMap<Namespace, Arc<Home>>>,
     faults: Mutex<Faults>,
@@ -76,10 +78,16 @@ pub(crate) struct Queues {
 impl Queues {
     /// Creates the registry. Call it in the node's runtime. `takeover_delay` is how long a home may
     /// be gone before this node takes over its jobs.
-    pub(crate) fn new(node: &Node, data_dir: Option<&Path>, takeover_delay: Duration) -> Arc<Self> {
+    pub(crate) fn new(
+        node: &Node,
+        data_dir: Option<&Path>,
+        takeover_delay: Duration,
+        lasting_id: Option<NodeId>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node: node.that_lets_stop(),
             dir: data_dir.map(|dir| dir.join("queues")),
+            lasting_id,
             runtime: Handle::current(),
             open: Mutex::default(),
             faults: Mutex::default(),
@@ -193,9 +201,9 @@ impl Queues {
         let sender = QueueHost(&self.node).lender(name.as_str())?;
         let is_paused = !fs::exists(&dir) && self.is_paused_elsewhere(name).await;
         let (node, opened, recent) = (self.node.clone(), name.clone(), self.recent.clone());
-        let limit = sender.max_message();
+        let (limit, lasting_id) = (sender.max_message(), self.lasting_id);
         let opening = environment::spawn_blocking(move || {
-            let home = Home::open(node, opened, dir, limit, recent)?;
+            let home = Home::open(node, opened, dir, limit, recent, lasting_id)?;
             home.set(&settings);
             if is_paused {
                 home.set_paused(Some(Pause::Everywhere));

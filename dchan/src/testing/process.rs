@@ -60,7 +60,8 @@ impl Process {
         let node = with_seed(seed, starting).await;
         let node = node.unwrap_or_else(|error| panic!("{addr} cannot start: {error}"));
         let (tasks, removal, is_isolated) = (Vec::new(), None, false);
-        let node = Node::new(node, data_dir, lane);
+        let id = node.id();
+        let node = Node::new(node, data_dir, lane, Some(id));
         #[cfg(feature = "queue")]
         if data_dir.is_some() {
             node.queues().keep_all().await;

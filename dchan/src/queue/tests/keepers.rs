@@ -256,3 +256,25 @@ async fn the_first_request_to_a_restarted_keeper_is_answered() {
         keeper = rig.keeper(1).await;
     }
 }
+
+#[tokio::test]
+async fn a_restarted_queue_does_not_take_the_job_of_another_node_for_its_own() {
+    let rig = Rig::new();
+    let (first, second) = (rig.with_disk(1).await, rig.with_disk(2).await);
+    let other = rig.without_disk(3).await;
+    let queues = (first.queue::<u32>("q").await.unwrap(), second.queue::<u32>("q").await.unwrap());
+    // Both jobs have the same id and the same sequence number, and are pushed in the same second.
+    let (one, two) = (queues.0.push(1).id(JobId(7)), queues.1.push(2).id(JobId(7)));
+    tokio::try_join!(one.into_future(), two.into_future()).unwrap();
+    let mut worker = other.worker::<u32>("q").at_once(2).await.unwrap();
+    let mut next = async || WAIT.soon("a job", worker.recv()).await.unwrap().unwrap();
+    let mut jobs = vec![next().await, next().await];
+    jobs.sort_by_key(|job| **job);
+    assert!(jobs.pop().unwrap().done().await);
+
+    kill(first).await;
+    drop((queues, jobs));
+    let restarted = rig.with_disk(1).await;
+    let _queue = restarted.queue::<u32>("q").await.unwrap();
+    assert_eq!(*next().await, 1);
+}

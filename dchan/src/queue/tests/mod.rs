@@ -199,7 +199,7 @@ async fn a_push_that_is_repeated_at_any_moment_adds_no_second_job() {
 #[tokio::test]
 async fn a_node_that_has_just_started_is_asked_for_copies_until_it_answers() {
     let (nodes, dir) = (Nodes::new(), tempfile::tempdir().unwrap());
-    let home = crate::Node::new(nodes.keeper(1, 1).await, Some(dir.path()), SOON);
+    let home = crate::Node::new(nodes.keeper(1, 1).await, Some(dir.path()), SOON, None);
     let other = nodes.keeper(2, 1).await;
     let _queue = home.queue::<u32>("q").copies(1).await.unwrap();
     sleep(SOON / 10).await;

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{JobCounts, Namespace};
+use dchan_core::{JobCounts, Namespace, NodeId};
 use dchan_test_support::{PATIENCE, Wait};
 use tempfile::TempDir;
 
@@ -56,7 +56,7 @@ impl Rig {
 
     async fn start(&self, id: u64, tags: &[(&str, &str)], dir: Option<&Path>) -> Node {
         let incarnation = self.incarnation.fetch_add(1, Relaxed);
-        Node::new(self.nodes.start(id, incarnation, tags).await, dir, LANE)
+        Node::new(self.nodes.start(id, incarnation, tags).await, dir, LANE, Some(NodeId(id)))
     }
 }
 
