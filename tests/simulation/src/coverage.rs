@@ -79,6 +79,9 @@ goals! {
     "call: handler cancelled": Event::Settled(_, _, Outcome::Cancelled),
     "private channel: complete": Event::StreamEnded(_, StreamEnd::Complete),
     "private channel: sender lost": Event::StreamEnded(_, StreamEnd::SenderLost),
+    "overview: holds-up": Event::TroubleShown("holds-up"),
+    "overview: unreadable": Event::TroubleShown("unreadable"),
+    "overview: field-names": Event::TroubleShown("field-names"),
     "types: converted": Event::Converted(..),
     "types: refused": Event::ConversionRefused(_),
 }

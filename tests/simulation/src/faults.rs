@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::{
     history::{Ending, Event, Fault},
@@ -53,7 +53,12 @@ impl Nemesis {
         match kind {
             FaultKind::Partition | FaultKind::OneWay => self.partition(kind, at).await,
             FaultKind::HalfOpen | FaultKind::Cut | FaultKind::Flaky => self.disturb(kind, at).await,
-            FaultKind::DiskFull => self.fill_disk(machine).await,
+            FaultKind::DiskFull => self.fill_disk(kind, machine, pick(&[0, 100_000])).await,
+            FaultKind::DiskLow => {
+                self.fill_disk(kind, machine, pick(&[400_000, 900_000, Machine::DISK_BYTES / 4]))
+                    .await
+            }
+            FaultKind::DiskStall => self.stall_disk(machine).await,
             FaultKind::ClockJump => {
                 let fault = self.begin(kind, at, Vec::new());
                 let millis = pick(&[300, 5000, 3_600_000]) * pick(&[-1, 1]);
@@ -162,22 +167,38 @@ impl Nemesis {
         self.end(fault);
     }
 
-    /// Lets another program fill a disk, either completely or down to the reserve of its queues.
-    async fn fill_disk(&self, machine: &Machine) {
+    /// Lets another program fill a disk until only `free` bytes are left.
+    async fn fill_disk(&self, kind: FaultKind, machine: &Machine, free: u64) {
         if !self.world.plan.machines[machine.number].has_disk {
             return;
         }
-        let fault = self.begin(FaultKind::DiskFull, machine.number, Vec::new());
-        machine.disk.leave_free(Some(pick(&[0, 100_000, 900_000, Machine::DISK_BYTES / 4])));
+        let fault = self.begin(kind, machine.number, Vec::new());
+        machine.disk.leave_free(Some(free));
         self.last().await;
         machine.disk.leave_free(None);
         self.end(fault);
     }
 
-    /// Waits for the length of a fault, which is either well below `times.lane` or may exceed it.
+    async fn stall_disk(&self, machine: &Machine) {
+        if !self.world.plan.machines[machine.number].has_disk {
+            return;
+        }
+        let fault = self.begin(FaultKind::DiskStall, machine.number, Vec::new());
+        let end = self.draw_end().max(*machine.stalled_until.lock());
+        *machine.stalled_until.lock() = end;
+        sleep_until(end).await;
+        self.end(fault);
+    }
+
+    /// Waits for the length of a fault.
     async fn last(&self) {
+        sleep_until(self.draw_end()).await;
+    }
+
+    /// Returns the end of a fault that begins now. Its length is either well below `times.lane`, or may exceed it.
+    fn draw_end(&self) -> Instant {
         let end = Instant::now() + self.world.plan.up_to(pick(&[500, 4000, 14_000]));
-        sleep_until(end.min(self.world.calm_at())).await;
+        end.min(self.world.calm_at())
     }
 
     fn block(&self, directions: &[(usize, usize)]) {
@@ -239,8 +260,13 @@ async fn shut_down(process: &Arc<Process>) {
         let is_clean = is_ok && began.elapsed() < within * 3 / 4;
         exiting.end(Ending::ShutDown { is_clean });
     });
-    if timeout(within + Duration::from_secs(1), process.ended()).await.is_err() {
-        process.record(Event::Unexpected(format!("the shutdown takes longer than {within:?}")));
-        process.end(Ending::Killed);
+    // A shutdown waits for the disk.
+    let deadline =
+        || (began + within).max(*process.machine.stalled_until.lock()) + Duration::from_secs(1);
+    while timeout_at(deadline(), process.ended()).await.is_err() {
+        if Instant::now() >= deadline() {
+            process.record(Event::Unexpected(format!("the shutdown takes longer than {within:?}")));
+            process.end(Ending::Killed);
+        }
     }
 }

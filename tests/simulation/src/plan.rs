@@ -42,6 +42,8 @@ switches! {
         Broadcasts,
         KeepLast,
         MayMiss,
+        /// Receivers open and close about 70 times a second.
+        Churn,
         Taps,
         SettleOnNext,
         Queues,
@@ -59,6 +61,8 @@ switches! {
         ManyTypes,
         LargeMessages,
         LowLimits,
+        /// At the end, the program provokes problems that the overview must show.
+        Troubles,
     }
 }
 
@@ -75,6 +79,9 @@ switches! {
         Cut,
         Flaky,
         DiskFull,
+        /// The disk has no more free space than the reserve of its queues.
+        DiskLow,
+        DiskStall,
         DiskLost,
         Damage,
         ClockJump,
@@ -160,6 +167,9 @@ impl Plan {
         let mut faults: Vec<_> = FaultKind::ALL.iter().copied().filter(|_| chance(share)).collect();
         if chance(0.3) {
             faults.push(FaultKind::Kill);
+        } else if faults.is_empty() && chance(0.4) {
+            // Only without other faults can the model tell that a slow disk makes nothing fail.
+            faults.push(FaultKind::DiskStall);
         }
         let mut active = Duration::from_secs(fastrand::u64(6..=20));
         let (mut fault_gap, mut latency) = (pick(&[1500, 4000, 12_000]), pick(&[1, 5, 30]));

@@ -15,11 +15,7 @@ use crate::{
 
 /// How long the cluster may take to form, and all work may take to end after the faults.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the overview may show a problem after all work has ended.
-const TROUBLE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// These problems describe the last hour rather than the present, so they rightly outlast the faults.
-const PAST_TROUBLES: [&str; 2] = ["failed", "field-names"];
 
 /// Plays the whole run. The error says what has not ended in time.
 pub(crate) async fn play(world: Arc<World>) -> Result<(), String> {
@@ -36,9 +32,13 @@ pub(crate) async fn play(world: Arc<World>) -> Result<(), String> {
         program::conclude(App::new(world.clone(), process, node));
     }
     wait_until(|| settled(&world)).await?;
-    let (process, node) = started(&world)?.swap_remove(fastrand::usize(..world.machines.len()));
-    process.spawn_work("the overview".into(), expect_no_trouble(process.clone(), node));
-    wait_until(|| settled(&world)).await
+    let mut nodes = started(&world)?;
+    fastrand::shuffle(&mut nodes);
+    let [app, other] =
+        [0, 1].map(|at| App::new(world.clone(), nodes[at].0.clone(), nodes[at].1.clone()));
+    let watcher = &nodes[0].0;
+    watcher.spawn_work("the overview".into(), program::check_overview(app, other));
+    wait_until(|| watcher.unfinished_work().map_or(Ok(()), Err)).await
 }
 
 /// Starts a new process on a machine whenever the last one has ended, as an init system does.
@@ -112,20 +112,4 @@ fn settled(world: &World) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-async fn expect_no_trouble(process: Arc<Process>, node: Node) {
-    let (mut overview, deadline) = (node.overview(), Instant::now() + TROUBLE_TIMEOUT);
-    loop {
-        let mut troubles = overview.next().await.troubles;
-        troubles.retain(|trouble| !PAST_TROUBLES.contains(&&*trouble.kind));
-        // A connection that has dropped often within the last hour is a problem of the past, too.
-        troubles.retain(|trouble| !trouble.what.ends_with("keeps dropping"));
-        let Some(trouble) = troubles.first() else { return };
-        if Instant::now() >= deadline {
-            let text =
-                format!("the overview shows {}: {}. {}", trouble.kind, trouble.what, trouble.why);
-            return process.record(Event::Unexpected(text));
-        }
-    }
 }

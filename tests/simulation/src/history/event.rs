@@ -64,6 +64,10 @@ pub(crate) enum Event {
     /// The job is in the state `Failed` when the run ends.
     LeftFailed(MessageId),
     QueueRefused(&'static str, String),
+    /// The overview shows a problem of this kind, which the program has provoked.
+    TroubleShown(&'static str),
+    /// The disk of a process had at most this many bytes free, both before and after it has stored this job.
+    StoredWithFree(MessageId, u64),
     /// A queue that would not open was removed from the disk. The flag tells whether the overview had reported it.
     QueueAbandoned(&'static str, bool),
 

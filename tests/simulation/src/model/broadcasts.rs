@@ -13,7 +13,7 @@ use super::{
     timeline::{FOREVER, TRANSIT},
 };
 use crate::{
-    history::{End, EndId, Entry, Event, Kind, MessageId, Offer, ReceiverOptions},
+    history::{End, EndId, Entry, Event, Kind, Offer, ReceiverOptions},
     plan::FaultKind,
 };
 
@@ -107,8 +107,16 @@ fn last_value(run: &Run<'_>, end: &OpenEnd) -> Verdict {
     let Some(newest) = retained.iter().max_by_key(|message| message.returned) else {
         return Ok(());
     };
-    let is_retained = |id: &&MessageId| run.facts.messages[id].options.keeps_last;
-    let last = end.messages.iter().rfind(is_retained).copied();
+    // A receiver must not need the receivers that the conclusion of the run opens in order to catch up.
+    let is_over = |entry: &Entry| matches!(entry.event, Event::Astray(_));
+    let over = run.history.iter().position(is_over).filter(|line| end.opened.line < *line);
+    let mut history = run.history[..over.unwrap_or(run.history.len())].iter().rev();
+    let last = history.find_map(|entry| match &entry.event {
+        Event::Received(id, content, _) if *id == end.id => {
+            Some(content.id).filter(|id| run.facts.messages[id].options.keeps_last)
+        }
+        _ => None,
+    });
     let publishers = run.plan.channel(end.channel).map_or(0, |channel| channel.publishers);
     let is_steady_clock =
         !run.timeline.has_fault(FaultKind::ClockJump, None, Duration::ZERO..FOREVER);

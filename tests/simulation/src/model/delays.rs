@@ -9,10 +9,13 @@ use super::{
     facts::{Handout, Message},
     require,
 };
-use crate::history::{End, Ending, Kind, Offer, ProcessId};
+use crate::{
+    history::{End, Ending, Kind, Offer, ProcessId},
+    plan::Pauses,
+};
 
 /// The promised 2 s, and the time for a redelivery.
-const FAILOVER: Duration = Duration::from_millis(2500);
+pub(super) const FAILOVER: Duration = Duration::from_millis(2500);
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for message in run.facts.messages.values() {
@@ -20,7 +23,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         let Some(channel) = channel.filter(|_| !message.options.only_tagged) else { continue };
         match message.offer {
             Offer::Broadcast => broadcast(run, message)?,
-            Offer::Push { .. } if channel.pauses != crate::plan::Pauses::Never => {}
+            Offer::Push { .. } if channel.pauses != Pauses::Never => {}
             Offer::Send if !message.options.at_least_once || message.options.is_keyed => {}
             _ => message
                 .handouts
@@ -31,7 +34,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     Ok(())
 }
 
-/// Checks a broadcast during which at most one process was killed.
+/// Checks a broadcast during which there was no fault other than kills.
 fn broadcast(run: &Run<'_>, message: &Message<'_>) -> Verdict {
     let period =
         message.offered.at..message.returned_at().min(run.timeline.end_of(message.process));
@@ -39,9 +42,11 @@ fn broadcast(run: &Run<'_>, message: &Message<'_>) -> Verdict {
     if took <= FAILOVER || !run.is_complete {
         return Ok(());
     }
-    let is_only_kill = |killed: &ProcessId| is_calm_but_for_kill(run, *killed, period.clone());
-    let is_excused = !run.facts.nodes.keys().any(is_only_kill);
-    require!(is_excused, "the broadcast {:?} takes {took:?}", message.id);
+    let recently = period.start.saturating_sub(FAILOVER)..period.end;
+    let is_recent = |process: &&ProcessId| recently.contains(&run.timeline.end_of(**process));
+    let kills = run.facts.nodes.keys().filter(is_recent).count() as u32;
+    let is_calm = run.timeline.is_calm_but_for(period, |_, how| how == Ending::Killed);
+    require!(!is_calm || took <= FAILOVER * kills, "the broadcast {:?} takes {took:?}", message.id);
     Ok(())
 }
 

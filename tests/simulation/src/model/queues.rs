@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     Run, Verdict,
+    delays::FAILOVER,
     facts::{Handout, Message},
     repeats::may_be_forgotten,
     require,
@@ -13,6 +14,7 @@ use super::{
 use crate::{
     history::{End, Entry, Event, Offer, Outcome, ProcessId, PushResult},
     plan::{FaultKind, MAX_MESSAGE_BYTES, Pauses},
+    world::Machine,
 };
 
 /// How long a keeper treats the id of a stored job as taken, even if the job is done.
@@ -21,11 +23,13 @@ const ID_WINDOW: Duration = Duration::from_secs(11);
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for job in run.facts.pushed() {
         result_of_push(run, job)?;
+        failover(run, job)?;
         job.handouts.iter().try_for_each(|handout| start(run, job, handout))?;
         if run.is_complete && matches!(job.push, Some(PushResult::Added(_))) {
             fate(run, job)?;
         }
     }
+    reserves(run)?;
     pauses(run)?;
     inspections(run)
 }
@@ -54,32 +58,65 @@ fn result_of_push(run: &Run<'_>, job: &Message<'_>) -> Verdict {
             require!(may_fail(run, job, why), "the push of {id:?} fails without a cause: {why}");
         }
         PushResult::Unconfirmed => {
-            require!(!is_calm, "the push of {id:?} is unconfirmed without a cause");
+            let is_healthy = run.timeline.is_healthy(job.offered.at..job.returned_at());
+            require!(!is_healthy, "the push of {id:?} is unconfirmed without a cause");
         }
     }
     Ok(())
 }
 
-/// Whether a push may fail. Without a unique key, it fails over to any keeper that works.
+/// Checks that a push does not wait for keepers that were already dead when it began.
+fn failover(run: &Run<'_>, job: &Message<'_>) -> Verdict {
+    let (timeline, period) = (&run.timeline, job.offered.at..job.returned_at());
+    let is_remote = !run.plan.machines[job.process.machine].has_disk;
+    let took = period.end - period.start;
+    if !is_remote || job.push.is_none() || took <= FAILOVER {
+        return Ok(());
+    }
+    let keepers =
+        || run.facts.nodes.keys().filter(|process| run.plan.machines[process.machine].is_keeper);
+    let ends = || keepers().map(|process| timeline.end_of(*process));
+    let is_due = matches!(job.offer, Offer::Push { unique: None, .. })
+        && timeline.is_connected(period.clone())
+        && keepers().any(|process| is_working_keeper(run, *process, job))
+        && !ends().any(|end| (period.start..=period.end).contains(&end));
+    let dead = ends().filter(|end| *end < period.start).count() as u32;
+    require!(!is_due || took <= FAILOVER * dead, "the push of {:?} takes {took:?}", job.id);
+    Ok(())
+}
+
+/// Whether a push may be refused for this reason.
 fn may_fail(run: &Run<'_>, job: &Message<'_>, why: &str) -> bool {
     let (timeline, period) = (&run.timeline, job.offered.at..job.returned_at());
-    let is_unique = matches!(job.offer, Offer::Push { unique: Some(_), .. });
-    let is_working = |(process, (_, started)): (&ProcessId, &(_, Duration))| {
-        let machine = Some(process.machine);
-        run.plan.machines[process.machine].is_keeper
-            && timeline.is_calm(*started..*started + TRANSIT)
-            && *started + TRANSIT < period.start
-            && timeline.end_of(*process) > period.end
-            && !timeline.has_fault(FaultKind::Damage, machine, Duration::ZERO..period.end)
-    };
-    let is_calm = timeline.is_calm_but_for(period.clone(), |_, _| !is_unique);
-    let is_local = run.plan.machines[job.process.machine].has_disk;
     // Jobs can fill a disk without any fault.
-    why.contains("is full")
-        || why.contains("is damaged")
-        || !is_calm
-        || (!is_local && !run.facts.nodes.iter().any(is_working))
-        || (is_unique && timeline.has_fault(FaultKind::Kill, None, Duration::ZERO..period.end))
+    let is_disk = why.contains("is full") || why.contains("is damaged");
+    if run.plan.machines[job.process.machine].has_disk {
+        return is_disk || !timeline.is_calm_but_for(period, |_, _| true);
+    }
+    let has_keeper = run.facts.nodes.keys().any(|process| is_working_keeper(run, *process, job));
+    if matches!(job.offer, Offer::Push { unique: Some(_), .. }) {
+        let has_kill = timeline.has_fault(FaultKind::Kill, None, Duration::ZERO..period.end);
+        return is_disk || !has_keeper || has_kill || !timeline.is_calm(period);
+    }
+    // Without a unique key, a push fails over to any keeper that works.
+    let earlier = run.facts.pushed().filter(|other| other.offered.at <= period.end);
+    let may_be_full =
+        earlier.map(|other| other.content.len as u64).sum::<u64>() > Machine::DISK_BYTES / 2;
+    !has_keeper || (is_disk && may_be_full) || !timeline.is_connected(period)
+}
+
+/// Whether a process is a keeper that is known, running and has a healthy disk during the whole push of a job.
+fn is_working_keeper(run: &Run<'_>, process: ProcessId, job: &Message<'_>) -> bool {
+    let (timeline, (_, started)) = (&run.timeline, run.facts.nodes[&process]);
+    let has_had =
+        |kind, since| timeline.has_fault(kind, Some(process.machine), since..job.returned_at());
+    run.plan.machines[process.machine].is_keeper
+        && timeline.is_calm(started..started + TRANSIT)
+        && started + TRANSIT < job.offered.at
+        && timeline.end_of(process) > job.returned_at()
+        && !has_had(FaultKind::Damage, Duration::ZERO)
+        && !has_had(FaultKind::DiskFull, started)
+        && !has_had(FaultKind::DiskLow, job.offered.at.saturating_sub(TRANSIT))
 }
 
 /// Whether two jobs have the same id or unique key in queues of the same name.
@@ -145,7 +182,10 @@ fn may_be_destroyed(run: &Run<'_>, job: &Message<'_>) -> bool {
     let is_home = |at: usize| home.map_or(run.plan.machines[at].is_keeper, |home| home == at);
     let since = job.offered.at..FOREVER;
     let mut machines = (0..run.plan.machines.len()).filter(|at| is_home(*at));
-    machines.any(|at| run.timeline.has_fault(FaultKind::DiskLost, Some(at), since.clone()))
+    let has_had = |kind, at| run.timeline.has_fault(kind, Some(at), since.clone());
+    // A power failure can set back the watermark that would have revealed the damage (`docs/queue-files.md`).
+    let is_damage_hidden = |at| has_had(FaultKind::Damage, at) && has_had(FaultKind::PowerLoss, at);
+    machines.any(|at| has_had(FaultKind::DiskLost, at) || is_damage_hidden(at))
         || run.history[job.offered.line..].iter().any(|entry| {
             matches!(entry.event, Event::QueueAbandoned(queue, _) if queue == job.channel)
                 && entry.process.is_some_and(|process| is_home(process.machine))
@@ -188,6 +228,19 @@ fn fate(run: &Run<'_>, job: &Message<'_>) -> Verdict {
         let is_refused =
             job.handouts.iter().any(|handout| handout.outcome == Some(Outcome::Refused));
         require!(is_refused || failures >= most, "{id:?} has failed with attempts left");
+    }
+    Ok(())
+}
+
+/// Checks that no push eats into the reserve of a disk, which is a quarter of it.
+fn reserves(run: &Run<'_>) -> Verdict {
+    for (line, Entry { event, .. }) in run.history.iter().enumerate() {
+        let Event::StoredWithFree(id, free) = event else { continue };
+        // Another program may have freed the space and taken it again.
+        let mut meanwhile = run.history[run.facts.messages[id].offered.line..line].iter();
+        let has_changed = meanwhile.any(|entry| matches!(entry.event, Event::FaultBegan(..)));
+        let is_left = *free >= Machine::DISK_BYTES / 8;
+        require!(is_left || has_changed, "{id:?} is stored, though only {free} bytes are free");
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         let mut by_home = BTreeMap::<_, Vec<_>>::new();
         message.handouts.iter().for_each(|one| by_home.entry(one.from).or_default().push(one));
         by_home.values().try_for_each(|handouts| attempts(run, message, handouts))?;
-        let may_fail_over = !run.timeline.is_calm(message.offered.at..message.returned_at());
+        let may_fail_over = !run.timeline.is_healthy(message.offered.at..message.returned_at());
         require!(by_home.len() <= 1 || may_fail_over, "{:?} is in two queues", message.id);
     }
     slots_and_winners(run)
@@ -125,10 +125,11 @@ fn may_be_unrecorded(run: &Run<'_>, handout: &Handout, at: Duration) -> bool {
         );
         let is_unsynced = end <= at + TRANSIT + SYNC_DELAY || is_late;
         // What a killed process has not fsynced is still lost in a later power failure.
-        // On a full disk, outcomes stay in memory. Damage can remove records that the watermark does not cover yet.
+        // On a full or stalled disk, outcomes stay in memory. Damage can remove records that the watermark does not cover yet.
         end >= since.start
             && ((is_unsynced
                 && run.timeline.has_fault(FaultKind::PowerLoss, machine, end..FOREVER))
+                || run.timeline.has_fault(FaultKind::DiskStall, machine, since.clone())
                 || run.timeline.has_fault(FaultKind::DiskFull, machine, since)
                 || (is_unsynced
                     && run.timeline.has_fault(FaultKind::Damage, machine, end..FOREVER)))

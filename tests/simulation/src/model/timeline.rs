@@ -86,7 +86,28 @@ impl Timeline {
         period: Period,
         is_ignored: impl Fn(ProcessId, Ending) -> bool,
     ) -> bool {
-        let mut faults = self.faults.iter().filter(|(_, fault)| disturbs(fault.kind));
+        self.is_free_of(period, disturbs, is_ignored)
+    }
+
+    /// Like [`is_calm`](Self::is_calm), but ignores stalled disks, which make things slow and nothing fail.
+    pub(super) fn is_healthy(&self, period: Period) -> bool {
+        self.is_free_of(period, |kind| disturbs(kind) && kind != FaultKind::DiskStall, |_, _| false)
+    }
+
+    /// Whether all running processes can reach each other in this period. Disks may be full or damaged.
+    pub(super) fn is_connected(&self, period: Period) -> bool {
+        let is_of_disk =
+            |kind| matches!(kind, FaultKind::DiskFull | FaultKind::DiskLow | FaultKind::Damage);
+        self.is_free_of(period, |kind| disturbs(kind) && !is_of_disk(kind), |_, _| true)
+    }
+
+    fn is_free_of(
+        &self,
+        period: Period,
+        counts: impl Fn(FaultKind) -> bool,
+        is_ignored: impl Fn(ProcessId, Ending) -> bool,
+    ) -> bool {
+        let mut faults = self.faults.iter().filter(|(_, fault)| counts(fault.kind));
         let mut endings = self.endings.iter().filter(|(id, (_, how))| !is_ignored(**id, *how));
         self.is_timed()
             && !faults.any(|(own, _)| meet(&(own.start..own.end + 2 * RECOVERY), &period))
@@ -96,6 +117,14 @@ impl Timeline {
     /// Whether `sender` may have given up on `consumer` without learning what that did with a message in the period.
     /// This takes either the end of the consumer's process, or an outage of about `times.lane`.
     pub(super) fn may_lose(&self, sender: ProcessId, consumer: ProcessId, period: Period) -> bool {
+        // A shutdown that runs out of time gives up on the jobs that are still running.
+        let is_cut_off =
+            matches!(self.ending(consumer), Some((_, Ending::ShutDown { is_clean: false })));
+        if is_cut_off
+            && self.has_fault(FaultKind::Shutdown, Some(consumer.machine), period.end..period.end)
+        {
+            return true;
+        }
         if sender == consumer {
             return false;
         }

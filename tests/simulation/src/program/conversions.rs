@@ -3,6 +3,7 @@
 use dchan::ReceiptError;
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use super::App;
 use crate::{
@@ -11,6 +12,8 @@ use crate::{
 };
 
 const CHANNEL: &str = "transfers";
+const JSON_CHANNEL: &str = "json";
+const JSON: &str = r#"{"a": [1.10]}"#;
 
 /// The receiver's type. Every sender sets `from` to 1, `to` to 2 and `small` to 3.
 #[derive(Deserialize)]
@@ -64,6 +67,7 @@ pub(super) fn start(app: &App) {
     }
     if app.process.id.machine == 1 {
         app.process.spawn(receive(app.clone()));
+        app.process.spawn(receive_json(app.clone()));
     }
     let own = app.clone();
     app.repeat("a sender of many types".into(), 20_000, move || send_all(own.clone()));
@@ -76,6 +80,16 @@ async fn receive(app: App) {
         app.expect("recv", transfers.recv().await)
     {
         app.record(Event::Converted(MessageId(id), (from, to, small)));
+    }
+}
+
+async fn receive_json(app: App) {
+    let opened = app.node.receiver::<Box<RawValue>>(JSON_CHANNEL).await;
+    let Some(mut texts) = app.expect("opening a receiver", opened) else { return };
+    while let Some(Some(json)) = app.expect("recv", texts.recv().await) {
+        if json.get() != JSON {
+            app.record(Event::Unexpected(format!("a `RawValue` has arrived as {json}")));
+        }
     }
 }
 
@@ -116,7 +130,8 @@ async fn send_all(app: App) -> Option<()> {
     ];
     fastrand::shuffle(&mut sends);
     join_all(sends).await;
-    Some(())
+    let sender = app.expect("opening a sender", app.node.sender(JSON_CHANNEL).await)?;
+    app.expect("send", sender.send(RawValue::from_string(JSON.into()).ok()?).await)
 }
 
 fn send<T: Serialize + Send + 'static>(

@@ -14,6 +14,7 @@ mod senders;
 mod streams;
 mod subscriptions;
 mod tags;
+mod troubles;
 mod workers;
 
 use std::{error::Error, ops::Deref, sync::Arc, time::Duration};
@@ -21,10 +22,10 @@ use std::{error::Error, ops::Deref, sync::Arc, time::Duration};
 use dchan::Node;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-pub(crate) use self::monitor::measure;
+pub(crate) use self::{monitor::measure, troubles::check as check_overview};
 use crate::{
     history::{End, EndId, Event, MessageId},
-    plan::{ChannelPlan, Feature, Plan},
+    plan::{ChannelPlan, Feature, Pauses, Plan},
     random::chance,
     world::{Process, World},
 };
@@ -40,13 +41,24 @@ pub(crate) fn start(app: &App) {
         senders::start(&channel);
         receivers::start(&channel);
         workers::start(&channel);
-        queues::start(&channel);
-        queue_admin::start(&channel);
+        start_queue(channel);
     }
     calls::start(app);
     streams::start(app);
     subscriptions::start(app);
     conversions::start(app);
+}
+
+fn start_queue(channel: Channel) {
+    // A pause of all nodes also holds for those that get the queue later.
+    let is_late = channel.own().pauses == Pauses::Everywhere && channel.process.id.machine != 0;
+    channel.process.clone().spawn_work("starting a queue".into(), async move {
+        if is_late {
+            channel.pause(8000).await;
+        }
+        queues::start(&channel);
+        queue_admin::start(&channel);
+    });
 }
 
 /// Describes messages or jobs that a node has accepted and that have no outcome yet.

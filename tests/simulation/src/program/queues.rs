@@ -13,6 +13,7 @@ use crate::{
     history::{Content, End, EndId, Event, Offer, PushResult},
     plan::{BACKOFF, Feature},
     random::pick,
+    world::Machine,
 };
 
 /// The size of the jobs of a flood, which fills segments and sometimes the disk.
@@ -83,6 +84,8 @@ async fn push<T: Message>(channel: &Channel, end: EndId, queue: &Queue<T>, conte
         push = push.unique(key);
     }
     channel.record(Event::Offered(end, content, Offer::Push { id, unique, delay }));
+    let machine = &channel.process.machine;
+    let free = machine.disk.free();
     let result = match push.with_outcome().await {
         Ok(PushOutcome::Added(id)) => PushResult::Added(id),
         Ok(PushOutcome::Known { id, .. }) => PushResult::Known(id),
@@ -90,5 +93,9 @@ async fn push<T: Message>(channel: &Channel, end: EndId, queue: &Queue<T>, conte
         Err(PushError::TooLarge { .. }) => PushResult::TooLarge,
         Err(error) => PushResult::Refused(error.to_string()),
     };
+    let free = free.max(machine.disk.free());
+    if matches!(result, PushResult::Added(_)) && free < Machine::DISK_BYTES / 2 {
+        channel.record(Event::StoredWithFree(content.id, free));
+    }
     channel.record(Event::Pushed(content.id, result));
 }

@@ -17,6 +17,9 @@ use crate::{
 
 /// How long a steady receiver waits for a message before it asks what it has missed.
 const IDLE_TIME: Duration = Duration::from_millis(500);
+/// How long a churn of receivers goes on, and how long each of them stays open.
+const CHURN_TIME: Duration = Duration::from_secs(4);
+const CHURN_LIFETIME: Duration = Duration::from_millis(100);
 
 /// An open receiver or tap.
 struct Session<T: Message> {
@@ -41,6 +44,13 @@ pub(super) fn start(channel: &Channel) {
     }
     if own.has_receivers && !own.has_sends && channel.plan().uses(Feature::MayMiss, 0.2) {
         process.spawn(never_read(channel.clone()));
+    }
+    if own.has_broadcasts
+        && own.is_prompt
+        && !own.has_sends
+        && channel.plan().uses(Feature::Churn, 0.15)
+    {
+        process.spawn_work(format!("the churn of {name}"), churn(channel.clone()));
     }
     if let Some(name) = own.dead_letters.filter(|_| process.id.machine < 2) {
         process.spawn(read_dead_letters(channel.clone(), name));
@@ -97,6 +107,21 @@ async fn never_read(channel: Channel) {
     let options = ReceiverOptions { may_miss: true, ..draw_options(&channel) };
     let _open = Session::<New>::open(channel, options).await;
     pending().await
+}
+
+/// Opens receivers faster than they can answer a sender. A broadcast must not wait for one after the other.
+async fn churn(channel: Channel) {
+    channel.pause(5000).await;
+    let end = Instant::now() + CHURN_TIME;
+    while Instant::now() < end && channel.pause(30).await {
+        let options = ReceiverOptions { may_miss: true, ..draw_options(&channel) };
+        let opening = Session::<New>::open(channel.clone(), options);
+        channel.process.spawn(async move {
+            let Some(session) = opening.await else { return };
+            sleep(CHURN_LIFETIME).await;
+            session.channel.record(Event::Closing(session.id));
+        });
+    }
 }
 
 async fn read_dead_letters(channel: Channel, name: &'static str) {

@@ -3,10 +3,10 @@
 use std::{future::pending, time::Duration};
 
 use dchan::{Pick, SendError, SendTimeoutError, Sender, TrySendError};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
-    Channel,
+    Channel, QUIET_TIME,
     message::{HEADER, Message, New, Old, header_of, headers_of},
     tags::TAG,
 };
@@ -18,6 +18,9 @@ use crate::{
 
 /// The number and the size of the messages of a flood, which together exceed `limits.retained` several times.
 const FLOOD: (usize, usize) = (120, 30_000);
+/// The number and size of broadcasts that exceed what a small receiver and its lane can hold.
+const LAST_BURST: (usize, usize) = (30, 10_000);
+const FEED_BYTES: usize = 60_000;
 
 /// An open sender.
 struct Session<T> {
@@ -30,6 +33,9 @@ pub(super) fn start(channel: &Channel) {
     let (own, name) = (channel.own(), channel.name());
     if channel.process.id.machine < own.publishers {
         channel.process.spawn_work(format!("the publisher of {name}"), publish(channel.clone()));
+    }
+    if own.has_broadcasts && own.is_prompt && channel.process.id.machine < 2 {
+        channel.process.spawn_work(format!("the feed of {name}"), feed(channel.clone()));
     }
     if own.has_sends || own.has_broadcasts {
         for _ in 0..pick(&[0, 1, 1, 2]) {
@@ -68,11 +74,29 @@ async fn publish(channel: Channel) {
             break;
         }
     }
+    // A receiver that may miss falls behind a last burst, and no later event helps it to catch up.
+    if chance(0.5) {
+        sleep(QUIET_TIME).await;
+        for _ in 0..LAST_BURST.0 {
+            session.broadcast(Content { len: LAST_BURST.1, ..channel.draw_content() }).await;
+        }
+    }
     session.flush().await;
     channel.process.spawn(async move {
         let _open = session;
         pending().await
     });
+}
+
+/// Broadcasts all the time, so that the lane to a receiver that is killed soon runs out of credit.
+async fn feed(channel: Channel) {
+    let Some(session) = Session::<New>::open(channel.clone(), SenderOptions::default()).await
+    else {
+        return;
+    };
+    while channel.pause(400).await {
+        session.broadcast(Content { len: FEED_BYTES, ..channel.draw_content() }).await;
+    }
 }
 
 impl<T: Message> Session<T> {

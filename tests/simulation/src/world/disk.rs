@@ -83,6 +83,11 @@ impl Disk {
         state.foreign = free.map_or(0, |free| state.free().saturating_sub(free));
     }
 
+    /// Returns the free space in bytes.
+    pub(crate) fn free(&self) -> u64 {
+        self.0.lock().free()
+    }
+
     /// Calls `blow` after this many further changes, so that a process can end in the middle of its disk operations.
     pub(crate) fn set_fuse(&self, changes: u32, blow: impl FnOnce() + Send + 'static) {
         self.0.lock().fuse = Some((changes, Box::new(blow)));

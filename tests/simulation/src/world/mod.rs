@@ -46,6 +46,8 @@ pub(crate) struct Machine {
     pub(crate) disk: Disk,
     /// The longest time that a write and its fsync take, in milliseconds.
     disk_latency: u64,
+    /// Until then, no write of a queue completes.
+    pub(crate) stalled_until: Mutex<Instant>,
     /// How far the wall clock is ahead, in milliseconds.
     pub(crate) clock_error: AtomicI64,
     /// Held while a fault keeps the machine from starting a process, or needs its process to itself.
@@ -131,6 +133,7 @@ impl Machine {
             data_dir: root.join(format!("n{number}")),
             disk: Disk::new(Self::DISK_BYTES),
             disk_latency: pick(&[1, 5, 40]),
+            stalled_until: Mutex::new(Instant::now()),
             clock_error: AtomicI64::new(0),
             reserved: tokio::sync::Mutex::default(),
             runs: AtomicUsize::new(0),

@@ -11,7 +11,7 @@ use dchan::Node;
 use dchan_core::internal::environment::{Environment, FileSystem};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     Machine,
@@ -150,7 +150,8 @@ impl Environment for Process {
     }
 
     fn disk_latency(&self) -> Duration {
-        Duration::from_millis(fastrand::u64(0..=self.machine.disk_latency))
+        let stall = self.machine.stalled_until.lock().saturating_duration_since(Instant::now());
+        stall + Duration::from_millis(fastrand::u64(0..=self.machine.disk_latency))
     }
 
     fn schemas(&self) -> &OnceLock<Box<dyn Any + Send + Sync>> {

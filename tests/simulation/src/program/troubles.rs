@@ -1,0 +1,119 @@
+//! What the overview shows once all work has ended: no problem at first, and then each one that is provoked here
+//! (`docs/watching.md`).
+
+use std::{convert::Infallible, time::Duration};
+
+use dchan::overview::Trouble;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    App,
+    message::{Message, New, Old},
+};
+use crate::{
+    history::{Content, Event, Kind},
+    plan::{Clock, Feature},
+};
+
+/// How long the overview may take to show a problem, or to drop it.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// These problems describe the last hour rather than the present, so they rightly outlast the faults.
+const PAST_TROUBLES: [&str; 2] = ["failed", "field-names"];
+const SEND_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Serialize, Deserialize)]
+struct Subscriber {
+    id: u64,
+    newsletter: bool,
+}
+
+#[derive(Deserialize)]
+struct Account {
+    #[serde(rename = "id")]
+    _id: u64,
+    #[serde(default, rename = "is_admin")]
+    _is_admin: bool,
+}
+
+/// Checks the overview of `app`. `other` is another node, which has the consumers that cause problems.
+pub(crate) async fn check(app: App, other: App) {
+    expect_none(&app).await;
+    if app.plan().clock == Clock::Virtual && app.plan().uses(Feature::Troubles, 0.4) {
+        tokio::join!(
+            provoke(&app, "holds-up", "stalled", never_read(&app, &other)),
+            provoke(&app, "unreadable", "undecodable", push_unreadable(&app, &other)),
+            provoke(&app, "field-names", "accounts", replace_field(&app, &other)),
+        );
+    }
+}
+
+async fn expect_none(app: &App) {
+    let (mut overview, deadline) = (app.node.overview(), Instant::now() + TIMEOUT);
+    loop {
+        let mut troubles = overview.next().await.troubles;
+        troubles.retain(|trouble| !PAST_TROUBLES.contains(&&*trouble.kind));
+        // A connection that has dropped often within the last hour is a problem of the past, too.
+        troubles.retain(|trouble| !trouble.what.ends_with("keeps dropping"));
+        let Some(Trouble { kind, what, why, .. }) = troubles.first() else { return };
+        if Instant::now() >= deadline {
+            let text = format!("the overview shows {kind}: {what}. {why}");
+            return app.record(Event::Unexpected(text));
+        }
+    }
+}
+
+/// Runs `cause` until the overview shows a problem of this kind on this channel. A cause ends only if it does not apply.
+async fn provoke(
+    app: &App,
+    kind: &'static str,
+    channel: &str,
+    cause: impl Future<Output = Option<Infallible>>,
+) {
+    let is_expected = |trouble: &Trouble| trouble.kind == kind && trouble.what.contains(channel);
+    let shown = async {
+        let mut overview = app.node.overview();
+        while !overview.next().await.troubles.iter().any(is_expected) {}
+    };
+    tokio::select! {
+        biased;
+        None = cause => {}
+        () = shown => app.record(Event::TroubleShown(kind)),
+        () = sleep(TIMEOUT) => app.record(Event::Unexpected(format!("the overview hides {kind}"))),
+    }
+}
+
+async fn never_read(app: &App, other: &App) -> Option<Infallible> {
+    let _unread = other.expect("opening", other.node.receiver::<New>("stalled").await)?;
+    let sender = app.expect("opening", app.node.sender::<New>("stalled").await)?;
+    loop {
+        let message = New::new(Content { len: 100_000, ..app.draw_content() });
+        app.expect("broadcast", sender.broadcast(message).await)?;
+        sleep(SEND_INTERVAL).await;
+    }
+}
+
+async fn push_unreadable(app: &App, other: &App) -> Option<Infallible> {
+    let mut worker = other.expect("opening", other.node.worker::<Old>("undecodable").await)?;
+    let queue = app.expect("opening", app.node.queue::<New>("undecodable").await)?;
+    let job = New::new(Content { kind: Kind::Refunded, len: 0, ..app.draw_content() });
+    // The failed jobs of the run may have filled the disk.
+    queue.push(job).await.ok()?;
+    loop {
+        if let Ok(Some(_)) = worker.recv().await {
+            other.record(Event::Unexpected("a worker has got a variant that it lacks".into()));
+        }
+    }
+}
+
+async fn replace_field(app: &App, other: &App) -> Option<Infallible> {
+    if other.plan().machines[other.process.id.machine].has_strict_names {
+        return None;
+    }
+    let mut accounts = other.expect("opening", other.node.receiver::<Account>("accounts").await)?;
+    let sender = app.expect("opening", app.node.sender::<Subscriber>("accounts").await)?;
+    app.expect("send", sender.send(Subscriber { id: 1, newsletter: true }).await)?;
+    loop {
+        other.expect("recv", accounts.recv().await)?;
+    }
+}
