@@ -114,16 +114,23 @@ impl Headers {
     /// # Errors
     ///
     /// Returns a [`HeadersError`] if the headers are too large or use a reserved key.
-    #[inline]
+    #[inline(always)]
     pub fn check(&self) -> Result<(), HeadersError> {
         let size = self.size();
         if size > Self::MAX {
             return Err(HeadersError::TooLarge { size });
         }
-        match self.entries().find(|(key, _)| is_reserved(key)) {
-            Some((key, _)) => Err(HeadersError::Reserved(String::from_utf8_lossy(key).into())),
-            None => Ok(()),
+        if self.entries().any(|(key, _)| is_reserved(key)) {
+            Err(self.reserved_key())
+        } else {
+            Ok(())
         }
+    }
+
+    #[cold]
+    fn reserved_key(&self) -> HeadersError {
+        let key = self.iter().map(|(key, _)| key).find(|key| is_reserved(key.as_bytes()));
+        HeadersError::Reserved(key.unwrap_or_default().into())
     }
 
     /// The encoded size in bytes.
@@ -196,8 +203,14 @@ fn take_part(from: &[u8]) -> Option<(&[u8], &[u8])> {
     match from {
         // Fast path: nearly all lengths fit in one byte.
         [len @ ..0x80, rest @ ..] => rest.split_at_checked(usize::from(*len)),
-        _ => postcard::take_from_bytes(from).ok(),
+        [] => None,
+        _ => take_long_part(from),
     }
+}
+
+#[cold]
+fn take_long_part(from: &[u8]) -> Option<(&[u8], &[u8])> {
+    postcard::take_from_bytes(from).ok()
 }
 
 /// Writes a length as a postcard varint: 7 bits per byte, least significant first.

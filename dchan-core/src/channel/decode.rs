@@ -17,7 +17,7 @@ use crate::{
     inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference, report_renamed},
     lane::{Encodable, ErasedQueue, Meta},
     router::{LocalItem, Values},
-    wire::{Flags, Record, Records},
+    wire::{Flags, Record, RecordCursor, Records},
 };
 
 /// The maximum allocation, in bytes, of a queue of values that is kept for reuse.
@@ -39,7 +39,7 @@ pub(super) struct DecodedBatch {
 }
 
 enum Items {
-    Records(Records),
+    Records(RecordCursor),
     /// Records whose type may be incompatible.
     Unverified(Records),
     Single(Single),
@@ -47,6 +47,13 @@ enum Items {
     Values(Box<dyn ErasedQueue>),
     /// Values from a sender in this process whose type differs from the receiver's.
     Foreign(ForeignValues),
+}
+
+/// The next message of a batch of records, which is still in the batch.
+pub(super) struct NextRecord<'a> {
+    records: &'a mut RecordCursor,
+    flags: Flags,
+    len: usize,
 }
 
 /// Values from this process that are converted by encoding them and decoding them as the receiver's type.
@@ -122,7 +129,7 @@ impl DecodedBatch {
         };
         let items = match body {
             Body::Records(records) if announced_type.is_some() => Items::Unverified(records),
-            Body::Records(records) => Items::Records(records),
+            Body::Records(records) => Items::Records(RecordCursor::new(records)),
             Body::Single { mut flags, mut pieces, meta } => {
                 let detached = pieces.first_mut().and_then(|first| Meta::detach(&mut flags, first));
                 let meta = detached.or(meta);
@@ -151,34 +158,21 @@ impl DecodedBatch {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         match &self.items {
-            Items::Records(records) | Items::Unverified(records) => records.0.is_empty(),
+            Items::Records(records) => records.is_empty(),
+            Items::Unverified(records) => records.0.is_empty(),
             Items::Single(single) => single.returned,
             Items::Values(queue) | Items::Foreign(ForeignValues { queue, .. }) => queue.len() == 0,
         }
     }
 
-    /// Decodes the next message if the batch holds records of a compatible type. Returns `None` for other batches, at
-    /// the end of the batch, and for a broadcast copy with metadata. If `headers` is `Some`, the message's headers are
-    /// stored there. Otherwise they are skipped.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn next_record(
-        &mut self,
-        slot: &mut dyn ValueSlot,
-        headers: &mut Option<Headers>,
-        host: &Arc<dyn HostNode>,
-    ) -> Option<Item> {
-        match &mut self.items {
-            Items::Records(records) => records.take(
-                #[cfg_attr(not(debug_assertions), inline(always))]
-                |flags, body| {
-                    let value =
-                        if flags.has(Flags::HEADERS) { skip_block(body, headers) } else { body };
-                    let is_decoded = super::decode(slot, value, host);
-                    Item { is_decoded, flags, bytes: body.len() as u64, meta: None }
-                },
-            ),
-            _ => None,
-        }
+    /// Returns the next message if the batch holds records of a compatible type. Returns `None` for other batches, at the
+    /// end of the batch, and for a broadcast copy with metadata.
+    #[inline]
+    pub(super) fn next_record(&mut self) -> Option<NextRecord<'_>> {
+        let Items::Records(records) = &mut self.items else { return None };
+        let (flags, len) = records.peek()?;
+        let may_have_mark = flags.has(Flags::HEADERS) && flags.is_copy();
+        (!may_have_mark).then_some(NextRecord { records, flags, len })
     }
 
     /// Decodes the next message of any batch. Messages in pieces are joined in `reassembly`.
@@ -207,14 +201,14 @@ impl DecodedBatch {
         let (announced_type, first) = (self.announced_type.as_deref(), self.first);
         match &mut self.items {
             Items::Records(records) => {
-                let Record { mut flags, mut body } = records.next()?;
+                let Record { mut flags, mut body } = records.rest().next()?;
                 let bytes = body.len() as u64;
                 let meta = Meta::detach(&mut flags, &mut body);
                 Some(Item { is_decoded: super::decode(slot, &body, host), flags, bytes, meta })
             }
             Items::Unverified(records) => {
                 if announced_type.is_none_or(AnnouncedType::fits) {
-                    self.items = Items::Records(std::mem::take(records));
+                    self.items = Items::Records(RecordCursor::new(std::mem::take(records)));
                     return self.decode_next(slot, reassembly, host);
                 }
                 let Record { mut flags, mut body } = records.next()?;
@@ -249,9 +243,8 @@ impl DecodedBatch {
     /// `before` is the total size of the earlier messages in the batch.
     pub(super) fn lost(&mut self, before: u64) -> (u64, Option<Box<Meta>>, NodeId) {
         let (behind, meta) = match &mut self.items {
-            Items::Records(records) | Items::Unverified(records) => {
-                (records.clone().map(|record| record.body.len() as u64).sum(), None)
-            }
+            Items::Records(records) => (size_of_bodies(records.rest()), None),
+            Items::Unverified(records) => (size_of_bodies(records), None),
             Items::Single(single) => (0, single.meta.take()),
             Items::Values(queue) => (queue.bytes(), None),
             // The message that caused the panic is still in the queue.
@@ -301,7 +294,8 @@ impl DecodedBatch {
     pub(super) fn into_rest(self) -> Batch {
         let (slot, from) = (self.slot, self.from);
         let body = match self.items {
-            Items::Records(records) | Items::Unverified(records) => Body::Records(records),
+            Items::Records(mut records) => Body::Records(std::mem::take(records.rest())),
+            Items::Unverified(records) => Body::Records(records),
             Items::Single(Single { returned: false, flags, pieces, meta, .. }) => {
                 Body::Single { flags, pieces, meta }
             }
@@ -311,6 +305,22 @@ impl DecodedBatch {
             Items::Single(_) => Body::Records(Records::default()),
         };
         Batch { slot, from, first: 0, count: 0, bytes: 0, body, announced_type: None }
+    }
+}
+
+impl NextRecord<'_> {
+    /// Removes and decodes the message. If `headers` is `Some`, its headers are stored there. Otherwise they are skipped.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn decode(
+        self,
+        slot: &mut dyn ValueSlot,
+        headers: &mut Option<Headers>,
+        host: &Arc<dyn HostNode>,
+    ) -> Item {
+        let Self { records, flags, len } = self;
+        let body = records.take(len);
+        let value = if flags.has(Flags::HEADERS) { skip_block(body, headers) } else { body };
+        Item { is_decoded: super::decode(slot, value, host), flags, bytes: len as u64, meta: None }
     }
 }
 
@@ -365,6 +375,10 @@ fn skip_block<'a>(message: &'a [u8], headers: &mut Option<Headers>) -> &'a [u8] 
         (*headers, _) = block.entries();
     }
     value
+}
+
+fn size_of_bodies(records: &Records) -> u64 {
+    records.clone().map(|record| record.body.len() as u64).sum()
 }
 
 /// Copies the metadata of the first value in a queue.

@@ -46,12 +46,12 @@ pub struct Job<T: Send + 'static> {
 
 /// Reports the outcome of a job. Dropping the guard before it has reported an outcome fails the job.
 struct JobGuard {
-    shared: Arc<WorkerShared>,
+    /// `None` once the job is settled.
+    shared: Option<Arc<WorkerShared>>,
     id: InboxJobId,
     flags: Flags,
     /// Only the owner of the job uses this. The lock exists to make the job `Sync`, which an `ErasedQueue` is not.
     return_parts: Mutex<ReturnParts>,
-    is_settled: bool,
 }
 
 /// The data that the sending node needs, besides the value, if the job is returned to it.
@@ -90,10 +90,9 @@ impl<T: Send + 'static> OpenJob<T> {
 /// `false` if that takes longer than a further [`Times::lane`](crate::Times::lane). Nodes of version 0.1 send no
 /// confirmations, so for their jobs it resolves to `true` immediately.
 pub struct Done {
-    shared: Arc<WorkerShared>,
     id: InboxJobId,
-    /// The number of the report that carries the outcome. `None` if no sending node waits for it.
-    report: Option<u64>,
+    /// The number of the report that carries the outcome, and its worker. `None` if no sending node waits for it.
+    report: Option<(u64, Arc<WorkerShared>)>,
 }
 
 impl<T: Send + 'static> Job<T> {
@@ -106,7 +105,7 @@ impl<T: Send + 'static> Job<T> {
         let is_first = !self.meta.as_ref().is_some_and(|meta| meta.is_taken());
         let report = self.guard.settle_job(None, None).filter(|_| is_first);
         self.value = None;
-        Done { shared: self.guard.shared.clone(), id: self.guard.id, report }
+        Done { id: self.guard.id, report }
     }
 
     /// Fails this attempt and returns the job to its sender for a retry, as dropping the job does.
@@ -204,7 +203,13 @@ impl<T: Send + 'static> Job<T> {
 
     /// Returns the channel of the job.
     fn channel(&self) -> &Namespace {
-        &self.guard.shared.inbox.namespace
+        &self
+            .guard
+            .shared
+            .as_ref()
+            .expect("a job has its worker until it is settled")
+            .inbox
+            .namespace
     }
 
     /// Returns the id of the node that sent the job.
@@ -299,8 +304,8 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
                 return None;
             }
         };
-        let (shared, return_parts) = (shared.clone(), Mutex::new(return_parts));
-        let guard = JobGuard { shared, id, flags, return_parts, is_settled: false };
+        let (shared, return_parts) = (Some(shared.clone()), Mutex::new(return_parts));
+        let guard = JobGuard { shared, id, flags, return_parts };
         let id = meta.as_ref().and_then(|meta| meta.job).unwrap_or(first_id);
         Some(Self { value: Some(value), from, id, meta, guard })
     }
@@ -335,10 +340,15 @@ fn catch<T>(decode: impl FnOnce() -> Result<T, DecodeError>) -> Result<T, Decode
 
 impl JobGuard {
     /// Reports that the job is done or, with `nack`, why it is not. `value` is the message to return to a sender in
-    /// this process. Returns the number of the report, or `None` if no sending node waits for it.
-    fn settle_job(&mut self, nack: Option<NackReason>, value: Option<Body>) -> Option<u64> {
-        self.is_settled = true;
-        self.shared.inbox.with(|core| core.settle_job(self.id, self.flags, nack, value))
+    /// this process. Returns the number of the report and the worker, or `None` if no sending node waits for it.
+    fn settle_job(
+        &mut self,
+        nack: Option<NackReason>,
+        value: Option<Body>,
+    ) -> Option<(u64, Arc<WorkerShared>)> {
+        let shared = self.shared.take()?;
+        let report = shared.inbox.with(|core| core.settle_job(self.id, self.flags, nack, value))?;
+        Some((report, shared))
     }
 }
 
@@ -376,7 +386,7 @@ impl<T: Send + 'static> Drop for Job<T> {
 
 impl Drop for JobGuard {
     fn drop(&mut self) {
-        if !self.is_settled {
+        if self.shared.is_some() {
             self.settle_job(Some(NackReason::Failed("its worker dropped it".into())), None);
         }
     }
@@ -391,7 +401,7 @@ impl IntoFuture for Done {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             match self.report {
-                Some(report) => self.shared.inbox.has_counted(self.id, report).await,
+                Some((report, shared)) => shared.inbox.has_counted(self.id, report).await,
                 None => false,
             }
         })

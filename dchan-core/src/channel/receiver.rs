@@ -16,6 +16,7 @@ use std::{
 
 use futures::Stream;
 use serde::de::DeserializeOwned;
+use tokio::task::yield_now;
 use tracing::Span;
 
 use self::{copies::BroadcastTracker, options::Options};
@@ -227,7 +228,9 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     ///
     /// This method is cancel safe. If the future is dropped before it completes, no message has been received.
     pub async fn recv(&mut self) -> Result<Option<T>, RecvError> {
-        self.raw.yield_to_local_sender().await;
+        if self.raw.take_yield() {
+            yield_now().await;
+        }
         poll_fn(|cx| self.poll_recv(cx)).await
     }
 
@@ -242,7 +245,9 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
     ///
     /// This method is cancel safe. If the future is dropped before it completes, no message has been received.
     pub async fn recv_delivery(&mut self) -> Result<Option<Delivery<T>>, RecvError> {
-        self.raw.yield_to_local_sender().await;
+        if self.raw.take_yield() {
+            yield_now().await;
+        }
         let mut value = None;
         let next = poll_fn(|cx| {
             self.raw.headers = Some(Headers::default());

@@ -272,7 +272,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     ///
     /// If the future is dropped before it completes, the message is dropped and not sent.
     pub fn send(&self, value: T) -> impl Future<Output = Result<(), SendError<T>>> + Send {
-        self.accept(value, None)
+        self.accept(value, |_| Ok(()))
     }
 
     /// Sends a message with [`Headers`], which are key-value strings that the receiver can read.
@@ -295,11 +295,18 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// # Cancel safety
     ///
     /// If the future is dropped before it completes, the message is dropped and not sent.
-    pub async fn send_with(&self, headers: Headers, value: T) -> Result<(), SendError<T>> {
-        match headers.check() {
-            Ok(()) => self.accept(value, Meta::with_headers(headers)).await,
-            Err(error) => Err(SendError::Encode { value, reason: error.to_string() }),
-        }
+    pub fn send_with(
+        &self,
+        headers: Headers,
+        value: T,
+    ) -> impl Future<Output = Result<(), SendError<T>>> + Send {
+        let checked = headers.check();
+        self.accept(value, move |meta| {
+            if !headers.is_empty() {
+                *meta = Some(Meta { headers, ..Meta::default() });
+            }
+            checked
+        })
     }
 
     /// Sends a message and returns a [`Receipt`], which can be awaited for the message's acknowledgement.
@@ -313,7 +320,11 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// If the future is dropped before it completes, the message is dropped and not sent.
     pub async fn send_tracked(&self, value: T) -> Result<Receipt, SendError<T>> {
         let cell = Arc::new(ReceiptCell::default());
-        self.accept(value, Some(Meta::with_receipt(cell.clone()))).await?;
+        let attach = |meta: &mut Option<Meta>| {
+            *meta = Some(Meta::with_receipt(cell.clone()));
+            Ok(())
+        };
+        self.accept(value, attach).await?;
         Ok(Receipt::new(cell))
     }
 

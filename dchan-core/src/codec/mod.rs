@@ -108,7 +108,7 @@ pub(crate) fn size<T: Serialize + ?Sized>(value: &T) -> Result<u64, EncodeError>
 /// A length prefix preallocates memory for at most 4,096 elements.
 #[inline]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    de::decode(bytes).map(|(value, _)| value)
+    de::decode_without_path(bytes)
 }
 
 /// Encoding or decoding failed. The encoder stores the reason separately, so that a `Result` fits into a register.

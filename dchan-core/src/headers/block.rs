@@ -32,12 +32,24 @@ impl<'a> HeaderBlock<'a> {
     #[inline]
     pub(crate) fn split(message: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (block, value) = Self::split_checked(message)?;
-        let mut entries = Entries(block.0);
-        // Nearly all blocks are ASCII, which is much faster to recognize than UTF-8.
-        let is_ascii = block.0.is_ascii();
-        let is_text = entries.all(|entry| is_ascii || as_text(entry).is_some());
-        let is_valid = is_text && entries.0.is_empty() && block.0.len() <= MAX_BLOCK_BYTES;
-        is_valid.then_some((block, value))
+        (block.is_short_ascii() || block.is_valid()).then_some((block, value))
+    }
+
+    /// Recognizes the usual valid block quickly. In an ASCII block, each length is a single byte.
+    #[inline]
+    fn is_short_ascii(self) -> bool {
+        let (mut at, mut is_whole) = (0, true);
+        while let Some(len) = self.0.get(at) {
+            (at, is_whole) = (at + 1 + usize::from(*len), !is_whole);
+        }
+        is_whole && at == self.0.len() && at <= MAX_BLOCK_BYTES && self.0.is_ascii()
+    }
+
+    #[inline(never)]
+    fn is_valid(self) -> bool {
+        let mut entries = Entries(self.0);
+        let is_text = entries.all(|entry| as_text(entry).is_some());
+        is_text && entries.0.is_empty() && self.0.len() <= MAX_BLOCK_BYTES
     }
 
     /// Like [`split`](Self::split), for a message that was validated when it arrived.

@@ -252,6 +252,12 @@ impl Core {
         }
     }
 
+    /// Whether a sender must be notified or the receiver woken.
+    #[inline]
+    pub(crate) fn has_effects(&self) -> bool {
+        !self.effects.is_empty() || self.woken.is_some()
+    }
+
     /// Returns the notifications that the caller must send, after which it calls this with `again`, until there are
     /// none. Empty if another thread is sending them.
     pub(crate) fn take_effects(&mut self, again: bool) -> Vec<Effect> {
@@ -272,8 +278,11 @@ impl Core {
     }
 
     /// Schedules the waker of the receiver: it is called once the lock is free.
+    #[inline]
     fn wake(&mut self) {
-        self.woken = self.waiting.take().or(self.woken.take());
+        if self.waiting.is_some() {
+            self.woken = self.waiting.take();
+        }
     }
 
     /// Removes the scheduled waker of the receiver, which the caller calls once the lock is free.

@@ -152,10 +152,16 @@ impl Inbox {
     }
 
     /// Changes the state under the lock, then [notifies](Self::run_effects) senders, receiver and waiting tasks.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn with<R>(&self, change: impl FnOnce(&mut Core) -> R) -> R {
         let mut core = self.core.lock();
         let result = change(&mut core);
-        self.run_effects(core);
+        if core.has_effects() {
+            self.run_effects(core);
+        } else {
+            drop(core);
+            self.changed.on_change();
+        }
         result
     }
 

@@ -229,7 +229,7 @@ impl Outbound {
     /// As [`accept`](Self::accept), for a message that `encode` returns the shape of. `needs` is called if the shape is
     /// new, and returns how much of the schema the receiver must know. If the lane [has news](Self::has_news) then,
     /// these must be [announced](Self::announce_news).
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn accept_shaped(
         &mut self,
         flags: Flags,
@@ -238,10 +238,16 @@ impl Outbound {
         encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<u64, EncodeError>,
         needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeFault> {
-        self.append(flags, meta, max, |writer, last, types| {
-            let shape = encode(writer)?;
-            if last.is_other(shape) { types.on_shape(last, shape, needs) } else { Ok(()) }
-        })?;
+        self.append(
+            flags,
+            meta,
+            max,
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            |writer, last, types| {
+                let shape = encode(writer)?;
+                if last.is_other(shape) { types.on_shape(last, shape, needs) } else { Ok(()) }
+            },
+        )?;
         self.ledger.accepted += 1;
         Ok(())
     }
@@ -270,7 +276,7 @@ impl Outbound {
     }
 
     /// Encodes a message of at most `max` bytes into the send buffer, and keeps its metadata.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn append(
         &mut self,
         flags: Flags,
@@ -282,16 +288,24 @@ impl Outbound {
             &mut SentTypes,
         ) -> Result<(), EncodeError>,
     ) -> Result<(), EncodeFault> {
-        let block = meta.as_deref().filter(|meta| self.sends_headers && meta.has_block());
+        let block = match meta.as_deref() {
+            Some(meta) if self.sends_headers && meta.has_block() => Some(meta),
+            _ => None,
+        };
         let flags = meta.as_ref().map_or(flags, |meta| meta.flags(flags));
         let flags = if block.is_some() { flags.with(Flags::HEADERS) } else { flags };
         let (last_shape, types) = (&mut self.last_shape, &mut self.types);
-        let bytes = self.unsent.append(flags, max, |writer| {
-            if let Some(meta) = block {
-                meta.put_block(writer);
-            }
-            encode(writer, last_shape, types)
-        })?;
+        let bytes = self.unsent.append(
+            flags,
+            max,
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            |writer| {
+                if let Some(meta) = block {
+                    meta.put_block(writer);
+                }
+                encode(writer, last_shape, types)
+            },
+        )?;
         if let Some(meta) = meta {
             self.meta.keep(self.accepted.messages, meta, flags);
         }

@@ -160,6 +160,9 @@ pub(super) struct SendBuffer {
     arena: Arena,
     /// The frames that are closed.
     frames: VecDeque<UnsentFrame>,
+    /// The frames of the large message that is being written. They are not a part of the [`RecordWriter`], so that it
+    /// needs no destructor.
+    spilled: Vec<UnsentFrame>,
     /// Announces the type of the next message, if that is another one. Sent right before the open frame.
     pub(super) type_frame: Option<Box<Bytes>>,
     /// The largest message that the receiver accepts, in bytes, once it has announced that.
@@ -194,7 +197,7 @@ impl SendBuffer {
     /// Encodes a message behind all others: into the open frame, or into frames of its own if it is large. Returns the
     /// size of its body in bytes, which may be at most `max`, and at most what the receiver accepts. An error changes
     /// nothing.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn append(
         &mut self,
         flags: Flags,
@@ -202,8 +205,21 @@ impl SendBuffer {
         encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<(), EncodeError>,
     ) -> Result<u64, EncodeFault> {
         let mut writer = RecordWriter::begin(self, max);
-        encode(&mut writer).map_err(EncodeFault::Encode)?;
-        writer.finish(flags)
+        let fault = match encode(&mut writer) {
+            Ok(()) => match writer.finish(flags) {
+                Ok(len) => return Ok(len),
+                Err(fault) => fault,
+            },
+            Err(why) => EncodeFault::Encode(why),
+        };
+        self.discard_spilled();
+        Err(fault)
+    }
+
+    /// Frees the frames of a large message that was not completed.
+    #[cold]
+    fn discard_spilled(&mut self) {
+        self.spilled = Vec::new();
     }
 
     /// Closes the open frame, so that the next message begins another one. `type_frame` is sent right before that.
@@ -281,6 +297,8 @@ impl SendBuffer {
     /// Frees the memory of the buffer, if it is empty and holds more than an idle lane needs.
     pub(super) fn release_memory(&mut self) {
         if self.has_spare_memory() {
+            // After a panic in the application's `Serialize`, these are left over.
+            self.discard_spilled();
             self.arena.release_memory();
         }
     }

@@ -195,12 +195,13 @@ impl Window {
 
     /// Counts messages of a sender in this process. The sender has checked that there is credit for them. It may exceed
     /// the limit in bytes, with a message that had another receiver before.
+    #[inline]
     pub(crate) fn on_received_local(&mut self, id: SlotId, volume: Volume) {
-        let tick = self.tick;
-        self.change(id, |slot| {
-            slot.received += volume;
-            slot.active = tick;
-        });
+        let Some(slot) = self.slots.get_mut(&id) else { return };
+        // Within its limit, the lane only uses credit that was counted as used when it was granted.
+        self.used += (slot.received + volume).saturating_sub(slot.reach());
+        slot.received += volume;
+        slot.active = self.tick;
         self.stored += volume.bytes;
         self.on_places_changed(id);
     }

@@ -218,7 +218,7 @@ impl OutLane {
     /// Calls `accept`, which adds a message if the lane has credit, and must not change that credit in any other way.
     /// If little else is in flight, this thread may then write it to the connection; otherwise the lane is queued
     /// there.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn send_with_credit<R>(
         self: &Arc<Self>,
         accept: impl FnOnce(&mut OutLaneState) -> R,
@@ -236,7 +236,7 @@ impl OutLane {
     }
 
     /// Calls `accept`. If the lane then has frames to send, queues it at its connection, or writes them on this thread.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn send<R>(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, OutLaneState>,

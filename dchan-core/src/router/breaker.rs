@@ -220,8 +220,13 @@ impl Router {
     #[inline]
     pub(super) fn on_used(&self, receiver: ReceiverId) {
         if self.has_pauses.load(Relaxed) {
-            self.breaker.on_used(receiver, Instant::now()).inspect(|end| self.dispatch_at(*end));
+            self.begin_trial(receiver);
         }
+    }
+
+    #[cold]
+    fn begin_trial(&self, receiver: ReceiverId) {
+        self.breaker.on_used(receiver, Instant::now()).inspect(|end| self.dispatch_at(*end));
     }
 
     /// Records that a message which had another lane before goes to this one.

@@ -71,7 +71,7 @@ fn take_all() -> Box<PassedObjects> {
 }
 
 /// Appends the encoding of a value to a lane.
-#[inline]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn encode(
     value: &dyn Encodable,
     writer: &mut RecordWriter<'_>,
@@ -172,7 +172,7 @@ pub(super) fn trace(value: &dyn Encodable) -> Vec<u8> {
 
 /// The encoded size of a value that stays in this process. Returns an error if the value cannot be encoded, as other
 /// processes could not get it.
-#[inline]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn size(value: &dyn Encodable) -> Result<u64, EncodeError> {
     let _encoding = Encoding::begin(Purpose::Inspecting);
     match value.plain_size() {
@@ -192,6 +192,7 @@ impl<T: Serialize + 'static> Encodable for T {
         TypeId::of::<T>()
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn encode_into(&self, writer: &mut RecordWriter<'_>) -> Result<u64, EncodeError> {
         #[cfg(not(debug_assertions))]
         let message = PhantomData::<fn(&T)>;

@@ -53,7 +53,6 @@ impl Router {
     /// Puts a message into the lane to the receiver of its key, or into the backlog. Jobs are always accepted while there
     /// is memory, so that a job may send others with its own key. Returns `Full` if the receiver is a plain one for
     /// which another message waits, or if there is none.
-    #[inline]
     pub(crate) fn assign_by_key(&self, key: Key, message: &mut Outgoing) -> Result<(), Unassigned> {
         message.check_not_encoding()?;
         self.gate.check()?;
@@ -94,7 +93,7 @@ impl Router {
         let claim = Claim::Beyond(self.credit_needed());
         self.routes.look(|routes| {
             let route = routes.get(position)?;
-            Some(self.put_in_slot(route, message, claim, slot))
+            Some(self.put_in_slot(route, message, claim, Some(slot)))
         })
     }
 
@@ -123,7 +122,7 @@ impl Router {
             Ok(None)
         })?;
         let Some((lane, slot)) = lane.zip(self.keys.slot(key)) else { return Ok(()) };
-        match self.put_in_slot(&lane, message, Claim::Beyond(self.credit_needed()), slot) {
+        match self.put_in_slot(&lane, message, Claim::Beyond(self.credit_needed()), Some(slot)) {
             None => self.assign_under_lock(key, message, false),
             put => message.result(put),
         }
@@ -177,6 +176,7 @@ impl Keys {
     }
 
     /// The slot of a key.
+    #[inline]
     fn slot(&self, key: Key) -> Option<KeySlot<'_>> {
         let slots = self.slots.get_or_init(|| (0..Key::SLOTS).map(|_| Slot::default()).collect());
         slots.get(key.slot()).map(|slot| KeySlot { key, slot })
@@ -184,7 +184,8 @@ impl Keys {
 
     /// Returns the slot of a key and the position of its lane, if that leads to a plain receiver and is known without
     /// the lock of the router's state, and no other messages must go first.
-    fn known(&self, key: Key) -> Option<(KeySlot<'_>, usize)> {
+    #[inline]
+    pub(super) fn known(&self, key: Key) -> Option<(KeySlot<'_>, usize)> {
         if self.are_waiting.load(Ordering::Acquire) || self.are_blocked.load(Ordering::Acquire) {
             return None;
         }

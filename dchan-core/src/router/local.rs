@@ -27,7 +27,7 @@ use crate::{
     peers::Ahead,
     wire::{Flags, ReceiverKind},
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The lane from all senders of a channel to a receiver in the same process.
 pub(crate) struct LocalLane {
@@ -40,7 +40,11 @@ pub(crate) struct LocalLane {
     reserved: AtomicU64,
     stopped: AtomicBool,
     kind: ReceiverKind,
+    /// Lock it with [`account`](Self::account).
     account: Mutex<Account>,
+    /// How many plain messages were put into the inbox without the lock of the account. Changed under the lock of the
+    /// inbox.
+    appended: AtomicU64,
     /// How many calls in it are not answered.
     pub(super) open_calls: AtomicUsize,
     pub(super) ahead: Ahead,
@@ -84,6 +88,7 @@ impl LocalLane {
                 reserved: AtomicU64::new(0),
                 stopped: AtomicBool::new(opened.is_none()),
                 account: Mutex::default(),
+                appended: AtomicU64::new(0),
                 open_calls: AtomicUsize::new(0),
                 ahead: Ahead::default(),
                 copied: Mutex::default(),
@@ -96,6 +101,13 @@ impl LocalLane {
     /// Sends the notifications that the inbox has deferred while the router's state was locked.
     pub(super) fn run_deferred_effects(&self) {
         self.inbox.with(|_| ());
+    }
+
+    /// Locks the account, and brings it up to date.
+    fn account(&self) -> MutexGuard<'_, Account> {
+        let mut account = self.account.lock();
+        account.catch_up(self.appended.load(Ordering::Acquire));
+        account
     }
 
     /// The receiver that the lane leads to.
@@ -123,6 +135,7 @@ impl LocalLane {
     }
 
     /// The credit that no permit has reserved, or 0 if the lane is closed.
+    #[inline]
     fn free(&self, core: &Core) -> u64 {
         if !self.is_open() {
             return 0;
@@ -192,6 +205,7 @@ impl LocalLane {
     /// Puts a message of `bytes` bytes into the inbox, and counts it in the same step. Returns `None` and leaves the
     /// message if there is no credit, if the receiver accepts no more messages, or if the `slot` of its key has another
     /// lane.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn put(
         &self,
         message: &mut Outgoing,
@@ -200,46 +214,59 @@ impl LocalLane {
         slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
         let address = std::ptr::from_ref(self).addr();
-        self.inbox.with(|core| {
-            let admits = match credit {
-                _ if slot.is_some_and(|slot| !slot.is_in(address)) => false,
-                CreditSource::Lane(claim) => self.may_claim_in(core, claim),
-                CreditSource::Permit => {
-                    self.unreserve();
-                    self.is_open()
+        self.inbox.with(
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            |core| {
+                let admits = match credit {
+                    _ if slot.is_some_and(|slot| !slot.is_in(address)) => false,
+                    CreditSource::Lane(Claim::Beyond(others)) if self.free(core) > others => true,
+                    CreditSource::Lane(claim) => self.may_claim_in(core, claim),
+                    CreditSource::Permit => {
+                        self.unreserve();
+                        self.is_open()
+                    }
+                };
+                if !admits || !core.takes_local(self.slot) {
+                    return None;
                 }
-            };
-            if !admits || !core.takes_local(self.slot) {
-                return None;
-            }
-            let Outgoing { value, flags, meta, .. } = message;
-            let flags = meta.as_ref().map_or(*flags, |meta| meta.flags(*flags));
-            let meta = if meta.is_some() { meta.take().map(Box::new) } else { None };
-            self.append(core, value, LocalItem { value: (), bytes, flags, meta });
-            if let Some(slot) = slot {
-                let mut account = self.account.lock();
-                account.hold_key(slot.key());
-                slot.on_accepted(account.next);
-            }
-            Some(())
-        })
+                let Outgoing { value, flags, meta, .. } = message;
+                let flags = meta.as_ref().map_or(*flags, |meta| meta.flags(*flags));
+                let meta = if meta.is_some() { meta.take().map(Box::new) } else { None };
+                self.append(core, value, LocalItem { value: (), bytes, flags, meta });
+                if let Some(slot) = slot {
+                    let mut account = self.account();
+                    account.hold_key(slot.key());
+                    slot.on_accepted(account.next);
+                }
+                Some(())
+            },
+        )
     }
 
     /// Puts a value into the inbox, which accepts it, and counts it. `core`: the state of the inbox, which is locked.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn append(&self, core: &mut Core, value: &mut dyn Payload, item: LocalItem<()>) {
-        {
-            let mut account = self.account.lock();
+        let receipt = item.meta.as_ref().and_then(|meta| meta.receipt.as_ref());
+        if receipt.is_none() && !self.leads_to_worker() {
+            self.appended.store(self.appended.load(Ordering::Relaxed) + 1, Ordering::Release);
+        } else {
+            let mut account = self.account();
             account.ledger.accepted += 1;
-            let receipt = item.meta.as_ref().and_then(|meta| meta.receipt.as_ref());
             account.add(self.leads_to_worker(), Outcome::NoReceiver, receipt);
         }
-        core.put_local(self.slot, item.bytes.into(), None, |last, spare| {
-            let last = match last {
-                Some(Body::Values(queue)) => Some(&mut **queue),
-                _ => None,
-            };
-            value.enqueue(item, last, spare).map(Body::Values)
-        });
+        core.put_local(
+            self.slot,
+            item.bytes.into(),
+            None,
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            |last, spare| {
+                let last = match last {
+                    Some(Body::Values(queue)) => Some(&mut **queue),
+                    _ => None,
+                };
+                value.enqueue(item, last, spare).map(Body::Values)
+            },
+        );
     }
 
     /// Puts a message from the backlog into the inbox. Returns it if the receiver accepts no more messages. The caller
@@ -254,7 +281,7 @@ impl LocalLane {
         if !core.takes_local(self.slot) {
             return Err(Box::new(message));
         }
-        let mut account = self.account.lock();
+        let mut account = self.account();
         let (outcome, receipt) = (message.outcome_if_dropped(), message.meta.receipt.as_ref());
         account.add(self.leads_to_worker(), outcome, receipt);
         if let Some(key) = message.meta.key.take_if(|_| !self.leads_to_worker()) {
@@ -279,9 +306,9 @@ impl LocalLane {
     fn forget_if_settled(self: &Arc<Self>) {
         // Checked under the lock of the inbox, so that a message counts which a sender began to put in while the lane
         // was open.
-        let settled = self.inbox.with_deferred_effects(|_| {
-            !self.is_open() && self.account.lock().ledger.in_flight == 0
-        });
+        let settled = self
+            .inbox
+            .with_deferred_effects(|_| !self.is_open() && self.account().ledger.in_flight == 0);
         if settled && let Some(router) = self.router.upgrade() {
             router.remove_local(self, Vec::new());
         }
@@ -290,13 +317,13 @@ impl LocalLane {
     /// How many messages the lane has accepted, and how many had which outcome. Those that the receiver has taken of
     /// its current batch may still count as in flight: see [`sync`](Self::sync).
     pub(super) fn ledger(&self) -> Ledger {
-        self.account.lock().ledger
+        self.account().ledger
     }
 
     /// Closes the account of a lane that was removed, and returns its last ledger. Jobs without an outcome end as
     /// unknown. `returned`: how many messages the receiver has returned.
     pub(super) fn end(&self, returned: u64) -> Ledger {
-        let mut account = self.account.lock();
+        let mut account = self.account();
         account.lose_jobs().for_each(|message| message.settle_receipt());
         let Account { ledger, tracked, .. } = &mut *account;
         tracked.clear();
@@ -308,7 +335,7 @@ impl LocalLane {
     /// Closes the account of the lane as the node stops: what its receiver settles later does not count. Returns the
     /// last ledger, and the messages whose receipts the caller must settle.
     pub(super) fn give_up(&self) -> (Ledger, VecDeque<TrackedMessage>) {
-        let mut account = self.account.lock();
+        let mut account = self.account();
         let lost = account.lose_jobs();
         let Account { ledger, tracked, .. } = &mut *account;
         let unknown =
@@ -326,12 +353,12 @@ impl LocalLane {
 
     /// How many messages the lane has accepted since it was opened.
     pub(super) fn accepted(&self) -> u64 {
-        self.account.lock().next
+        self.account().next
     }
 
     /// Returns a number below which all messages are settled, and how many messages are not settled.
     pub(super) fn settled_and_open(&self) -> (u64, u64) {
-        let account = self.account.lock();
+        let account = self.account();
         let settled = match account.jobs.first_key_value() {
             Some((oldest, _)) => *oldest,
             None if self.leads_to_worker() => account.next,

@@ -9,7 +9,7 @@ mod reserved;
 use std::sync::atomic::Ordering;
 
 pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
-use super::{Route, Router, admission::Claim};
+use super::{Route, Router, admission::Claim, encode::is_encoding};
 use crate::lane::{Destination, Target};
 
 /// Why no lane has accepted a message.
@@ -24,8 +24,38 @@ pub(crate) enum Unassigned {
 }
 
 impl Router {
+    /// The fast path of a sender: [`assign`](Self::assign) or [`assign_by_key`](Self::assign_by_key), with the most common
+    /// case inlined, where the compiler knows the type of the value. That is a single lane, which has credit.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn assign_inlined(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
+        if !is_encoding() && self.gate.check().is_ok() && self.put_in_only_lane(message).is_some() {
+            return message.result(Some(()));
+        }
+        match message.key {
+            Some(key) => self.assign_by_key(key, message),
+            None => self.assign(message),
+        }
+    }
+
+    /// As [`put`](Self::put), for the only lane. Also returns `None` if there are others, or if the lane of the key is
+    /// not known yet.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn put_in_only_lane(&self, message: &mut Outgoing) -> Option<()> {
+        let slot = match message.key {
+            Some(key) => Some(self.keys.known(key)?.0),
+            None => None,
+        };
+        let claim = Claim::Beyond(self.credit_needed());
+        if let Some(Route::Remote(lane)) = self.routes.only() {
+            return self.put_remote_inlined(lane, message, claim, slot);
+        }
+        self.routes.look_at_only_local(
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            |lane| self.put_local_inlined(lane, message, claim, slot),
+        )
+    }
+
     /// Puts a message into the next lane in turn that has credit beyond what waiting messages need.
-    #[inline]
     pub(crate) fn assign(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         message.check_not_encoding()?;
         self.gate.check()?;

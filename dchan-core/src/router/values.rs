@@ -123,6 +123,7 @@ impl<T: Serialize + Send + 'static> Payload for Option<T> {
         Some(value)
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn enqueue(
         &mut self,
         LocalItem { bytes, flags, meta, .. }: LocalItem<()>,

@@ -21,7 +21,8 @@ pub(crate) use lane::{
     Attach, Chunk, DataHeader, HEADER, LaneFrame, MessageType, Notice, TypeSchema, Want,
 };
 pub(crate) use record::{
-    Flags, RECORD_HEADER, Record, Records, check_headers, put_record_header, withdraw_record,
+    Flags, RECORD_HEADER, Record, RecordCursor, Records, check_headers, put_record_header,
+    withdraw_record,
 };
 pub(crate) use report::{Counted, LateDone, NackReason, Report, ReportAck};
 pub(crate) use skipped::Skipped;

@@ -168,30 +168,42 @@ impl Records {
     }
 }
 
-impl Records {
-    /// Removes the next record and returns what `read` makes of it. The record is removed even if `read` panics. `None`
-    /// at the end, and for a broadcast copy with headers, which stays because it may have a mark.
-    /// [`check`](Self::check) must have succeeded before.
-    #[inline(always)]
-    pub(crate) fn take<R>(&mut self, read: impl FnOnce(Flags, &[u8]) -> R) -> Option<R> {
-        let may_have_mark = |flags: Flags| flags.has(Flags::HEADERS) && flags.is_copy();
-        let (flags, len) = record_header(&self.0).filter(|(flags, _)| !may_have_mark(*flags))?;
-        self.0.advance(RECORD_HEADER);
-        let len = len.min(self.0.len());
-        let record = Front { records: &mut self.0, len };
-        Some(read(flags, &record.records[..len]))
+/// Reads [`Records`] in place, which is faster than removing them one by one. [`check`](Records::check) must have
+/// succeeded before.
+pub(crate) struct RecordCursor {
+    records: Records,
+    /// The position of the next record.
+    at: usize,
+}
+
+impl RecordCursor {
+    pub(crate) fn new(records: Records) -> Self {
+        Self { records, at: 0 }
     }
-}
 
-/// Removes the first record when dropped.
-struct Front<'a> {
-    records: &'a mut Bytes,
-    len: usize,
-}
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.at >= self.records.0.len()
+    }
 
-impl Drop for Front<'_> {
-    fn drop(&mut self) {
-        self.records.advance(self.len);
+    /// Returns the flags of the next record and the length of its body, or `None` at the end.
+    #[inline]
+    pub(crate) fn peek(&self) -> Option<(Flags, usize)> {
+        record_header(self.records.0.get(self.at..self.at + RECORD_HEADER)?)
+    }
+
+    /// Moves past the next record, whose body has `len` bytes, and returns that body.
+    #[inline]
+    pub(crate) fn take(&mut self, len: usize) -> &[u8] {
+        let start = self.at + RECORD_HEADER;
+        self.at = start + len;
+        self.records.0.get(start..self.at).unwrap_or_default()
+    }
+
+    /// Returns the records that have not been read.
+    pub(crate) fn rest(&mut self) -> &mut Records {
+        self.records.0.advance(std::mem::take(&mut self.at).min(self.records.0.len()));
+        &mut self.records
     }
 }
 

@@ -165,12 +165,11 @@ impl RawReceiver {
         self.yield_due = true;
     }
 
-    /// Yields if a sender in this process is about to send more, so that a batch can build up. Sender and receiver are
-    /// many times slower if both lock the inbox for each message.
-    pub(super) async fn yield_to_local_sender(&mut self) {
-        if std::mem::take(&mut self.caught_up) {
-            tokio::task::yield_now().await;
-        }
+    /// Whether to yield before the next message, so that a sender in this process can build up a batch. Sender and
+    /// receiver are many times slower if both lock the inbox for each message.
+    #[inline]
+    pub(super) fn take_yield(&mut self) -> bool {
+        self.caught_up && std::mem::take(&mut self.caught_up)
     }
 }
 
@@ -219,9 +218,10 @@ impl RawReceiver {
         if !self.inbox.begin_delivery(self.returned) {
             return self.discard_batch();
         }
-        let item = batch
-            .next_record(slot, &mut self.headers, &self.node)
-            .or_else(|| batch.next(slot, &mut self.reassembly, &self.node));
+        let item = match batch.next_record() {
+            Some(record) => Some(record.decode(slot, &mut self.headers, &self.node)),
+            None => batch.next(slot, &mut self.reassembly, &self.node),
+        };
         let (Some(item), from) = (item, batch.from) else { return };
         if !self.needs(&item) {
             return self.leave_out(item, from, slot);
@@ -267,6 +267,19 @@ impl RawReceiver {
     ) -> Poll<Result<Option<Metadata>, RecvError>> {
         loop {
             let undecodable = self.undecodable.is_some();
+            // The most common case needs none of the checks below.
+            if !undecodable
+                && let Some(batch) = &mut self.batch
+                && let (from, Some(record)) = (batch.from, batch.next_record())
+            {
+                self.returned += 1;
+                if !self.inbox.begin_delivery(self.returned) {
+                    self.discard_batch();
+                    continue;
+                }
+                let item = record.decode(slot, &mut self.headers, &self.node);
+                return Poll::Ready(self.deliver(item, from).map(Some));
+            }
             if let Some(batch) =
                 self.batch.as_mut().filter(|batch| undecodable || !batch.is_empty())
             {
@@ -276,12 +289,6 @@ impl RawReceiver {
                     continue;
                 }
                 let from = batch.from;
-                // The most common case needs none of the checks below.
-                if !undecodable
-                    && let Some(item) = batch.next_record(slot, &mut self.headers, &self.node)
-                {
-                    return Poll::Ready(self.deliver(item, from).map(Some));
-                }
                 let item = if undecodable {
                     self.undecodable.take()
                 } else {

@@ -5,7 +5,7 @@ use tokio::task::yield_now;
 
 use super::Sender;
 use crate::{
-    Headers, PermitError, SendError, TrySendError,
+    Headers, HeadersError, PermitError, SendError, TrySendError,
     lane::{EncodeFault, Meta},
     router::{Outgoing, Reserved, Router, Unassigned, must_yield},
     trace_context,
@@ -57,26 +57,29 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     /// Waits until a lane has credit, and puts the message into it. The lane is chosen and the message is encoded in
     /// one step, in the poll that returns `Ready`.
     ///
-    /// This is not an `async fn`, because that would copy the message once more.
+    /// `attach` adds the metadata in place. This is not an `async fn`, because that would copy the message once more.
     #[inline]
     pub(super) fn accept(
         &self,
         value: T,
-        meta: Option<Meta>,
+        attach: impl FnOnce(&mut Option<Meta>) -> Result<(), HeadersError> + Send,
     ) -> impl Future<Output = Result<(), SendError<T>>> + Send {
-        let mut message = Outgoing::new(value, self.flags, meta);
+        let mut message = Outgoing::new(value, self.flags, None);
         async move {
+            if let Err(error) = attach(&mut message.meta) {
+                return invalid_headers(message.value, &error);
+            }
             // Yield only once, not after each wait for credit: other tasks could exhaust one budget after another.
             if must_yield() {
                 yield_now().await;
             }
             let router = self.router();
             let mut tried = None;
-            if self.key_of.is_none() && !trace_context::is_used() && !router.is_tapped() {
-                let Err(why) = router.assign(&mut message) else { return Ok(()) };
+            self.find_key(&mut message);
+            if message.fault.is_none() && !trace_context::is_used() && !router.is_tapped() {
+                let Err(why) = router.assign_inlined(&mut message) else { return Ok(()) };
                 tried = Some(why);
             }
-            self.find_key(&mut message);
             if route(router, &mut message, tried).await {
                 Ok(())
             } else {
@@ -135,7 +138,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     }
 }
 
-/// Routes a message that has a key, a span or a tap, or for which the first attempt has failed with `tried`. Returns
+/// Routes a message that has a span or a tap, or for which the first attempt has failed with `tried`. Returns
 /// whether a lane has accepted it. If not, the message has a fault or the router is closed.
 #[inline]
 async fn route(router: &Router, message: &mut Outgoing, tried: Option<Unassigned>) -> bool {
@@ -159,6 +162,11 @@ async fn route(router: &Router, message: &mut Outgoing, tried: Option<Unassigned
     }
     router.send_to_taps(copy);
     true
+}
+
+#[cold]
+fn invalid_headers<T>(value: Option<T>, error: &HeadersError) -> Result<(), SendError<T>> {
+    value.map_or(Ok(()), |value| Err(SendError::Encode { value, reason: error.to_string() }))
 }
 
 /// Builds the error that returns a value to the application. Without a fault, the router is closed.

@@ -74,7 +74,6 @@ pub(crate) trait DecodeSlot {
 }
 
 impl<T: DeserializeOwned> DecodeSlot for Option<T> {
-    #[cfg_attr(not(debug_assertions), inline(always))]
     fn decode_plain(&mut self, message: &[u8]) -> bool {
         *self = codec::decode(message);
         self.is_some()

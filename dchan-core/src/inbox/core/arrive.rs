@@ -83,6 +83,7 @@ impl Core {
     /// [accepts](Self::takes_local) the message. `announced_type`: that of an encoded message, if it
     /// must be compared with the receiver's. `put` gets the last batch if that is of the same lane, and an empty
     /// queue for reuse, if there is one. It appends the message to the batch, or returns the body of a new one.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn put_local(
         &mut self,
         slot: SlotId,
@@ -111,7 +112,9 @@ impl Core {
             batch.count += 1;
             batch.bytes += bytes;
         }
-        let _local = self.on_jobs(slot, 1);
+        if self.is_worker {
+            let _local = self.on_jobs(slot, 1);
+        }
         if self.window.excess() > 0 {
             // Other lanes may have unused slots.
             self.balance(None);

@@ -230,7 +230,6 @@ impl Core {
     /// Counts jobs that have arrived. Their lane counts them as taken, unless its sending node does not settle by
     /// number. Returns an error if that node has left too many reports unconfirmed. Does nothing for a plain receiver.
     pub(super) fn on_jobs(&mut self, slot: SlotId, count: u64) -> Result<(), LaneFault> {
-        // Called for each message of a plain receiver, too, so this comes before the search for the lane.
         if !self.is_worker {
             return Ok(());
         }

@@ -79,7 +79,6 @@ impl Meta {
     }
 
     /// Writes the block that precedes the message.
-    #[inline]
     pub(crate) fn put_block(&self, writer: &mut RecordWriter<'_>) {
         if self.has_node_entries() {
             return self.put_block_with_node_entries(writer);

@@ -19,8 +19,15 @@ pub(super) struct RetainedMeta {
 
 impl RetainedMeta {
     /// Takes the receipt out of `meta`, and copies what else a frame with these `flags` lacks.
-    #[inline]
+    #[inline(always)]
     pub(super) fn keep(&mut self, number: u64, meta: &mut Meta, flags: Flags) {
+        let is_in_frame = flags.has(Flags::HEADERS) && !meta.is_restricted();
+        if !is_in_frame || meta.receipt.is_some() || meta.key.is_some() {
+            self.keep_fields(number, meta, flags);
+        }
+    }
+
+    fn keep_fields(&mut self, number: u64, meta: &mut Meta, flags: Flags) {
         if let Some(receipt) = meta.receipt.take() {
             self.receipts.push(number, receipt);
         }
@@ -28,13 +35,8 @@ impl RetainedMeta {
             self.keys.push(number, key);
         }
         if meta.is_restricted() || (!flags.has(Flags::HEADERS) && meta.has_block()) {
-            self.keep_others(number, meta);
+            self.others.push(number, Box::new(Meta { key: None, ..meta.clone() }));
         }
-    }
-
-    #[cold]
-    fn keep_others(&mut self, number: u64, meta: &Meta) {
-        self.others.push(number, Box::new(Meta { key: None, ..meta.clone() }));
     }
 
     /// Keeps the key of the newest message.

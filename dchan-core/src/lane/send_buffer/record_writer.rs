@@ -22,8 +22,6 @@ pub(crate) struct RecordWriter<'a> {
     at: usize,
     /// Where the writable bytes of the arena end. 0 for a large message.
     end: usize,
-    /// The frames of a large message.
-    spilled: Vec<UnsentFrame>,
     /// How many bytes were written since the message became a large one.
     beyond: u64,
     /// The size limit of the message, in bytes.
@@ -46,7 +44,7 @@ pub(crate) enum EncodeFault {
 impl<'a> RecordWriter<'a> {
     /// Begins a message behind those in the open frame. `max`: the most bytes that it may have, if the receiver
     /// accepts as many.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn begin(buffer: &'a mut SendBuffer, max: u64) -> Self {
         let start = if buffer.filled == 0 { HEADER } else { buffer.filled };
         let at = start + RECORD_HEADER;
@@ -54,10 +52,11 @@ impl<'a> RecordWriter<'a> {
             buffer.arena.extend_writable(at + MIN_WRITABLE_BYTES, buffer.filled);
         }
         let end = buffer.arena.writable_len().min(at + CHUNK);
-        Self { buffer, start, at, end, spilled: Vec::new(), beyond: 0, max, unlimited: 0 }
+        Self { buffer, start, at, end, beyond: 0, max, unlimited: 0 }
     }
 
     /// How many bytes of the message were written.
+    #[inline]
     fn len(&self) -> u64 {
         (self.at - self.start - RECORD_HEADER) as u64 + self.beyond
     }
@@ -103,21 +102,21 @@ impl<'a> RecordWriter<'a> {
 
     /// Appends bytes to the frames of a large message. The first call moves what is in the arena there.
     fn spill(&mut self, bytes: &[u8]) {
-        let arena = &mut self.buffer.arena;
-        if self.spilled.is_empty() {
+        let SendBuffer { arena, spilled, .. } = self.buffer;
+        if self.beyond == 0 {
             let mut first = chunk_frame(arena);
             // At most a chunk, so it fits into the first frame.
             let so_far = &arena.writable()[self.start + RECORD_HEADER..self.at];
             first.buf.extend_from_slice(so_far);
             first.bytes = so_far.len() as u64;
-            self.spilled.push(first);
+            *spilled = vec![first];
         }
-        fill(&mut self.spilled, arena, bytes);
+        fill(spilled, arena, bytes);
     }
 
     /// Completes the message, and returns its size in bytes, or an error if it is too large. Does not take the writer
     /// by value, as that would copy it.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn finish(&mut self, flags: Flags) -> Result<u64, EncodeFault> {
         let len = self.len();
         if len > self.max {
@@ -140,8 +139,8 @@ impl<'a> RecordWriter<'a> {
     /// Completes the frames of a large message, and adds them to the send buffer behind the open frame.
     fn finish_large(&mut self, flags: Flags, total: u64) {
         self.buffer.close_frame();
-        let parts = self.spilled.len();
-        for (at, mut frame) in std::mem::take(&mut self.spilled).into_iter().enumerate() {
+        let parts = self.buffer.spilled.len();
+        for (at, mut frame) in std::mem::take(&mut self.buffer.spilled).into_iter().enumerate() {
             let (first, last) = (at == 0, at + 1 == parts);
             Chunk::put(&mut frame.buf[HEADER..], first, last, flags, total);
             frame.buf = self.buffer.arena.take_filled(frame.buf);
@@ -158,8 +157,11 @@ impl<'a> RecordWriter<'a> {
 /// complete.
 #[inline]
 pub(in crate::lane) fn put(to: &mut [u8], bytes: &[u8]) {
+    if let ([t], [a]) = (&mut *to, bytes) {
+        *t = *a;
+        return;
+    }
     match (to, bytes) {
-        ([t], [a]) => *t = *a,
         ([t, u], [a, b]) => (*t, *u) = (*a, *b),
         ([t, u, v], [a, b, c]) => (*t, *u, *v) = (*a, *b, *c),
         ([t, u, v, w], [a, b, c, d]) => (*t, *u, *v, *w) = (*a, *b, *c, *d),

@@ -17,26 +17,28 @@ impl KnownLoad {
 
 impl OutLane {
     /// How many messages are not settled. `None` if the lane has no credit for another one.
+    #[inline]
     pub(crate) fn load(&self) -> Option<u64> {
-        self.known_load.0.load(Relaxed).checked_sub(1).or_else(|| {
-            self.read(|out| {
-                let has_credit = out.admission() != Err(Missing::Credit);
-                let load = has_credit.then(|| out.lane.unsettled())?;
-                // Under the lock, so that no change comes in between.
-                self.known_load.0.store(load + 1, Relaxed);
-                Some(load)
-            })
+        self.known_load.0.load(Relaxed).checked_sub(1).or_else(|| self.count_load())
+    }
+
+    #[cold]
+    fn count_load(&self) -> Option<u64> {
+        self.read(|out| {
+            let has_credit = out.admission() != Err(Missing::Credit);
+            let load = has_credit.then(|| out.lane.unsettled())?;
+            // Under the lock, so that no change comes in between.
+            self.known_load.0.store(load + 1, Relaxed);
+            Some(load)
         })
     }
 
-    /// Records whether the lane has accepted a message, after it was chosen by its [`load`](Self::load).
-    pub(crate) fn on_picked(&self, has_accepted: bool) {
+    /// Updates the [`load`](Self::load) after the lane was offered a message. The caller holds the lock of the lane.
+    #[inline]
+    pub(crate) fn on_offered(&self, has_accepted: bool) {
         let known = self.known_load.0.load(Relaxed);
-        if !has_accepted {
-            self.known_load.forget();
-        } else if known > 0 {
-            // Fails if the lane has changed meanwhile.
-            let _changed = self.known_load.0.compare_exchange(known, known + 1, Relaxed, Relaxed);
+        if known > 0 {
+            self.known_load.0.store(if has_accepted { known + 1 } else { 0 }, Relaxed);
         }
     }
 }

@@ -17,6 +17,8 @@ pub(super) struct Account {
     pub(super) tracked: VecDeque<TrackedMessage>,
     /// The number of the next message.
     pub(super) next: u64,
+    /// See [`catch_up`](Self::catch_up).
+    appended: u64,
     /// Messages at a worker, by number.
     pub(super) jobs: BTreeMap<u64, Option<Arc<ReceiptCell>>>,
     /// The keys of messages in flight, if the receiver is no worker.
@@ -41,6 +43,14 @@ impl TrackedMessage {
 }
 
 impl Account {
+    /// Counts the new plain messages that the lane has accepted without this account. `appended` is their total.
+    pub(super) fn catch_up(&mut self, appended: u64) {
+        let new = appended - std::mem::replace(&mut self.appended, appended);
+        self.ledger.accepted += new;
+        self.ledger.in_flight += new;
+        self.next += new;
+    }
+
     /// Counts one more message in flight. `outcome`: the one that it gets if the receiver does not take it.
     #[inline]
     pub(super) fn add(

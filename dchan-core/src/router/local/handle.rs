@@ -43,7 +43,7 @@ impl LocalSender for Handle {
         let Some(lane) = self.0.upgrade() else { return };
         let mut messages: Vec<_> =
             batches.into_iter().flat_map(|it| into_messages(it.body)).collect();
-        lane.account.lock().restore_keys(&mut messages);
+        lane.account().restore_keys(&mut messages);
         if let Some(router) = lane.router.upgrade() {
             let returned = messages.into_iter().map(|message| Returned::new(message, None));
             router.remove_local(&lane, returned.collect());
@@ -53,7 +53,7 @@ impl LocalSender for Handle {
     /// Settles the receipts of these messages. Removes the lane if it was stopped and these were its last messages.
     fn settled(&self, settled: Ledger) {
         let Some(lane) = self.0.upgrade() else { return };
-        let Some(open) = lane.account.lock().count_settled(settled) else { return };
+        let Some(open) = lane.account().count_settled(settled) else { return };
         let outcome = if settled.taken > 0 { Outcome::Taken } else { Outcome::Undecodable };
         open.iter().for_each(|receipt| receipt.settle(outcome));
         lane.forget_if_settled();

@@ -26,7 +26,7 @@ impl LocalLane {
 
     /// Records the final outcome of a job, which no other worker gets, and settles its receipt.
     pub(super) fn finish_job(&self, number: u64, outcome: Outcome) {
-        let mut account = self.account.lock();
+        let mut account = self.account();
         let Some(receipt) = account.settle_job(number) else { return };
         match outcome {
             Outcome::Taken => account.ledger.taken += 1,
@@ -47,7 +47,7 @@ impl LocalLane {
         why: NackReason,
         value: Body,
     ) -> Vec<Returned> {
-        let mut account = self.account.lock();
+        let mut account = self.account();
         if account.settle_job(number).is_none() {
             return Vec::new();
         }

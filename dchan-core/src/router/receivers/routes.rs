@@ -1,7 +1,7 @@
 //! The read-mostly list of a namespace's lanes, with a snapshot for each thread.
 
 use std::{
-    cell::RefCell,
+    cell::{RefCell, RefMut},
     slice,
     sync::{
         Arc, OnceLock,
@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use thread_local::ThreadLocal;
 
-use crate::router::Route;
+use crate::router::{LocalLane, Route};
 
 /// The lanes that accept new messages. They are read for each message, and changed when receivers are added or removed.
 ///
@@ -21,6 +21,8 @@ use crate::router::Route;
 pub(in crate::router) struct Routes {
     /// Whether `first` is the only lane. That is so in most channels, and spares them the search in `snapshots`.
     has_only_first: AtomicBool,
+    /// Whether the only lane stays within this process.
+    has_only_local: AtomicBool,
     /// The first lane to another process that was ever added.
     first: OnceLock<Route>,
     /// Counts the changes.
@@ -39,6 +41,7 @@ impl Routes {
     pub(in crate::router) fn new() -> Self {
         Self {
             has_only_first: AtomicBool::new(false),
+            has_only_local: AtomicBool::new(false),
             first: OnceLock::new(),
             version: AtomicU64::new(0),
             snapshots: ThreadLocal::new(),
@@ -54,6 +57,7 @@ impl Routes {
             [only @ Route::Remote(_)] => self.first.get_or_init(|| only.clone()).is(only),
             _ => false,
         };
+        self.has_only_local.store(matches!(routes[..], [Route::Local(_)]), Ordering::Relaxed);
         // Dropped after the lock is free, as lanes may be dropped with it.
         let _before = std::mem::replace(&mut *self.routes.lock(), routes);
         self.version.fetch_add(1, Ordering::Release);
@@ -65,26 +69,50 @@ impl Routes {
         self.routes.lock().clone()
     }
 
+    /// Returns the only lane, if that is known at no cost. It may have ended a moment ago.
+    #[inline]
+    pub(in crate::router) fn only(&self) -> Option<&Route> {
+        if self.has_only_first.load(Ordering::Acquire) { self.first.get() } else { None }
+    }
+
     /// Calls `look` with the lanes as they are now or were a moment ago: a new lane may be missing, and one that has
     /// ended may still be there.
     #[inline]
     pub(in crate::router) fn look<R>(&self, look: impl FnOnce(&[Route]) -> R) -> R {
-        if self.has_only_first.load(Ordering::Acquire)
-            && let Some(first) = self.first.get()
-        {
-            return look(slice::from_ref(first));
+        if let Some(only) = self.only() {
+            return look(slice::from_ref(only));
         }
-        let snapshot = self.snapshots.get_or(|| RefCell::new(self.snapshot()));
-        match snapshot.try_borrow_mut() {
-            Ok(mut snapshot) => {
-                if snapshot.version != self.version.load(Ordering::Acquire) {
-                    *snapshot = self.snapshot();
-                }
-                look(&snapshot.routes)
-            }
+        match self.borrow_snapshot() {
+            Some(snapshot) => look(&snapshot.routes),
             // A function further up the stack of this thread is in `look`.
-            Err(_) => look(&self.load()),
+            None => look(&self.load()),
         }
+    }
+
+    /// Calls `look` with the only lane if that stays within this process. It may have ended a moment ago.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(in crate::router) fn look_at_only_local<R>(
+        &self,
+        look: impl FnOnce(&LocalLane) -> Option<R>,
+    ) -> Option<R> {
+        if !self.has_only_local.load(Ordering::Relaxed) {
+            return None;
+        }
+        match &self.borrow_snapshot()?.routes[..] {
+            [Route::Local(lane)] => look(lane),
+            _ => None,
+        }
+    }
+
+    /// Returns this thread's copy of the lanes, or `None` if it is in use.
+    #[inline]
+    fn borrow_snapshot(&self) -> Option<RefMut<'_, Snapshot>> {
+        let mut snapshot =
+            self.snapshots.get_or(|| RefCell::new(self.snapshot())).try_borrow_mut().ok()?;
+        if snapshot.version != self.version.load(Ordering::Acquire) {
+            *snapshot = self.snapshot();
+        }
+        Some(snapshot)
     }
 
     /// Copies the lanes and their version.

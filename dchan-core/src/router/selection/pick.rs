@@ -1,9 +1,11 @@
 //! The load balancing strategies other than round robin: see [`Pick`].
 
+use std::sync::Arc;
+
 use crate::{
     Pick,
-    peers::OutLaneState,
-    router::{Route, Router, admission::Claim},
+    peers::{OutLane, OutLaneState},
+    router::{LocalLane, Route, Router, admission::Claim},
 };
 
 impl Router {
@@ -19,14 +21,7 @@ impl Router {
             Pick::Nearest => return routes.iter().find_map(visit),
             Pick::RoundRobin => None,
             Pick::Random => Some(&routes[scatter(self.next_of(usize::MAX)) % routes.len()]),
-            Pick::LeastBusy => {
-                let least = self.least_busy(routes);
-                let found = least.and_then(&mut visit);
-                if let Some(Route::Remote(lane)) = least {
-                    lane.on_picked(found.is_some());
-                }
-                return found.or_else(|| self.visit_in_turn(routes, visit));
-            }
+            Pick::LeastBusy => self.least_busy(routes),
         };
         // If that one has no credit, this requests some of each, as for any message.
         first.and_then(&mut visit).or_else(|| self.visit_in_turn(routes, visit))
@@ -35,18 +30,17 @@ impl Router {
     /// The lane with the fewest unsettled messages or unanswered calls, among those with credit. Of equals, the next in
     /// turn.
     fn least_busy<'a>(&self, routes: &'a [Route]) -> Option<&'a Route> {
-        let (before, after) = routes.split_at(self.next_of(routes.len()));
-        let mut least = None;
-        for route in after.iter().chain(before) {
-            let Some(load) = route.load(self.namespace.is_service()) else { continue };
-            if load == 0 {
-                return Some(route);
+        let (mut at, counts_calls) = (self.next_of(routes.len()), self.namespace.is_service());
+        let (mut least, mut least_load) = (usize::MAX, u64::MAX);
+        for _ in 0..routes.len() {
+            match routes[at].load(counts_calls) {
+                Some(0) => return routes.get(at),
+                Some(load) if load < least_load => (least, least_load) = (at, load),
+                _ => {}
             }
-            if least.is_none_or(|(_, known)| load < known) {
-                least = Some((route, load));
-            }
+            at = if at + 1 == routes.len() { 0 } else { at + 1 };
         }
-        least.map(|(route, _)| route)
+        routes.get(least)
     }
 }
 
@@ -54,23 +48,26 @@ impl Route {
     /// Returns the lane's number of unsettled messages or, with `calls`, of unanswered calls. If the lane has no credit
     /// for another, returns `None` and requests some: a worker lends slots only to lanes that want them, so the least
     /// busy worker may have lent none.
+    #[inline]
     fn load(&self, calls: bool) -> Option<u64> {
-        let open_calls = calls.then(|| self.open_calls() as u64);
-        match self {
-            Self::Remote(lane) => {
-                let load = lane.load().map(|unsettled| open_calls.unwrap_or(unsettled));
-                if load.is_none() {
-                    lane.update(OutLaneState::admit_or_ask);
-                }
-                load
-            }
-            Self::Local(lane) => {
-                let load = || open_calls.unwrap_or_else(|| lane.settled_and_open().1);
-                // A worker in this process lends a slot at once.
-                lane.may_claim_or_ask(Claim::FirstInLine).then(load)
-            }
-        }
+        let unsettled = match self {
+            Self::Remote(lane) => lane.load().or_else(|| ask_for_credit(lane))?,
+            Self::Local(lane) => local_load(lane)?,
+        };
+        Some(if calls { self.open_calls() as u64 } else { unsettled })
     }
+}
+
+#[cold]
+fn ask_for_credit(lane: &Arc<OutLane>) -> Option<u64> {
+    lane.update(OutLaneState::admit_or_ask);
+    None
+}
+
+#[inline(never)]
+fn local_load(lane: &LocalLane) -> Option<u64> {
+    // A worker in this process lends a slot at once.
+    lane.may_claim_or_ask(Claim::FirstInLine).then(|| lane.settled_and_open().1)
 }
 
 /// Mixes the bits of a number, so that numbers in a row seem random (splitmix64).

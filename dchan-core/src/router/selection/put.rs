@@ -1,14 +1,14 @@
 //! Puts a message into a lane, and encodes it if that leads to another process.
 
-use std::any::TypeId;
+use std::{any::TypeId, sync::Arc};
 
 use super::Outgoing;
 use crate::{
     codec::schema::SentSchema,
     lane::{Encodable, EncodeFault, Meta, Outbound, PassedObjects},
-    peers::OutLaneState,
+    peers::{OutLane, OutLaneState},
     router::{
-        Route, Router,
+        LocalLane, Route, Router,
         admission::{Claim, on_filled_frame},
         encode::{encode, encode_described, needs, trace},
         keys::KeySlot,
@@ -27,73 +27,108 @@ impl Router {
         message: &mut Outgoing,
         claim: Claim,
     ) -> Option<()> {
-        let put = match route {
-            Route::Remote(lane) => {
-                lane.send_with_credit(|out| self.put_with_credit(out, message, claim))
-            }
-            Route::Local(lane) => match message.measure(self.max_message) {
-                Some(bytes) => lane.put(message, bytes, CreditSource::Lane(claim), None),
-                None => Some(()),
-            },
-        };
-        if put.is_some() && message.fault.is_none() {
-            self.on_used(route.receiver());
-        }
-        put
+        self.put_in_slot(route, message, claim, None)
     }
 
     /// As [`put`](Self::put), for a message whose key has this `slot`. Also returns `None` if the slot has another lane.
+    #[inline]
     pub(in crate::router) fn put_in_slot(
         &self,
         route: &Route,
         message: &mut Outgoing,
         claim: Claim,
-        slot: KeySlot<'_>,
+        slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
-        let put = match route {
-            Route::Remote(lane) => lane.send_with_credit(|out| {
-                let is_here = slot.is_in(route.address());
-                let put = is_here.then(|| self.put_with_credit(out, message, claim)).flatten();
-                if put.is_some() && message.fault.is_none() {
+        match route {
+            Route::Remote(lane) => self.put_remote(lane, message, claim, slot),
+            Route::Local(lane) => self.put_local(lane, message, claim, slot),
+        }
+    }
+
+    #[inline(never)]
+    fn put_local(
+        &self,
+        lane: &LocalLane,
+        message: &mut Outgoing,
+        claim: Claim,
+        slot: Option<KeySlot<'_>>,
+    ) -> Option<()> {
+        self.put_local_inlined(lane, message, claim, slot)
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn put_local_inlined(
+        &self,
+        lane: &LocalLane,
+        message: &mut Outgoing,
+        claim: Claim,
+        slot: Option<KeySlot<'_>>,
+    ) -> Option<()> {
+        let Some(bytes) = message.measure(self.max_message) else { return Some(()) };
+        lane.put(message, bytes, CreditSource::Lane(claim), slot)?;
+        self.on_used(lane.receiver());
+        Some(())
+    }
+
+    #[inline(never)]
+    fn put_remote(
+        &self,
+        lane: &Arc<OutLane>,
+        message: &mut Outgoing,
+        claim: Claim,
+        slot: Option<KeySlot<'_>>,
+    ) -> Option<()> {
+        self.put_remote_inlined(lane, message, claim, slot)
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn put_remote_inlined(
+        &self,
+        lane: &Arc<OutLane>,
+        message: &mut Outgoing,
+        claim: Claim,
+        slot: Option<KeySlot<'_>>,
+    ) -> Option<()> {
+        let is_accepted = lane.send_with_credit(
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            |out| {
+                let is_here = slot.is_none_or(|slot| slot.is_in(Arc::as_ptr(lane).addr()));
+                let has_credit = is_here && self.may_claim_or_ask(out, claim);
+                lane.on_offered(has_credit);
+                let Outgoing { value, flags, meta, .. } = message;
+                let value = value.get().filter(|_| has_credit)?;
+                if let Err(fault) = self.accept_inlined(out, value, *flags, meta.as_mut()) {
+                    message.fail(fault);
+                    lane.on_offered(false);
+                    return Some(false);
+                }
+                out.on_credit_used();
+                if let Some(slot) = slot {
                     out.lane.hold_key(slot.key());
                     slot.on_accepted(out.lane.accepted().messages);
                 }
-                put
-            }),
-            Route::Local(lane) => match message.measure(self.max_message) {
-                Some(bytes) => lane.put(message, bytes, CreditSource::Lane(claim), Some(slot)),
-                None => Some(()),
+                Some(true)
             },
-        };
-        if put.is_some() && message.fault.is_none() {
-            self.on_used(route.receiver());
-        }
-        put
-    }
-
-    /// Puts a message into a lane to another process, as [`put`](Self::put). Always inlined, as it is called for each
-    /// message.
-    #[inline(always)]
-    fn put_with_credit(
-        &self,
-        out: &mut OutLaneState,
-        message: &mut Outgoing,
-        claim: Claim,
-    ) -> Option<()> {
-        if !self.may_claim_or_ask(out, claim) {
-            return None;
-        }
-        let Outgoing { value, flags, meta, .. } = message;
-        match self.accept(out, value.get()?, *flags, meta.as_mut()) {
-            Ok(()) => out.on_credit_used(),
-            Err(fault) => message.fail(fault),
+        )?;
+        if is_accepted {
+            self.on_used(lane.receiver);
         }
         Some(())
     }
 
     /// Encodes a message into a lane that has credit for it. Announces its type if the last message had another one.
-    #[inline]
     pub(in crate::router) fn accept(
+        &self,
+        out: &mut OutLaneState,
+        value: &dyn Encodable,
+        flags: Flags,
+        meta: Option<&mut Meta>,
+    ) -> Result<(), EncodeFault> {
+        self.accept_inlined(out, value, flags, meta)
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn accept_inlined(
         &self,
         out: &mut OutLaneState,
         value: &dyn Encodable,
@@ -102,17 +137,15 @@ impl Router {
     ) -> Result<(), EncodeFault> {
         let of = value.sent_type();
         let is_new = !out.lane.is_of_last_type(of);
-        if is_new {
-            if out.lane.lacks_number_for(of) || (out.lane.takes_schemas() && is_named(of)) {
-                return self.accept_described(out, value, flags, meta);
-            }
-            out.lane.begin_type(of, || trace(value));
+        if is_new && !begin_type(out, value) {
+            return self.accept_described(out, value, flags, meta);
         }
         let mut passed = None;
         let accepted = out.lane.accept_shaped(
             flags,
             meta.as_deref_mut(),
             self.max_message,
+            #[cfg_attr(not(debug_assertions), inline(always))]
             |writer| {
                 let encoded = encode(value, writer)?;
                 passed = encoded.passed;
@@ -163,10 +196,10 @@ impl Router {
 }
 
 /// Completes a message that a lane has accepted. `passed`: objects that learn its outcome.
-#[inline]
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn on_accepted(out: &mut OutLaneState, passed: Option<Box<PassedObjects>>) {
     if let Some(passed) = passed {
-        out.lane.hold_passed(*passed);
+        hold_passed(out, passed);
     }
     if out.lane.has_news() {
         out.lane.announce_news();
@@ -175,6 +208,23 @@ fn on_accepted(out: &mut OutLaneState, passed: Option<Box<PassedObjects>>) {
     if out.lane.has_filled_frame() {
         on_filled_frame();
     }
+}
+
+#[cold]
+#[expect(clippy::boxed_local, reason = "the caller must not contain the code that frees the box")]
+fn hold_passed(out: &mut OutLaneState, passed: Box<PassedObjects>) {
+    out.lane.hold_passed(*passed);
+}
+
+/// Announces the type of a value. Returns `false` if the message must bring its schema instead.
+#[inline(never)]
+fn begin_type(out: &mut OutLaneState, value: &dyn Encodable) -> bool {
+    let of = value.sent_type();
+    if out.lane.lacks_number_for(of) || (out.lane.takes_schemas() && is_named(of)) {
+        return false;
+    }
+    out.lane.begin_type(of, || trace(value));
+    true
 }
 
 #[cold]
