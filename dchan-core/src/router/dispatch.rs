@@ -7,10 +7,9 @@
 //! 3. It publishes the remaining demand, reserves the backlog's memory, and sets the timer for the next deadline.
 //! 4. It releases the lock, and then requests credit, settles the messages that were given up, and wakes waiting tasks.
 //!
-//! A caller therefore only states what has happened, and never has to wake anything.
+//! A caller therefore only states what has happened. Lanes do so through [`events`](super::events).
 
 mod placement;
-mod timer;
 
 use std::{
     ops::Deref,
@@ -18,12 +17,11 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::MutexGuard;
-use tokio::time::Instant;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 use self::placement::Placement;
-pub(super) use self::timer::Timer;
 use super::{
     Route, Router, State,
     backlog::{Delayed, FailedAttempt},
@@ -44,6 +42,10 @@ const BUDGET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A part of the router's [`State`] that all modules can read, but only this one can change.
 #[derive(Default)]
 pub(super) struct Dispatched<T>(T);
+
+/// The earliest deadline for which a task is waiting. A router without deadlines has no such task.
+#[derive(Default)]
+pub(super) struct Timer(Mutex<Option<Instant>>);
 
 /// A change of a router that is in progress. It holds the lock of the state.
 pub(super) struct Dispatch<'a> {
@@ -73,10 +75,12 @@ struct Effects {
 impl Router {
     /// Locks the state, calls `change`, and then dispatches. The caller must not hold the lock of any lane or inbox.
     pub(super) fn change<R>(&self, change: impl FnOnce(&mut Dispatch<'_>) -> R) -> R {
-        let mut dispatch =
-            Dispatch { router: self, state: self.state.lock(), effects: Effects::default() };
+        let mut dispatch = self.begin_dispatch();
         let result = change(&mut dispatch);
-        dispatch.finish();
+        // A job that is given up unblocks its key. The next job with that key may be given up too.
+        while dispatch.finish() && self.keys.have_work() {
+            dispatch = self.begin_dispatch();
+        }
         result
     }
 
@@ -90,6 +94,29 @@ impl Router {
         {
             self.change(|_| ());
         }
+    }
+
+    /// Dispatches at `deadline`, unless that will happen by then anyway. The caller may hold any lock.
+    pub(super) fn dispatch_at(&self, deadline: Instant) {
+        let shared = &self.peers.shared;
+        let mut next = self.timer.0.lock();
+        if next.is_some_and(|next| next <= deadline) || shared.stopping.is_cancelled() {
+            return;
+        }
+        *next = Some(deadline);
+        drop(next);
+        let router = self.me.clone();
+        shared.spawn_until_stopped(async move {
+            sleep_until(deadline).await;
+            if let Some(router) = router.upgrade() {
+                router.timer.0.lock().take_if(|next| *next == deadline);
+                router.change(|_| ());
+            }
+        });
+    }
+
+    fn begin_dispatch(&self) -> Dispatch<'_> {
+        Dispatch { router: self, state: self.state.lock(), effects: Effects::default() }
     }
 }
 
@@ -260,7 +287,8 @@ impl Dispatch<'_> {
 
     // ---- the steps after each change ----
 
-    fn finish(mut self) {
+    /// Returns whether messages were given up.
+    fn finish(mut self) -> bool {
         let (router, keyed) = (self.router, self.state.backlog.keyed().unblocked_len());
         if self.effects.have_lanes_changed {
             self.publish_lanes();
@@ -276,8 +304,10 @@ impl Dispatch<'_> {
         deadlines.into_iter().flatten().min().inspect(|next| router.dispatch_at(*next));
 
         let needs_credit = self.state.backlog.unkeyed().len() > 0;
+        let has_given_up = !self.effects.given_up.is_empty();
         drop(self.state);
         self.effects.run(router, needs_credit);
+        has_given_up
     }
 
     /// Updates the list of lanes that senders read.

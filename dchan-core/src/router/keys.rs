@@ -109,8 +109,9 @@ impl Router {
         let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
         let lane = self.change(|dispatch| {
             let lane = dispatch.lane_for(key).ok_or(Unassigned::Full)?;
-            if !lane.leads_to_worker() {
-                let keyed = dispatch.state.backlog.keyed();
+            let keyed = dispatch.state.backlog.keyed();
+            // The job that blocks the key may be the sender, even if the key has moved to a plain receiver.
+            if !lane.leads_to_worker() && !keyed.is_blocked(key) {
                 if !lane.has_answered() || keyed.must_precede(key, lane.receiver()) {
                     return Err(Unassigned::Full);
                 }

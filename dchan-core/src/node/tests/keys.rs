@@ -427,3 +427,33 @@ async fn jobs_of_one_key_overlap_only_if_their_senders_differ() {
         assert_eq!(timeout(Duration::from_secs(10), worker.recv()).await.is_ok(), overlap);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_next_job_of_a_key_follows_when_an_unreadable_one_is_given_up() {
+    let (_network, a, b) = two().await;
+    let mut worker = b.worker::<u64>("n").await.unwrap();
+    let texts = a.sender::<String>("n").keyed(|_| 0u64).at_least_once().await.unwrap();
+    soon("send", texts.send("not a number".into())).await.unwrap();
+    soon("send", sender(&a).await.send(KEYS)).await.unwrap();
+    let within = 2 * a.inner().shared.config.times.lane;
+    let job = timeout(within, worker.recv()).await.expect("the key is still blocked");
+    assert_eq!(*job.unwrap().unwrap(), KEYS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_may_send_with_its_own_key_after_that_has_moved_to_a_plain_receiver() {
+    let (_network, a, b) = two().await;
+    let mut worker = b.worker::<u64>("n").await.unwrap();
+    let sender = sender(&a).await;
+    soon("send", sender.send(0)).await.unwrap();
+    let job = next(&mut worker).await;
+    worker.close();
+    let mut receiver = b.receiver::<u64>("n").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+
+    soon("send", sender.send(KEYS)).await.unwrap();
+    let early = timeout(Duration::from_secs(1), receiver.recv()).await;
+    assert!(early.is_err(), "it has overtaken the job: {early:?}");
+    job.done();
+    assert_eq!(soon("recv", receiver.recv()).await.unwrap(), Some(KEYS));
+}

@@ -33,6 +33,11 @@ impl Keyed {
         self.unassigned.len() + self.by_receiver.values().map(VecDeque::len).sum::<usize>()
     }
 
+    /// Whether a job blocks this key.
+    pub(in crate::router) fn is_blocked(&self, key: Key) -> bool {
+        self.blocked.contains_key(&key)
+    }
+
     /// Whether any job blocks its key.
     pub(in crate::router) fn has_blocked_keys(&self) -> bool {
         !self.blocked.is_empty()
@@ -51,7 +56,6 @@ impl Keyed {
     /// Whether messages wait that the next one with this key must not overtake on its way to `receiver`.
     pub(in crate::router) fn must_precede(&self, key: Key, receiver: ReceiverId) -> bool {
         self.receiver_of(key).is_some()
-            || self.blocked.contains_key(&key)
             || self.by_receiver.contains_key(&receiver)
             || self.unassigned.iter().any(|waiting| waiting.slot() == Some(key.slot()))
     }

@@ -170,7 +170,7 @@ fn a_key_that_moves_to_a_plain_receiver_stays_behind_its_job() {
     [1, 2].into_iter().for_each(|id| backlog.push(message(id, Some(key(0)))));
     backlog.assign_keys(|_| Some(A));
     backlog.offer_keyed(A, true, lane(A, 9, &mut taken));
-    assert!(backlog.keyed().must_precede(key(0), B));
+    assert!(backlog.keyed().is_blocked(key(0)));
     backlog.push(message(3, Some(key(0))));
     for expected in [&[1][..], &[1, 2], &[1, 2, 3]] {
         backlog.assign_keys(|_| Some(B));

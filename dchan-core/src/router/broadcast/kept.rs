@@ -64,6 +64,8 @@ impl Router {
             };
             let Some(kept) = kept.filter(|_| count > 0) else { break };
             let mut copies: Vec<_> = (0..count).map(|_| kept.copy()).collect();
+            // Dropped after the lock is released, because the `Drop` of a user's value may send messages.
+            let mut spent = Vec::new();
             let mut state = self.state.lock();
             if !state.kept.as_ref().is_some_and(|now| Arc::ptr_eq(now, &kept)) {
                 continue;
@@ -71,7 +73,9 @@ impl Router {
             let lacking: Vec<_> = state.ready_for_kept().cloned().collect();
             for route in lacking {
                 let Some(copy) = copies.pop() else { break };
-                if self.put_kept(&route, copy) {
+                let (is_put, rest) = self.put_kept(&route, copy);
+                spent.extend(rest);
+                if is_put {
                     state.retired.accepted += 1;
                     route.on_copied(kept.mark());
                 }
@@ -83,8 +87,9 @@ impl Router {
         }
     }
 
-    /// Puts a copy into a lane, ahead of its credit if it has none. Returns whether the lane has accepted it.
-    fn put_kept(&self, route: &Route, mut copy: Message) -> bool {
+    /// Puts a copy into a lane, ahead of its credit if it has none. Returns whether the lane has accepted it, and the
+    /// message unless the lane holds the value itself.
+    fn put_kept(&self, route: &Route, mut copy: Message) -> (bool, Option<Message>) {
         match route {
             Route::Remote(lane) => lane.update(|out| {
                 let is_put =
@@ -93,9 +98,12 @@ impl Router {
                     out.on_copied();
                     out.on_more();
                 }
-                is_put
+                (is_put, Some(copy))
             }),
-            Route::Local(lane) => lane.put_kept(copy).is_ok(),
+            Route::Local(lane) => match lane.put_kept(copy) {
+                Ok(()) => (true, None),
+                Err(refused) => (false, Some(*refused)),
+            },
         }
     }
 }
