@@ -81,6 +81,35 @@ async fn the_jobs_of_a_killed_worker_are_elsewhere_within_two_seconds() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_job_keeps_its_id_when_its_worker_is_killed() {
+    let (_network, a, b) = two().await;
+    let sender = a.sender::<u64>("jobs").at_least_once().await.unwrap();
+    let mut killed = b.worker::<u64>("jobs").await.unwrap();
+    soon("a worker", sender.send(1)).await.unwrap();
+    let first = next(&mut killed).await;
+    let mut other = a.worker::<u64>("jobs").await.unwrap();
+    kill(&b).await;
+    let second = next(&mut other).await;
+    assert_eq!((second.attempt(), second.id()), (2, first.id()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_waits_for_its_jobs_to_shut_down_opens_no_worker() {
+    let (_network, a, b) = two().await;
+    let sender = a.sender::<u64>("jobs").await.unwrap();
+    let mut worker = b.worker::<u64>("jobs").await.unwrap();
+    soon("a worker", sender.send(1)).await.unwrap();
+    let job = next(&mut worker).await;
+    let mut idle = b.worker::<u64>("other").await.unwrap();
+    let shutdown = tokio::spawn(b.clone().shutdown());
+    assert!(soon("the shutdown to begin", idle.recv()).await.unwrap().is_none());
+    let late = b.worker::<u64>("jobs").await.map(drop);
+    assert!(matches!(late, Err(crate::OpenError::NodeStopped)), "{late:?}");
+    job.done();
+    soon("the shutdown", shutdown).await.unwrap().unwrap();
+}
+
 /// `done().await` is true only if the sending node has counted the outcome.
 #[tokio::test(start_paused = true)]
 async fn an_outcome_that_its_sender_never_learns_does_not_count() {
