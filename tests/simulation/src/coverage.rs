@@ -104,7 +104,8 @@ impl Coverage {
         Self(goals.chain(faults).collect())
     }
 
-    pub(crate) fn add(&mut self, other: &Self) {
+    /// Adds the counts of other runs.
+    pub fn add(&mut self, other: &Self) {
         other.0.iter().for_each(|(goal, count)| *self.0.entry(goal.clone()).or_default() += count);
     }
 

@@ -173,6 +173,13 @@ impl Plan {
         }
         let mut active = Duration::from_secs(fastrand::u64(6..=20));
         let (mut fault_gap, mut latency) = (pick(&[1500, 4000, 12_000]), pick(&[1, 5, 30]));
+        // The model can only tell how long a failover takes if consumers are prompt, and rare kills are the only faults.
+        let is_about_failover = clock == Clock::Virtual && chance(0.15);
+        if is_about_failover {
+            (faults, fault_gap) = (vec![FaultKind::Kill], 8000);
+            features.extend([Feature::Receivers, Feature::Broadcasts, Feature::AtLeastOnce]);
+            features.remove(&Feature::PoisonJobs);
+        }
         if clock == Clock::Real {
             features.remove(&Feature::PoisonJobs);
             faults = vec![FaultKind::Cut, FaultKind::Flaky];
@@ -182,7 +189,9 @@ impl Plan {
         let machines = (0..fastrand::usize(3..=5)).map(|at| MachinePlan::draw(at, founders));
         let names = [("a", "a.dead"), ("b", "b.dead"), ("c", "c.dead")];
         let channels = names[..fastrand::usize(1..=3)].iter();
-        let channels = channels.map(|names| ChannelPlan::draw(*names, &features)).collect();
+        let mut channels: Vec<_> =
+            channels.map(|names| ChannelPlan::draw(*names, &features)).collect();
+        channels.iter_mut().for_each(|channel| channel.is_prompt |= is_about_failover);
         let machines = machines.collect();
         Self { clock, active, features, faults, fault_gap, latency, founders, machines, channels }
     }

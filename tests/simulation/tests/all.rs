@@ -1,19 +1,33 @@
 //! The fixed seeds that every change must pass, and the stress test.
 
-use dchan_simulation::{Report, simulate, stress, sweep};
+use std::ops::Range;
 
-/// Together, these seeds reach every goal of the coverage.
-const SEEDS: std::ops::Range<u64> = 0..60;
+use dchan_simulation::{Coverage, Report, simulate, stress, sweep};
+
+/// These seeds always run.
+const SEEDS: Range<u64> = 0..60;
+/// A change of the code changes what each seed does, so a rare goal of the coverage can take some of these as well.
+const SPARE_SEEDS: Range<u64> = 60..300;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
+    let mut coverage = run(SEEDS);
+    for first in SPARE_SEEDS.step_by(10) {
+        if !coverage.unreached().is_empty() {
+            coverage.add(&run(first..first + 10));
+        }
+    }
+    assert_eq!(coverage.unreached(), [""; 0], "extend the program:\n{coverage}");
+}
+
+fn run(seeds: Range<u64>) -> Coverage {
     let mut failures = Vec::new();
-    let coverage = sweep(SEEDS, 2, simulate, |seed, report| {
+    let coverage = sweep(seeds, 2, simulate, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
     let replay = "cargo run --profile simulation -p dchan-simulation -- --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
-    assert_eq!(coverage.unreached(), [""; 0], "extend the seeds or the program:\n{coverage}");
+    coverage
 }
 
 #[test]

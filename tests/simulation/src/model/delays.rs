@@ -2,15 +2,16 @@
 //!
 //! This can only be told on prompt channels, where a consumer is always ready.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use super::{
     Run, Verdict,
     facts::{Handout, Message},
     require,
+    timeline::TRANSIT,
 };
 use crate::{
-    history::{End, Ending, Kind, Offer, ProcessId},
+    history::{End, Ending, Event, Kind, Offer, ProcessId},
     plan::Pauses,
 };
 
@@ -45,7 +46,8 @@ fn broadcast(run: &Run<'_>, message: &Message<'_>) -> Verdict {
     let recently = period.start.saturating_sub(FAILOVER)..period.end;
     let is_recent = |process: &&ProcessId| recently.contains(&run.timeline.end_of(**process));
     let kills = run.facts.nodes.keys().filter(is_recent).count() as u32;
-    let is_calm = run.timeline.is_calm_but_for(period, |_, how| how == Ending::Killed);
+    let is_calm = run.timeline.is_calm_but_for(period.clone(), |_, how| how == Ending::Killed)
+        && !has_slow_start(run, &period);
     require!(!is_calm || took <= FAILOVER * kills, "the broadcast {:?} takes {took:?}", message.id);
     Ok(())
 }
@@ -75,10 +77,20 @@ fn job(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) ->
     Ok(())
 }
 
-fn is_calm_but_for_kill(
-    run: &Run<'_>,
-    killed: ProcessId,
-    period: std::ops::Range<Duration>,
-) -> bool {
-    run.timeline.is_calm_but_for(period, |process, how| process == killed && how == Ending::Killed)
+fn is_calm_but_for_kill(run: &Run<'_>, killed: ProcessId, period: Range<Duration>) -> bool {
+    !has_slow_start(run, &period)
+        && run
+            .timeline
+            .is_calm_but_for(period, |process, how| process == killed && how == Ending::Killed)
+}
+
+/// A known limit: a new process that waits for a Raft leader keeps the port of the killed one open. Peers then notice
+/// the kill only once it has started ("Killed processes" in `docs/faults.md`).
+fn has_slow_start(run: &Run<'_>, period: &Range<Duration>) -> bool {
+    let boots = run.history.iter().filter(|entry| matches!(entry.event, Event::Booted));
+    boots.filter_map(|entry| Some((entry.at, entry.process?))).any(|(booted, process)| {
+        let started =
+            run.facts.nodes.get(&process).map_or(run.timeline.end_of(process), |(_, at)| *at);
+        started > booted + TRANSIT / 2 && booted <= period.end && period.start <= started
+    })
 }
