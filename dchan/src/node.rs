@@ -52,7 +52,7 @@ impl Node {
         core: dchan_core::Node,
         data_dir: Option<&Path>,
         lane: Duration,
-        lasting_id: Option<NodeId>,
+        lasting_id: Option<dchan_core::NodeId>,
     ) -> Self {
         #[cfg(feature = "opentelemetry")]
         crate::traces::begin();
