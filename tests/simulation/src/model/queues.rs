@@ -69,8 +69,15 @@ fn result_of_push(run: &Run<'_>, job: &Message<'_>) -> Verdict {
 fn failover(run: &Run<'_>, job: &Message<'_>) -> Verdict {
     let (timeline, period) = (&run.timeline, job.offered.at..job.returned_at());
     let is_remote = !run.plan.machines[job.process.machine].has_disk;
-    let took = period.end - period.start;
-    if !is_remote || job.push.is_none() || took <= FAILOVER {
+    if !is_remote || job.push.is_none() || period.end - period.start <= FAILOVER {
+        return Ok(());
+    }
+    // In a burst of large jobs, a push first waits for those before it.
+    let before =
+        run.facts.pushed().filter(|other| other.process == job.process && other.id < job.id);
+    let turn = before.map(|other| other.returned_at()).filter(|at| period.contains(at)).max();
+    let took = period.end - turn.unwrap_or(period.start);
+    if took <= FAILOVER {
         return Ok(());
     }
     let keepers =

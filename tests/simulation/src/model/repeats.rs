@@ -10,7 +10,7 @@ use super::{
     timeline::{FOREVER, TRANSIT},
 };
 use crate::{
-    history::{End, Entry, Event, Offer, Outcome},
+    history::{End, Entry, Event, Offer, Outcome, ProcessId},
     plan::FaultKind,
 };
 
@@ -91,13 +91,23 @@ pub(super) fn may_be_forgotten(run: &Run<'_>, message: &Message<'_>, handout: &H
             || timeline.may_lose(message.process, handout.process, period);
     }
     let worker_end = timeline.end_of(handout.process);
+    // A queue closes early in a shutdown, and does not wait for its running jobs.
+    let is_shutting_down = |home: ProcessId| {
+        let ended = handout.ended_at()..handout.ended_at() + TRANSIT;
+        timeline.has_fault(FaultKind::Shutdown, Some(home.machine), ended)
+    };
+    // A restarted keeper does not remember a push whose job is done, and the pusher may still retry it.
+    let is_pushed_again =
+        |home| (handout.began.at..message.returned_at()).contains(&timeline.end_of(home));
     handout.outcome.is_none()
+        || run.facts.processes_of(handout.from).any(is_pushed_again)
         || may_be_unrecorded(run, handout, handout.ended_at())
         || run.facts.processes_of(handout.from).any(|home| {
             // If the queue's process ends before it has the outcome, the next one asks the worker, if that still runs.
             let home_end = timeline.end_of(home);
             let is_interrupted = home_end >= handout.began.at.saturating_sub(TRANSIT)
                 && (home_end <= handout.ended_at() + TRANSIT
+                    || is_shutting_down(home)
                     || timeline.is_separated(
                         home.machine,
                         handout.process.machine,
