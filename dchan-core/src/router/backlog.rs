@@ -47,6 +47,8 @@ pub(super) struct Waiting {
     pub(super) avoids: Option<(ReceiverId, Instant)>,
     /// Later jobs with the same key wait until this one is settled.
     pub(super) blocks_key: bool,
+    /// A keyed job that has left a lane again. It goes before the jobs of other keys that have not been in one.
+    is_returned_job: bool,
     is_letter: bool,
 }
 
@@ -277,7 +279,7 @@ impl Waiting {
 impl From<Message> for Waiting {
     fn from(message: Message) -> Self {
         let blocks_key = message.meta.receipt.as_ref().is_some_and(|receipt| receipt.blocks_key());
-        Self { message, avoids: None, blocks_key, is_letter: false }
+        Self { message, avoids: None, blocks_key, is_returned_job: false, is_letter: false }
     }
 }
 

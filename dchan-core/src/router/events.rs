@@ -118,6 +118,8 @@ impl LaneOwner for Router {
         if self.namespace.is_service() || may_give_up {
             lane.peer().inspect(|peer| peer.give_up_lane(lane));
         }
+        // The keys of an idle worker move to others.
+        self.change(|dispatch| dispatch.on_lanes_changed());
         // Broadcasts do not wait for a process that is lost.
         self.changes.on_change();
     }

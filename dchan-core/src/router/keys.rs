@@ -228,15 +228,15 @@ impl Keys {
 }
 
 /// Returns the lane to the receiver that a slot belongs to, and whether that stays so until the lanes change. Receivers
-/// that have never answered and cannot be reached do not count.
+/// that have never answered and cannot be reached do not count, and a worker that is presumed gone comes last.
 fn owner_of(slot: usize, lanes: &BTreeMap<ReceiverId, Route>) -> (Option<&Route>, bool) {
-    let is_final = lanes.values().all(Route::has_answered);
+    let is_final = lanes.values().all(|route| route.has_answered() && !route.is_gone_worker());
     let can_answer = |route: &&Route| match route {
         Route::Remote(lane) => route.has_answered() || !lane.is_unreachable(),
         Route::Local(_) => true,
     };
-    let owner = lanes.values().filter(can_answer).max_by_key(|route| rank(slot, route.receiver()));
-    (owner, is_final)
+    let claim = |route: &&Route| (!route.is_gone_worker(), rank(slot, route.receiver()));
+    (lanes.values().filter(can_answer).max_by_key(claim), is_final)
 }
 
 /// Returns the rendezvous hash of a slot and a receiver. It is the same in all processes.
@@ -256,6 +256,13 @@ impl Route {
 
     pub(super) fn leads_to_worker(&self) -> bool {
         self.kind() == Some(ReceiverKind::Worker)
+    }
+
+    /// Whether the lane leads to a worker whose process is presumed gone. Its keys can move at once, because the backlog
+    /// keeps the order of jobs.
+    fn is_gone_worker(&self) -> bool {
+        let Self::Remote(lane) = self else { return false };
+        self.leads_to_worker() && lane.peer().is_some_and(|peer| peer.is_presumed_gone())
     }
 
     /// Returns the kind of receiver, or `None` until it has responded.

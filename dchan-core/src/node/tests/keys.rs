@@ -457,3 +457,48 @@ async fn a_job_may_send_with_its_own_key_after_that_has_moved_to_a_plain_receive
     job.done();
     assert_eq!(soon("recv", receiver.recv()).await.unwrap(), Some(KEYS));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_does_not_wait_for_the_backlog_of_other_keys() {
+    let (_network, a, b) = two().await;
+    let mut worker = b.worker::<u64>("n").await.unwrap();
+    let sender = sender(&a).await;
+    for n in 0..KEYS {
+        soon("a worker", sender.send(n)).await.unwrap();
+    }
+    next(&mut worker).await.retry_in(Duration::from_secs(1));
+    let mut before = 0;
+    loop {
+        let job = next(&mut worker).await;
+        if *job == 0 {
+            break;
+        }
+        sleep(Duration::from_secs(1)).await;
+        job.done();
+        before += 1;
+    }
+    assert!(before < 5, "{before} jobs ran before the retry");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_keys_of_an_idle_worker_move_when_it_is_killed() {
+    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+    let (a, b) = (node(&network, &list, "a:1").await, node(&network, &list, "b:1").await);
+    let mut killed = b.worker::<u64>("n").await.unwrap();
+    let sender = sender(&a).await;
+    soon("a worker", sender.send(0)).await.unwrap();
+    assert!(next(&mut killed).await.done().await);
+    let mut other = a.worker::<u64>("n").await.unwrap();
+    // As over QUIC, the connection outlives the process.
+    network.half_open(b.addr(), a.addr());
+    kill(&b).await;
+    sleep(Duration::from_millis(2500)).await;
+    let begin = tokio::time::Instant::now();
+    for n in 0..KEYS {
+        soon("a worker", sender.send(n)).await.unwrap();
+        let job = next(&mut other).await;
+        assert_eq!((*job, job.attempt()), (n, 1));
+        job.done();
+    }
+    assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
+}

@@ -13,7 +13,7 @@ use crate::{
 pub(in crate::router) struct Keyed {
     /// Messages whose receiver is not determined yet, oldest first.
     unassigned: VecDeque<Waiting>,
-    /// Messages that wait for credit, by receiver.
+    /// Messages that wait for credit, by receiver. Returned jobs come first.
     by_receiver: BTreeMap<ReceiverId, VecDeque<Waiting>>,
     /// The hash slots of these messages: the receiver of each, and how many wait for it. The next ones must follow them.
     slots: BTreeMap<usize, (ReceiverId, u64)>,
@@ -74,7 +74,8 @@ impl Keyed {
             first.append(&mut self.unassigned);
             self.unassigned = first;
         }
-        self.unassigned.extend(jobs);
+        self.unassigned
+            .extend(jobs.into_iter().map(|job| Waiting { is_returned_job: true, ..job }));
     }
 
     /// Makes [`assign`](Self::assign) determine the receiver of each message again.
@@ -92,6 +93,10 @@ impl Keyed {
             let Some(waiting) = self.unassigned.pop_front() else { break };
             let key = waiting.message.meta.key.filter(|key| !passed_over.contains(&key.slot()));
             match key.and_then(|key| self.receiver_of(key).or_else(|| find(key))) {
+                Some(receiver) if waiting.is_returned_job => {
+                    let queue = self.queue_of(receiver, waiting.slot());
+                    queue.insert(queue.partition_point(|other| other.is_returned_job), waiting);
+                }
                 Some(receiver) => self.queue_of(receiver, waiting.slot()).push_back(waiting),
                 None => {
                     passed_over.extend(waiting.slot());
