@@ -123,6 +123,23 @@ fn commands_do_not_outlive_a_worker_that_is_killed_and_another_one_gets_the_job(
     send.ends_with(0);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_command_reads_its_whole_job_although_its_worker_is_killed() {
+    const BYTES: usize = 2 << 20;
+    let cluster = Cluster::start();
+    let from = cluster.path("from");
+    fs::write(&from, vec![0; BYTES]).unwrap();
+    let script = "trap '' TERM; echo begun; until test -e go; do sleep 0.01; done; wc -c";
+    let mut work = work(&cluster, &[], &["sh", "-c", script]);
+    let args = ["send", "jobs", "--file", &from.display().to_string()];
+    let _send = cluster.run(&args, Stdio::null(), Stdio::null());
+    assert_eq!(first_line(&mut work), "begun\n");
+    work.kill();
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(written(work).trim(), BYTES.to_string());
+}
+
 #[test]
 fn a_second_signal_ends_commands() {
     let cluster = Cluster::start();

@@ -134,7 +134,8 @@ impl JobRunner {
         }
     }
 
-    /// Starts the command for a job in a process group of its own. The caller writes the job to its stdin. Waits for what the system is short of until `given_up` returns.
+    /// Starts the command for a job in a process group of its own. If its stdin is a pipe, the caller writes the job to
+    /// it. Waits for what the system is short of until `given_up` returns.
     async fn start(
         &self,
         job: &[u8],
@@ -144,13 +145,13 @@ impl JobRunner {
     ) -> Result<Started, Outcome> {
         let mut command = self.command.for_job(job).map_err(Outcome::Refused)?;
         adapt_to_command(&mut command);
-        command.envs(variables.iter().copied()).stdin(Stdio::piped());
+        command.envs(variables.iter().copied());
         // Ctrl-C on a terminal sends SIGINT to the group of this process. In a group of its own, the command can
         // finish.
         command.process_group(0).stdout(stdout()).stderr(stderr());
         let spawn = || {
             let child_exits = signal(SignalKind::child())?;
-            Ok((command.spawn()?, child_exits))
+            Ok((command.stdin(stdin_for(job)?).spawn()?, child_exits))
         };
         self.shortage.outwait(spawn, given_up).await.map_err(|error| {
             if error.kind() == io::ErrorKind::ArgumentListTooLong && self.command.has_job() {
@@ -219,7 +220,32 @@ pub(super) async fn wait_for_exit(
     }
 }
 
-/// Writes the job to the command's stdin. Returns only if that fails, and not if the command closes stdin early.
+/// Returns the stdin of a command: where possible a file in memory that contains the job, and otherwise a pipe. If this
+/// process is killed, a command cannot tell the early end of a pipe from the end of its job.
+#[cfg(target_os = "linux")]
+fn stdin_for(job: &[u8]) -> io::Result<Stdio> {
+    use std::{fs::File, os::unix::fs::FileExt};
+
+    use rustix::{
+        fs::{MemfdFlags, memfd_create},
+        process::{Resource, getrlimit},
+    };
+
+    if getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < job.len() as u64) {
+        return Ok(Stdio::piped());
+    }
+    let file = File::from(memfd_create("dchan-job", MemfdFlags::CLOEXEC)?);
+    file.write_all_at(job, 0)?;
+    Ok(file.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn stdin_for(_job: &[u8]) -> io::Result<Stdio> {
+    Ok(Stdio::piped())
+}
+
+/// Writes the job to the command's stdin, if that is a pipe. Returns only if that fails, and not if the command closes
+/// stdin early.
 async fn write_job(stdin: Option<ChildStdin>, job: &[u8]) -> io::Error {
     let writing = async {
         let Some(stdin) = stdin else { return Ok(()) };
