@@ -16,11 +16,11 @@ use tracing::Level;
 /// A line of progress is printed after this many seeds.
 const PROGRESS_SEEDS: u64 = 500;
 
-/// Simulates clusters from seeds, and checks their histories. Exits with code 1 if a seed fails.
+/// Simulates clusters from seeds, and checks their histories. Exits with code 1 if a seed fails, or none runs.
 #[derive(Parser)]
 struct Args {
     /// Print the plan, the history and the failures of this seed, and run no others
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["stress", "seeds", "time"])]
     replay: Option<u64>,
     /// The lowest level of the log lines in a replayed history
     #[arg(long, default_value = "warn")]
@@ -91,5 +91,5 @@ fn run_many(args: &Args) -> bool {
         print!("{coverage}");
     }
     progress(count);
-    failed.into_inner() == 0
+    count > 0 && failed.into_inner() == 0
 }
