@@ -130,15 +130,19 @@ impl Peer {
     }
 
     /// Ignores the `Fin` of a lane that was given up, and frames of an earlier connection or of a lane that this node
-    /// has just removed. Any other frame of an unknown lane is a violation.
+    /// has just removed. It also ignores frames without messages after the peer's `Bye`, which can overtake them in a
+    /// transport with several streams. Any other frame of an unknown lane is a violation.
     fn on_unknown_lane(
         &self,
         epoch: Epoch,
         id: LaneId,
         frame: &LaneFrame,
     ) -> Result<(), ProtocolError> {
-        let is_late = self.outbox_of(epoch).is_none() || self.incoming.lock().was_removed(id);
-        if is_late || matches!(frame, LaneFrame::Fin) {
+        let (incoming, has_data) =
+            (self.incoming.lock(), matches!(frame, LaneFrame::Data(..) | LaneFrame::Chunk(..)));
+        let is_late = incoming.was_removed(id) || !incoming.is_current(epoch) && !has_data;
+        drop(incoming);
+        if is_late || self.outbox_of(epoch).is_none() || matches!(frame, LaneFrame::Fin) {
             return Ok(());
         }
         let what = format!("data on lane {id}, which was never opened");

@@ -56,6 +56,28 @@ async fn a_receiver_comes_to_its_end_though_a_sender_broke_its_credit() {
     node.shutdown().await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_request_for_credit_that_the_goodbye_has_overtaken_is_no_violation() {
+    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+    let node = start(&network, &list, "a:1").await;
+    let receiver = node.receiver::<u8>("n").await.unwrap();
+    let peer = linked(&node);
+    let want = Want {
+        returned_messages: 0,
+        returned_bytes: 0,
+        wanting: true,
+        need_bytes: 0,
+        flush_below: 0,
+    };
+    let want = LaneFrame::Want(want).encode_plain().unwrap();
+    let error = peer.on_lane_frame(1, LANE, want.clone()).unwrap_err();
+    assert_eq!(error.kind, Breach::UnknownLane);
+    peer.open_incoming(1, LANE, &attach_to(&receiver));
+    let goodbye = Control::Bye.encode(Vec::new()).into();
+    peer.on_frame(1, Frame::new(LaneId::CONTROL, goodbye)).unwrap();
+    peer.on_lane_frame(1, LANE, want).unwrap();
+}
+
 /// Each process numbers its lanes from the same start.
 #[tokio::test(start_paused = true)]
 async fn what_still_comes_of_a_process_that_is_gone_is_nothing_to_the_next() {
