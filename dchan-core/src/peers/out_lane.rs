@@ -47,8 +47,12 @@ pub(crate) trait LaneOwner: Send + Sync {
     /// Called on the first failed dial of the receiver's node since the last connection.
     fn unreachable(&self, lane: &OutLane);
     /// Called when the receiver's process is presumed gone (protocol rule 3). The presumption may be wrong, so the
-    /// owner abandons the lane only if all its sent, unsettled messages are at-least-once or are requests (rule 30).
+    /// owner abandons the lane only under the conditions of rule 30.
     fn presumed_gone(&self, lane: &Arc<OutLane>);
+    /// Whether the owner has sent broadcasts. The next one may then have to wait for any of its lanes.
+    fn has_broadcast(&self) -> bool {
+        false
+    }
 }
 
 /// Removes messages from the sending side of a lane.

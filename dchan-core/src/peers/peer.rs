@@ -123,7 +123,7 @@ pub(super) struct PeerState {
     presumption: Presumption,
     pub(super) port: Port,
     /// This node must detect the end of the peer's process. Either a local receiver that tracks its senders has had a
-    /// lane from it, or broadcasts are waiting for one of its receivers.
+    /// lane from it, or jobs or broadcasts may have to wait for one of its receivers.
     pub(super) has_watched_lanes: bool,
     /// A shutdown waits until all lanes have ended.
     is_ending: bool,

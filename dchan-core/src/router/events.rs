@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    convert::identity,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -109,19 +110,26 @@ impl LaneOwner for Router {
         }
     }
 
-    /// Abandons the lane if it has messages and all of them can be redelivered, or if they are requests, whose callers
-    /// then learn that the server is lost. Otherwise it waits for the peer, which may still be alive. It also waits for
-    /// a private channel, whose only receiver would mistake this for the end of the channel.
+    /// Abandons the lane if its messages are requests, whose callers then learn that the server is lost, or if they can
+    /// be redelivered. Messages that cannot would become unknown, so they keep the lane unless the process is certainly
+    /// lost. A private channel keeps its lane, because its only receiver would mistake this for the end of the channel.
     fn presumed_gone(&self, lane: &Arc<OutLane>) {
-        let can_move = |out: &OutLaneState| out.lane.unsettled() > 0 && out.lane.may_redeliver();
+        let is_lost = lane.is_lost();
+        let can_move = |out: &OutLaneState| {
+            let messages = || out.lane.redeliverable();
+            out.lane.unsettled() > 0
+                && (messages().all(identity) || is_lost && messages().any(identity))
+        };
         let may_give_up = self.only_receiver().is_none() && lane.read(can_move);
         if self.namespace.is_service() || may_give_up {
             lane.peer().inspect(|peer| peer.give_up_lane(lane));
         }
-        // The keys of an idle worker move to others.
+        // The keys of an idle worker move to others, and broadcasts do not wait for a process that is lost.
         self.change(|dispatch| dispatch.on_lanes_changed());
-        // Broadcasts do not wait for a process that is lost.
-        self.changes.on_change();
+    }
+
+    fn has_broadcast(&self) -> bool {
+        self.state.lock().next_copy > 1
     }
 
     /// Jobs that are still in the backlog are not redelivered. A job that another worker already has stays in flight

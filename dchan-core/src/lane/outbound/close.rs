@@ -115,14 +115,14 @@ impl Outbound {
         messages.into_iter().map(|(_, message)| Returned::new(message, None)).collect()
     }
 
-    /// Whether all sent but unsettled messages are at-least-once, and may therefore be redelivered.
-    pub(crate) fn may_redeliver(&self) -> bool {
+    /// Returns whether each message that is sent but unsettled is at-least-once, and may therefore be redelivered.
+    pub(crate) fn redeliverable(&self) -> impl Iterator<Item = bool> {
         let frames = self.frames_at_worker().chain(&self.retained);
-        let mut flags = frames.flat_map(|frame| match frame.chunk {
+        let flags = frames.flat_map(|frame| match frame.chunk {
             Some(chunk) => vec![chunk.flags],
             None => frame.records().map(|record| record.flags).collect(),
         });
-        flags.all(|flags| flags.has(Flags::AT_LEAST_ONCE))
+        flags.map(|flags| flags.has(Flags::AT_LEAST_ONCE))
     }
 
     /// Marks the lane as over, after all messages were taken out, and frees its memory.

@@ -42,6 +42,22 @@ async fn a_killed_receiver_holds_up_broadcasts_for_less_than_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_receiver_that_was_never_dialled_is_left_out_if_it_is_killed_before_a_heartbeat() {
+    let (_network, a, b) = two().await;
+    keep_taking(a.receiver("other").await.unwrap());
+    let other = b.sender::<u64>("other").await.unwrap();
+    soon("room", other.send(0)).await.unwrap();
+    let _receiver = b.receiver::<u64>("n").capacity(1).await.unwrap();
+    let sender = a.sender::<u64>("n").await.unwrap();
+    assert_eq!(soon("a broadcast", sender.broadcast(0)).await.unwrap(), 1);
+    sleep(Duration::from_millis(10)).await;
+    kill(&b).await;
+    for n in 1..5 {
+        timeout(Duration::from_secs(2), sender.broadcast(n)).await.expect("a failover").unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_names_the_receiver_that_holds_up_its_broadcasts() {
     for at in [0, 2] {
         let cluster = Cluster::start().await;

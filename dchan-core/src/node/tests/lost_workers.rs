@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::node::{
     tests::jobs::{kill, next, soon},
     tests::{node, node_with, two},
     *,
 };
-use crate::{DeadLetter, MemoryNetwork, StaticMembership};
+use crate::{DeadLetter, MemoryNetwork, ReceiptError, StaticMembership};
 
 #[tokio::test(start_paused = true)]
 async fn the_outcome_of_a_job_survives_a_cut_while_its_worker_closes() {
@@ -78,6 +78,32 @@ async fn the_jobs_of_a_killed_worker_are_elsewhere_within_two_seconds() {
         assert!(again.done().await);
         soon("flush", sender.flush()).await.unwrap();
         drop(job);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_must_not_run_twice_does_not_hold_up_the_failover_of_another() {
+    // The producer may never have had a reason to dial the worker.
+    for has_worker_dialled in [false, true] {
+        let (_network, producer, killed) = two().await;
+        if has_worker_dialled {
+            let mut receiver = producer.receiver::<u64>("other").await.unwrap();
+            let other = killed.sender::<u64>("other").await.unwrap();
+            soon("room", other.send(0)).await.unwrap();
+            assert_eq!(soon("a message", receiver.recv()).await, Ok(Some(0)));
+        }
+        let mut first = killed.worker::<u64>("jobs").at_once(2).await.unwrap();
+        let once = producer.sender::<u64>("jobs").await.unwrap();
+        let repeated = producer.sender::<u64>("jobs").at_least_once().await.unwrap();
+        let mut receipt = soon("a worker", once.send_tracked(1)).await.unwrap();
+        soon("a worker", repeated.send(2)).await.unwrap();
+        let _jobs = [next(&mut first).await, next(&mut first).await];
+        let mut second = producer.worker::<u64>("jobs").at_once(2).await.unwrap();
+        sleep(Duration::from_millis(10)).await;
+        kill(&killed).await;
+        let again = timeout(Duration::from_secs(2), next(&mut second)).await;
+        assert_eq!(*again.expect("a failover"), 2);
+        assert_eq!(receipt.taken().await, Err(ReceiptError::Unknown));
     }
 }
 

@@ -42,7 +42,10 @@ impl Peer {
                 if let Some(lane) = self.out_lane(id) {
                     lane.update(|out| out.lane.set_kind(kind));
                     // Broadcasts and messages with keys may wait for this.
-                    lane.owner().inspect(|owner| owner.changed(&lane));
+                    let owner = lane.owner().inspect(|owner| owner.changed(&lane));
+                    if kind == ReceiverKind::Worker || owner.is_some_and(|it| it.has_broadcast()) {
+                        self.watch_port();
+                    }
                 }
             }
             Control::Resumed(resumed) => {

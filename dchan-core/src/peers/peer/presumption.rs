@@ -271,10 +271,14 @@ impl Peer {
         });
     }
 
-    /// Schedules a check of whether the peer's port is open to this node, so that the process can later be detected as
-    /// [lost](Self::is_lost).
-    pub(crate) fn watch_port(&self) {
+    /// Finds out whether the peer's port is open to this node, unless that is known, so that the process can later be
+    /// detected as [lost](Self::is_lost).
+    pub(crate) fn watch_port(self: &Arc<Self>) {
         self.state.lock().has_watched_lanes = true;
+        let epoch = *self.up.borrow();
+        if epoch != 0 {
+            self.probe_if_needed(epoch);
+        }
     }
 
     /// Whether a receiver or a shutdown waits for the peer or for its end, and a closed port would show that.
