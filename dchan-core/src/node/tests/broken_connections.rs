@@ -95,3 +95,24 @@ async fn what_is_taken_is_told_in_the_end() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_receiver_of_an_idle_lane_answers_again_in_a_new_connection() {
+    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+    let a = start(&network, &list, NAMES[0]).await;
+    let b = start(&network, &list, NAMES[1]).await;
+    let mut receiver = a.receiver::<u32>("n").capacity(1).await.unwrap();
+    let idle = b.sender::<u32>("n").await.unwrap();
+    idle.wait_for_receivers(1).await.unwrap();
+    // The idle lane returns its credit for this one, and asks for no more.
+    let busy = a.sender::<u32>("n").await.unwrap();
+    for n in 0..3 {
+        busy.send(n).await.unwrap();
+        assert_eq!(receiver.recv().await, Ok(Some(n)));
+    }
+    let mut links = b.inner().peers.peer(a.id(), None).watch_up();
+    let before = *links.borrow();
+    network.cut(a.addr(), b.addr());
+    links.wait_for(|epoch| *epoch > before).await.unwrap();
+    timeout(SOON, idle.wait_for_receivers(1)).await.expect("an answer").unwrap();
+}

@@ -9,18 +9,21 @@ impl Router {
     /// Waits until at least `count` receivers have answered this node. They may lack credit. Goes on waiting if the
     /// router is closed.
     pub(crate) async fn wait_for_receivers(&self, count: usize) {
-        let are_enough =
-            || self.routes.load().iter().filter(|route| route.is_answered()).count() >= count;
+        let are_enough = || {
+            let routes = self.routes.load();
+            routes.iter().filter(|route| route.is_answered_or_ask()).count() >= count
+        };
         self.changes.wait_until(are_enough).await;
     }
 
     /// Waits until there are lanes to at least `listed` receivers, and each has answered or its node could not be
     /// reached. Use a timeout: if receivers leave the membership view, there may never be so many.
     pub(crate) async fn wait_for_listed(&self, listed: usize) {
-        let is_done = |route: &Route| route.is_answered() || route.is_unreachable();
+        let is_open = |route: &&Route| !route.is_answered_or_ask() && !route.is_unreachable();
         let are_done = || {
             let routes = self.routes.load();
-            routes.len() >= listed && routes.iter().all(is_done)
+            // Counted, so that all receivers are asked at once.
+            routes.iter().filter(is_open).count() == 0 && routes.len() >= listed
         };
         self.changes.wait_until(are_done).await;
     }
@@ -33,6 +36,17 @@ impl Route {
             Self::Remote(lane) => lane.read(|out| out.is_answered()),
             Self::Local(lane) => lane.is_open(),
         }
+    }
+
+    /// As [`is_answered`](Self::is_answered), and requests an answer. An idle lane does not attach itself to a new
+    /// connection, so its receiver would never answer in that one.
+    fn is_answered_or_ask(&self) -> bool {
+        if let Self::Remote(lane) = self
+            && !lane.read(|out| out.lane.is_attached())
+        {
+            lane.update(|out| out.lane.request_credit());
+        }
+        self.is_answered()
     }
 
     /// Whether a dial of the receiver's node has failed, and there was no connection since.
