@@ -51,6 +51,9 @@ pub(crate) struct Window {
     tick: u64,
     /// All lanes above their share were asked for credit. They are not asked again before something has changed.
     asked_all: bool,
+    /// A lane that was asked for credit has kept some that it can spare. The request may have overtaken that credit, so
+    /// it is repeated at the next heartbeat.
+    has_kept_spare: bool,
     next_slot: SlotId,
     /// The size of the largest message that a sending node may request credit for.
     largest: u64,
@@ -92,6 +95,7 @@ impl Window {
             oversize: None,
             tick: 0,
             asked_all: false,
+            has_kept_spare: false,
             next_slot: 0,
             largest: MAX_CAPACITY_BYTES,
             lends_places: false,
@@ -261,6 +265,7 @@ impl Window {
         let keeps = self.lends_places && was_asked && given.messages == 0;
         self.change(id, |slot| slot.keeps = keeps && slot.unused().messages > 0);
         self.set_wanting(id, want.wanting);
+        self.has_kept_spare |= was_asked && !self.lends_places && self.has_spare(id);
         self.enqueue_for_returned(given);
         self.enqueue_if_short(id);
         Ok(())
@@ -413,7 +418,7 @@ impl std::hash::Hash for Window {
     /// Hashes all that decides how credit is granted, apart from the time for which lanes have been idle.
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         (self.used, self.stored, self.wanting, self.oversize, self.asked_all).hash(state);
-        self.credit_waiters.hash(state);
+        (self.has_kept_spare, &self.credit_waiters).hash(state);
         for (id, slot) in self.slots.iter() {
             (id, slot.live, slot.granted, slot.returned, slot.received, slot.taken).hash(state);
             (slot.partial, slot.wanting, slot.is_waiting, slot.reclaiming, slot.keeps).hash(state);

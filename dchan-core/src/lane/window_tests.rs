@@ -40,6 +40,35 @@ fn the_only_lane_gets_everything_and_more_when_half_is_taken() {
     assert_eq!(window.used().messages, 4);
 }
 
+/// A lane that has accepted a message ahead of its credit cannot return the half of that credit which it has.
+#[test]
+fn lanes_that_each_hold_one_unit_of_credit_do_not_wait_for_each_other() {
+    for (returned, capacity) in [(Volume::new(1, 0), 1), (Volume::new(0, 400), 8)] {
+        let mut window = window(capacity, 400);
+        let holder = lanes(&mut window, 1)[0];
+        window.balance();
+        let first = lanes(&mut window, 1)[0];
+        assert_eq!(window.balance().reclaim, [holder]);
+        window.on_want(holder, &want(returned, true, 0)).unwrap();
+        window.balance();
+        assert!(window.unused(holder) + window.unused(first) > 0, "{returned:?}: {window:?}");
+    }
+}
+
+#[test]
+fn a_lane_is_asked_again_for_credit_that_the_request_has_overtaken() {
+    let mut window = window(8, 400);
+    let holder = lanes(&mut window, 1)[0];
+    window.balance();
+    lanes(&mut window, 1);
+    assert_eq!(window.balance().reclaim, [holder]);
+    window.on_want(holder, &want(NONE, true, 0)).unwrap();
+    assert_eq!(window.balance(), Grants::default(), "not at once");
+    assert!(window.waits_for_heartbeat());
+    window.on_heartbeat();
+    assert_eq!(window.balance().reclaim, [holder]);
+}
+
 #[test]
 fn a_limit_in_bytes_is_overdrawn_by_one_chunk_only() {
     let mut window = window(8, 400);

@@ -138,13 +138,13 @@ impl Core {
         }
     }
 
-    /// Whether a worker has reports for the next heartbeat, or can reclaim unused slots only after it.
+    /// Whether a worker has reports for the next heartbeat, or unused credit can be reclaimed only after it.
     fn waits_for_heartbeat(&self) -> bool {
-        self.is_worker && (!self.pending_acks.is_empty() || self.window.waits_for_heartbeat())
+        self.is_worker && !self.pending_acks.is_empty() || self.window.waits_for_heartbeat()
     }
 
     /// Schedules [`flush_acks`](Self::flush_acks) for the next heartbeat, if the receiver works through a batch of
-    /// another process, or a worker needs it.
+    /// another process, or otherwise needs it.
     pub(super) fn schedule_flush(&mut self) {
         if self.flush_scheduled {
             return;

@@ -48,12 +48,13 @@ impl Window {
         !self.credit_waiters.is_empty()
     }
 
-    /// Whether lanes are waiting for a slot that is unused by a lane [limited to one](Self::limit_to_one_place). That
-    /// slot can be reclaimed only after another heartbeat.
+    /// Whether lanes are waiting for credit that can be reclaimed only after another heartbeat: a slot that is unused by
+    /// a lane [limited to one](Self::limit_to_one_place), or credit that a lane has kept when it was asked.
     pub(crate) fn waits_for_heartbeat(&self) -> bool {
         let has_one =
             |(_, slot): (_, &super::Slot)| slot.has_one_place && slot.unused().messages > 0;
-        self.lends_places && self.has_credit_waiters() && self.slots.iter().any(has_one)
+        self.has_credit_waiters()
+            && (self.has_kept_spare || self.lends_places && self.slots.iter().any(has_one))
     }
 
     /// Returns the fair share of slots for each lane that wants some.
@@ -169,6 +170,7 @@ impl Window {
                 slot.rested = if is_idle { slot.rested.saturating_add(1) } else { 0 };
             });
         }
+        self.asked_all &= !std::mem::take(&mut self.has_kept_spare);
         self.enqueue_all_short();
     }
 }

@@ -90,9 +90,9 @@ impl Window {
     /// credit.
     ///
     /// There are two exceptions to the FIFO order. While a message larger than the free capacity is arriving, lanes
-    /// that need no such grant are served. And while no buffered message could free capacity, a lane with a large
-    /// message is served: it holds credit that is insufficient for that message and cannot be returned, and the other
-    /// lanes may be waiting for exactly that credit.
+    /// that need no such grant are served. And while no buffered message could free capacity, a lane is served whose
+    /// credit is [insufficient](Slot::has_insufficient_credit). It cannot return credit for a message that it has already
+    /// accepted, and the other lanes may be waiting for exactly that credit.
     fn serve(&mut self, grants: &mut Grants) -> Option<usize> {
         let first = *self.credit_waiters.front()?;
         if self.top_up(first, grants) {
@@ -102,11 +102,19 @@ impl Window {
         if (self.stored > 0 || self.oversize.is_some()) && !waits_for_oversize {
             return None;
         }
-        let may_go = |id: &SlotId| self.is_short_of_bytes(*id) != waits_for_oversize;
+        let may_go = |id: &SlotId| match waits_for_oversize {
+            true => !self.is_short_of_bytes(*id),
+            false => self.slots.get(id).is_some_and(Slot::has_insufficient_credit),
+        };
         let others: Vec<SlotId> =
             self.credit_waiters.iter().copied().skip(1).filter(may_go).collect();
         let served = others.into_iter().find(|id| self.top_up(*id, grants))?;
         self.credit_waiters.iter().position(|id| *id == served)
+    }
+
+    /// Whether a lane has unused credit that it should return if asked.
+    pub(super) fn has_spare(&self, id: SlotId) -> bool {
+        self.slots.get(&id).is_some_and(|slot| slot.to_spare(self.share()) != Volume::default())
     }
 
     /// Whether a lane is waiting for credit for a large message.

@@ -79,6 +79,12 @@ impl Slot {
         self.need_bytes > self.reach().bytes
     }
 
+    /// Whether the lane has too few bytes for its large message, or has credit in only one of the two units.
+    pub(super) fn has_insufficient_credit(&self) -> bool {
+        let Volume { messages, bytes } = self.unused();
+        self.is_short_of_bytes() || (messages == 0) != (bytes == 0)
+    }
+
     /// The credit for which nothing has arrived yet. Messages in flight may be using it.
     pub(super) fn unused(&self) -> Volume {
         self.limit().saturating_sub(self.received)
