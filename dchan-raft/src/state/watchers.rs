@@ -1,4 +1,7 @@
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use dchan_core::{NodeId, Version};
 use parking_lot::Mutex;
@@ -11,6 +14,8 @@ const MAX_WATCHERS: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     all: Mutex<BTreeMap<NodeId, Watcher>>,
+    /// The number of notifications so far.
+    notifications: AtomicU64,
     /// Notified when the voters have changed.
     pub(crate) voters_changed: Notify,
 }
@@ -18,8 +23,17 @@ pub(crate) struct Watchers {
 #[derive(Clone, Debug)]
 struct Watcher {
     known: Known,
-    /// Whether a notification to this watcher is in flight.
-    is_told: bool,
+    /// The number of the notification to this watcher that is in flight.
+    told: Option<u64>,
+}
+
+/// A notification that a watcher needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Notification {
+    pub(crate) watcher: NodeId,
+    /// The version that the watcher has.
+    pub(crate) since: Version,
+    number: u64,
 }
 
 /// The state that a watcher has: the version of its view, and a fingerprint of the leader and the voters.
@@ -34,12 +48,8 @@ impl Watchers {
     pub(crate) fn add(&self, id: NodeId, known: Known) {
         let mut all = self.all.lock();
         if all.len() < MAX_WATCHERS || all.contains_key(&id) {
-            all.insert(id, Watcher { known, is_told: false });
+            all.insert(id, Watcher { known, told: None });
         }
-    }
-
-    pub(crate) fn remove(&self, id: NodeId) {
-        self.all.lock().remove(&id);
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -48,21 +58,26 @@ impl Watchers {
 
     /// Returns the watchers that are behind `now` and have no notification in flight. Marks them as having one until
     /// [`on_told`](Self::on_told) is called.
-    pub(crate) fn take_late(&self, now: Known) -> Vec<(NodeId, Version)> {
+    pub(crate) fn take_late(&self, now: Known) -> Vec<Notification> {
         let mut all = self.all.lock();
-        let late = all.iter_mut().filter(|(_, watcher)| !watcher.is_told && watcher.lacks(now));
+        let late =
+            all.iter_mut().filter(|(_, watcher)| watcher.told.is_none() && watcher.lacks(now));
         late.map(|(id, watcher)| {
-            watcher.is_told = true;
-            (*id, watcher.known.version)
+            let number = *watcher.told.insert(self.notifications.fetch_add(1, Relaxed));
+            Notification { watcher: *id, since: watcher.known.version, number }
         })
         .collect()
     }
 
-    /// Records a watcher's state after a notification. A watcher that has subscribed again in the meantime keeps its
-    /// state.
-    pub(crate) fn on_told(&self, id: NodeId, known: Known) {
-        if let Some(watcher) = self.all.lock().get_mut(&id).filter(|watcher| watcher.is_told) {
-            (watcher.known, watcher.is_told) = (known, false);
+    /// Records a watcher's state after a notification, or removes the watcher if that has failed. A watcher that has
+    /// subscribed again in the meantime is left as it is.
+    pub(crate) fn on_told(&self, told: Notification, known: Option<Known>) {
+        let mut all = self.all.lock();
+        if all.get(&told.watcher).is_some_and(|watcher| watcher.told == Some(told.number)) {
+            match known {
+                Some(known) => all.insert(told.watcher, Watcher { known, told: None }),
+                None => all.remove(&told.watcher),
+            };
         }
     }
 
@@ -75,5 +90,24 @@ impl Watchers {
 impl Watcher {
     fn lacks(&self, now: Known) -> bool {
         self.known.version < now.version || self.known.leadership != now.leadership
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_notification_does_not_end_a_later_subscription() {
+        let (watchers, id) = (Watchers::default(), NodeId(1));
+        let at = |version| Known { version: Version(version), leadership: 0 };
+        watchers.add(id, at(1));
+        let first = watchers.take_late(at(2))[0];
+        watchers.add(id, at(2));
+        let second = watchers.take_late(at(3))[0];
+        watchers.on_told(first, None);
+        assert_eq!(watchers.count(), 1);
+        watchers.on_told(second, None);
+        assert_eq!(watchers.count(), 0);
     }
 }

@@ -2,13 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{NodeId, Version};
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 
 use super::answer::{MAX_CHANGE_BYTES, leadership, unchanged};
 use crate::{
     network::{Request, Response, ViewUpdate},
-    state::{Known, Shared},
+    state::{Known, Notification, Shared},
     telemetry::targets,
 };
 
@@ -27,19 +26,16 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
     loop {
         let update = unchanged(&shared);
         let now = Known { version: update.after, leadership: leadership(&update) };
-        for (id, version) in watchers.take_late(now) {
-            told.push(tell(&shared, id, version, update.clone()));
+        for late in watchers.take_late(now) {
+            told.push(tell(&shared, late, update.clone()).map(move |known| (late, known)));
         }
         tokio::select! {
             biased;
             () = watchers.voters_changed.notified() => {}
             Some(first) = told.next() => {
                 let more = std::iter::from_fn(|| told.next().now_or_never().flatten());
-                for (id, known) in std::iter::once(first).chain(more) {
-                    match known {
-                        Some(known) => watchers.on_told(id, known),
-                        None => watchers.remove(id),
-                    }
+                for (late, known) in std::iter::once(first).chain(more) {
+                    watchers.on_told(late, known);
                 }
             }
             // This comes last, so that a view that keeps changing does not hold up the updates in progress.
@@ -55,14 +51,10 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
 
 /// Sends a watcher the changes since its version. `update` contains the leader and the voters. Returns the watcher's
 /// new state, or `None` if it is not in the view, does not respond, lacks earlier changes, or has unsubscribed.
-async fn tell(
-    shared: &Shared,
-    id: NodeId,
-    since: Version,
-    mut update: ViewUpdate,
-) -> (NodeId, Option<Known>) {
+async fn tell(shared: &Shared, late: Notification, mut update: ViewUpdate) -> Option<Known> {
+    let Notification { watcher: id, since, .. } = late;
     let is_lost = shared.links.borrow().get(&id).is_some_and(|link| !link.alive);
-    let Some(addr) = shared.peers.addr_of(id).filter(|_| !is_lost) else { return (id, None) };
+    let addr = shared.peers.addr_of(id).filter(|_| !is_lost)?;
     // If the history no longer has the changes, the watcher detects the gap from the version.
     if let Some(changes) = shared.store.history().lock().since(since, MAX_CHANGE_BYTES) {
         (update.after, update.changes) = (since, changes);
@@ -77,5 +69,5 @@ async fn tell(
             false
         }
     };
-    (id, told.then_some(known))
+    told.then_some(known)
 }
