@@ -45,11 +45,19 @@ pub(super) struct Waiting {
     /// The receiver at which its last attempt has failed, and the time until which other receivers are preferred.
     /// Otherwise a worker that fails every job at once would always be free, and would attract all of them.
     pub(super) avoids: Option<(ReceiverId, Instant)>,
+    role: Role,
+}
+
+/// What sets a waiting message apart from the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Ordinary,
+    /// It counts towards [`MAX_LETTERS`].
+    Letter,
     /// Later jobs with the same key wait until this one is settled.
-    pub(super) blocks_key: bool,
-    /// A keyed job that has left a lane again. It goes before the jobs of other keys that have not been in one.
-    is_returned_job: bool,
-    is_letter: bool,
+    BlocksKey,
+    /// As `BlocksKey`, for a job that has left a lane again. It goes before the jobs that have not been in one.
+    ReturnedJob,
 }
 
 /// A message that cannot enter a lane yet.
@@ -106,7 +114,7 @@ impl Backlog {
     pub(super) fn push_letter(&mut self, letter: Message) -> Vec<Message> {
         let dropped = self.unkeyed.make_room_for_letter();
         self.held += letter.held();
-        self.unkeyed.push(Waiting { is_letter: true, ..letter.into() });
+        self.unkeyed.push(Waiting { role: Role::Letter, ..letter.into() });
         self.release(dropped)
     }
 
@@ -269,6 +277,11 @@ fn accounted(
 }
 
 impl Waiting {
+    /// Whether later jobs with the same key wait until this one is settled.
+    pub(super) fn blocks_key(&self) -> bool {
+        matches!(self.role, Role::BlocksKey | Role::ReturnedJob)
+    }
+
     /// Whether this receiver may get the message now.
     pub(super) fn may_go_to(&self, receiver: ReceiverId) -> bool {
         let is_avoided = self.avoids.is_some_and(|(avoided, _)| avoided == receiver);
@@ -279,7 +292,8 @@ impl Waiting {
 impl From<Message> for Waiting {
     fn from(message: Message) -> Self {
         let blocks_key = message.meta.receipt.as_ref().is_some_and(|receipt| receipt.blocks_key());
-        Self { message, avoids: None, blocks_key, is_returned_job: false, is_letter: false }
+        let role = if blocks_key { Role::BlocksKey } else { Role::Ordinary };
+        Self { message, avoids: None, role }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
 
-use super::{Offered, Waiting};
+use super::{Offered, Role, Waiting};
 use crate::{
     ReceiverId,
     lane::{Key, Message},
@@ -68,14 +68,14 @@ impl Keyed {
     pub(super) fn push_returned(&mut self, returned: Vec<Waiting>) {
         // A job that blocks its key cannot be overtaken, wherever it is.
         let (jobs, mut first): (VecDeque<_>, VecDeque<_>) =
-            returned.into_iter().partition(|waiting| waiting.blocks_key);
+            returned.into_iter().partition(Waiting::blocks_key);
         if !first.is_empty() {
             self.forget_receivers();
             first.append(&mut self.unassigned);
             self.unassigned = first;
         }
         self.unassigned
-            .extend(jobs.into_iter().map(|job| Waiting { is_returned_job: true, ..job }));
+            .extend(jobs.into_iter().map(|job| Waiting { role: Role::ReturnedJob, ..job }));
     }
 
     /// Makes [`assign`](Self::assign) determine the receiver of each message again.
@@ -93,9 +93,12 @@ impl Keyed {
             let Some(waiting) = self.unassigned.pop_front() else { break };
             let key = waiting.message.meta.key.filter(|key| !passed_over.contains(&key.slot()));
             match key.and_then(|key| self.receiver_of(key).or_else(|| find(key))) {
-                Some(receiver) if waiting.is_returned_job => {
+                Some(receiver) if waiting.role == Role::ReturnedJob => {
                     let queue = self.queue_of(receiver, waiting.slot());
-                    queue.insert(queue.partition_point(|other| other.is_returned_job), waiting);
+                    queue.insert(
+                        queue.partition_point(|other| other.role == Role::ReturnedJob),
+                        waiting,
+                    );
                 }
                 Some(receiver) => self.queue_of(receiver, waiting.slot()).push_back(waiting),
                 None => {
@@ -133,7 +136,7 @@ impl Keyed {
         match behind.get_mut().pop_front() {
             Some(next) => {
                 self.blocked_len -= 1;
-                self.unassigned.push_back(Waiting { blocks_key: true, ..next });
+                self.unassigned.push_back(Waiting { role: Role::BlocksKey, ..next });
             }
             None => drop(behind.remove()),
         }
@@ -165,14 +168,14 @@ impl Keyed {
     /// Returns the message unless a job blocks its key, behind which it then waits. A job for a worker blocks its key
     /// from now on.
     fn first_of_key(&mut self, waiting: Waiting, is_worker: bool) -> Option<Waiting> {
-        let Some(key) = waiting.message.meta.key.filter(|_| !waiting.blocks_key) else {
+        let Some(key) = waiting.message.meta.key.filter(|_| !waiting.blocks_key()) else {
             return Some(waiting);
         };
         match self.blocked.entry(key) {
             Entry::Vacant(_) if !is_worker => Some(waiting),
             Entry::Vacant(free) => {
                 free.insert(VecDeque::new());
-                Some(Waiting { blocks_key: true, ..waiting })
+                Some(Waiting { role: Role::BlocksKey, ..waiting })
             }
             Entry::Occupied(behind) => {
                 behind.into_mut().push_back(waiting);

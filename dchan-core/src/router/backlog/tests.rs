@@ -136,7 +136,7 @@ fn the_jobs_of_a_key_run_one_at_a_time_and_in_order() {
                 let key = job.message.meta.key.unwrap();
                 let oldest = unfinished.iter().find(|(other, _)| *other == key);
                 assert_eq!(oldest, Some(&(key, id(&job.message))), "seed {seed}");
-                assert!(job.blocks_key, "seed {seed}");
+                assert!(job.blocks_key(), "seed {seed}");
                 running.push(job);
             }
             assert_eq!(backlog.len() + running.len(), unfinished.len(), "seed {seed}");

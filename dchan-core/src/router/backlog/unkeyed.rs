@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
 use tokio::time::Instant;
 
-use super::{MAX_LETTERS, Offered, Waiting};
+use super::{MAX_LETTERS, Offered, Role, Waiting};
 use crate::{
     ReceiverId,
     lane::{Destination, Message},
@@ -106,12 +106,12 @@ impl Unkeyed {
     /// Removes the oldest dead letters until there are fewer than [`MAX_LETTERS`] allows. One more of any size may then
     /// be added.
     pub(super) fn make_room_for_letter(&mut self) -> Vec<Waiting> {
-        let letters = self.queue.iter().filter(|waiting| waiting.is_letter);
+        let letters = self.queue.iter().filter(|waiting| waiting.role == Role::Letter);
         let add = |(count, bytes), letter: &Waiting| (count + 1, bytes + letter.message.held());
         let (mut count, mut bytes) = letters.fold((0, 0), add);
         let mut dropped = Vec::new();
         while (count >= MAX_LETTERS.0 || bytes >= MAX_LETTERS.1)
-            && let Some(at) = self.queue.iter().position(|waiting| waiting.is_letter)
+            && let Some(at) = self.queue.iter().position(|waiting| waiting.role == Role::Letter)
             && let Some(letter) = self.queue.remove(at)
         {
             self.uncount(&letter);

@@ -63,13 +63,13 @@ impl<'a> Placement<'a> {
     /// Offers a message to the lane of its key, taking turns with the senders in line.
     fn offer_keyed(&mut self, mut waiting: Waiting, route: &Route, is_worker: bool) -> Offered {
         let (router, key) = (self.router, waiting.message.meta.key);
-        if let Some(key) = key.filter(|_| waiting.blocks_key) {
+        if let Some(key) = key.filter(|_| waiting.blocks_key()) {
             router.keys.block(key, waiting.message.meta.ensure_receipt());
         }
         if !router.has_turn(route.ahead()) {
             return Offered::NoCredit(waiting);
         }
-        let is_awaited = waiting.blocks_key && !is_worker;
+        let is_awaited = waiting.blocks_key() && !is_worker;
         let offered = self.offer(waiting, slice::from_ref(route), Needs::NoOverdraft);
         if !matches!(offered, Offered::NoCredit(_)) {
             if is_awaited {
