@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::{
     history::{Ending, Event, Fault},
-    plan::FaultKind,
+    plan::{FaultKind, Focus},
     random::{chance, pick},
     world::{Machine, Process, World},
 };
@@ -40,7 +40,11 @@ pub(crate) async fn inject(world: Arc<World>) {
             return;
         }
         sleep_until(next).await;
-        let (nemesis, machine) = (nemesis.clone(), fastrand::usize(..world.machines.len()));
+        // Only the last machine is sure to come back as another node at the same address.
+        let count = world.machines.len();
+        let is_last = world.plan.focus == Some(Focus::Failover) && chance(0.4);
+        let (nemesis, machine) =
+            (nemesis.clone(), if is_last { count - 1 } else { fastrand::usize(..count) });
         world.simulator.spawn_work(format!("the fault {kind:?}"), async move {
             nemesis.inject(kind, machine).await;
         });
@@ -184,7 +188,9 @@ impl Nemesis {
             return;
         }
         let fault = self.begin(FaultKind::DiskStall, machine.number, Vec::new());
-        let end = self.draw_end().max(*machine.stalled_until.lock());
+        let is_long = self.world.plan.focus == Some(Focus::SlowDisk) && chance(0.5);
+        let end = if is_long { self.world.calm_at() } else { self.draw_end() };
+        let end = end.max(*machine.stalled_until.lock());
         *machine.stalled_until.lock() = end;
         sleep_until(end).await;
         self.end(fault);

@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "the results are this program's output")]
 
 use std::{
+    io::{self, Write},
     process::ExitCode,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
@@ -60,8 +61,11 @@ fn main() -> ExitCode {
 fn replay(seed: u64, level: Level) -> bool {
     record_log(level).expect("the only subscriber");
     let report = simulate(seed);
-    print!("{report}");
-    report.failures.is_empty()
+    // A reader such as `head` may close the pipe early.
+    match write!(io::stdout(), "{report}") {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => panic!("cannot print: {error}"),
+        _ => report.failures.is_empty(),
+    }
 }
 
 fn run_many(args: &Args) -> bool {

@@ -98,6 +98,7 @@ pub(crate) const BACKOFF: (Duration, Duration) =
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) clock: Clock,
+    pub(crate) focus: Option<Focus>,
     /// How long the program starts new work and faults happen. After that, all work must end.
     pub(crate) active: Duration,
     features: BTreeSet<Feature>,
@@ -121,6 +122,20 @@ pub(crate) enum Clock {
     Real,
 }
 
+/// A promise that the model can check only under conditions that random plans rarely meet. The plan then has no other
+/// faults, and its first channel is made for that promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Focus {
+    /// Rare kills hold up jobs and broadcasts only briefly. Consumers are prompt.
+    Failover,
+    /// Receivers that open all the time do not hold up broadcasts.
+    Churn,
+    /// Receivers with little capacity and many senders do not hold up broadcasts.
+    Contention,
+    /// A slow disk makes no push fail.
+    SlowDisk,
+}
+
 #[derive(Debug)]
 pub(crate) struct MachinePlan {
     pub(crate) has_disk: bool,
@@ -134,6 +149,8 @@ pub(crate) struct ChannelPlan {
     pub(crate) name: &'static str,
     pub(crate) has_receivers: bool,
     pub(crate) has_workers: bool,
+    /// Besides the steady workers, others open and close all the time.
+    pub(crate) has_changing_workers: bool,
     pub(crate) has_sends: bool,
     pub(crate) has_broadcasts: bool,
     /// The first `publishers` machines each have a sender with `keep_last`. Only these broadcast.
@@ -161,39 +178,86 @@ impl Plan {
     /// Draws a plan from the thread's random numbers.
     pub(crate) fn draw(clock: Clock) -> Self {
         let share = if clock == Clock::Real { 0.9 } else { pick(&[0.4, 0.6, 0.8]) };
-        let mut features: BTreeSet<_> =
+        let features: BTreeSet<_> =
             Feature::ALL.iter().copied().filter(|_| chance(share)).collect();
         let share = pick(&[0.0, 0.1, 0.25, 0.5, 0.9]);
         let mut faults: Vec<_> = FaultKind::ALL.iter().copied().filter(|_| chance(share)).collect();
-        if chance(0.3) {
-            faults.push(FaultKind::Kill);
-        } else if faults.is_empty() && chance(0.4) {
-            // Only without other faults can the model tell that a slow disk makes nothing fail.
-            faults.push(FaultKind::DiskStall);
-        }
-        let mut active = Duration::from_secs(fastrand::u64(6..=20));
-        let (mut fault_gap, mut latency) = (pick(&[1500, 4000, 12_000]), pick(&[1, 5, 30]));
-        // The model can only tell how long a failover takes if consumers are prompt, and rare kills are the only faults.
-        let is_about_failover = clock == Clock::Virtual && chance(0.15);
-        if is_about_failover {
-            (faults, fault_gap) = (vec![FaultKind::Kill], 8000);
-            features.extend([Feature::Receivers, Feature::Broadcasts, Feature::AtLeastOnce]);
-            features.remove(&Feature::PoisonJobs);
-        }
-        if clock == Clock::Real {
-            features.remove(&Feature::PoisonJobs);
-            faults = vec![FaultKind::Cut, FaultKind::Flaky];
-            (active, fault_gap, latency) = (Duration::from_secs(2), 20_000, 0);
-        }
+        faults.extend(chance(0.3).then_some(FaultKind::Kill));
         let founders = pick(&[1, 3, 3]);
         let machines = (0..fastrand::usize(3..=5)).map(|at| MachinePlan::draw(at, founders));
         let names = [("a", "a.dead"), ("b", "b.dead"), ("c", "c.dead")];
         let channels = names[..fastrand::usize(1..=3)].iter();
-        let mut channels: Vec<_> =
-            channels.map(|names| ChannelPlan::draw(*names, &features)).collect();
-        channels.iter_mut().for_each(|channel| channel.is_prompt |= is_about_failover);
-        let machines = machines.collect();
-        Self { clock, active, features, faults, fault_gap, latency, founders, machines, channels }
+        let mut plan = Self {
+            clock,
+            focus: None,
+            active: Duration::from_secs(fastrand::u64(6..=20)),
+            faults,
+            fault_gap: pick(&[1500, 4000, 12_000]),
+            latency: pick(&[1, 5, 30]),
+            founders,
+            machines: machines.collect(),
+            channels: channels.map(|names| ChannelPlan::draw(*names, &features)).collect(),
+            features,
+        };
+        match (clock, fastrand::u8(..100)) {
+            (Clock::Real, _) => plan.fit_real_time(),
+            (_, 0..16) => plan.focus_on(Focus::Failover),
+            (_, 16..19) => plan.focus_on(Focus::Churn),
+            (_, 19..24) => plan.focus_on(Focus::SlowDisk),
+            (_, 24..28) => plan.focus_on(Focus::Contention),
+            _ => {}
+        }
+        plan
+    }
+
+    fn fit_real_time(&mut self) {
+        self.features.remove(&Feature::PoisonJobs);
+        self.faults = vec![FaultKind::Cut, FaultKind::Flaky];
+        (self.active, self.fault_gap, self.latency) = (Duration::from_secs(2), 20_000, 0);
+    }
+
+    fn focus_on(&mut self, focus: Focus) {
+        self.focus = Some(focus);
+        self.features.remove(&Feature::PoisonJobs);
+        // The last machine has no disk, so it pushes to keepers, and has a new node id after each start.
+        self.machines.truncate(self.machines.len().max(self.founders + 1) - 1);
+        self.machines.push(MachinePlan {
+            has_disk: false,
+            is_keeper: false,
+            has_strict_names: false,
+        });
+        let first = &mut self.channels[0];
+        (first.publishers, first.pauses) = (0, Pauses::Never);
+        match focus {
+            Focus::Failover => {
+                (self.faults, self.fault_gap) = (vec![FaultKind::Kill], 8000);
+                self.features.insert(Feature::AtLeastOnce);
+                let is_of_jobs = chance(0.6);
+                (first.has_receivers, first.has_broadcasts) = (!is_of_jobs, !is_of_jobs);
+                first.has_workers |= is_of_jobs;
+                first.has_sends |= is_of_jobs;
+                first.has_changing_workers = chance(0.5);
+                self.channels.iter_mut().for_each(|channel| channel.is_prompt = true);
+            }
+            Focus::Churn => {
+                // Small buffers would limit the bandwidth, and the copies for so many receivers would exceed that.
+                self.features.remove(&Feature::LowLimits);
+                (self.faults, self.latency) = (Vec::new(), 30);
+                self.active = Duration::from_secs(7);
+                (first.has_receivers, first.has_broadcasts) = (true, true);
+                (first.has_sends, first.is_prompt) = (false, true);
+            }
+            Focus::Contention => {
+                self.features.retain(|it| !matches!(it, Feature::LowLimits | Feature::Churn));
+                (self.faults, self.active) = (Vec::new(), Duration::from_secs(7));
+                (first.has_receivers, first.has_broadcasts, first.is_prompt) = (true, true, true);
+            }
+            Focus::SlowDisk => {
+                (self.faults, self.fault_gap) = (vec![FaultKind::DiskStall], 4000);
+                self.active = Duration::from_secs(18);
+                (first.has_queue, first.has_workers) = (true, true);
+            }
+        }
     }
 
     pub(crate) fn has(&self, feature: Feature) -> bool {
@@ -282,6 +346,7 @@ impl ChannelPlan {
             name,
             has_receivers,
             has_workers,
+            has_changing_workers: true,
             has_sends: !has_other_traffic || chance(0.6),
             has_broadcasts,
             publishers,

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use dchan::CallError;
+
 use super::{
     Run, Verdict,
     facts::{Message, OpenEnd},
@@ -64,7 +66,9 @@ fn gaps(run: &Run<'_>) -> Verdict {
 /// its subscription took effect, or counts them as missed.
 fn completeness(run: &Run<'_>, end: &OpenEnd, options: ReceiverOptions) -> Verdict {
     let got: BTreeSet<_> = end.messages.iter().copied().collect();
-    let senders = run.facts.ends.values().filter(|sender| sender.channel == end.channel);
+    let is_sender =
+        |own: &&OpenEnd| own.channel == end.channel && matches!(own.kind, End::Sender(_));
+    let senders = run.facts.ends.values().filter(is_sender);
     let mut lacking = Vec::new();
     for sender in senders.filter(|sender| run.timeline.ending(sender.process).is_none()) {
         let own: Vec<_> = copies(run, sender.id, options).collect();
@@ -139,7 +143,10 @@ fn last_value(run: &Run<'_>, end: &OpenEnd) -> Verdict {
 fn subscriptions(run: &Run<'_>) -> Verdict {
     for Entry { at, process, event } in run.history {
         if let Event::Subscribed(began, result) = event {
-            let is_due = run.timeline.is_calm(*began..*at);
+            // A node that was cut off from its source of the view subscribes again only when it notices that it lags. A
+            // broadcast may wait for that for longer than the call does.
+            let is_slow = matches!(result, Err(CallError::TimedOut { .. }));
+            let is_due = run.timeline.is_calm(if is_slow { Duration::ZERO } else { *began }..*at);
             require!(
                 !is_due || *result == Ok(true),
                 "the subscriber on {process:?} has {result:?} at {at:?}"

@@ -8,7 +8,7 @@ use super::{
     Run, Verdict,
     facts::{Handout, Message},
     require,
-    timeline::TRANSIT,
+    timeline::{FOREVER, TRANSIT},
 };
 use crate::{
     history::{End, Ending, Event, Kind, Offer, ProcessId},
@@ -23,9 +23,15 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         let channel = run.plan.channel(message.channel).filter(|channel| channel.is_prompt);
         let Some(channel) = channel.filter(|_| !message.options.only_tagged) else { continue };
         match message.offer {
+            // Jobs behind a busy key can use up the memory of the channel.
+            Offer::Broadcast if channel.is_keyed && channel.has_sends && channel.has_workers => {}
             Offer::Broadcast => broadcast(run, message)?,
             Offer::Push { .. } if channel.pauses != Pauses::Never => {}
-            Offer::Send if !message.options.at_least_once || message.options.is_keyed => {}
+            Offer::Send if !message.options.at_least_once => {}
+            // The key of a job may move to a consumer that is busy.
+            Offer::Send
+                if message.options.is_keyed
+                    && (channel.has_changing_workers || channel.has_receivers) => {}
             _ => message
                 .handouts
                 .windows(2)
@@ -46,6 +52,17 @@ fn broadcast(run: &Run<'_>, message: &Message<'_>) -> Verdict {
     let recently = period.start.saturating_sub(FAILOVER)..period.end;
     let is_recent = |process: &&ProcessId| recently.contains(&run.timeline.end_of(**process));
     let kills = run.facts.nodes.keys().filter(is_recent).count() as u32;
+    let own = run.facts.ends[&message.origin].messages.iter().map(|id| &run.facts.messages[id]);
+    let first =
+        own.filter(|one| matches!(one.offer, Offer::Broadcast)).map(|one| one.offered.at).min();
+    let first = first.unwrap_or(period.start);
+    let mut victims = run.facts.nodes.keys().filter(|process| {
+        (period.start.saturating_sub(run.plan.lane())..period.end)
+            .contains(&run.timeline.end_of(**process))
+    });
+    if victims.any(|victim| may_be_undialled(run, *victim, first)) {
+        return Ok(());
+    }
     let is_calm = run.timeline.is_calm_but_for(period.clone(), |_, how| how == Ending::Killed)
         && !has_slow_start(run, &period);
     require!(!is_calm || took <= FAILOVER * kills, "the broadcast {:?} takes {took:?}", message.id);
@@ -82,6 +99,13 @@ fn is_calm_but_for_kill(run: &Run<'_>, killed: ProcessId, period: Range<Duration
         && run
             .timeline
             .is_calm_but_for(period, |process, how| process == killed && how == Ending::Killed)
+}
+
+/// A known limit: a node that first needs a process at `since` may not have dialled it by the time that it is killed.
+/// A closed port then proves too little ("Killed processes" in `docs/faults.md`).
+fn may_be_undialled(run: &Run<'_>, killed: ProcessId, since: Duration) -> bool {
+    let started = run.facts.nodes.get(&killed).map_or(FOREVER, |(_, at)| *at);
+    run.timeline.end_of(killed) < since.max(started) + TRANSIT / 2
 }
 
 /// A known limit: a new process that waits for a Raft leader keeps the port of the killed one open. Peers then notice

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Run, Verdict,
-    facts::{Message, Moment},
+    facts::{Message, Moment, OpenEnd},
     require,
     timeline::TRANSIT,
 };
@@ -17,13 +17,17 @@ use crate::{
 /// What each lane may hold beyond `limits.retained`, besides one message.
 const LANE_BYTES: usize = 64 << 10;
 
-/// The program keeps so few consumers open that no more lanes hold a large message at a time.
+/// The program keeps so few consumers open that no more lanes hold a large message at a time, except in a churn.
 const MAX_LANES: usize = 12;
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for Entry { at, process, event } in run.history {
         let Event::Measured(seen) = event else { continue };
-        let most = run.plan.retained() as usize + MAX_LANES * MAX_MESSAGE_BYTES;
+        let is_new = |end: &&OpenEnd| {
+            matches!(end.kind, End::Receiver(_)) && end.opened.at.abs_diff(*at) < TRANSIT
+        };
+        let lanes = run.facts.ends.values().filter(is_new).count().max(MAX_LANES);
+        let most = run.plan.retained() as usize + lanes * MAX_MESSAGE_BYTES;
         // Dead letters that wait for a receiver have a limit of their own.
         let is_letter = |message: &&Message<'_>| {
             Some(message.process) == *process

@@ -31,7 +31,13 @@ fn in_lanes(run: &Run<'_>) -> Verdict {
         let is_keyed = message.options.is_keyed && matches!(message.offer, Offer::Send);
         let key = is_keyed.then_some(content.key);
         if let Some(before) = last.insert((end, message.origin, key), content.id) {
-            require!(before < content.id, "{end:?} gets {:?} after {before:?}", content.id);
+            // A worker reserves nothing for a permit. Its message, which has a header here, may wait for credit.
+            let may_have_waited = matches!(message.offer, Offer::Send)
+                && content.has_header
+                && run.plan.channel(message.channel).is_some_and(|channel| channel.has_workers)
+                && matches!(run.facts.messages[&before].offer, Offer::Broadcast);
+            let is_in_order = before < content.id || may_have_waited;
+            require!(is_in_order, "{end:?} gets {:?} after {before:?}", content.id);
         }
     }
     Ok(())

@@ -12,7 +12,7 @@ use super::{
     timeline::{FOREVER, TRANSIT},
 };
 use crate::{
-    history::{End, Entry, Event, Offer, Outcome, ProcessId, PushResult},
+    history::{End, Entry, Event, Kind, Offer, Outcome, ProcessId, PushResult},
     plan::{FaultKind, MAX_MESSAGE_BYTES, Pauses},
     world::Machine,
 };
@@ -86,6 +86,7 @@ fn failover(run: &Run<'_>, job: &Message<'_>) -> Verdict {
     let is_due = matches!(job.offer, Offer::Push { unique: None, .. })
         && timeline.is_connected(period.clone())
         && keepers().any(|process| is_working_keeper(run, *process, job))
+        && !may_be_full(run, job)
         && !ends().any(|end| (period.start..=period.end).contains(&end));
     let dead = ends().filter(|end| *end < period.start).count() as u32;
     require!(!is_due || took <= FAILOVER * dead, "the push of {:?} takes {took:?}", job.id);
@@ -106,10 +107,18 @@ fn may_fail(run: &Run<'_>, job: &Message<'_>, why: &str) -> bool {
         return is_disk || !has_keeper || has_kill || !timeline.is_calm(period);
     }
     // Without a unique key, a push fails over to any keeper that works.
-    let earlier = run.facts.pushed().filter(|other| other.offered.at <= period.end);
-    let may_be_full =
-        earlier.map(|other| other.content.len as u64).sum::<u64>() > Machine::DISK_BYTES / 2;
-    !has_keeper || (is_disk && may_be_full) || !timeline.is_connected(period)
+    // The error is that of the last keeper, which may be dead while the others are full.
+    let is_dead = |process: &ProcessId| {
+        run.plan.machines[process.machine].is_keeper && timeline.end_of(*process) < period.end
+    };
+    let is_full = may_be_full(run, job) && (is_disk || run.facts.nodes.keys().any(is_dead));
+    !has_keeper || is_full || !timeline.is_connected(period)
+}
+
+/// Whether jobs alone may have filled the disk of a keeper during the push of this one.
+fn may_be_full(run: &Run<'_>, job: &Message<'_>) -> bool {
+    let earlier = run.facts.pushed().filter(|other| other.offered.at <= job.returned_at());
+    earlier.map(|other| other.content.len as u64).sum::<u64>() > Machine::DISK_BYTES / 2
 }
 
 /// Whether a process is a keeper that is known, running and has a healthy disk during the whole push of a job.
@@ -303,6 +312,7 @@ fn inspections(run: &Run<'_>) -> Verdict {
                         .values()
                         .any(|(_, started)| started.abs_diff(job.offered.at) < TRANSIT)
                     || run.facts.pushed().any(|other| collide(other, job).0)
+                    || may_be_full(run, job)
                     || run
                         .facts
                         .pushed()
@@ -326,7 +336,14 @@ fn inspections(run: &Run<'_>) -> Verdict {
         });
         let has_restarted = process.is_some_and(|process| process.run > 0);
         let is_calm = run.timeline.is_calm_but_for(since..*at + TRANSIT, |_, _| !has_restarted);
-        let (running, slots) = (counts.running, slots.sum::<usize>());
+        // A job that one worker cannot decode waits for another one for up to a second, and counts as running.
+        let may_wait = |job: &&Message<'_>| {
+            job.channel == *queue && job.content.kind == Kind::Refunded && job.offered.at <= *at
+        };
+        let has_old_worker =
+            run.facts.consumers(queue).any(|end| end.is_old() && end.closing_at() >= since);
+        let waiting = run.facts.pushed().filter(may_wait).filter(|_| has_old_worker).count();
+        let (running, slots) = (counts.running.saturating_sub(waiting), slots.sum::<usize>());
         require!(
             running <= slots || !is_calm,
             "{process:?} has {running} running in {slots} slots at {at:?}"

@@ -97,8 +97,10 @@ pub(super) fn may_be_forgotten(run: &Run<'_>, message: &Message<'_>, handout: &H
         timeline.has_fault(FaultKind::Shutdown, Some(home.machine), ended)
     };
     // A restarted keeper does not remember a push whose job is done, and the pusher may still retry it.
-    let is_pushed_again =
-        |home| (handout.began.at..message.returned_at()).contains(&timeline.end_of(home));
+    let pushing = handout.began.at..message.returned_at().min(timeline.end_of(message.process));
+    let is_pushed_again = |home: ProcessId| {
+        home.machine != message.process.machine && pushing.contains(&timeline.end_of(home))
+    };
     handout.outcome.is_none()
         || run.facts.processes_of(handout.from).any(is_pushed_again)
         || may_be_unrecorded(run, handout, handout.ended_at())

@@ -81,6 +81,7 @@ pub(crate) fn conclude(app: App) {
     monitor::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
+        queues::conclude(&channel);
         queue_admin::conclude(&channel);
     }
 }

@@ -46,7 +46,9 @@ pub(super) fn conclude(channel: &Channel) {
         let Some(queue) = open::<New>(&channel).await else { return };
         for (job, id) in list(&queue, JobState::Failed, usize::MAX) {
             channel.record(Event::LeftFailed(id));
-            queue.discard(job);
+            if queue.discard(job) {
+                channel.record(Event::Discarded(id));
+            }
         }
     });
 }

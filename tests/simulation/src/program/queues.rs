@@ -39,6 +39,23 @@ pub(super) fn start(channel: &Channel) {
     }
 }
 
+/// Pushes one more job, which a keeper must answer now that the faults have ended.
+pub(super) fn conclude(channel: &Channel) {
+    if !channel.own().has_queue || channel.plan().machines[channel.process.id.machine].has_disk {
+        return;
+    }
+    let channel = channel.clone();
+    channel.process.clone().spawn_work("the last push".into(), async move {
+        let Some(queue) = open::<New>(&channel).await else { return };
+        let end = channel.opened(channel.name(), End::Queue);
+        if let Err(error @ (PushError::NoKeeper { .. } | PushError::Unconfirmed { .. })) =
+            push(&channel, end, &queue, channel.draw_content()).await
+        {
+            channel.on_error("the last push", &error);
+        }
+    });
+}
+
 /// Opens a queue with the settings of the plan. A refusal because of its files is recorded.
 pub(super) async fn open<T: Message>(channel: &Channel) -> Option<Queue<T>> {
     let open = channel.node.queue::<T>(channel.name()).retry_after(BACKOFF.0..=BACKOFF.1);
@@ -70,7 +87,12 @@ async fn session<T: Message>(channel: Channel) -> Option<()> {
     Some(())
 }
 
-async fn push<T: Message>(channel: &Channel, end: EndId, queue: &Queue<T>, content: Content) {
+async fn push<T: Message>(
+    channel: &Channel,
+    end: EndId,
+    queue: &Queue<T>,
+    content: Content,
+) -> Result<PushOutcome, PushError<T>> {
     let plan = channel.plan();
     // All queues use the same few ids and keys.
     let id = plan.uses(Feature::JobIds, 0.3).then(|| JobId(fastrand::u128(..8)));
@@ -86,9 +108,10 @@ async fn push<T: Message>(channel: &Channel, end: EndId, queue: &Queue<T>, conte
     channel.record(Event::Offered(end, content, Offer::Push { id, unique, delay }));
     let machine = &channel.process.machine;
     let free = machine.disk.free();
-    let result = match push.with_outcome().await {
-        Ok(PushOutcome::Added(id)) => PushResult::Added(id),
-        Ok(PushOutcome::Known { id, .. }) => PushResult::Known(id),
+    let outcome = push.with_outcome().await;
+    let result = match &outcome {
+        Ok(PushOutcome::Added(id)) => PushResult::Added(*id),
+        Ok(PushOutcome::Known { id, .. }) => PushResult::Known(*id),
         Err(PushError::Unconfirmed { .. }) => PushResult::Unconfirmed,
         Err(PushError::TooLarge { .. }) => PushResult::TooLarge,
         Err(error) => PushResult::Refused(error.to_string()),
@@ -98,4 +121,5 @@ async fn push<T: Message>(channel: &Channel, end: EndId, queue: &Queue<T>, conte
         channel.record(Event::StoredWithFree(content.id, free));
     }
     channel.record(Event::Pushed(content.id, result));
+    outcome
 }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     history::{Arrival, End, EndId, Event, MessageId, Outcome, ReceiverOptions},
-    plan::Feature,
+    plan::{Feature, Focus},
     random::{chance, pick},
 };
 
@@ -45,11 +45,9 @@ pub(super) fn start(channel: &Channel) {
     if own.has_receivers && !own.has_sends && channel.plan().uses(Feature::MayMiss, 0.2) {
         process.spawn(never_read(channel.clone()));
     }
-    if own.has_broadcasts
-        && own.is_prompt
-        && !own.has_sends
-        && channel.plan().uses(Feature::Churn, 0.15)
-    {
+    let may_churn = own.has_broadcasts && own.is_prompt && !own.has_sends;
+    let is_wanted = channel.plan().focus == Some(Focus::Churn) && channel.number == 0;
+    if may_churn && (is_wanted || channel.plan().uses(Feature::Churn, 0.15)) {
         process.spawn_work(format!("the churn of {name}"), churn(channel.clone()));
     }
     if let Some(name) = own.dead_letters.filter(|_| process.id.machine < 2) {
@@ -73,7 +71,8 @@ pub(super) fn conclude(channel: &Channel) {
 
 fn draw_options(channel: &Channel) -> ReceiverOptions {
     let plan = channel.plan();
-    let is_small = plan.uses(Feature::LowLimits, 0.8) || chance(0.3);
+    let is_small =
+        plan.focus == Some(Focus::Contention) || plan.uses(Feature::LowLimits, 0.8) || chance(0.3);
     ReceiverOptions {
         capacity: if is_small { pick(&[1, 2, 8]) } else { 1000 },
         capacity_bytes: if is_small { pick(&[1, 20_000, 200_000]) } else { 200_000 },
@@ -111,7 +110,7 @@ async fn never_read(channel: Channel) {
 
 /// Opens receivers faster than they can answer a sender. A broadcast must not wait for one after the other.
 async fn churn(channel: Channel) {
-    channel.pause(5000).await;
+    channel.pause(2000).await;
     let end = Instant::now() + CHURN_TIME;
     while Instant::now() < end && channel.pause(30).await {
         let options = ReceiverOptions { may_miss: true, ..draw_options(&channel) };

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     history::{Attempt, End, EndId, Ending, Event, Kind, Outcome},
-    plan::{BACKOFF, Feature},
+    plan::{BACKOFF, Feature, Focus},
     random::{chance, pick},
 };
 
@@ -37,7 +37,7 @@ pub(super) fn start(channel: &Channel) {
         return;
     }
     let name = channel.name();
-    for _ in 0..pick(&[0, 1, 1, 2]) {
+    for _ in 0..if channel.own().has_changing_workers { pick(&[0, 1, 1, 2]) } else { 0 } {
         let own = channel.clone();
         channel.repeat(format!("a worker of {name}"), 5000, move || session(own.clone()));
     }
@@ -69,7 +69,9 @@ impl<T: Message> Session<T> {
             channel.opened(channel.name(), End::Worker { slots, is_old: T::IS_OLD, is_steady });
         let may_fail = !is_steady && channel.plan().has(Feature::FailingJobs);
         let failure_rate = if may_fail { pick(&[0.1, 0.4, 1.0]) } else { 0.0 };
-        let longest_job = pick(&[0, 50, 600, 4000]);
+        // A kill should find jobs in progress.
+        let is_slow = channel.plan().focus == Some(Focus::Failover) && chance(0.7);
+        let longest_job = if is_slow { 4000 } else { pick(&[0, 50, 600, 4000]) };
         Some(Self { style: Style { channel, id, longest_job, failure_rate }, worker })
     }
 
