@@ -182,6 +182,15 @@ fn must_hold(run: &Run<'_>, holder: &Message<'_>, job: &Message<'_>) -> bool {
         && holder.done().is_none_or(is_later)
         && holder.discarded.is_none_or(is_later)
         && !may_be_destroyed(run, holder)
+        && !may_be_duplicate(run, holder)
+}
+
+/// Whether a push may have reported `Added` for the job of another push. A retry cannot tell whether the job with its id
+/// comes from its own first request.
+fn may_be_duplicate(run: &Run<'_>, job: &Message<'_>) -> bool {
+    let is_retried = !run.plan.machines[job.process.machine].has_disk
+        && !run.timeline.is_calm(job.offered.at..job.returned_at());
+    is_retried && run.facts.pushed().any(|other| collide(other, job).0 && may_hold(run, other, job))
 }
 
 /// Returns the machine that stores a job, if there is only one possibility.
@@ -227,15 +236,8 @@ fn start(run: &Run<'_>, job: &Message<'_>, handout: &Handout) -> Verdict {
 fn fate(run: &Run<'_>, job: &Message<'_>) -> Verdict {
     let id = job.id;
     let is_over = job.done().is_some() || job.discarded.is_some() || job.is_left_failed;
-    // A retry cannot tell whether the job with its id comes from its own first request or from another push.
-    let is_retried = !run.plan.machines[job.process.machine].has_disk
-        && !run.timeline.is_calm(job.offered.at..job.returned_at());
-    let is_duplicate = || {
-        is_retried
-            && run.facts.pushed().any(|other| collide(other, job).0 && may_hold(run, other, job))
-    };
     require!(
-        is_over || is_duplicate() || may_be_destroyed(run, job),
+        is_over || may_be_duplicate(run, job) || may_be_destroyed(run, job),
         "{id:?} was stored, and is lost without a cause"
     );
     if job.is_left_failed && run.timeline.is_calm(job.offered.at..FOREVER) {
