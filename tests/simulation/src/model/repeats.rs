@@ -61,8 +61,9 @@ fn attempts(run: &Run<'_>, message: &Message<'_>, handouts: &[&Handout]) -> Verd
             && handout.outcome != Some(Outcome::HandedBack)
             && !(is_job && may_be_unrecorded(run, handout, handout.began.at))
     };
+    let repeats = handouts.first().map_or(0, |first| repeats_of_push(run, message, first));
     let (count, most) =
-        (handouts.iter().filter(is_counted).count(), most * (1 + message.retried.len()));
+        (handouts.iter().filter(is_counted).count(), most * (1 + message.retried.len() + repeats));
     require!(count <= most, "{id:?} has had {count} attempts instead of {most}");
     Ok(())
 }
@@ -96,13 +97,8 @@ pub(super) fn may_be_forgotten(run: &Run<'_>, message: &Message<'_>, handout: &H
         let ended = handout.ended_at()..handout.ended_at() + TRANSIT;
         timeline.has_fault(FaultKind::Shutdown, Some(home.machine), ended)
     };
-    // A restarted keeper does not remember a push whose job is done, and the pusher may still retry it.
-    let pushing = handout.began.at..message.returned_at().min(timeline.end_of(message.process));
-    let is_pushed_again = |home: ProcessId| {
-        home.machine != message.process.machine && pushing.contains(&timeline.end_of(home))
-    };
     handout.outcome.is_none()
-        || run.facts.processes_of(handout.from).any(is_pushed_again)
+        || repeats_of_push(run, message, handout) > 0
         || may_be_unrecorded(run, handout, handout.ended_at())
         || run.facts.processes_of(handout.from).any(|home| {
             // If the queue's process ends before it has the outcome, the next one asks the worker, if that still runs.
@@ -123,6 +119,16 @@ pub(super) fn may_be_forgotten(run: &Run<'_>, message: &Message<'_>, handout: &H
             timeline.may_lose(home, handout.process, asked.clone())
                 || (asked.end == FOREVER && worker_end < FOREVER)
         })
+}
+
+/// Returns how often a push may have added its job again after this handout. A restarted keeper does not remember a push
+/// whose job is done, and the pusher may still retry it.
+fn repeats_of_push(run: &Run<'_>, job: &Message<'_>, handout: &Handout) -> usize {
+    let pushing = handout.began.at..job.returned_at().min(run.timeline.end_of(job.process));
+    let ends_meanwhile = |home: &ProcessId| {
+        home.machine != job.process.machine && pushing.contains(&run.timeline.end_of(*home))
+    };
+    run.facts.processes_of(handout.from).filter(ends_meanwhile).count()
 }
 
 /// Whether the queue may have lost the record of what happened to an attempt at this time.
