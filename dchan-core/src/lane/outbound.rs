@@ -4,29 +4,26 @@ mod close;
 mod credit;
 mod feedback;
 mod jobs;
-mod retained_meta;
+mod messages;
 mod transmit;
 mod types;
-mod withdraw;
 
 use std::{any::TypeId, collections::VecDeque};
 
 use self::{
     credit::Limits,
     jobs::Jobs,
-    retained_meta::RetainedMeta,
+    messages::RetainedMeta,
     types::{LastShape, SentTypes},
 };
-
 use super::{
-    ACK_BATCH, EncodeFault, Epoch, Key, Ledger, Meta, PassedObjects, RecordWriter, Volume,
+    ACK_BATCH, Epoch, Ledger, Volume,
     send_buffer::{SendBuffer, SentFrame},
 };
 use crate::{
     Boot, LaneId, Namespace, ReceiverId,
-    codec::EncodeError,
     id::JobOrigin,
-    wire::{Flags, RECORD_HEADER, ReceiverKind},
+    wire::{RECORD_HEADER, ReceiverKind},
 };
 
 /// The state of the lane on the current connection.
@@ -147,7 +144,7 @@ impl Outbound {
         }
     }
 
-    // ---- sending ----
+    // ---- the receiver and the connection ----
 
     /// Sets the process that sends on the lane. Its jobs keep their ids if they need another worker, unless they are
     /// requests.
@@ -209,110 +206,6 @@ impl Outbound {
         } else {
             self.resumes && self.phase == Phase::Attaching
         }
-    }
-
-    /// Encodes a message into the send buffer, and takes its receipt out of `meta`. An error changes nothing. `max`:
-    /// the most bytes that the message may have. The caller has checked that there is credit.
-    #[inline]
-    pub(crate) fn accept(
-        &mut self,
-        flags: Flags,
-        meta: Option<&mut Meta>,
-        max: u64,
-        encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<(), EncodeError>,
-    ) -> Result<(), EncodeFault> {
-        self.append(flags, meta, max, |writer, _, _| encode(writer))?;
-        self.ledger.accepted += 1;
-        Ok(())
-    }
-
-    /// As [`accept`](Self::accept), for a message that `encode` returns the shape of. `needs` is called if the shape is
-    /// new, and returns how much of the schema the receiver must know. If the lane [has news](Self::has_news) then,
-    /// these must be [announced](Self::announce_news).
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn accept_shaped(
-        &mut self,
-        flags: Flags,
-        meta: Option<&mut Meta>,
-        max: u64,
-        encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<u64, EncodeError>,
-        needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
-    ) -> Result<(), EncodeFault> {
-        self.append(
-            flags,
-            meta,
-            max,
-            #[cfg_attr(not(debug_assertions), inline(always))]
-            |writer, last, types| {
-                let shape = encode(writer)?;
-                if last.is_other(shape) { types.on_shape(last, shape, needs) } else { Ok(()) }
-            },
-        )?;
-        self.ledger.accepted += 1;
-        Ok(())
-    }
-
-    /// Registers objects to be notified of the outcome of the last accepted message. They are also notified that the
-    /// message may be redelivered, unless it is a request: a caller encodes a request again for each retry.
-    #[cold]
-    pub(crate) fn hold_passed(&mut self, PassedObjects(passed): PassedObjects) {
-        if !self.namespace.is_service() {
-            passed.iter().for_each(|passed| passed.may_come_again());
-        }
-        let last = self.accepted.messages.saturating_sub(1);
-        self.meta.ensure_receipt(last).hold_passed(passed);
-    }
-
-    /// Keeps the key of the message that was accepted last.
-    #[inline]
-    pub(crate) fn hold_key(&mut self, key: Key) {
-        self.meta.keep_key(self.accepted.messages.saturating_sub(1), key);
-    }
-
-    /// Whether the message that was accepted last has completed a frame.
-    #[inline]
-    pub(crate) fn has_filled_frame(&self) -> bool {
-        self.unsent.has_filled_frame()
-    }
-
-    /// Encodes a message of at most `max` bytes into the send buffer, and keeps its metadata.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn append(
-        &mut self,
-        flags: Flags,
-        meta: Option<&mut Meta>,
-        max: u64,
-        encode: impl FnOnce(
-            &mut RecordWriter<'_>,
-            &mut LastShape,
-            &mut SentTypes,
-        ) -> Result<(), EncodeError>,
-    ) -> Result<(), EncodeFault> {
-        let block = match meta.as_deref() {
-            Some(meta) if self.sends_headers && meta.has_block() => Some(meta),
-            _ => None,
-        };
-        let flags = meta.as_ref().map_or(flags, |meta| meta.flags(flags));
-        let flags = if block.is_some() { flags.with(Flags::HEADERS) } else { flags };
-        let (last_shape, types) = (&mut self.last_shape, &mut self.types);
-        let bytes = self.unsent.append(
-            flags,
-            max,
-            #[cfg_attr(not(debug_assertions), inline(always))]
-            |writer| {
-                if let Some(meta) = block {
-                    meta.put_block(writer);
-                }
-                encode(writer, last_shape, types)
-            },
-        )?;
-        if let Some(meta) = meta {
-            self.meta.keep(self.accepted.messages, meta, flags);
-        }
-        self.accepted += Volume::new(1, bytes);
-        self.held += Volume::new(1, bytes);
-        self.signals.active = true;
-        Ok(())
     }
 
     /// Makes the next `Want` request an immediate acknowledgement once all messages accepted so far are taken. Does

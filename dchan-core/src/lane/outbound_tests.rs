@@ -3,11 +3,12 @@ use std::sync::Arc;
 use super::*;
 use crate::{
     Boot, FrameBatch,
+    codec::EncodeError,
     lane::{
-        Content, Encodable, Encoded, ErasedQueue, ErasedValue, LaneFault, Message, Outcome,
-        PassedObjects, ReceiptCell, RecordWriter, Returned,
+        Content, Encodable, EncodeFault, Encoded, ErasedQueue, ErasedValue, LaneFault, Message,
+        Meta, Outcome, PassedObjects, ReceiptCell, RecordWriter, Returned,
     },
-    wire::{self, Attach, CHUNK, LaneFrame, Skipped, Want},
+    wire::{self, Attach, CHUNK, Flags, LaneFrame, Skipped, Want},
 };
 
 #[path = "outbound_close_tests.rs"]

@@ -3,9 +3,10 @@
 //! A copy is put into the lane of each receiver in one atomic step, under the lock of the router's state. A broadcast
 //! that is cancelled while it waits has therefore reached no receiver. Each lane may overdraw its credit by one copy:
 //! if a broadcast waited until all lanes had credit at once, other senders would keep using it up.
+//!
+//! The last broadcast can be *retained* for receivers that are opened later. Slow receivers that *may miss* broadcasts
+//! catch up afterwards, and senders do not wait for their copies.
 
-mod kept;
-mod missed;
 mod stalls;
 
 use std::{
@@ -13,18 +14,20 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::warn;
 
-pub(super) use self::{kept::Kept, stalls::Stalls};
+pub(super) use self::stalls::Stalls;
 use super::{
     LocalItem, Route, Router, State,
     admission::Waiting,
     selection::{Outgoing, Unassigned},
+    values::erase,
 };
 use crate::{
-    LaneId,
-    lane::{CopyMark, EncodeFault, Meta},
+    Headers, LaneId,
+    lane::{Content, CopyMark, EncodeFault, Message, Meta},
     peers::{AwaitedView, OutLane, OutLaneState},
     timers::in_runtime,
     wire::{Flags, ReceiverKind},
@@ -40,6 +43,32 @@ enum Admission {
     /// copies or its process is lost. Or it has never responded, and is unreachable or was opened after the broadcast
     /// began.
     LeftOut,
+}
+
+/// A retained broadcast, which new receivers also get.
+pub(super) trait Kept: Send + Sync {
+    /// Clones the value, which runs code of the application: no lock may be held.
+    fn copy(&self) -> Message;
+    fn mark(&self) -> CopyMark;
+}
+
+struct KeptValue<T> {
+    value: Mutex<T>,
+    bytes: u32,
+    headers: Headers,
+    mark: CopyMark,
+}
+
+impl<T: Serialize + Clone + Send + 'static> Kept for KeptValue<T> {
+    fn copy(&self) -> Message {
+        let content = Content::Value(erase(self.value.lock().clone(), self.bytes));
+        let meta = Meta { headers: self.headers.clone(), copy: Some(self.mark), ..Meta::default() };
+        Message { flags: Flags::COPY, content, meta }
+    }
+
+    fn mark(&self) -> CopyMark {
+        self.mark
+    }
 }
 
 impl Router {
@@ -214,6 +243,128 @@ impl Router {
     fn local_receivers(&self) -> usize {
         self.routes.look(|routes| routes.iter().filter(|route| route.is_local_receiver()).count())
     }
+
+    // ---- the retained message ----
+
+    /// Keeps a message that was just broadcast. Returns the one before, to be dropped when the state is not locked.
+    fn keep_last<T: Serialize + Clone + Send + 'static>(
+        &self,
+        state: &mut State,
+        message: &mut Outgoing<Option<T>>,
+        bytes: u32,
+        mark: CopyMark,
+    ) -> Option<Arc<dyn Kept>> {
+        let value = Mutex::new(message.value.take()?);
+        let headers = message.meta.take().map(|meta| meta.headers).unwrap_or_default();
+        let mark = CopyMark { is_late: true, ..mark };
+        self.has_kept.store(true, Ordering::Release);
+        state.kept.replace(Arc::new(KeptValue { value, bytes, headers, mark }))
+    }
+
+    /// Delivers the retained broadcast to receivers that are new or have missed it, if they have buffer capacity.
+    /// Called without any lock.
+    pub(super) fn give_kept(&self) {
+        while self.has_kept.load(Ordering::Acquire) {
+            let (kept, count) = {
+                let state = self.state.lock();
+                (state.kept.clone(), state.ready_for_kept().count())
+            };
+            let Some(kept) = kept.filter(|_| count > 0) else { break };
+            let mut copies: Vec<_> = (0..count).map(|_| kept.copy()).collect();
+            // Dropped after the lock is released, because the `Drop` of a user's value may send messages.
+            let mut spent = Vec::new();
+            let mut state = self.state.lock();
+            if !state.kept.as_ref().is_some_and(|now| Arc::ptr_eq(now, &kept)) {
+                continue;
+            }
+            let lacking: Vec<_> = state.ready_for_kept().cloned().collect();
+            for route in lacking {
+                let Some(copy) = copies.pop() else { break };
+                let (is_put, rest) = self.put_kept(&route, copy);
+                spent.extend(rest);
+                if is_put {
+                    state.retired.accepted += 1;
+                    route.on_copied(kept.mark());
+                }
+            }
+            break;
+        }
+        if self.has_kept.load(Ordering::Acquire) {
+            self.routes.load().iter().for_each(Route::run_deferred_effects);
+        }
+    }
+
+    /// Puts a copy into a lane, ahead of its credit if it has none. Returns whether the lane has accepted it, and the
+    /// message unless the lane holds the value itself.
+    fn put_kept(&self, route: &Route, mut copy: Message) -> (bool, Option<Message>) {
+        match route {
+            Route::Remote(lane) => lane.update(|out| {
+                let is_put =
+                    out.lane.is_open() && out.lane.adopt(&mut copy, self.max_message).is_ok();
+                if is_put {
+                    out.on_copied();
+                    out.on_more();
+                }
+                (is_put, Some(copy))
+            }),
+            Route::Local(lane) => match lane.put_kept(copy) {
+                Ok(()) => (true, None),
+                Err(refused) => (false, Some(*refused)),
+            },
+        }
+    }
+
+    // ---- receivers that may miss broadcasts ----
+
+    /// Gives a receiver that has missed the last broadcasts the kept one, or tells it how many it has missed (protocol
+    /// rules 40 and 42). Called without any lock when its lane has credit or has settled messages.
+    #[cold]
+    pub(super) fn catch_up(&self, route: &Route) {
+        if self.state.lock().lacks_kept(route) {
+            self.give_kept();
+        }
+        let state = self.state.lock();
+        // The receiver would leave out a kept broadcast that it has counted as missed.
+        if state.lacks_kept(route) {
+            return;
+        }
+        let (next, ahead) = (state.next_copy, route.ahead());
+        let is_behind = (1..next).contains(&ahead.next_copy.load(Ordering::Relaxed));
+        let is_done = !is_behind
+            || match route {
+                Route::Remote(lane) => {
+                    lane.update(|out| out.tell_missed(self.stream, next));
+                    // A connection may lose the notice.
+                    false
+                }
+                Route::Local(lane) => {
+                    lane.tell_missed((self.peers.shared.me.id, self.stream), next)
+                }
+            };
+        ahead.has_missed.store(!is_done, Ordering::Release);
+    }
+
+    /// Gives up the lanes to other processes that only wait for their receivers to take copies which these may miss, as
+    /// the node stops. Copies that have arrived are still delivered. Returns how many the ledger counts as unknown now.
+    pub(crate) fn abandon_missable(&self) -> u64 {
+        let is_tap = self.namespace.tapped().is_some();
+        let only_waits = |out: &OutLaneState| {
+            let has_only_copies = is_tap || out.lane.settled() >= out.end_of_others();
+            let is_sending =
+                out.is_answered() && out.lane.unsent().messages > 0 && !out.lane.is_overdrawn();
+            out.lane.unsettled() > 0 && has_only_copies && !is_sending
+        };
+        let abandoned = |route: &Route| match route {
+            Route::Remote(lane) if route.may_miss() && lane.read(only_waits) => Some(lane.clone()),
+            _ => None,
+        };
+        let lanes: Vec<_> = self.state.lock().all().filter_map(abandoned).collect();
+        let give_up = |lane: &Arc<OutLane>| {
+            lane.peer().inspect(|peer| peer.give_up_lane(lane));
+            lane.read(|out| out.lane.ledger().unknown)
+        };
+        lanes.iter().map(give_up).sum()
+    }
 }
 
 impl State {
@@ -226,6 +377,18 @@ impl State {
 
     fn local_receivers(&self) -> impl Iterator<Item = &Route> {
         self.lanes.values().filter(|route| route.is_local_receiver())
+    }
+
+    /// Returns the lanes that lack the retained broadcast and can accept it now. Lanes without credit request some.
+    fn ready_for_kept(&self) -> impl Iterator<Item = &Route> {
+        self.lanes.values().filter(|route| self.lacks_kept(route) && route.admit_kept_or_ask())
+    }
+
+    /// Whether the lane leads to a receiver that has answered, and has had neither the kept broadcast nor a later one.
+    fn lacks_kept(&self, route: &Route) -> bool {
+        let next = route.ahead().next_copy.load(Ordering::Relaxed);
+        let is_behind = self.kept.as_ref().is_some_and(|kept| next <= kept.mark().number);
+        is_behind && route.has_answered() && route.is_open() && !route.leads_to_worker()
     }
 }
 
@@ -296,6 +459,31 @@ impl Route {
         match self {
             Self::Remote(lane) => lane.read(|out| out.lane.largest()),
             Self::Local(_) => None,
+        }
+    }
+
+    /// Whether the lane may accept the kept broadcast. The first copy of a lane always goes ahead of the credit.
+    fn admit_kept_or_ask(&self) -> bool {
+        let is_first = self.ahead().next_copy.load(Ordering::Relaxed) == 0;
+        if !is_first && self.may_miss() {
+            self.admit_missable_or_ask()
+        } else {
+            self.admit_ahead_or_ask()
+        }
+    }
+
+    /// Whether broadcasts skip the receiver while its buffer is full.
+    fn may_miss(&self) -> bool {
+        self.kind() == Some(ReceiverKind::MayMiss)
+    }
+
+    /// The number below which all messages of the lane must be settled for a flush that begins now. Copies that the
+    /// receiver may miss count only if another message follows them.
+    pub(super) fn flush_target(&self) -> u64 {
+        match self {
+            _ if !self.may_miss() => self.accepted(),
+            Self::Remote(lane) => lane.read(OutLaneState::end_of_others),
+            Self::Local(lane) => lane.end_of_others(),
         }
     }
 }

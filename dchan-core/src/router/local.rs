@@ -1,9 +1,7 @@
 //! In-process lanes. They pass values without network or encoding, but have the same semantics as remote lanes.
 
 mod account;
-mod copies;
 mod handle;
-mod jobs;
 mod types;
 
 use std::{
@@ -14,6 +12,8 @@ use std::{
     },
 };
 
+use parking_lot::{Mutex, MutexGuard};
+
 pub(super) use self::account::TrackedMessage;
 use self::{account::Account, handle::Handle, types::LocalTypes};
 use super::{
@@ -22,12 +22,11 @@ use super::{
 use crate::{
     NodeId, ReceiverId,
     id::JobOrigin,
-    inbox::{AckUrgency, Body, Core, Inbox, LocalSender},
-    lane::{Content, Copied, Encoding, Ledger, Message, Meta, Outcome, SlotId},
+    inbox::{AckUrgency, Body, Core, Inbox, LocalSender, Stream},
+    lane::{Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned, SlotId},
     peers::Ahead,
-    wire::{Flags, ReceiverKind},
+    wire::{Flags, NackReason, ReceiverKind},
 };
-use parking_lot::{Mutex, MutexGuard};
 
 /// The lane from all senders of a channel to a receiver in the same process.
 pub(crate) struct LocalLane {
@@ -374,6 +373,128 @@ impl LocalLane {
             let (settled, open) = self.settled_and_open();
             look(settled, open)
         })
+    }
+
+    // ---- lanes to workers, which settle jobs individually ----
+
+    /// Whether the receiver is a worker, whose messages are settled one by one.
+    pub(super) fn leads_to_worker(&self) -> bool {
+        self.kind == ReceiverKind::Worker
+    }
+
+    /// Returns unused slots to the worker if other lanes are waiting for some, and cancels this lane's request for
+    /// more. The caller has checked that no waiting message of this node may go to this worker. The result is whether
+    /// other lanes are waiting.
+    pub(super) fn return_unneeded_places(&self) -> bool {
+        let reserved = self.reserved.load(Ordering::Acquire);
+        self.leads_to_worker()
+            && self.inbox.with(|core| core.return_local_places(self.slot, reserved))
+    }
+
+    /// Records the final outcome of a job, which no other worker gets, and settles its receipt.
+    fn finish_job(&self, number: u64, outcome: Outcome) {
+        let mut account = self.account();
+        let Some(receipt) = account.settle_job(number) else { return };
+        match outcome {
+            Outcome::Taken => account.ledger.taken += 1,
+            Outcome::Undecodable => account.ledger.dropped.decode += 1,
+            Outcome::Failed | Outcome::Unknown | Outcome::NoReceiver => {
+                account.ledger.dropped.failed += 1;
+            }
+        }
+        drop(account);
+        receipt.inspect(|receipt| receipt.settle(outcome));
+    }
+
+    /// Removes the job `number`, which its worker has returned unfinished, and returns it for another receiver. `why`:
+    /// the reason that the worker gave. `value`: the content of the job. Empty if the job was given up before.
+    pub(super) fn take_back_job(&self, number: u64, why: NackReason, value: Body) -> Vec<Returned> {
+        let mut account = self.account();
+        if account.settle_job(number).is_none() {
+            return Vec::new();
+        }
+        account.ledger.rerouted += 1;
+        drop(account);
+        let mut jobs = into_messages(value);
+        for job in jobs.iter_mut().filter(|_| !self.inbox.namespace.is_service()) {
+            // The worker has seen this id, so later attempts must have the same.
+            job.meta.job.get_or_insert(self.job_origin.job(number));
+        }
+        jobs.into_iter().map(|job| Returned::nacked(job, why.clone())).collect()
+    }
+
+    // ---- copies of broadcasts ----
+
+    /// Returns the kind of receiver.
+    pub(super) fn kind(&self) -> ReceiverKind {
+        self.kind
+    }
+
+    /// Whether the receiver has buffer capacity for a copy that it may miss. Requests credit if the lane has none,
+    /// because other lanes may hold all of it unused. For the lock, see [`admit_copy_or_ask`](Self::admit_copy_or_ask).
+    pub(super) fn admit_missable_or_ask(&self) -> bool {
+        self.inbox.with_deferred_effects(|core| {
+            if self.free(core) == 0 {
+                core.request_local_credit(self.slot);
+            }
+            self.free(core) > 0 || (self.is_open() && core.has_room())
+        })
+    }
+
+    /// Whether the lane may accept a copy, which may go ahead of the credit once the copy before it is covered. If not,
+    /// requests credit. The caller holds the lock of the router's state, and calls
+    /// [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
+    pub(super) fn admit_copy_or_ask(&self) -> bool {
+        self.inbox.with_deferred_effects(|core| {
+            let is_covered = core.covers_local(self.slot, self.copied.lock().end());
+            let admits = self.free(core) > 0 || is_covered;
+            if !admits {
+                core.request_local_credit(self.slot);
+            }
+            admits
+        })
+    }
+
+    /// Puts a copy into the inbox, and counts it. Returns it if the receiver accepts no more messages. For the lock, see
+    /// [`admit_copy_or_ask`](Self::admit_copy_or_ask).
+    pub(super) fn put_copy(
+        &self,
+        value: &mut dyn Payload,
+        item: LocalItem<()>,
+    ) -> Result<(), LocalItem<()>> {
+        self.inbox.with_deferred_effects(|core| {
+            if !self.is_open() || !core.takes_local(self.slot) {
+                return Err(item);
+            }
+            self.append(core, value, item);
+            self.copied.lock().on_copy(core.local_received(self.slot));
+            Ok(())
+        })
+    }
+
+    /// As [`put_copy`](Self::put_copy), for the kept broadcast.
+    pub(super) fn put_kept(&self, copy: Message) -> Result<(), Box<Message>> {
+        self.inbox.with_deferred_effects(|core| {
+            self.adopt_in(core, copy)?;
+            self.copied.lock().on_copy(core.local_received(self.slot));
+            Ok(())
+        })
+    }
+
+    /// Returns the number that follows the last message other than a broadcast copy.
+    pub(super) fn end_of_others(&self) -> u64 {
+        self.inbox
+            .read(|core| self.copied.lock().end_of_others(core.local_received(self.slot).messages))
+    }
+
+    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`. Returns
+    /// `false`, and does nothing, while messages are unsettled: the receiver must have counted its last one.
+    pub(super) fn tell_missed(&self, stream: Stream, next: u64) -> bool {
+        let is_settled = self.ledger().in_flight == 0;
+        if is_settled {
+            self.inbox.missed.record(stream, next);
+        }
+        is_settled
     }
 }
 

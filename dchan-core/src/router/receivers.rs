@@ -1,17 +1,27 @@
 //! Follows the membership view, and maintains a lane to each of the namespace's receivers.
+//!
+//! The view lists a receiver before a lane to it is usable: its node must be dialled, and the receiver must respond. A
+//! sender can wait for that, or it would send a whole burst to the first receiver that responded.
 
-mod order;
-mod readiness;
 mod routes;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, Weak, atomic::Ordering},
+    time::Duration,
+};
 
+use tokio::time::sleep;
 use tracing::debug;
 
-pub(crate) use self::order::follow_round_trips;
 pub(super) use self::routes::Routes;
 use super::{LocalLane, Route, Router, State, dispatch::Dispatch, local::TrackedMessage};
-use crate::{NodeId, ReceiverId, View, peers::stop_lane};
+use crate::{
+    NodeId, Pick, ReceiverId, View,
+    peers::{Shared, stop_lane},
+};
+
+/// The minimum interval between two checks of the round-trip times. Heartbeats measure them about as often.
+const REORDER_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Router {
     /// Opens lanes to receivers that were added to the view, and ends those to receivers that were removed. Does nothing
@@ -180,6 +190,52 @@ impl Router {
         state.retiring = state.handles == 0;
         state.retiring
     }
+
+    // ---- the order of the lanes ----
+
+    /// The lanes that accept new messages, in the order in which senders see them.
+    pub(super) fn ordered(&self, state: &State) -> Vec<Route> {
+        let mut routes: Vec<Route> = state.usable(self).cloned().collect();
+        if self.pick == Some(Pick::Nearest) {
+            routes.sort_by_cached_key(Route::distance);
+        }
+        routes
+    }
+
+    /// Puts the lanes in order again if the round trips have changed that, or if one can be used by now.
+    pub(super) fn reorder(&self) {
+        self.change(|dispatch| {
+            let (routes, before) = (self.ordered(&dispatch.state), self.routes.load());
+            let is_same = routes.iter().zip(&*before).all(|(new, old)| new.is(old));
+            if !is_same || routes.len() != before.len() {
+                dispatch.on_lanes_changed();
+            }
+        });
+    }
+
+    // ---- waiting until receivers are ready ----
+
+    /// Waits until at least `count` receivers have answered this node. They may lack credit. Goes on waiting if the
+    /// router is closed.
+    pub(crate) async fn wait_for_receivers(&self, count: usize) {
+        let are_enough = || {
+            let routes = self.routes.load();
+            routes.iter().filter(|route| route.is_answered_or_ask()).count() >= count
+        };
+        self.changes.wait_until(are_enough).await;
+    }
+
+    /// Waits until there are lanes to at least `listed` receivers, and each has answered or its node could not be
+    /// reached. Use a timeout: if receivers leave the membership view, there may never be so many.
+    pub(crate) async fn wait_for_listed(&self, listed: usize) {
+        let is_open = |route: &&Route| !route.is_answered_or_ask() && !route.is_unreachable();
+        let are_done = || {
+            let routes = self.routes.load();
+            // Counted, so that all receivers are asked at once.
+            routes.iter().filter(is_open).count() == 0 && routes.len() >= listed
+        };
+        self.changes.wait_until(are_done).await;
+    }
 }
 
 impl State {
@@ -229,5 +285,50 @@ impl Route {
             (Self::Local(lane), Self::Local(other)) => Arc::ptr_eq(lane, other),
             _ => false,
         }
+    }
+
+    /// The round trip to the receiver, which is zero within this process. A node that has not answered is the farthest.
+    fn distance(&self) -> Duration {
+        match self {
+            Self::Local(_) => Duration::ZERO,
+            Self::Remote(lane) => {
+                lane.peer().and_then(|peer| peer.round_trip()).unwrap_or(Duration::MAX)
+            }
+        }
+    }
+
+    /// Whether the receiver has answered in the current connection, and its node is not silent.
+    pub(super) fn is_answered(&self) -> bool {
+        match self {
+            Self::Remote(lane) => lane.read(|out| out.is_answered()),
+            Self::Local(lane) => lane.is_open(),
+        }
+    }
+
+    /// As [`is_answered`](Self::is_answered), and requests an answer. An idle lane does not attach itself to a new
+    /// connection, so its receiver would never answer in that one.
+    fn is_answered_or_ask(&self) -> bool {
+        if let Self::Remote(lane) = self
+            && !lane.read(|out| out.lane.is_attached())
+        {
+            lane.update(|out| out.lane.request_credit());
+        }
+        self.is_answered()
+    }
+
+    /// Whether a dial of the receiver's node has failed, and there was no connection since.
+    fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Remote(lane) if lane.is_unreachable())
+    }
+}
+
+/// Keeps the lanes of a router in the order of their round trips, until the router is dropped.
+pub(crate) async fn follow_round_trips(router: Weak<Router>, shared: &Shared) {
+    let mut links = shared.links.subscribe();
+    while links.changed().await.is_ok() {
+        let Some(router) = router.upgrade() else { return };
+        router.reorder();
+        drop(router);
+        sleep(REORDER_INTERVAL).await;
     }
 }

@@ -2,15 +2,17 @@
 
 mod open_call;
 mod outgoing;
-mod pick;
-mod put;
 mod reserved;
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
-use super::{Route, Router, admission::Claim, encode::is_encoding};
-use crate::lane::{Destination, Target};
+use super::{LocalLane, Route, Router, admission::Claim};
+use crate::{
+    Pick,
+    lane::{Destination, Target},
+    peers::{OutLane, OutLaneState},
+};
 
 /// Why no lane has accepted a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,37 +26,6 @@ pub(crate) enum Unassigned {
 }
 
 impl Router {
-    /// The fast path of a sender: [`assign`](Self::assign) or [`assign_by_key`](Self::assign_by_key), with the most common
-    /// case inlined, where the compiler knows the type of the value. That is a single lane, which has credit.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn assign_inlined(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
-        if !is_encoding() && self.gate.check().is_ok() && self.put_in_only_lane(message).is_some() {
-            return message.result(Some(()));
-        }
-        match message.key {
-            Some(key) => self.assign_by_key(key, message),
-            None => self.assign(message),
-        }
-    }
-
-    /// As [`put`](Self::put), for the only lane. Also returns `None` if there are others, or if the lane of the key is
-    /// not known yet.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn put_in_only_lane(&self, message: &mut Outgoing) -> Option<()> {
-        let slot = match message.key {
-            Some(key) => Some(self.keys.known(key)?.0),
-            None => None,
-        };
-        let claim = Claim::Beyond(self.credit_needed());
-        if let Some(Route::Remote(lane)) = self.routes.only() {
-            return self.put_remote_inlined(lane, message, claim, slot);
-        }
-        self.routes.look_at_only_local(
-            #[cfg_attr(not(debug_assertions), inline(always))]
-            |lane| self.put_local_inlined(lane, message, claim, slot),
-        )
-    }
-
     /// Puts a message into the next lane in turn that has credit beyond what waiting messages need.
     pub(crate) fn assign(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         message.check_not_encoding()?;
@@ -250,4 +221,74 @@ impl Router {
         self.next.store(next.wrapping_add(1), Ordering::Relaxed);
         next % lanes
     }
+
+    // ---- the strategies other than round robin ----
+
+    /// Calls `visit` with each of the lanes, the one that `pick` prefers first, until it returns something.
+    pub(super) fn visit_picked<R>(
+        &self,
+        pick: Pick,
+        routes: &[Route],
+        mut visit: impl FnMut(&Route) -> Option<R>,
+    ) -> Option<R> {
+        let first = match pick {
+            // They are in this order.
+            Pick::Nearest => return routes.iter().find_map(visit),
+            Pick::RoundRobin => None,
+            Pick::Random => Some(&routes[scatter(self.next_of(usize::MAX)) % routes.len()]),
+            Pick::LeastBusy => self.least_busy(routes),
+        };
+        // If that one has no credit, this requests some of each, as for any message.
+        first.and_then(&mut visit).or_else(|| self.visit_in_turn(routes, visit))
+    }
+
+    /// The lane with the fewest unsettled messages or unanswered calls, among those with credit. Of equals, the next in
+    /// turn.
+    fn least_busy<'a>(&self, routes: &'a [Route]) -> Option<&'a Route> {
+        let (mut at, counts_calls) = (self.next_of(routes.len()), self.namespace.is_service());
+        let (mut least, mut least_load) = (usize::MAX, u64::MAX);
+        for _ in 0..routes.len() {
+            match routes[at].load(counts_calls) {
+                Some(0) => return routes.get(at),
+                Some(load) if load < least_load => (least, least_load) = (at, load),
+                _ => {}
+            }
+            at = if at + 1 == routes.len() { 0 } else { at + 1 };
+        }
+        routes.get(least)
+    }
+}
+
+impl Route {
+    /// Returns the lane's number of unsettled messages or, with `calls`, of unanswered calls. If the lane has no credit
+    /// for another, returns `None` and requests some: a worker lends slots only to lanes that want them, so the least
+    /// busy worker may have lent none.
+    #[inline]
+    fn load(&self, calls: bool) -> Option<u64> {
+        let unsettled = match self {
+            Self::Remote(lane) => lane.load().or_else(|| ask_for_credit(lane))?,
+            Self::Local(lane) => local_load(lane)?,
+        };
+        Some(if calls { self.open_calls() as u64 } else { unsettled })
+    }
+}
+
+#[cold]
+fn ask_for_credit(lane: &Arc<OutLane>) -> Option<u64> {
+    lane.update(OutLaneState::admit_or_ask);
+    None
+}
+
+#[inline(never)]
+fn local_load(lane: &LocalLane) -> Option<u64> {
+    // A worker in this process lends a slot at once.
+    lane.may_claim_or_ask(Claim::FirstInLine).then(|| lane.settled_and_open().1)
+}
+
+/// Mixes the bits of a number, so that numbers in a row seem random (splitmix64).
+fn scatter(number: usize) -> usize {
+    let mut mixed = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    (mixed ^ (mixed >> 31)) as usize
 }

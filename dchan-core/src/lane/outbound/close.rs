@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::{Limits, Outbound, Phase, RetainedMeta};
 use crate::{
     internal::retry::Failure,
-    lane::{
-        Content, Encoding, LaneFault, Message, Outcome, Returned, Volume, send_buffer::SentFrame,
-    },
+    lane::{LaneFault, Message, Outcome, Returned, Volume, send_buffer::SentFrame},
     wire::{DataHeader, Flags, Skipped},
 };
 
@@ -157,59 +153,5 @@ impl Outbound {
             seq += u64::from(count);
         }
         self.unpack(sent_frames, |_| true, into);
-    }
-
-    /// Splits frames into messages, and appends those for which `is_open` returns `true` to `into`, with their
-    /// metadata. The first frames may continue a large message that is the last one in `into`.
-    pub(super) fn unpack(
-        &mut self,
-        frames: Vec<SentFrame>,
-        is_open: impl Fn(u64) -> bool,
-        into: &mut Vec<(u64, Message)>,
-    ) {
-        for frame in frames {
-            if let Some(chunk) = frame.chunk {
-                // A large message is settled as a whole, so this one is unsettled.
-                let piece = frame.chunk_body();
-                match into.last_mut() {
-                    Some((_, Message { content: Content::Encoded { pieces, .. }, .. }))
-                        if !chunk.first =>
-                    {
-                        pieces.push(piece);
-                    }
-                    _ => {
-                        let seq = frame.first_seq;
-                        let encoding = self.encoding_of(seq, &frame);
-                        into.push((seq, self.restore(seq, chunk.flags, piece, encoding)));
-                    }
-                }
-                continue;
-            }
-            for (seq, record) in (frame.first_seq..).zip(frame.records()) {
-                if is_open(seq) {
-                    let encoding = self.encoding_of(seq, &frame);
-                    into.push((seq, self.restore(seq, record.flags, record.body, encoding)));
-                }
-            }
-        }
-    }
-
-    /// Restores the message `seq` with its metadata. `piece` is the message, or its first part.
-    fn restore(
-        &mut self,
-        seq: u64,
-        mut flags: Flags,
-        mut piece: Bytes,
-        encoding: Encoding,
-    ) -> Message {
-        let mut meta = self.meta.take(seq);
-        meta.read_block(&mut flags, &mut piece);
-        if self.leads_to_worker() && seq < self.sent.messages {
-            // The worker may have seen this id, so later attempts must have the same.
-            meta.job = meta.job.or(self.job_origin.map(|origin| origin.job(seq)));
-        }
-        let mut message = Message::encoded(flags, vec![piece], encoding, meta);
-        message.content.detach_schema();
-        message
     }
 }

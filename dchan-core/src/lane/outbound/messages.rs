@@ -1,0 +1,323 @@
+//! How a message enters the frames of a lane, and how it is restored from them if it leaves without an outcome.
+//!
+//! The receiver's part of its [`Meta`] is encoded in front of the message. The lane keeps the rest beside its frames,
+//! until the message is settled or leaves.
+
+use std::{any::TypeId, ops::Range, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{
+    Outbound,
+    types::{LastShape, SentTypes},
+};
+use crate::{
+    codec::EncodeError,
+    lane::{
+        ByNumber, Content, EncodeFault, Encoding, Key, Message, Meta, Outcome, PassedObjects,
+        ReceiptCell, RecordWriter, Volume, send_buffer::SentFrame,
+    },
+    wire::Flags,
+};
+
+/// The parts of the unsettled messages' [`Meta`] that their frames do not contain.
+#[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
+pub(super) struct RetainedMeta {
+    receipts: ByNumber<Arc<ReceiptCell>>,
+    keys: ByNumber<Key>,
+    /// The other fields, for the few messages that are restricted or whose receiver does not support headers.
+    others: ByNumber<Box<Meta>>,
+}
+
+impl Outbound {
+    // ---- into the lane ----
+
+    /// Encodes a message into the send buffer, and takes its receipt out of `meta`. An error changes nothing. `max`:
+    /// the most bytes that the message may have. The caller has checked that there is credit.
+    #[inline]
+    pub(crate) fn accept(
+        &mut self,
+        flags: Flags,
+        meta: Option<&mut Meta>,
+        max: u64,
+        encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<(), EncodeError>,
+    ) -> Result<(), EncodeFault> {
+        self.append(flags, meta, max, |writer, _, _| encode(writer))?;
+        self.ledger.accepted += 1;
+        Ok(())
+    }
+
+    /// As [`accept`](Self::accept), for a message that `encode` returns the shape of. `needs` is called if the shape is
+    /// new, and returns how much of the schema the receiver must know. If the lane [has news](Self::has_news) then,
+    /// these must be [announced](Self::announce_news).
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn accept_shaped(
+        &mut self,
+        flags: Flags,
+        meta: Option<&mut Meta>,
+        max: u64,
+        encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<u64, EncodeError>,
+        needs: impl FnOnce(u64) -> Result<usize, EncodeError>,
+    ) -> Result<(), EncodeFault> {
+        self.append(
+            flags,
+            meta,
+            max,
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            |writer, last, types| {
+                let shape = encode(writer)?;
+                if last.is_other(shape) { types.on_shape(last, shape, needs) } else { Ok(()) }
+            },
+        )?;
+        self.ledger.accepted += 1;
+        Ok(())
+    }
+
+    /// Accepts a message of at most `max` bytes that was in the router's backlog, and takes its receipt. The caller has
+    /// checked that there is credit. The ledger does not count the message as accepted again.
+    pub(crate) fn adopt(&mut self, message: &mut Message, max: u64) -> Result<(), EncodeFault> {
+        let of = self.type_here(&message.content);
+        match self.adopt_as(message, max, of) {
+            Err(EncodeFault::Encode(why)) if why.needs_names() && self.types.with_schemas => {
+                self.adopt_as(message, max, Some(Self::described_type()))
+            }
+            adopted => adopted,
+        }
+    }
+
+    /// Encodes a message as one of the type `of`.
+    fn adopt_as(
+        &mut self,
+        Message { flags, content, meta }: &mut Message,
+        max: u64,
+        of: Option<TypeId>,
+    ) -> Result<(), EncodeFault> {
+        let is_described = of == Some(Self::described_type());
+        self.begin_rerouted_type(content, of);
+        let mut passed = None;
+        self.append(*flags, Some(meta), max, |writer, last, types| match &*content {
+            Content::Encoded { pieces, encoding } => {
+                let prefix = is_described.then(|| encoding.prefix()).flatten();
+                prefix.iter().chain(pieces).for_each(|piece| writer.write(piece));
+                // Nothing is known of its shape, so the receiver gets the whole schema.
+                types.require_all(last);
+                Ok(())
+            }
+            Content::Value(value) if is_described => {
+                passed = value.encode_described(writer)?;
+                Ok(())
+            }
+            Content::Value(value) => {
+                let encoded = value.encode(writer)?;
+                passed = encoded.passed;
+                types.on_shape(last, encoded.shape, |shape| value.needs(shape))
+            }
+        })?;
+        passed.into_iter().for_each(|passed| self.hold_passed(*passed));
+        self.on_rerouted_type_begun(content, of);
+        if self.has_news() {
+            self.announce_news();
+        }
+        Ok(())
+    }
+
+    /// Registers objects to be notified of the outcome of the last accepted message. They are also notified that the
+    /// message may be redelivered, unless it is a request: a caller encodes a request again for each retry.
+    #[cold]
+    pub(crate) fn hold_passed(&mut self, PassedObjects(passed): PassedObjects) {
+        if !self.namespace.is_service() {
+            passed.iter().for_each(|passed| passed.may_come_again());
+        }
+        let last = self.accepted.messages.saturating_sub(1);
+        self.meta.ensure_receipt(last).hold_passed(passed);
+    }
+
+    /// Keeps the key of the message that was accepted last.
+    #[inline]
+    pub(crate) fn hold_key(&mut self, key: Key) {
+        self.meta.keep_key(self.accepted.messages.saturating_sub(1), key);
+    }
+
+    /// Whether the message that was accepted last has completed a frame.
+    #[inline]
+    pub(crate) fn has_filled_frame(&self) -> bool {
+        self.unsent.has_filled_frame()
+    }
+
+    /// Encodes a message of at most `max` bytes into the send buffer, and keeps its metadata.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn append(
+        &mut self,
+        flags: Flags,
+        meta: Option<&mut Meta>,
+        max: u64,
+        encode: impl FnOnce(
+            &mut RecordWriter<'_>,
+            &mut LastShape,
+            &mut SentTypes,
+        ) -> Result<(), EncodeError>,
+    ) -> Result<(), EncodeFault> {
+        let block = match meta.as_deref() {
+            Some(meta) if self.sends_headers && meta.has_block() => Some(meta),
+            _ => None,
+        };
+        let flags = meta.as_ref().map_or(flags, |meta| meta.flags(flags));
+        let flags = if block.is_some() { flags.with(Flags::HEADERS) } else { flags };
+        let (last_shape, types) = (&mut self.last_shape, &mut self.types);
+        let bytes = self.unsent.append(
+            flags,
+            max,
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            |writer| {
+                if let Some(meta) = block {
+                    meta.put_block(writer);
+                }
+                encode(writer, last_shape, types)
+            },
+        )?;
+        if let Some(meta) = meta {
+            self.meta.keep(self.accepted.messages, meta, flags);
+        }
+        self.accepted += Volume::new(1, bytes);
+        self.held += Volume::new(1, bytes);
+        self.signals.active = true;
+        Ok(())
+    }
+
+    // ---- out of the lane ----
+
+    /// Marks the request with that receipt as withdrawn, if nothing of it was sent, and settles the receipt as
+    /// [`Outcome::NoReceiver`]. The request is still sent, but its receiver does not run it. Returns `false` if the
+    /// lane does not have the request, or its receiver may have it.
+    pub(crate) fn withdraw(&mut self, receipt: &Arc<ReceiptCell>) -> bool {
+        let Some(number) = self.meta.find(receipt, self.sent.messages) else { return false };
+        let is_withdrawn = self.unsent.withdraw(number - self.sent.messages);
+        if is_withdrawn {
+            self.meta.take(number).settle(Outcome::NoReceiver);
+        }
+        is_withdrawn
+    }
+
+    /// Splits frames into messages, and appends those for which `is_open` returns `true` to `into`, with their
+    /// metadata. The first frames may continue a large message that is the last one in `into`.
+    pub(super) fn unpack(
+        &mut self,
+        frames: Vec<SentFrame>,
+        is_open: impl Fn(u64) -> bool,
+        into: &mut Vec<(u64, Message)>,
+    ) {
+        for frame in frames {
+            if let Some(chunk) = frame.chunk {
+                // A large message is settled as a whole, so this one is unsettled.
+                let piece = frame.chunk_body();
+                match into.last_mut() {
+                    Some((_, Message { content: Content::Encoded { pieces, .. }, .. }))
+                        if !chunk.first =>
+                    {
+                        pieces.push(piece);
+                    }
+                    _ => {
+                        let seq = frame.first_seq;
+                        let encoding = self.encoding_of(seq, &frame);
+                        into.push((seq, self.restore(seq, chunk.flags, piece, encoding)));
+                    }
+                }
+                continue;
+            }
+            for (seq, record) in (frame.first_seq..).zip(frame.records()) {
+                if is_open(seq) {
+                    let encoding = self.encoding_of(seq, &frame);
+                    into.push((seq, self.restore(seq, record.flags, record.body, encoding)));
+                }
+            }
+        }
+    }
+
+    /// Restores the message `seq` with its metadata. `piece` is the message, or its first part.
+    fn restore(
+        &mut self,
+        seq: u64,
+        mut flags: Flags,
+        mut piece: Bytes,
+        encoding: Encoding,
+    ) -> Message {
+        let mut meta = self.meta.take(seq);
+        meta.read_block(&mut flags, &mut piece);
+        if self.leads_to_worker() && seq < self.sent.messages {
+            // The worker may have seen this id, so later attempts must have the same.
+            meta.job = meta.job.or(self.job_origin.map(|origin| origin.job(seq)));
+        }
+        let mut message = Message::encoded(flags, vec![piece], encoding, meta);
+        message.content.detach_schema();
+        message
+    }
+}
+
+impl RetainedMeta {
+    /// Takes the receipt out of `meta`, and copies what else a frame with these `flags` lacks.
+    #[inline(always)]
+    fn keep(&mut self, number: u64, meta: &mut Meta, flags: Flags) {
+        let is_in_frame = flags.has(Flags::HEADERS) && !meta.is_restricted();
+        if !is_in_frame || meta.receipt.is_some() || meta.key.is_some() {
+            self.keep_fields(number, meta, flags);
+        }
+    }
+
+    fn keep_fields(&mut self, number: u64, meta: &mut Meta, flags: Flags) {
+        if let Some(receipt) = meta.receipt.take() {
+            self.receipts.push(number, receipt);
+        }
+        if let Some(key) = meta.key {
+            self.keys.push(number, key);
+        }
+        if meta.is_restricted() || (!flags.has(Flags::HEADERS) && meta.has_block()) {
+            self.others.push(number, Box::new(Meta { key: None, ..meta.clone() }));
+        }
+    }
+
+    /// Keeps the key of the newest message.
+    #[inline]
+    fn keep_key(&mut self, number: u64, key: Key) {
+        self.keys.push(number, key);
+    }
+
+    /// Returns the receipt of the newest message, and creates it if there is none.
+    fn ensure_receipt(&mut self, number: u64) -> Arc<ReceiptCell> {
+        self.receipts.get(number).cloned().unwrap_or_else(|| {
+            let receipt = Arc::new(ReceiptCell::patient());
+            self.receipts.push(number, receipt.clone());
+            receipt
+        })
+    }
+
+    /// Returns the number of the message with this receipt, if it is at least `first`.
+    fn find(&self, receipt: &Arc<ReceiptCell>, first: u64) -> Option<u64> {
+        let found = self.receipts.iter_from(first).find(|(_, other)| Arc::ptr_eq(other, receipt));
+        found.map(|(number, _)| *number)
+    }
+
+    /// Removes the metadata of a message that leaves the lane.
+    fn take(&mut self, number: u64) -> Meta {
+        let (receipt, key) = (self.receipts.take(number), self.keys.take(number));
+        Meta { receipt, key, ..Meta::from_boxed(self.others.take(number)) }
+    }
+
+    /// Drops the metadata of settled messages, and returns their receipts for the caller to settle.
+    pub(super) fn settle(
+        &mut self,
+        numbers: Range<u64>,
+    ) -> impl Iterator<Item = (u64, Arc<ReceiptCell>)> {
+        self.keys.forget(numbers.clone());
+        self.others.forget(numbers.clone());
+        self.receipts.drain(numbers)
+    }
+}
+
+/// For tests that search through states. Their messages have only receipts.
+#[cfg(test)]
+impl std::hash::Hash for RetainedMeta {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        self.receipts.hash(state);
+    }
+}
