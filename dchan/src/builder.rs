@@ -1,6 +1,7 @@
 mod addrs;
 #[cfg(feature = "http")]
 mod http;
+mod own_addr;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -13,7 +14,7 @@ use crate::queue::{FOR_ALL, OWN, QUEUES_TAG};
 use crate::transport_choice::{BuiltInTransport, TransportSecurity};
 use crate::{Node, StartError, prebound::PreboundTransport, transport_choice::TransportChoice};
 
-/// Configures and starts a [`Node`]. Created by [`Node::builder`].
+/// Configures and starts a [`Node`]. Created by [`Node::builder`] or [`Node::builder_for`].
 ///
 /// # Founders
 ///
@@ -32,7 +33,8 @@ use crate::{Node, StartError, prebound::PreboundTransport, transport_choice::Tra
 #[derive(Debug)]
 #[must_use = "a node starts with `start`"]
 pub struct Builder {
-    listen: String,
+    /// `None` until the node has found its own address.
+    listen: Option<String>,
     advertise: Option<String>,
     peers: Vec<String>,
     joins: JoinMode,
@@ -67,12 +69,35 @@ impl Node {
     pub fn builder(listen: impl ToString) -> Builder {
         Builder::new(listen.to_string())
     }
+
+    /// Returns a [`Builder`] for a node that joins these founders, and listens at the IP address from which this machine
+    /// reaches them.
+    ///
+    /// The port is a free one, or that of [`advertise`](Builder::advertise). Since the address is not known beforehand,
+    /// the node needs a certificate for any host.
+    ///
+    /// With [`join_unless_founder`](Builder::join_unless_founder), the node first looks for itself in the list. If the
+    /// host of one founder resolves to an address of this machine, the node is that founder. Only one process on each
+    /// machine may do that, and it needs a [`data_dir`](Builder::data_dir).
+    ///
+    /// ```no_run
+    /// # #[cfg(all(feature = "grpc", feature = "raft"))]
+    /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
+    /// use dchan::{Node, tls::Tls};
+    ///
+    /// let builder = Node::builder_for(["10.0.0.1:7001", "10.0.0.2:7001", "10.0.0.3:7001"]);
+    /// let node = builder.tls(Tls::from_identity_file("identity.pem")?).start().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn builder_for(founders: impl IntoIterator<Item = impl ToString>) -> Builder {
+        Builder { listen: None, ..Builder::new(String::new()) }.founders(founders).join()
+    }
 }
 
 impl Builder {
     fn new(listen: String) -> Self {
         Self {
-            listen,
+            listen: Some(listen),
             advertise: None,
             peers: Vec::new(),
             joins: JoinMode::Never,
@@ -205,8 +230,8 @@ impl Builder {
     /// Enables mutual TLS with the given certificates.
     ///
     /// The node encrypts its connections, and accepts a peer only if the peer's certificate was issued by the same
-    /// certificate authority (CA) and is valid for the host that the peer advertises. `dchan certs` creates such
-    /// certificates.
+    /// certificate authority (CA) and is valid for the host that the peer advertises, or for any host of this
+    /// cluster. `dchan certs` creates both kinds.
     ///
     /// Without certificates, a node is restricted to loopback addresses, unless you call [`insecure`](Self::insecure).
     #[cfg(any(feature = "grpc", feature = "quic"))]
@@ -314,6 +339,7 @@ impl Builder {
     /// Dropping the future stops everything that it has started.
     pub async fn start(mut self) -> Result<Node, StartError> {
         self.config.check()?;
+        self.find_listen_addr().await?;
         let addrs = self.check_addrs()?;
         #[cfg(feature = "queue")]
         match (&self.data_dir, self.keeps_queues) {

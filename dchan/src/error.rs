@@ -28,7 +28,8 @@ pub enum StartError {
     /// The node's certificate is not valid for its advertised host, so all peers would refuse the node.
     #[error(
         "the certificate is for {}, and others reach this node at {host}: give it a certificate for that \
-         host (`dchan certs issue {host}` makes one), or advertise a host that it is for",
+         host (`dchan certs issue {host}` makes one) or for any host (`dchan certs issue --any-host`), or \
+         advertise a host that it is for",
         names.join(", ")
     )]
     Certificate {
@@ -36,6 +37,30 @@ pub enum StartError {
         names: Vec<String>,
         /// The host that the node advertises.
         host: String,
+    },
+    /// The node's certificate is for any host of another cluster, so all peers would refuse the node.
+    #[error(
+        "the certificate is for the cluster {}, and this node is in the cluster {cluster:?}: correct the name of the \
+         cluster, or make a certificate with `dchan certs issue --any-host --cluster {cluster:?}`",
+        certified.join(", ")
+    )]
+    CertificateCluster {
+        /// The clusters for which the certificate is valid, percent-encoded.
+        certified: Vec<String>,
+        /// The name of the node's cluster.
+        cluster: String,
+    },
+    /// The node has no listen address and cannot [find one](crate::Node::builder_for), because the host of a founder
+    /// cannot be resolved or this machine has no route to it.
+    #[error(
+        "cannot find the address of this node from that of the founder {founder}; start it again later, or give it a \
+         listen address"
+    )]
+    OwnAddr {
+        /// The address of the founder.
+        founder: Addr,
+        /// The operating system's error.
+        source: std::io::Error,
     },
     /// Certificates were set together with a custom transport. The builder can only pass them to a built-in transport.
     #[error("`tls` is for the transports of dchan: give the certificates to your own one yourself")]

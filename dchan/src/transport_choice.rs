@@ -76,17 +76,22 @@ mod built_in {
     }
 
     impl TransportSecurity {
-        /// Checks that the certificate is valid for the host of `me`, the advertised address. Without a certificate,
-        /// checks that all addresses are loopback addresses, unless `insecure` is set. Without this check, a bad
-        /// address would only fail on first use.
+        /// Checks that the certificate is valid for the host of `me`, the advertised address, or for any host of the
+        /// cluster. Without a certificate, checks that all addresses are loopback addresses, unless `insecure` is set.
+        /// Without this check, a bad address would only fail on first use.
         pub(crate) fn check<'a>(
             &self,
+            cluster: &str,
             me: &'a Addr,
             others: impl IntoIterator<Item = &'a Addr>,
         ) -> Result<(), StartError> {
             let host = me.host();
             match &self.tls {
-                Some(tls) if tls.is_for(host) => Ok(()),
+                Some(tls) if tls.is_for(host) || tls.is_for_any_host(cluster) => Ok(()),
+                Some(tls) if tls.names().is_empty() => Err(StartError::CertificateCluster {
+                    certified: tls.clusters(),
+                    cluster: cluster.to_owned(),
+                }),
                 Some(tls) => {
                     Err(StartError::Certificate { names: tls.names(), host: host.to_owned() })
                 }

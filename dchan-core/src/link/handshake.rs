@@ -55,10 +55,11 @@ pub(crate) async fn exchange_hello(
     listed: impl FnOnce(NodeId) -> Option<Addr>,
 ) -> Result<(Hello, Connection), HandshakeError> {
     send_control(&mut *connection.sink, &Control::Hello(mine.clone())).await?;
+    let may_answer = mine.check_listener(connection.identity.as_ref(), &connection.peer);
     match recv_control(&mut *connection.stream, &connection.peer).await? {
         Control::Welcome(theirs) => {
             let (identity, listed) = (connection.identity.as_ref(), listed(theirs.node));
-            match mine.check(&theirs, identity, listed.as_ref()) {
+            match may_answer.and_then(|()| mine.check(&theirs, identity, listed.as_ref())) {
                 Ok(()) => Ok((theirs, connection)),
                 Err(refusal) => {
                     refuse(connection, refusal.clone(), mine.clone()).await;
@@ -66,9 +67,14 @@ pub(crate) async fn exchange_hello(
                 }
             }
         }
-        Control::Refuse(refusal, theirs) => {
-            Err(HandshakeError::Refused(refusal.mirrored(), Some(theirs)))
-        }
+        Control::Refuse(refusal, theirs) => Err(match (may_answer, refusal) {
+            (Ok(()), refusal) => HandshakeError::Refused(refusal.mirrored(), Some(theirs)),
+            // A node of another cluster is believed only that it is one. Its hello could pass for a member's.
+            (Err(_), refusal @ Refusal::ClusterName { .. }) => {
+                HandshakeError::Refused(refusal.mirrored(), None)
+            }
+            (Err(ours), _) => HandshakeError::Refused(ours, None),
+        }),
         other => Err(unexpected("welcome", &other).into()),
     }
 }
@@ -227,6 +233,50 @@ mod tests {
         assert!(!refusal.is_transient());
         let said = refusal.to_string();
         assert_eq!(said, "the certificate is for c, and its node advertises b");
+    }
+
+    #[test]
+    fn a_certificate_for_any_host_counts_in_its_own_cluster_only() {
+        let [a, b] = ["a:1", "b:1"].map(|addr| addr.parse::<Addr>().unwrap());
+        let (mine, theirs) = (hello(1, &a), hello(2, &b));
+        let [own, other] = ["dchan://any-host/test", "dchan://any-host/other"].map(identity);
+        assert_eq!(mine.check(&theirs, Some(&own), Some(&a)), Ok(()));
+        assert!(matches!(mine.check(&theirs, Some(&other), None), Err(Refusal::Name { .. })));
+        let honest = Hello { cluster_name: "other".into(), ..theirs };
+        let refusal = mine.check(&honest, Some(&other), None);
+        assert!(matches!(refusal, Err(Refusal::ClusterName { .. })));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_listener_of_another_cluster_does_not_pass_for_a_member() {
+        let [a, b, c] = ["a:1", "b:1", "c:1"].map(|addr| addr.parse::<Addr>().unwrap());
+        // Its certificate covers the host in its hello, but not the one that was dialled.
+        let (mine, theirs) = (hello(1, &a), hello(2, &c));
+        let names = vec!["dchan://any-host/other".to_owned(), "c".to_owned()];
+        let identity = Identity { names: names.clone(), certificate: Bytes::new() };
+        let expected = Refusal::Name { names, host: "b".into() };
+        for answer in
+            [Control::Welcome(theirs.clone()), Control::Refuse(Refusal::Busy, Box::new(theirs))]
+        {
+            let (dialled, mut accepted) = connect(&a, &b).await;
+            let listening = async move {
+                expect_hello(&mut accepted).await.unwrap();
+                send_control(&mut *accepted.sink, &answer).await.unwrap();
+                let _refusal_or_end = expect_hello(&mut accepted).await;
+            };
+            let greeting = exchange_hello(dialled.with_identity(identity.clone()), &mine, |_| None);
+            let both = async { tokio::join!(greeting, listening) };
+            let (greeted, ()) = timeout(Duration::from_secs(5), both).await.unwrap();
+            assert!(
+                matches!(greeted, Err(HandshakeError::Refused(said, None)) if said == expected)
+            );
+        }
+    }
+
+    #[test]
+    fn a_refusal_by_a_released_node_says_to_upgrade() {
+        let said = Refusal::Name { names: Vec::new(), host: "a".into() }.mirrored().to_string();
+        assert!(said.contains("upgrade all nodes first"), "{said}");
     }
 
     #[tokio::test(start_paused = true)]

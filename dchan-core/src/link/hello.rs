@@ -21,11 +21,12 @@ impl Hello {
         // The certificate must cover both addresses. Otherwise a node with a valid certificate for its own host could
         // claim the id of another node and take its place.
         let mut hosts = [Some(&theirs.addr), listed].into_iter().flatten().map(Addr::host);
+        // A certificate for any host covers both. The cluster that it is for is compared with this node's below.
         if let Some(identity) = identity
+            && !identity.is_for_any_host(&theirs.cluster_name)
             && let Some(host) = hosts.find(|host| !identity.is_for(host))
         {
-            let names = identity.names.iter().take(8).map(|name| shown(name)).collect();
-            return Err(Refusal::Name { names, host: host.into() });
+            return Err(not_for(identity, host));
         }
         if self.cluster_name != theirs.cluster_name {
             let (ours, theirs) = (shown(&self.cluster_name), shown(&theirs.cluster_name));
@@ -51,4 +52,26 @@ impl Hello {
             _ => Ok(()),
         }
     }
+
+    /// Checks that the listener may answer at the address that this node has dialled. TLS has compared that host with
+    /// the certificate, unless the certificate is for any host, because TLS does not know the name of the cluster.
+    pub(crate) fn check_listener(
+        &self,
+        identity: Option<&Identity>,
+        dialled: &Addr,
+    ) -> Result<(), Refusal> {
+        let foreign = identity.filter(|it| it.is_for_another_cluster(&self.cluster_name));
+        match foreign {
+            Some(identity) if !identity.is_for(dialled.host()) => {
+                Err(not_for(identity, dialled.host()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The refusal of a certificate that does not cover `host`.
+fn not_for(identity: &Identity, host: &str) -> Refusal {
+    let names = identity.names.iter().take(8).map(|name| shown(name)).collect();
+    Refusal::Name { names, host: host.into() }
 }

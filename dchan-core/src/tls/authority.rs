@@ -9,6 +9,7 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{AuthorityError, pem::Pem, validity::Validity};
+use crate::transport::any_host;
 
 /// How long the certificate of an authority is valid.
 const AUTHORITY_VALIDITY: Duration = Duration::days(3650);
@@ -82,11 +83,33 @@ impl Authority {
         &self,
         hosts: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Result<Issued, AuthorityError> {
-        let now = OffsetDateTime::now_utc();
-        let end = i64::try_from(self.validity.until).map(OffsetDateTime::from_unix_timestamp);
-        let until = now + NODE_VALIDITY;
-        let until = if let Ok(Ok(end)) = end { end.min(until) } else { until };
-        self.issue_between(hosts, now - CLOCK_SKEW, until)
+        let (from, until) = self.default_period();
+        self.issue_between(hosts, from, until)
+    }
+
+    /// Issues a certificate for any host of the named cluster. It is valid as long as those of [`issue`](Self::issue).
+    ///
+    /// Any number of nodes can share it, and each may advertise any address. Its holder can therefore impersonate every
+    /// node of the cluster. Nodes of dchan 0.3 or earlier refuse it, so upgrade all nodes first.
+    ///
+    /// ```
+    /// use dchan_core::tls::{Authority, Tls};
+    ///
+    /// let authority = Authority::new()?;
+    /// let identity = authority.identity_pem(&authority.issue_for_any_host("shop")?);
+    /// assert!(Tls::from_identity_pem(identity)?.is_for_any_host("shop"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the name is not 1 to 255 bytes long, or if the CA has expired.
+    pub fn issue_for_any_host(&self, cluster: &str) -> Result<Issued, AuthorityError> {
+        if !(1..=255).contains(&cluster.len()) {
+            return Err(AuthorityError::ClusterName { len: cluster.len() });
+        }
+        let (from, until) = self.default_period();
+        self.sign(vec![SanType::URI(any_host::uri_for(cluster).try_into()?)], from, until)
     }
 
     /// Issues a node certificate for the given hosts with an explicit validity period.
@@ -107,17 +130,14 @@ impl Authority {
         if names.is_empty() {
             return Err(AuthorityError::NoHost);
         }
-        self.validity.check_end(UnixTime::now())?;
-        let mut params = params("dchan node", NODE_VALIDITY);
-        (params.not_before, params.not_after) = (from, until);
-        params.subject_alt_names = names;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate()?;
-        let certificate = params.signed_by(&key, &self.issuer)?.pem();
-        Ok(Issued { certificate, key: key.serialize_pem() })
+        self.sign(names, from, until)
+    }
+
+    /// Returns the content of an [identity file](super::Tls::from_identity_file): the issued certificate, the
+    /// [CA certificates](Self::certificate_pem) and the issued key, but never the CA's key. Keep it secret.
+    pub fn identity_pem(&self, issued: &Issued) -> String {
+        // The key comes last, so that a file that is only partly written is never valid.
+        [issued.certificate_pem(), self.certificate_pem(), issued.key_pem()].concat()
     }
 
     /// Returns the CA certificate in PEM format, or all certificates that were passed to [`from_pem`](Self::from_pem).
@@ -129,6 +149,34 @@ impl Authority {
     /// Returns the CA's private key in PEM format. Nodes do not need it.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
+    }
+
+    /// Returns the validity period of a node certificate that is issued now.
+    fn default_period(&self) -> (OffsetDateTime, OffsetDateTime) {
+        let now = OffsetDateTime::now_utc();
+        let end = i64::try_from(self.validity.until).map(OffsetDateTime::from_unix_timestamp);
+        let until = now + NODE_VALIDITY;
+        (now - CLOCK_SKEW, if let Ok(Ok(end)) = end { end.min(until) } else { until })
+    }
+
+    /// Creates a key and a node certificate with these subject alternative names.
+    fn sign(
+        &self,
+        names: Vec<SanType>,
+        from: OffsetDateTime,
+        until: OffsetDateTime,
+    ) -> Result<Issued, AuthorityError> {
+        self.validity.check_end(UnixTime::now())?;
+        let mut params = params("dchan node", NODE_VALIDITY);
+        (params.not_before, params.not_after) = (from, until);
+        params.subject_alt_names = names;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let key = KeyPair::generate()?;
+        let certificate = params.signed_by(&key, &self.issuer)?.pem();
+        Ok(Issued { certificate, key: key.serialize_pem() })
     }
 }
 

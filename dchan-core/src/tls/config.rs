@@ -10,7 +10,10 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::time::Instant;
 
 use super::{TlsError, material::Material};
-use crate::{log::ErrorChain, transport::names_are_for};
+use crate::{
+    log::ErrorChain,
+    transport::{any_host, names_are_for},
+};
 
 /// The minimum interval between two checks for changed files.
 const RELOAD_CHECK_INTERVAL: Duration =
@@ -41,15 +44,17 @@ struct State {
     looked: Instant,
 }
 
-struct Files {
-    ca: PathBuf,
-    certificate: PathBuf,
-    key: PathBuf,
+enum Files {
+    Separate { ca: PathBuf, certificate: PathBuf, key: PathBuf },
+    Identity(PathBuf),
 }
 
 /// The authorities, the certificate and the key, in PEM.
 #[derive(PartialEq, Eq)]
-struct Contents([Vec<u8>; 3]);
+enum Contents {
+    Separate([Vec<u8>; 3]),
+    Identity(Vec<u8>),
+}
 
 impl Tls {
     /// Loads the configuration from PEM files, and reloads them when they change.
@@ -70,9 +75,34 @@ impl Tls {
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Result<Self, TlsError> {
-        let files = Files { ca: ca.into(), certificate: certificate.into(), key: key.into() };
-        let read = files.read()?;
-        Ok(Self::new(read.material()?, Some(read), Some(files)))
+        Self::load(Files::Separate {
+            ca: ca.into(),
+            certificate: certificate.into(),
+            key: key.into(),
+        })
+    }
+
+    /// Loads the configuration from one identity file, and reloads it when it changes, as
+    /// [`from_files`](Self::from_files) does.
+    ///
+    /// The file contains the node's certificate, its private key and the trusted CA certificates, in PEM and in any
+    /// order. `dchan certs issue --any-host` and [`Authority::identity_pem`](super::Authority::identity_pem) create it.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`from_files`](Self::from_files). It is also an error if the file contains more than
+    /// one node certificate or more than one key.
+    pub fn from_identity_file(path: impl Into<PathBuf>) -> Result<Self, TlsError> {
+        Self::load(Files::Identity(path.into()))
+    }
+
+    /// Creates the configuration from the content of an [identity file](Self::from_identity_file).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error in the same cases as [`from_identity_file`](Self::from_identity_file).
+    pub fn from_identity_pem(identity: impl AsRef<[u8]>) -> Result<Self, TlsError> {
+        Ok(Self::new(Material::from_identity(identity.as_ref())?, None, None))
     }
 
     /// Creates the configuration from PEM data in memory.
@@ -93,6 +123,11 @@ impl Tls {
         Ok(Self::new(material, None, None))
     }
 
+    fn load(files: Files) -> Result<Self, TlsError> {
+        let read = files.read()?;
+        Ok(Self::new(read.material()?, Some(read), Some(files)))
+    }
+
     /// Creates the configuration. `read` is the contents of `files`; both are `None` if the certificates do not come
     /// from files.
     fn new(material: Material, read: Option<Contents>, files: Option<Files>) -> Self {
@@ -102,7 +137,7 @@ impl Tls {
     }
 
     /// Reloads the files immediately. Does nothing unless the configuration was created by
-    /// [`from_files`](Self::from_files).
+    /// [`from_files`](Self::from_files) or [`from_identity_file`](Self::from_identity_file).
     ///
     /// # Errors
     ///
@@ -139,21 +174,41 @@ impl Tls {
 
     /// Returns the hosts in the node's certificate: DNS names and IP addresses.
     pub fn names(&self) -> Vec<String> {
-        self.material().names.clone()
+        let material = self.material();
+        material.names.iter().filter(|name| any_host::cluster_in(name).is_none()).cloned().collect()
+    }
+
+    /// Returns the clusters in which the node's certificate is valid [for any host](Self::is_for_any_host). The names
+    /// are percent-encoded, as they are in the certificate. A certificate for hosts has none.
+    pub fn clusters(&self) -> Vec<String> {
+        let material = self.material();
+        material
+            .names
+            .iter()
+            .filter_map(|name| any_host::cluster_in(name))
+            .map(Into::into)
+            .collect()
+    }
+
+    /// Returns whether the node's certificate is valid for any host of this cluster. See
+    /// [`Authority::issue_for_any_host`](super::Authority::issue_for_any_host).
+    pub fn is_for_any_host(&self, cluster: &str) -> bool {
+        self.material().names.contains(&any_host::uri_for(cluster))
     }
 
     /// Returns whether the node's certificate names this host.
     ///
     /// The comparison is the same as a peer's: it ignores case, and IP addresses match in any notation. It does not
-    /// check whether the certificate has expired.
+    /// check whether the certificate has expired. A certificate [for any host](Self::is_for_any_host) names none.
     pub fn is_for(&self, host: &str) -> bool {
         names_are_for(&self.material().names, host)
     }
 
     /// Returns the rustls configuration for an outgoing connection, with `protocol` as the ALPN name.
     ///
-    /// The peer's certificate must be valid for the dialled host. Call this method for each connection, so that renewed
-    /// certificates take effect.
+    /// The peer's certificate must be valid for the dialled host, or for any host of some cluster. The core checks which
+    /// cluster that is, so report the peer's [identity](super::identity_of). Call this method for each connection, so
+    /// that renewed certificates take effect.
     pub fn client(&self, protocol: &[u8]) -> ClientConfig {
         let mut client = self.material().client.clone();
         client.alpn_protocols = vec![protocol.to_vec()];
@@ -194,17 +249,24 @@ impl Tls {
 }
 
 impl Files {
-    /// Reads all three files.
+    /// Reads all files.
     fn read(&self) -> Result<Contents, TlsError> {
-        Ok(Contents([read(&self.ca)?, read(&self.certificate)?, read(&self.key)?]))
+        Ok(match self {
+            Self::Separate { ca, certificate, key } => {
+                Contents::Separate([read(ca)?, read(certificate)?, read(key)?])
+            }
+            Self::Identity(path) => Contents::Identity(read(path)?),
+        })
     }
 }
 
 impl Contents {
     /// Parses and checks the texts: see [`Material::new`].
     fn material(&self) -> Result<Material, TlsError> {
-        let Self([ca, certificate, key]) = self;
-        Material::new(ca, certificate, key)
+        match self {
+            Self::Separate([ca, certificate, key]) => Material::new(ca, certificate, key),
+            Self::Identity(identity) => Material::from_identity(identity),
+        }
     }
 
     /// Parses the contents if they differ from `before`.
@@ -280,6 +342,22 @@ mod tests {
         let ca = authority.certificate_pem();
         tls.replace(ca, issued.certificate_pem(), issued.key_pem()).unwrap();
         assert_eq!(tls.names(), ["given"]);
+    }
+
+    #[test]
+    fn an_identity_file_that_changes_is_read_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let (authority, path) = (Authority::new().unwrap(), dir.path().join("identity.pem"));
+        let of = |cluster| authority.identity_pem(&authority.issue_for_any_host(cluster).unwrap());
+        fs::write(&path, of("old")).unwrap();
+        let tls = Tls::from_identity_file(&path).unwrap();
+        let new = of("new");
+        for written in (0..new.trim_end().len() - 5).step_by(37) {
+            fs::write(&path, &new[..written]).unwrap();
+            assert_eq!(tls.clusters(), ["old"], "after {written} bytes");
+        }
+        fs::write(&path, new).unwrap();
+        assert_eq!(tls.clusters(), ["new"]);
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub enum TlsError {
         /// The underlying error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The node's certificate contains no DNS name or IP address.
+    /// The node's certificate contains no DNS name or IP address, and is not for any host.
     #[error("the certificate names no host: expected a DNS name or an IP address in it")]
     Nameless,
 }
@@ -49,6 +49,12 @@ pub enum AuthorityError {
     Host {
         /// The invalid host.
         host: String,
+    },
+    /// The name of the cluster is empty or too long.
+    #[error("a cluster name of {len} bytes: expected 1 to 255")]
+    ClusterName {
+        /// The length of the name in bytes.
+        len: usize,
     },
     /// The CA's certificate or key is invalid.
     #[error("the authority's {what} cannot be used")]

@@ -8,31 +8,47 @@ use rustls::{
     version::TLS13,
 };
 
-use super::{TlsError, identity::names_of, pem::Pem, provider, trusted::Trusted};
+use super::{
+    TlsError, identity::names_of, identity_file::IdentityFile, pem::Pem, provider, trusted::Trusted,
+};
 
 /// The certificates and the key of a node at one time.
 #[derive(Debug)]
 pub(super) struct Material {
     pub(super) client: ClientConfig,
     pub(super) server: ServerConfig,
+    /// The hosts in the certificate, and its URI if it is for any host.
     pub(super) names: Vec<String>,
     /// The number of currently valid CAs, and the total number of CAs.
     pub(super) authorities: (usize, usize),
 }
 
 impl Material {
-    /// Parses the PEM texts. Checks the authorities as [`Trusted::new`] does, and that the certificate names a host and
+    /// Parses the PEM texts. Checks the authorities as [`Trusted::new`] does, and that the certificate has a name and
     /// belongs to the key. Does not check that one of the authorities has issued the certificate.
     pub(super) fn new(ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        let now = UnixTime::now();
-        let trusted = Trusted::new(Pem { what: "the authority", bytes: ca }.certificates()?, now)?;
+        let authorities = Pem { what: "the authority", bytes: ca }.certificates()?;
+        let trusted = Trusted::new(authorities, UnixTime::now())?;
         let chain = Pem { what: "the certificate", bytes: certificate }.certificates()?;
+        Self::from_parts(trusted, chain, Pem { what: "the key", bytes: key }.private_key()?)
+    }
+
+    /// Parses an identity file, and checks its parts as [`new`](Self::new) does.
+    pub(super) fn from_identity(pem: &[u8]) -> Result<Self, TlsError> {
+        let IdentityFile { authorities, chain, key } = IdentityFile::parse(pem)?;
+        Self::from_parts(Trusted::new(authorities, UnixTime::now())?, chain, key)
+    }
+
+    fn from_parts(
+        trusted: Trusted,
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<Self, TlsError> {
         let names = chain.first().map(names_of).unwrap_or_default();
         if names.is_empty() {
             return Err(TlsError::Nameless);
         }
-        let key = Pem { what: "the key", bytes: key }.private_key()?;
-        let (authorities, trusted) = (trusted.count(now), Arc::new(trusted));
+        let (authorities, trusted) = (trusted.count(UnixTime::now()), Arc::new(trusted));
         let client = client(trusted.clone(), chain.clone(), key.clone_key())?;
         Ok(Self { client, server: server(trusted, chain, key)?, names, authorities })
     }
@@ -57,7 +73,7 @@ impl Material {
 }
 
 /// Builds the configuration for outgoing connections. The node presents its certificate, and requires a certificate for
-/// the dialled host from a `trusted` CA.
+/// the dialled host, or for any host, from a `trusted` CA.
 fn client(
     trusted: Arc<Trusted>,
     chain: Vec<CertificateDer<'static>>,

@@ -4,6 +4,9 @@
 //! of a connection present their certificates ([`Tls`]), and the core checks the hosts in the peer's certificate
 //! against the address in the peer's handshake. [`Authority`] issues such certificates.
 //!
+//! Nodes whose addresses are not known beforehand can instead share one certificate
+//! [for any host](Authority::issue_for_any_host), in one [identity file](Tls::from_identity_file).
+//!
 //! A transport calls [`Tls::client`] or [`Tls::server`] for each connection, so that renewed certificates take effect,
 //! and reports the peer's identity from [`identity_of`].
 //!
@@ -21,6 +24,7 @@ mod authority;
 mod config;
 mod error;
 mod identity;
+mod identity_file;
 mod material;
 mod pem;
 mod throw_away;

@@ -76,8 +76,13 @@ impl Pem<'_> {
         Err(self.error(EXPECTED, unusable.unwrap_or_else(|| "there is none".into())))
     }
 
+    /// Returns the number of private keys, including those that cannot be read.
+    pub(super) fn count_keys(self) -> usize {
+        blocks(&self.text()).filter(|block| block.label().ends_with("PRIVATE KEY")).count()
+    }
+
     /// Returns the error for an input that lacks the `expected` content.
-    fn error(self, expected: &'static str, reason: String) -> TlsError {
+    pub(super) fn error(self, expected: &'static str, reason: String) -> TlsError {
         TlsError::Pem { what: self.what, expected, reason }
     }
 

@@ -8,15 +8,22 @@ use rustls::{
     client::{
         WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor,
     },
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
-        WebPkiClientVerifier,
+        ParsedCertificate, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
 
-use super::{TlsError, material::unusable, provider, validity::Validity};
+use super::{
+    TlsError,
+    identity::{is_mark, names_of},
+    material::unusable,
+    provider,
+    validity::Validity,
+};
 
 const INPUT_NAME: &str = "the authority";
 
@@ -106,7 +113,8 @@ fn not_built(error: impl ToString) -> Error {
 }
 
 impl ServerCertVerifier for Trusted {
-    /// Accepts a certificate for the host that was dialled, if an authority that is valid now has issued it.
+    /// Accepts a certificate for the host that was dialled or for any host, if an authority that is valid now has
+    /// issued it. The node's own handshake checks which cluster a certificate for any host belongs to.
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -116,6 +124,18 @@ impl ServerCertVerifier for Trusted {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let roots = self.roots(now)?;
+        if names_of(end_entity).iter().any(|name| is_mark(name)) {
+            let parsed = ParsedCertificate::try_from(end_entity)?;
+            let algorithms = provider().signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &roots,
+                intermediates,
+                now,
+                algorithms,
+            )?;
+            return Ok(ServerCertVerified::assertion());
+        }
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
         let verifier = verifier.map_err(not_built)?;
         verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)

@@ -2,6 +2,7 @@
 //!
 //! `docs/contract.md` lists the numbered rules, and the conformance suite checks each of them.
 
+pub(crate) mod any_host;
 mod error;
 mod frame;
 mod reach;
@@ -123,7 +124,8 @@ impl Connection {
 
     /// Attaches the peer identity that the transport has verified.
     ///
-    /// The core refuses the peer if the certificate is not valid for the host that the peer advertises.
+    /// The core refuses the peer unless the certificate is for the host that the peer advertises, or
+    /// [for any host](Identity::is_for_any_host) of this cluster.
     #[must_use]
     pub fn with_identity(mut self, identity: Identity) -> Self {
         self.identity = Some(identity);
@@ -134,7 +136,8 @@ impl Connection {
 /// The identity of a peer, as verified by the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The DNS names and IP addresses in the peer's certificate.
+    /// The DNS names and IP addresses in the peer's certificate, and its URI if it is
+    /// [for any host](Self::is_for_any_host).
     pub names: Vec<String>,
     /// The peer's certificate, DER-encoded.
     pub certificate: Bytes,
@@ -147,6 +150,19 @@ impl Identity {
     /// with an asterisk only matches itself.
     pub fn is_for(&self, host: &str) -> bool {
         names_are_for(&self.names, host)
+    }
+
+    /// Returns whether the certificate is valid for any host of this cluster.
+    ///
+    /// Such a certificate has the URI `dchan://any-host/CLUSTER` among its subject alternative names.
+    pub fn is_for_any_host(&self, cluster: &str) -> bool {
+        self.names.contains(&any_host::uri_for(cluster))
+    }
+
+    /// Returns whether the certificate is for any host of another cluster, and not of this one.
+    pub fn is_for_another_cluster(&self, cluster: &str) -> bool {
+        let names_a_cluster = self.names.iter().any(|name| any_host::cluster_in(name).is_some());
+        names_a_cluster && !self.is_for_any_host(cluster)
     }
 }
 

@@ -99,7 +99,7 @@ pub(crate) enum Refusal {
     #[error("expected node {wanted} at this address, found node {found}")]
     OtherNode { wanted: NodeId, found: NodeId },
     /// The certificate is not valid for the host that the node advertises.
-    #[error("the certificate is for {}, and its node advertises {host}", names.join(", "))]
+    #[error("{}", describe_names(names, host))]
     Name { names: Vec<String>, host: String },
     /// Two running processes have the same node id, as after a data directory was copied.
     #[error(
@@ -174,6 +174,18 @@ impl Refusal {
                 | Self::OtherNode { .. }
         )
     }
+}
+
+/// Describes a certificate that does not cover `host`.
+fn describe_names(names: &[String], host: &str) -> String {
+    // Released nodes do not read URIs, so they find no name in a certificate for any host.
+    if names.is_empty() {
+        return format!(
+            "the certificate names no host, and its node advertises {host}: dchan 0.3 and earlier refuse a \
+             certificate for any host, so upgrade all nodes first"
+        );
+    }
+    format!("the certificate is for {}, and its node advertises {host}", names.join(", "))
 }
 
 /// Makes text from a peer safe for a log line: at most 64 characters, none of them control characters.

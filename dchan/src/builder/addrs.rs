@@ -18,7 +18,7 @@ impl Builder {
     /// Parses the addresses, and checks that they are consistent and allowed for a built-in transport. Also decides
     /// whether the node is a founder.
     pub(super) fn check_addrs(&self) -> Result<CheckedAddrs, StartError> {
-        let listen = parse("listen", &self.listen)?;
+        let listen = parse("listen", self.listen.as_deref().unwrap_or_default())?;
         let advertise = self.advertise.as_deref().map(|addr| parse("advertise", addr));
         let advertise: Option<Addr> = advertise.transpose()?;
         match &advertise {
@@ -53,7 +53,11 @@ impl Builder {
         #[cfg(any(feature = "grpc", feature = "quic"))]
         if let Some(TransportChoice::BuiltIn(_)) = self.transport {
             let me = advertise.as_ref().unwrap_or(&listen);
-            self.security.check(me, [&listen].into_iter().chain(&peers))?;
+            self.security.check(
+                &self.config.cluster_name,
+                me,
+                [&listen].into_iter().chain(&peers),
+            )?;
         }
         Ok(CheckedAddrs { listen, advertise, peers, joins })
     }

@@ -8,6 +8,7 @@ pub(super) struct ServerToStart {
     /// The listen address, or `None` if the node has no HTTP server.
     at: Option<Addr>,
     tls: Option<Tls>,
+    cluster: String,
 }
 
 impl Builder {
@@ -37,7 +38,7 @@ impl Builder {
         let tls = self.security.tls.clone();
         #[cfg(not(any(feature = "grpc", feature = "quic")))]
         let tls = None;
-        Ok(ServerToStart { at, tls })
+        Ok(ServerToStart { at, tls, cluster: self.config.cluster_name.clone() })
     }
 }
 
@@ -49,7 +50,7 @@ impl ServerToStart {
         starting: impl Future<Output = Result<Node, StartError>>,
     ) -> Result<Node, StartError> {
         let Some(at) = self.at else { return starting.await };
-        let server = Server::listen(&at, self.tls).await?;
+        let server = Server::listen(&at, self.tls, self.cluster).await?;
         let stop_if_dropped = server.stop_if_dropped();
         match starting.await {
             Ok(node) => {

@@ -3,7 +3,9 @@
 //! A browser also runs third-party pages, which can send requests to this machine. Such pages cannot forge the headers
 //! that are checked here.
 
-use dchan_core::{Addr, tls::Tls};
+use std::net::IpAddr;
+
+use dchan_core::{Addr, Identity, tls::Tls};
 use hyper::{
     HeaderMap,
     header::{CONTENT_TYPE, HOST, HeaderName, ORIGIN},
@@ -24,6 +26,15 @@ pub(super) enum Access {
 pub(super) type Refusal = &'static str;
 
 impl Access {
+    /// The access of a client whose certificate TLS has verified. Clusters can share an authority, so a certificate for
+    /// any host counts only in the cluster that it names.
+    pub(super) fn of_client(tls: Tls, client: Option<&Identity>, cluster: &str) -> Self {
+        match client {
+            Some(client) if !client.is_for_another_cluster(cluster) => Self::Certificate(tls),
+            _ => Self::Everyone,
+        }
+    }
+
     /// Checks that the client may see the page, and that the `Host` header names this node. This prevents DNS
     /// rebinding, in which a third party points its own name at this address to share an origin with this server.
     pub(super) fn check_host(&self, headers: &HeaderMap) -> Result<(), Refusal> {
@@ -32,7 +43,7 @@ impl Access {
         let host = only(headers, HOST).and_then(host_of);
         let is_known = |host: &Addr| match self {
             Self::Machine => host.is_loopback(),
-            Self::Certificate(tls) => host.is_loopback() || tls.is_for(host.host()),
+            Self::Certificate(tls) => host.is_loopback() || is_own_host(tls, host.host()),
             Self::Everyone => false,
         };
         match host {
@@ -59,6 +70,12 @@ impl Access {
             Err("the request comes from another page")
         }
     }
+}
+
+/// Whether a client may name this node so. A certificate for any host must not admit every name, as that would allow
+/// DNS rebinding. It admits IP addresses, which cannot be rebound.
+fn is_own_host(tls: &Tls, host: &str) -> bool {
+    tls.is_for(host) || host.parse::<IpAddr>().is_ok() && !tls.clusters().is_empty()
 }
 
 /// Whether a request has JSON. Pages of other origins cannot send this type without asking first, which is refused.

@@ -2,7 +2,10 @@ use std::{
     collections::VecDeque, convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration,
 };
 
-use dchan_core::{Addr, Node, tls::Tls};
+use dchan_core::{
+    Addr, Node,
+    tls::{Tls, identity_of},
+};
 use futures::stream;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -52,11 +55,15 @@ pub(crate) struct Server {
 impl Server {
     /// Binds the address and starts serving. The probes report a starting node until [`attach`](Self::attach) is
     /// called.
-    pub(crate) async fn listen(at: &Addr, tls: Option<Tls>) -> Result<Self, StartError> {
+    pub(crate) async fn listen(
+        at: &Addr,
+        tls: Option<Tls>,
+        cluster: String,
+    ) -> Result<Self, StartError> {
         let failed = |source| StartError::Http { addr: at.clone(), source };
         let listener = TcpListener::bind(at.as_str()).await.map_err(failed)?;
         let addr = listener.local_addr().map_err(failed)?;
-        let site = Arc::new(Site::new(addr, tls));
+        let site = Arc::new(Site::new(addr, tls, cluster));
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         tasks.spawn(run(listener, site.clone(), stop.clone()));
         tasks.close();
@@ -175,7 +182,9 @@ async fn serve(site: Arc<Site>, socket: TcpStream) -> io::Result<()> {
     }
     let accepting = TlsAcceptor::from(Arc::new(tls.server(PROTOCOL))).accept(socket);
     let socket = timeout(HEAD_TIMEOUT, accepting).await??;
-    answer_requests(site, socket, Access::Certificate(tls)).await
+    let client = socket.get_ref().1.peer_certificates().and_then(identity_of);
+    let access = Access::of_client(tls, client.as_ref(), &site.cluster);
+    answer_requests(site, socket, access).await
 }
 
 /// Answers the requests of a connection.
@@ -202,7 +211,7 @@ mod tests {
 
     /// Sends this and nothing more, and returns what is answered until the server closes the connection.
     async fn ask(request: &str) -> String {
-        let site = Arc::new(Site::new(([127, 0, 0, 1], 1).into(), None));
+        let site = Arc::new(Site::new(([127, 0, 0, 1], 1).into(), None, "dchan".into()));
         let (mut client, server) = duplex(1 << 20);
         let serving = tokio::spawn(answer_requests(site, server, Access::Machine));
         client.write_all(request.as_bytes()).await.unwrap();

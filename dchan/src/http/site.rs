@@ -19,6 +19,8 @@ pub(super) struct Site {
     is_loopback: bool,
     /// The certificates of the node, if it has any.
     pub(super) tls: Option<Tls>,
+    /// The name of the node's cluster.
+    pub(super) cluster: String,
     /// Empty while the node is starting.
     shown: OnceLock<AttachedNode>,
     metrics: Mutex<Option<(Instant, Bytes)>>,
@@ -35,10 +37,10 @@ struct AttachedNode {
 
 impl Site {
     /// `addr`: where the server listens.
-    pub(super) fn new(addr: SocketAddr, tls: Option<Tls>) -> Self {
+    pub(super) fn new(addr: SocketAddr, tls: Option<Tls>, cluster: String) -> Self {
         let is_loopback = addr.ip().to_canonical().is_loopback();
         let (shown, metrics, events) = Default::default();
-        Self { is_loopback, tls, shown, metrics, events }
+        Self { is_loopback, tls, cluster, shown, metrics, events }
     }
 
     /// Shows this node from now on, if there was none before.

@@ -1,6 +1,7 @@
 //! The library, as applications use it.
 
 mod handbook;
+mod identity;
 mod node;
 mod queue;
 mod testing;

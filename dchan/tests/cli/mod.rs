@@ -18,6 +18,8 @@ mod files;
 #[cfg(unix)]
 mod headers;
 #[cfg(unix)]
+mod identity;
+#[cfg(unix)]
 mod input;
 #[cfg(unix)]
 mod json;

@@ -58,3 +58,26 @@ async fn a_certificate_of_the_cluster_opens_the_page() {
     assert_eq!([get(at, "/ready").status, get(at, "/").status], [200, 403]);
     node.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_for_any_host_opens_the_page_of_its_own_cluster_only() {
+    let authority = Authority::new().unwrap();
+    let of = |cluster| {
+        let issued = authority.issue_for_any_host(cluster).unwrap();
+        Tls::from_identity_pem(authority.identity_pem(&issued)).unwrap()
+    };
+    let builder = Node::builder("127.0.0.1:0").cluster("shop").tls(of("shop"));
+    let node = builder.http("127.0.0.1:0").start().await.unwrap();
+    let at = SocketAddr::from(([127, 0, 0, 1], node.http_addr().unwrap().port()));
+    // The host is only the text of a header.
+    for (client, host, status) in [
+        (of("shop"), "192.0.2.1:9001", 200),
+        (issue(&authority, "laptop"), "localhost", 200),
+        (of("shop"), "evil.example", 403),
+        (of("other"), "localhost", 403),
+    ] {
+        let page = get_over_tls(at, &client, host, "/").await.unwrap();
+        assert!(page.starts_with(&format!("HTTP/1.1 {status}")), "{client:?} {host}: {page:.40}");
+    }
+    node.shutdown().await.unwrap();
+}

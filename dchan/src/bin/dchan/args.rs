@@ -27,7 +27,7 @@ pub(crate) use self::{
     call::CallArgs,
     capacity::CAPACITY,
     founders::FoundersArgs,
-    node::NodeArgs,
+    node::{DEFAULT_CLUSTER, NodeArgs},
     queue::{Discarded, JobsArgs, PushArgs, ShownState, WhichJobs},
     top::TopArgs,
     web::{PlainNodeArgs, WebArgs},
@@ -163,11 +163,22 @@ pub(crate) enum CertsCommand {
         #[command(flatten)]
         dir: CertsDir,
     },
-    /// Issue a node certificate: HOST.pem and HOST.key, named after the first host
+    /// Issue a certificate for hosts (HOST.pem and HOST.key, named after the first host), or for any host
+    #[command(
+        override_usage = "dchan certs issue <HOST>... [OPTIONS]\n       dchan certs issue --any-host [--cluster NAME] [OPTIONS]"
+    )]
     Issue {
         /// The DNS names or IP addresses under which the node advertises itself
-        #[arg(value_name = "HOST", required = true)]
+        #[arg(value_name = "HOST", required_unless_present = "any_host")]
         hosts: Vec<String>,
+        /// Issue one certificate that all nodes of a cluster can share, as one file for --identity
+        ///
+        /// Its holder may advertise any address. Nodes of dchan 0.3 or earlier refuse it.
+        #[arg(long, conflicts_with = "hosts")]
+        any_host: bool,
+        /// With --any-host: the name of the cluster [default: $DCHAN_CLUSTER, or dchan]
+        #[arg(long, value_name = "NAME", conflicts_with = "hosts")]
+        cluster: Option<String>,
         #[command(flatten)]
         dir: CertsDir,
     },

@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow};
 use dchan::tls::Authority;
 
 use crate::{
-    args::CertsCommand,
+    args::{CertsCommand, DEFAULT_CLUSTER},
     exit::{Exit, Failure},
     output::write_to_stdout,
     stop::Stop,
@@ -21,7 +21,10 @@ const AUTHORITY_NAME: &str = "ca";
 pub(crate) async fn run(command: &CertsCommand, stop: &Stop) -> Result<Exit, Failure> {
     let next = match command {
         CertsCommand::Init { dir } => init(&dir.path),
-        CertsCommand::Issue { hosts, dir } => issue(hosts, &dir.path),
+        CertsCommand::Issue { any_host: true, cluster, dir, .. } => {
+            issue_identity(&cluster_name(cluster.as_deref()), &dir.path)
+        }
+        CertsCommand::Issue { hosts, dir, .. } => issue(hosts, &dir.path),
     };
     let next = next.map_err(|error| Failure::new(Exit::Start, error))?;
     // The files are written, even if stdout is closed.
@@ -42,7 +45,9 @@ fn init(dir: &Path) -> anyhow::Result<String> {
         "{certificate}  the certificate of the authority, good for ten years: every node needs it\n\
          {key}  its key: it can make a certificate for any host, so keep it where no node runs\n\
          \n\
-         Next, a certificate for each node, for the host at which the others reach it:\n  \
+         Next, one file that all nodes share:\n  \
+         dchan certs issue --any-host --dir {dir}\n\
+         Or a certificate for each node, for the host at which the others reach it:\n  \
          dchan certs issue HOST --dir {dir}\n"
     ))
 }
@@ -51,12 +56,7 @@ fn init(dir: &Path) -> anyhow::Result<String> {
 /// Returns a text that says what to do next.
 fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
     let ca = KeyPairFiles::new(dir, AUTHORITY_NAME);
-    let read = |path: &Path| {
-        let hint = "`dchan certs init` makes it";
-        fs::read_to_string(path).with_context(|| format!("cannot read {}; {hint}", path.display()))
-    };
-    let authority = Authority::from_pem(&read(&ca.certificate)?, &read(&ca.key)?)?;
-    let issued = authority.issue(hosts)?;
+    let issued = read_authority(&ca)?.issue(hosts)?;
     // `issue` has checked that this is a host, so it has no `/`.
     let files = KeyPairFiles::new(dir, hosts.first().map_or("", String::as_str));
     files.check_absent()?;
@@ -72,6 +72,47 @@ fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
          again without a restart.\n",
         hosts = hosts.join(", ")
     ))
+}
+
+/// Makes the identity file of a cluster, with a certificate for any host. The authority must be in `dir`, where the file
+/// is written, too. Returns a text that says what to do next.
+fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
+    let authority = read_authority(&KeyPairFiles::new(dir, AUTHORITY_NAME))?;
+    let identity = authority.identity_pem(&authority.issue_for_any_host(cluster)?);
+    let (name, option) = if cluster == DEFAULT_CLUSTER {
+        ("identity.pem".to_owned(), String::new())
+    } else {
+        let name = cluster.replace(|char: char| !char.is_alphanumeric() && char != '-', "_");
+        (format!("identity-{name}.pem"), format!(" --cluster {cluster:?}"))
+    };
+    let path = dir.join(&name);
+    create(&path, &identity, 0o600)?;
+    Ok(format!(
+        "{path}  the identity of the cluster {cluster:?}, good for a year: its holder can act as any node, so keep it \
+         secret\n\
+         \n\
+         Next, copy it to each machine, and start the founders with\n  \
+         dchan node --identity {name}{option} --peers HOST:7001,HOST:7001,HOST:7001 --data DIR\n\
+         Nodes of dchan 0.3 or earlier refuse it: upgrade all nodes first.\n\
+         To renew it, move it away, issue it again, and replace the file of each node: it reads it again without a \
+         restart.\n",
+        path = path.display()
+    ))
+}
+
+/// Returns the name of the cluster as a node would choose it. clap does not read the variable, because it would then
+/// conflict with the hosts of the other kind of certificate.
+fn cluster_name(given: Option<&str>) -> String {
+    let variable = || std::env::var("DCHAN_CLUSTER").ok().filter(|name| !name.is_empty());
+    given.map(str::to_owned).or_else(variable).unwrap_or_else(|| DEFAULT_CLUSTER.to_owned())
+}
+
+fn read_authority(files: &KeyPairFiles) -> anyhow::Result<Authority> {
+    let read = |path: &Path| {
+        let hint = "`dchan certs init` makes it";
+        fs::read_to_string(path).with_context(|| format!("cannot read {}; {hint}", path.display()))
+    };
+    Ok(Authority::from_pem(&read(&files.certificate)?, &read(&files.key)?)?)
 }
 
 /// The files of a certificate and its key.

@@ -29,7 +29,7 @@ pub(crate) async fn run(args: PlainNodeArgs, stop: Stop) -> Result<Exit, Failure
     let PlainNodeArgs { http, node: args } = args;
     let dir = state_dir::default_dir(&args.cluster);
     let args = with_defaults(args, dir);
-    let builder = args.builder()?;
+    let builder = args.plain_node_builder()?;
     let builder = if args.data.is_some() { builder.keep_queues() } else { builder };
     let builder = if let Some(http) = http { builder.http(http) } else { builder };
     let node = start_built(builder, &args, &stop).await?;
@@ -148,6 +148,8 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
         ": founding waits for all founders"
     } else if args.joins_default_node() {
         ": `dchan node` starts one"
+    } else if args.finds_own_addr() && args.data.is_none() {
+        ": a founder is a `dchan node` with --data"
     } else {
         ""
     };
@@ -157,7 +159,10 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
 /// Whether a restart is useless: the error persists until an operator changes the settings or the files.
 fn needs_operator(error: &StartError) -> bool {
     match error {
-        StartError::Config(_) | StartError::Addr { .. } | StartError::Certificate { .. } => true,
+        StartError::Config(_)
+        | StartError::Addr { .. }
+        | StartError::Certificate { .. }
+        | StartError::CertificateCluster { .. } => true,
         StartError::DataDir(error) | StartError::Raft(NewError::DataDir(error)) => matches!(
             error,
             DataDirError::Damaged { .. }
@@ -178,8 +183,8 @@ fn start_failure(error: StartError) -> Failure {
         error if needs_operator(&error) => (Exit::Usage, error.into()),
         StartError::Unprotected { addr } => {
             let error = anyhow!(
-                "{addr} is not a loopback address, and the node has no certificate: give it one with --ca, \
-                 --cert and --key (`dchan certs init` and `dchan certs issue HOST` make them), or do without \
+                "{addr} is not a loopback address, and the node has no certificate: give it one with --identity, or \
+                 with --ca, --cert and --key (`dchan certs init` and `dchan certs issue` make them), or do without \
                  any proof with --insecure"
             );
             (Exit::Start, error)

@@ -49,6 +49,8 @@ Examples:
       starts a single-node cluster on 127.0.0.1:7001, which the other commands join by default
   dchan node --listen 127.0.0.1:0
       starts another node that joins this cluster
+  dchan node --identity identity.pem --peers 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 --data data
+      starts a founder with mutual TLS on each of these three machines; see `dchan help certs`
 
 Without options, the data directory is $XDG_STATE_HOME/dchan/CLUSTER or ~/.local/state/dchan/CLUSTER, so the
 cluster and its queues survive a restart.
@@ -237,7 +239,10 @@ pub(super) const CERTS: &str = with_exit_codes!(
     "\
 Examples:
   dchan certs init
+  dchan certs issue --any-host
+      makes certs/identity.pem, which all nodes can use with --identity
   dchan certs issue 10.0.0.1
+      makes a certificate for one host, for --ca, --cert and --key
 
 "
 );

@@ -15,6 +15,8 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 
+/// The name of the cluster if none is given.
+pub(crate) const DEFAULT_CLUSTER: &str = "dchan";
 /// The address of a node that is started without options, and the founder that other commands join by default.
 const DEFAULT_NODE: &str = "127.0.0.1:7001";
 /// The default address of all other nodes: a free port.
@@ -24,7 +26,7 @@ const ANY_PORT: &str = "127.0.0.1:0";
 #[command(next_help_heading = "Node options")]
 pub(crate) struct NodeArgs {
     /// The address to listen on; port 0 picks a free port [default: 127.0.0.1:0, or 127.0.0.1:7001 for a bare
-    /// `dchan node`]
+    /// `dchan node`; see also --identity]
     #[arg(long, env = "DCHAN_LISTEN", value_name = "HOST:PORT", value_parser = trimmed)]
     listen: Option<Addr>,
     /// The addresses of the founders (Raft voters); use the same list on every node [default: 127.0.0.1:7001]
@@ -40,7 +42,7 @@ pub(crate) struct NodeArgs {
     )]
     peers: Vec<AddrList>,
     /// The name of the cluster
-    #[arg(long, env = "DCHAN_CLUSTER", value_name = "NAME", default_value = "dchan")]
+    #[arg(long, env = "DCHAN_CLUSTER", value_name = "NAME", default_value = DEFAULT_CLUSTER)]
     pub(crate) cluster: String,
     /// The address at which other nodes reach this node, if it differs from --listen
     #[arg(long, env = "DCHAN_ADVERTISE", value_name = "HOST:PORT", value_parser = trimmed)]
@@ -63,7 +65,7 @@ pub(crate) struct NodeArgs {
     #[command(flatten)]
     certificate: CertificateArgs,
     /// Allow non-loopback addresses without TLS. Anyone who can reach the node can then read and send all messages
-    #[arg(long, conflicts_with = "ca")]
+    #[arg(long, conflicts_with_all = ["ca", "identity"])]
     insecure: bool,
 }
 
@@ -79,6 +81,13 @@ enum Transport {
 
 #[derive(Debug, clap::Args)]
 struct CertificateArgs {
+    /// One file for mutual TLS, from `dchan certs issue --any-host`, instead of --ca, --cert and --key
+    ///
+    /// Without --listen, the node then listens at the address by which it reaches the founders. `dchan node` with
+    /// --data first looks for this machine in --peers, and is a founder if it is there. The node reloads the file when
+    /// it changes.
+    #[arg(long, env = "DCHAN_IDENTITY", value_name = "FILE", value_parser = path(), conflicts_with_all = ["ca", "cert", "key"])]
+    identity: Option<PathBuf>,
     /// The cluster's CA certificate, for mutual TLS; peers without a certificate from this CA are rejected
     #[arg(long, env = "DCHAN_CA", value_name = "FILE", value_parser = path(), requires_all = ["cert", "key"])]
     ca: Option<PathBuf>,
@@ -95,8 +104,13 @@ struct CertificateArgs {
 impl CertificateArgs {
     /// Reads the files. `None` if the options are not given.
     fn read(&self) -> Result<Option<Tls>, TlsError> {
+        if let Some(identity) = &self.identity {
+            return Tls::from_identity_file(identity).map(Some);
+        }
         // clap accepts only all three or none.
-        let Self { ca: Some(ca), cert: Some(cert), key: Some(key) } = self else { return Ok(None) };
+        let Self { ca: Some(ca), cert: Some(cert), key: Some(key), .. } = self else {
+            return Ok(None);
+        };
         Tls::from_files(ca, cert, key).map(Some)
     }
 }
@@ -141,21 +155,22 @@ impl NodeArgs {
         self.founders().contains(&me)
     }
 
-    /// Returns the builder of the node. Fails if a founder is on another machine and `--listen` is missing, or if a
-    /// certificate cannot be read. All other settings are checked when the node starts.
+    /// Whether the node listens at the address by which it reaches the founders.
+    pub(crate) fn finds_own_addr(&self) -> bool {
+        self.listen.is_none() && self.certificate.identity.is_some()
+    }
+
+    /// Returns the [builder](Self::builder) of `dchan node`. No other command looks for its machine among the founders,
+    /// because it would take the address of the founder that runs there.
+    pub(crate) fn plain_node_builder(&self) -> Result<dchan::Builder, Failure> {
+        let builder = self.builder()?;
+        Ok(if self.data.is_some() { builder.join_unless_founder() } else { builder })
+    }
+
+    /// Returns the builder of the node. Fails if a founder is on another machine and both `--listen` and `--identity`
+    /// are missing, or if a certificate cannot be read. All other settings are checked when the node starts.
     pub(crate) fn builder(&self) -> Result<dchan::Builder, Failure> {
-        let founders = self.founders();
-        if self.listen.is_none()
-            && let Some(peer) = founders.iter().find(|peer| !peer.is_loopback())
-        {
-            let error = anyhow!(
-                "--listen is missing: {peer} is on another machine, so give the address of this machine at which \
-                 it can reach this node, as --listen HOST:0"
-            );
-            return Err(Failure::new(Exit::Usage, error));
-        }
-        let builder = dchan::Node::builder(self.listen()).cluster(&self.cluster).peers(&founders);
-        let mut builder = builder.join_unless_founder();
+        let mut builder = self.builder_with_addrs()?.cluster(&self.cluster);
         if let Some(addr) = &self.advertise {
             builder = builder.advertise(addr);
         }
@@ -182,6 +197,29 @@ impl NodeArgs {
             builder = builder.tls(tls);
         }
         Ok(if self.insecure { builder.insecure() } else { builder })
+    }
+
+    /// Returns a builder that has the listen address, the founders and the role of the node.
+    fn builder_with_addrs(&self) -> Result<dchan::Builder, Failure> {
+        let founders = self.founders();
+        if self.finds_own_addr() {
+            let builder = dchan::Node::builder_for(&founders);
+            return Ok(if self.advertise.is_some() {
+                builder.join_unless_founder()
+            } else {
+                builder
+            });
+        }
+        if self.listen.is_none()
+            && let Some(peer) = founders.iter().find(|peer| !peer.is_loopback())
+        {
+            let error = anyhow!(
+                "--listen is missing: {peer} is on another machine, so give the address of this machine at which \
+                 it can reach this node, as --listen HOST:0"
+            );
+            return Err(Failure::new(Exit::Usage, error));
+        }
+        Ok(dchan::Node::builder(self.listen()).peers(&founders).join_unless_founder())
     }
 }
 

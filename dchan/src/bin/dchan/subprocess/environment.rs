@@ -15,7 +15,10 @@ pub(super) fn adapt_to_command(command: &mut Command) {
         command.env_remove(name);
     }
     let address = |name| env::var(name).ok().and_then(|addr| addr.parse().ok());
-    if let Some(listen) = address_for_command(address("DCHAN_LISTEN"), address("DCHAN_ADVERTISE")) {
+    // With an identity, the command finds its own address. The advertised host may not be on this machine.
+    let has_identity = env::var_os("DCHAN_IDENTITY").is_some_and(|path| !path.is_empty());
+    let advertise = address("DCHAN_ADVERTISE").filter(|_| !has_identity);
+    if let Some(listen) = address_for_command(address("DCHAN_LISTEN"), advertise) {
         command.env("DCHAN_LISTEN", listen.as_str());
     }
 }
@@ -50,10 +53,11 @@ mod tests {
 
     #[test]
     fn each_variable_is_either_of_one_node_or_inherited() {
-        const INHERITED: [&str; 7] = [
+        const INHERITED: [&str; 8] = [
             "DCHAN_PEERS",
             "DCHAN_CLUSTER",
             "DCHAN_TRANSPORT",
+            "DCHAN_IDENTITY",
             "DCHAN_CA",
             "DCHAN_CERT",
             "DCHAN_KEY",

@@ -1,0 +1,153 @@
+//! Finds the address of this machine from the addresses of the founders. No packet is sent to them.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+};
+
+use dchan_core::{Addr, ConfigError};
+use futures::future::join_all;
+use tokio::net::lookup_host;
+
+use super::{Builder, JoinMode, addrs::parse};
+use crate::StartError;
+
+/// A founder, and the result of resolving its host.
+struct Resolved {
+    founder: Addr,
+    found: io::Result<Vec<SocketAddr>>,
+}
+
+impl Builder {
+    /// Sets the listen address if the builder has none, as [`Node::builder_for`](crate::Node::builder_for) describes.
+    pub(super) async fn find_listen_addr(&mut self) -> Result<(), StartError> {
+        if self.listen.is_some() {
+            return Ok(());
+        }
+        let founders: Result<Vec<_>, _> = self.peers.iter().map(|it| parse("peers", it)).collect();
+        let founders = join_all(founders?.into_iter().map(Resolved::new)).await;
+        let advertise = self.advertise.as_deref().map(|it| parse("advertise", it)).transpose()?;
+        if advertise.is_none()
+            && self.joins == JoinMode::UnlessFounder
+            && let Some((founder, listen)) = own_entry(&founders)?
+        {
+            (self.listen, self.advertise) = (Some(listen.to_string()), Some(founder.to_string()));
+            return Ok(());
+        }
+        let port = advertise.map_or(0, |addr| addr.port());
+        self.listen = Some(SocketAddr::new(source_ip(founders)?, port).to_string());
+        Ok(())
+    }
+}
+
+impl Resolved {
+    async fn new(founder: Addr) -> Self {
+        let found = lookup_host(founder.as_str()).await.map(Iterator::collect);
+        Self { founder, found }
+    }
+
+    /// Returns where this founder has to listen, or `None` if it is on another machine.
+    fn listen_addr(&self) -> Option<SocketAddr> {
+        let found = self.found.as_ref().ok()?.iter().copied();
+        let own = found.filter(|at| is_local(*at)).min_by_key(|at| at.ip().is_loopback())?;
+        // Many systems resolve their own name to a loopback address, while other machines resolve it to a real one.
+        let is_shadowed = own.ip().is_loopback() && !self.founder.is_loopback();
+        Some(if is_shadowed { SocketAddr::new(unspecified(own), own.port()) } else { own })
+    }
+}
+
+/// Returns the founder that is on this machine, and where it has to listen.
+fn own_entry(founders: &[Resolved]) -> Result<Option<(&Addr, SocketAddr)>, StartError> {
+    let mut own = founders.iter().filter_map(|it| Some((&it.founder, it.listen_addr()?)));
+    let Some(first) = own.next() else {
+        // A founder that joined as a non-voter by mistake would wait for itself forever.
+        return match founders.iter().find_map(|it| Some((it, it.found.as_ref().err()?))) {
+            Some((Resolved { founder, .. }, error)) => Err(StartError::OwnAddr {
+                founder: founder.clone(),
+                source: io::Error::new(error.kind(), error.to_string()),
+            }),
+            None => Ok(None),
+        };
+    };
+    if let Some((second, _)) = own.find(|(founder, _)| *founder != first.0) {
+        let found = format!("missing, and both {} and {second} are on this machine", first.0);
+        return Err(ConfigError::new("listen", found, "the address of this node").into());
+    }
+    Ok(Some(first))
+}
+
+/// Returns the IP address from which this machine reaches the founders. It is a loopback address only if no founder is
+/// reached from another one, because other machines could not dial it.
+fn source_ip(founders: Vec<Resolved>) -> Result<IpAddr, StartError> {
+    let (mut loopback, mut failure) = (None, None);
+    for Resolved { founder, found } in founders {
+        let routes = match found {
+            Ok(found) => found.into_iter().map(|to| route(unspecified(to), to)).collect(),
+            Err(error) => vec![Err(error)],
+        };
+        for route in routes {
+            match route {
+                Ok(ip) if ip.is_loopback() => loopback = loopback.or(Some(ip)),
+                Ok(ip) => return Ok(ip),
+                Err(source) => {
+                    failure = Some(StartError::OwnAddr { founder: founder.clone(), source });
+                }
+            }
+        }
+    }
+    let no_founders = || ConfigError::new("peers", "empty", "the founders to join").into();
+    loopback.ok_or_else(|| failure.unwrap_or_else(no_founders))
+}
+
+/// Whether this machine has the address. Binding alone would not show that where non-local binds are allowed.
+fn is_local(at: SocketAddr) -> bool {
+    route(at.ip(), at).is_ok()
+}
+
+/// Asks the routing table for the source address of packets to `to`, by connecting a UDP socket that is bound to `from`.
+fn route(from: IpAddr, to: SocketAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((from, 0))?;
+    socket.connect(to)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Returns the wildcard address of the same IP version.
+fn unspecified(like: SocketAddr) -> IpAddr {
+    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resolved(founder: &str, to: &str) -> Resolved {
+        Resolved { founder: founder.parse().unwrap(), found: Ok(vec![to.parse().unwrap()]) }
+    }
+
+    fn unknown(founder: &str) -> Resolved {
+        Resolved { founder: founder.parse().unwrap(), found: Err(io::Error::other("no such name")) }
+    }
+
+    #[test]
+    fn a_founder_whose_name_is_loopback_here_listens_for_other_machines_too() {
+        for (name, expected) in [("a.shop:7", "0.0.0.0:7"), ("localhost:7", "127.0.0.1:7")] {
+            let founders = [unknown("b.shop:7"), resolved(name, "127.0.0.1:7")];
+            let (founder, listen) = own_entry(&founders).unwrap().unwrap();
+            assert_eq!((founder.as_str(), listen.to_string().as_str()), (name, expected));
+        }
+    }
+
+    #[test]
+    fn a_name_that_does_not_resolve_may_be_this_founder() {
+        let error = own_entry(&[unknown("a.shop:7")]).unwrap_err();
+        assert!(matches!(error, StartError::OwnAddr { .. }), "{error}");
+    }
+
+    #[test]
+    fn one_founder_that_resolves_is_enough_to_join() {
+        let ip = source_ip(vec![unknown("a.shop:7"), resolved("b.shop:7", "127.0.0.1:7")]);
+        assert_eq!(ip.unwrap(), Ipv4Addr::LOCALHOST);
+        let error = source_ip(vec![unknown("a.shop:7")]).unwrap_err();
+        assert!(error.to_string().contains("a.shop:7"), "{error}");
+    }
+}
