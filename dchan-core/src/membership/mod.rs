@@ -63,6 +63,9 @@ pub trait Membership: Debug + Send + Sync + 'static {
 
     /// Returns the founders, which are the nodes that vote on changes to the view.
     ///
+    /// In a cluster with certificates, only the leader and the founders may relay connections. For that decision, the
+    /// node uses this method only if it returns without waiting.
+    ///
     /// # Errors
     ///
     /// The default implementation always returns [`MembershipError::NoFounders`].

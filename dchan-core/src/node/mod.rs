@@ -212,8 +212,8 @@ impl Node {
         };
         let (requests, calls) = Requests::channel(REQUEST_QUEUE_CAPACITY);
         let (asked, questions) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-        let view = membership.view();
-        let shared = Arc::new(Shared::new(me.clone(), options.config, transport, view, asked));
+        let shared =
+            Arc::new(Shared::new(me.clone(), options.config, transport, &membership, asked));
         let links = shared.links.subscribe();
         let inner = Inner::new(shared.clone(), membership.clone());
         // From here on, returning early stops all tasks.

@@ -20,7 +20,7 @@ use crate::{Addr, Ask, Backoff, Connection, NodeId, link::Outbox, wire::Features
 
 /// The prefix that distinguishes these requests from those of the membership.
 const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan call back";
-/// The maximum number of nodes that are asked to forward a request.
+/// The maximum number of nodes that are asked to forward a request, unless more founders are connected.
 const MAX_FORWARDERS: usize = 3;
 /// How long the peer has to dial this node, before the connection is relayed by the node that forwarded the request.
 const DIRECT_DIAL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -69,8 +69,8 @@ pub(super) trait OtherPeers: Send + Sync {
     fn get(&self, id: NodeId) -> Option<Arc<Peer>>;
     /// The peer with that id, which is created if this node does not know it.
     fn get_or_insert(&self, id: NodeId) -> Arc<Peer>;
-    /// Up to `most` connected peers except `to`, to which they may have a connection. The leader comes first: it is
-    /// connected to all nodes.
+    /// The connected peers that may have a connection to `to`: all founders, and other nodes up to a total of `most`.
+    /// The leader comes first, as it is normally connected to all nodes, and silent peers come last.
     fn possible_relays(&self, to: NodeId, most: usize) -> Vec<Arc<Peer>>;
     /// The relayed connections of this node.
     fn circuits(&self) -> &Circuits;
@@ -93,20 +93,47 @@ impl Peer {
         }
     }
 
-    /// Asks connected nodes, one after the other, to have the peer dial this node, until one agrees. Then waits for the
-    /// connection for a limited time, and logs the result.
+    /// Asks connected nodes, one after the other, to have the peer dial this node or else to relay the connection. If
+    /// none of them succeeds, connects to the remaining founders for the next attempt.
     async fn ask_for_call_back_once(self: &Arc<Self>) {
         let Some(peers) = self.others.upgrade() else { return };
+        let mut forwarder = None;
         for through in peers.possible_relays(self.id, MAX_FORWARDERS) {
-            if through.request_call_back(CallBackRequest::Forward(self.id)).await {
-                // It takes longer if packets are dropped without an answer, and messages wait.
-                let mut up = self.watch_up();
-                let is_up = timeout(DIRECT_DIAL_TIMEOUT, up.wait_for(|up| *up != 0)).await.is_ok();
-                if !is_up && self.connect_through(&through).await {
-                    return;
-                }
-                self.log_call_back_result(&through).await;
+            if !through.request_call_back(CallBackRequest::Forward(self.id)).await {
+                continue;
+            }
+            // It takes longer if packets are dropped without an answer, and messages wait.
+            let mut up = self.watch_up();
+            if timeout(DIRECT_DIAL_TIMEOUT, up.wait_for(|up| *up != 0)).await.is_ok() {
+                return self.log_call_back_result(&through).await;
+            }
+            if self.connect_through(&through).await {
                 return;
+            }
+            forwarder = Some(through);
+        }
+        self.dial_founders(&*peers);
+        if let Some(through) = forwarder {
+            self.log_call_back_result(&through).await;
+        }
+    }
+
+    /// Dials the unconnected founders for a limited time. A node is normally connected to two founders at most, and
+    /// the peer may reach only another one.
+    fn dial_founders(&self, peers: &dyn OtherPeers) {
+        let founders = self.shared.founders();
+        // The dials of two founders that are down would keep each other going.
+        if founders.contains(&self.id) || self.is_lost() {
+            return;
+        }
+        let until = Instant::now() + self.shared.config.times.handshake;
+        for id in founders.into_iter().filter(|id| *id != self.shared.me.id) {
+            let Some(at) = self.shared.listed_at(id) else { continue };
+            let founder = peers.get_or_insert(id);
+            if !founder.is_up() {
+                founder.set_addr(&at);
+                founder.state.lock().relay_wanted_until = Some(until);
+                founder.dial_if_wanted();
             }
         }
     }

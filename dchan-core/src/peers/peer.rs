@@ -111,8 +111,6 @@ pub(super) struct PeerState {
     suspect: bool,
     /// The peer was disconnected for long enough that all lanes were abandoned.
     lost: bool,
-    /// The transport has verified the peer's certificate.
-    pub(super) is_verified: bool,
     /// A task dials the peer.
     pub(super) dialling: bool,
     /// Why the last dial failed. `None` after a connection was established.
@@ -129,6 +127,8 @@ pub(super) struct PeerState {
     is_ending: bool,
     /// The peer has asked to be dialled, until this time.
     pub(super) called_until: Option<Instant>,
+    /// The peer is a founder that may be able to relay a connection, and is dialled until this time.
+    pub(super) relay_wanted_until: Option<Instant>,
     /// Workers here wait until this time for the peer to say whether [late](InLanes::late) jobs count. The epoch is
     /// that of the last connection, or 0 if there was one when they began to wait.
     answer_wanted: Option<(Epoch, Instant)>,
@@ -340,13 +340,14 @@ impl Peer {
     }
 
     /// Whether this node needs a connection to the peer: for lanes to it, for requests that wait, because the peer has
-    /// asked to be dialled, because a worker waits for its answer, or because a receiver here must know whether the peer's
-    /// process has ended.
+    /// asked to be dialled or is needed as a relay, because a worker waits for its answer, or because a receiver here
+    /// must know whether the peer's process has ended.
     pub(super) fn is_wanted(&self) -> bool {
         let state = self.state.lock();
         let is_ahead = |until: Option<Instant>| until.is_some_and(|until| Instant::now() < until);
-        let is_called =
-            is_ahead(state.called_until) || is_ahead(state.answer_wanted.map(|(_, until)| until));
+        let is_called = is_ahead(state.called_until)
+            || is_ahead(state.relay_wanted_until)
+            || is_ahead(state.answer_wanted.map(|(_, until)| until));
         let wanted = is_called || !state.outs.is_empty() || self.must_notice_loss(&state);
         drop(state);
         wanted || self.requests.lock().has_waiting()

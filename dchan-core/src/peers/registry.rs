@@ -205,10 +205,14 @@ impl OtherPeers for Peers {
 
     fn possible_relays(&self, to: NodeId, most: usize) -> Vec<Arc<Peer>> {
         let leader = self.shared.view.borrow().leader;
+        let founders = self.shared.founders();
         let mut linked = self.all();
         linked.retain(|peer| peer.id != to && peer.is_up());
-        linked.sort_by_key(|peer| (Some(peer.id) != leader, peer.id));
-        linked.truncate(most);
+        linked.sort_by_key(|peer| (!founders.contains(&peer.id), Some(peer.id) != leader, peer.id));
+        let linked_founders = linked.iter().filter(|peer| founders.contains(&peer.id)).count();
+        linked.truncate(most.max(linked_founders));
+        // A request to a silent peer would only time out.
+        linked.sort_by_cached_key(|peer| !peer.is_heard());
         linked
     }
 }

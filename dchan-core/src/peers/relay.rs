@@ -6,7 +6,7 @@ mod parcel;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -121,10 +121,9 @@ impl Peer {
     }
 
     /// Whether this peer may relay frames of other nodes. A relay can read the frames and asserts who sent them. With
-    /// certificates, only the leader is trusted with that, since it can change the membership view anyway.
+    /// certificates, only founders are trusted with that, since each can become the leader and change the view anyway.
     fn may_relay(&self) -> bool {
-        let leads = self.shared.view.borrow().leader == Some(self.id);
-        leads || !self.state.lock().is_verified
+        !self.shared.has_certificates.load(Relaxed) || self.shared.founders().contains(&self.id)
     }
 
     /// Connects to this peer through another one. Returns whether there is a connection then.

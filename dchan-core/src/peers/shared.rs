@@ -5,12 +5,12 @@ mod view_sync;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -23,8 +23,8 @@ use tracing::{Instrument, Span, info_span};
 
 pub(crate) use self::view_sync::{AwaitedView, ViewSync};
 use crate::{
-    Addr, Config, Incarnation, LaneId, LinkState, Links, LogLimit, Me, NodeId, Question,
-    ReceiverId, Timers, Transport, View,
+    Addr, Config, Incarnation, LaneId, LinkState, Links, LogLimit, Me, Membership, NodeId,
+    Question, ReceiverId, Timers, Transport, View,
     budget::Budget,
     inbox::{FinishedJobs, InPlace, Inbox, UndecodableIndex},
     internal::environment,
@@ -38,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) me: Me,
     pub(crate) config: Config,
     pub(crate) transport: Arc<dyn Transport>,
+    /// Weak, so that a task that outlives the node does not keep the membership's files open.
+    membership: Weak<dyn Membership>,
     pub(crate) view: watch::Receiver<Arc<View>>,
     pub(crate) view_sync: Arc<ViewSync>,
     pub(crate) links: watch::Sender<Links>,
@@ -80,16 +82,18 @@ pub(crate) struct Shared {
     next_lane: AtomicU64,
     /// Another node has dialled this one, so that its port is reachable.
     pub(crate) was_dialled: AtomicBool,
+    /// The transport has verified the certificate of a peer, so this cluster uses certificates.
+    pub(super) has_certificates: AtomicBool,
 }
 
 impl Shared {
-    /// Starts no task, but must be called in the runtime that the node's tasks are to run in. `view`: the membership
-    /// view. `questions`: where requests of other nodes to the membership go.
+    /// Starts no task, but must be called in the runtime that the node's tasks are to run in. `questions`: where
+    /// requests of other nodes to the membership go.
     pub(crate) fn new(
         me: Me,
         config: Config,
         transport: Arc<dyn Transport>,
-        view: watch::Receiver<Arc<View>>,
+        membership: &Arc<dyn Membership>,
         questions: mpsc::Sender<Question>,
     ) -> Self {
         let span = info_span!("node", id = %me.id);
@@ -100,7 +104,8 @@ impl Shared {
             in_place: InPlace::default(),
             config,
             transport,
-            view,
+            membership: Arc::downgrade(membership),
+            view: membership.view(),
             view_sync: Arc::default(),
             links: watch::Sender::new(Links::new()),
             questions,
@@ -123,6 +128,7 @@ impl Shared {
             features: OnceLock::new(),
             next_lane: AtomicU64::new(LaneId::FIRST.0),
             was_dialled: AtomicBool::new(false),
+            has_certificates: AtomicBool::new(false),
         }
     }
 
@@ -202,6 +208,15 @@ impl Shared {
     /// The address of a node in the membership view.
     pub(super) fn listed_at(&self, node: NodeId) -> Option<Addr> {
         self.view.borrow().nodes.get(&node).map(|entry| entry.addr.clone())
+    }
+
+    /// The leader and the other founders, as far as the membership knows them without waiting.
+    pub(super) fn founders(&self) -> BTreeSet<NodeId> {
+        let membership = self.membership.upgrade();
+        // A membership without votes returns an error.
+        let founders = membership.and_then(|it| it.founders().now_or_never()?.ok());
+        let leader = self.view.borrow().leader;
+        founders.into_iter().flatten().map(|founder| founder.id).chain(leader).collect()
     }
 
     /// This node's incarnation. The membership may have raised it since the start.

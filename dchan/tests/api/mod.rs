@@ -4,4 +4,5 @@ mod handbook;
 mod identity;
 mod node;
 mod queue;
+mod relays;
 mod testing;

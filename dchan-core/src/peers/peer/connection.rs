@@ -133,7 +133,7 @@ impl Peer {
         role: Role,
     ) {
         let Established { epoch, outbox, cancel } = installed;
-        self.state.lock().is_verified = connection.identity.is_some();
+        self.shared.has_certificates.fetch_or(connection.identity.is_some(), Ordering::Relaxed);
         let side = match role {
             Role::Dialler => Side::Dialler,
             Role::Listener(mine) => {

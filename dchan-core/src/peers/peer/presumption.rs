@@ -5,7 +5,8 @@
 //! connections. The presumption therefore only triggers the redelivery of at-least-once messages. If the port was
 //! [open](Port) to this node before, the evidence is stronger, and the process counts as lost.
 //!
-//! A new node that answers at the peer's address counts as a closed port, unless several processes share that address.
+//! A new node that answers at the peer's address counts as a closed port. If several processes share that address, as
+//! behind a load balancer, neither a refusal nor another node's answer proves anything about one of them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -134,6 +135,7 @@ impl Peer {
     pub(in crate::peers) fn on_dialled(self: &Arc<Self>, failed: Option<&DialError>) {
         let found = failed.map(|failed| match &failed.found {
             Found::Node(other) if self.is_replaced_by(other) => &Found::ClosedPort,
+            Found::ClosedPort if self.shares_addr() => &Found::Other,
             found => found,
         });
         let mut state = self.state.lock();
@@ -186,6 +188,28 @@ impl Peer {
         !running.chain(peers.get(other.node)).any(|peer| peer.known_since <= heard)
     }
 
+    /// Whether another running process advertises the peer's address. An entry in the view alone does not show that,
+    /// because a killed predecessor at the same address stays listed for a while.
+    fn shares_addr(&self) -> bool {
+        let (Some(addr), Some(peers)) = (self.addr(), self.others.upgrade()) else { return false };
+        let state = self.state.lock();
+        let heard = self.last_heard(&state);
+        let is_hidden = matches!(state.port, Port::Unreachable | Port::Doubtful);
+        drop(state);
+        let is_sharing = |other: Option<Arc<Peer>>| {
+            let Some(other) = other else { return is_hidden };
+            let state = other.state.lock();
+            // Each of the two was heard after the other one had started.
+            let ran_together = heard > Some(other.known_since)
+                && other.last_heard(&state) > Some(self.known_since);
+            // If the address has never led to the running peer, it may belong to the other node as well.
+            ran_together || is_hidden && !state.is_lost()
+        };
+        let view = self.shared.view.borrow().clone();
+        let mut listed = view.nodes.iter().filter(|(id, it)| **id != self.id && it.addr == addr);
+        addr == self.shared.me.addr || listed.any(|(id, _)| is_sharing(peers.get(*id)))
+    }
+
     /// When the last heartbeat or handshake of the peer arrived. `None` if it was never connected.
     fn last_heard(&self, state: &PeerState) -> Option<Instant> {
         let arrived = |(_, micros)| self.shared.started + Duration::from_micros(micros);
@@ -193,7 +217,7 @@ impl Peer {
     }
 
     /// Whether the peer is connected, and not silent.
-    fn is_heard(&self) -> bool {
+    pub(in crate::peers) fn is_heard(&self) -> bool {
         let state = self.state.lock();
         state.connection.is_some() && !state.suspect
     }
