@@ -4,16 +4,12 @@ use futures::{FutureExt, StreamExt, future::join_all, poll};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    Addr, MemoryNetwork, Node, NodeOptions, Receiver, RecvError, Sender, StaticMembership,
+    MemoryNetwork, Node, Receiver, RecvError, Sender, StaticMembership, node::tests::node,
 };
 
 async fn nodes<const N: usize>(names: [&str; N]) -> [Node; N] {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let start = async |name: &str| {
-        let listen: Addr = name.parse().unwrap();
-        let transport = network.transport(&listen);
-        Node::start(NodeOptions::new(listen), transport, list.member()).await.unwrap()
-    };
+    let start = |name| node(&network, &list, name);
     join_all(names.map(start)).await.try_into().ok().unwrap()
 }
 

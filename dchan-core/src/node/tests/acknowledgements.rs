@@ -181,10 +181,7 @@ async fn a_shutdown_waits_for_no_heartbeat_of_a_receiver() {
 async fn a_peer_that_goes_keeps_nobody_from_hearing() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let addr = |name: &str| name.parse::<Addr>().unwrap();
-    let start = async |name: &str| {
-        let transport = network.transport(&addr(name));
-        Node::start(NodeOptions::new(addr(name)), transport, list.member()).await.unwrap()
-    };
+    let start = |name| super::node(&network, &list, name);
     let (a, b, c) = (start("a:1").await, start("b:1").await, start("c:1").await);
     let mut receiver = b.receiver::<u32>("n").await.unwrap();
     let (goes, stays) = (a.sender::<u32>("n").await.unwrap(), c.sender::<u32>("n").await.unwrap());

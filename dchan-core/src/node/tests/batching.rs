@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::node::*;
-use crate::{MemoryNetwork, Receiver, Sender, StaticMembership, metrics::Traffic};
+use crate::node::{tests::two, *};
+use crate::{MemoryNetwork, Receiver, Sender, metrics::Traffic};
 
 /// Two nodes, and a channel from the first to the second.
 pub(super) struct Two {
@@ -16,13 +16,7 @@ pub(super) struct Two {
 
 impl Two {
     pub(super) async fn start() -> Self {
-        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-        let start = async |name: &str| {
-            let listen: Addr = name.parse().unwrap();
-            let transport = network.transport(&listen);
-            Node::start(NodeOptions::new(listen), transport, list.member()).await.unwrap()
-        };
-        let (a, b) = (start("a:1").await, start("b:1").await);
+        let (network, a, b) = two().await;
         let receiver = b.receiver("n").await.unwrap();
         let sender = a.sender("n").await.unwrap();
         let mut two = Self { network, a, b, sender, receiver };

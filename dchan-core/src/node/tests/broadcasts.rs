@@ -9,27 +9,7 @@ const SOON: Duration = Duration::from_secs(20);
 /// Distinguishes broadcasts from other messages.
 const TO_ALL: u64 = 1 << 32;
 
-pub(super) struct Cluster {
-    pub(super) network: MemoryNetwork,
-    pub(super) list: Arc<StaticMembership>,
-    pub(super) a: Node,
-    pub(super) b: Node,
-    pub(super) c: Node,
-}
-
 impl Cluster {
-    pub(super) async fn start() -> Self {
-        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-        let a = node(&network, &list, "a:1").await;
-        let b = node(&network, &list, "b:1").await;
-        let c = node(&network, &list, "c:1").await;
-        Self { network, list, a, b, c }
-    }
-
-    pub(super) fn nodes(&self) -> [&Node; 3] {
-        [&self.a, &self.b, &self.c]
-    }
-
     /// A receiver on each node, with this capacity, and a sender at `a`.
     pub(super) async fn open(&self, capacity: usize) -> (Sender<u64>, Vec<Receiver<u64>>) {
         let mut receivers = Vec::new();

@@ -3,7 +3,6 @@
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    broadcasts::Cluster,
     jobs::{kill, soon},
     *,
 };

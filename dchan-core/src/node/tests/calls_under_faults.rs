@@ -14,7 +14,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::node::{Inner, Node, tests::jobs::kill, tests::node};
+use crate::node::{
+    Inner, Node,
+    tests::cluster::{kill, node, remove},
+};
 use crate::{Addr, CallError, Client, Faults, MemoryNetwork, Server, StaticMembership};
 
 const CLIENTS: u64 = 3;
@@ -134,8 +137,7 @@ impl Storm {
                 kill(&there).await;
                 if rng.bool() {
                     // So that the other nodes do not wait for it.
-                    let (id, incarnation) = (there.id(), crate::Incarnation(1));
-                    self.list.change(&[crate::Change::NodeGone { id, incarnation }]);
+                    remove(&self.list, &there);
                 }
             } else {
                 let _lost = there.shutdown().await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
+use super::node_with;
 use crate::node::{tests::node as start, *};
 use crate::{Breach, Change, MemoryNetwork, StaticMembership};
 
@@ -41,10 +42,7 @@ async fn channels_beyond_the_limit_wait_and_the_others_go_on() {
     const MOST: usize = 20;
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let a = start(&network, &list, "a:1").await;
-    let listen: Addr = "b:1".parse().unwrap();
-    let mut options = NodeOptions::new(listen.clone());
-    options.config.limits.lanes = MOST;
-    let b = Node::start(options, network.transport(&listen), list.member()).await.unwrap();
+    let b = node_with(&network, &list, "b:1", |config| config.limits.lanes = MOST).await;
     let names: Vec<_> = (0..MOST + 5).map(|at| format!("n.{at}")).collect();
     let receivers = try_join_all(names.iter().map(|name| b.receiver::<u8>(name).into_future()));
     let receivers = receivers.await.unwrap();

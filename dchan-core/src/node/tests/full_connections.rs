@@ -8,8 +8,8 @@ use std::{
 use futures::FutureExt;
 use tokio::{task::yield_now, time::timeout};
 
-use crate::node::*;
-use crate::{MemoryNetwork, Receiver, Sender, StaticMembership, TrySendError};
+use crate::node::{tests::Cluster, *};
+use crate::{MemoryNetwork, Receiver, Sender, TrySendError};
 
 /// The most bytes in flight. Four times as many may wait before the rate is measured.
 const LINK: u64 = 256 * 1024;
@@ -30,15 +30,8 @@ struct Three {
 
 impl Three {
     async fn start(channels: usize) -> Self {
-        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-        let start = async |name: &str| {
-            let listen: Addr = name.parse().unwrap();
-            let transport = network.transport(&listen);
-            let mut options = NodeOptions::new(listen);
-            options.config.limits.link = LINK;
-            Node::start(options, transport, list.member()).await.unwrap()
-        };
-        let (a, b, c) = (start("a:1").await, start("b:1").await, start("c:1").await);
+        let narrow = |config: &mut crate::Config| config.limits.link = LINK;
+        let Cluster { network, a, b, c, .. } = Cluster::start_with([narrow; 3]).await;
         let (senders, receivers, sent) = (Vec::new(), Vec::new(), Vec::new());
         let mut three = Self { network, a, b, c, senders, receivers, sent };
         for _ in 0..channels {

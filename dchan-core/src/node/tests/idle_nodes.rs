@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use super::node_with;
 use crate::node::{
     tests::{listed, node},
     *,
@@ -54,14 +55,12 @@ async fn a_shutdown_waits_for_no_heartbeat() {
     let list = StaticMembership::new();
     let mut nodes = Vec::new();
     for name in ["a:1", "b:1"] {
-        let listen: Addr = name.parse().unwrap();
-        let transport = network.transport(&listen);
-        let mut options = NodeOptions::new(listen);
-        let hour = Duration::from_secs(3600);
-        let times = &mut options.config.times;
-        (times.heartbeat, times.suspect, times.silence) = (hour, 2 * hour, 3 * hour);
-        times.lane = 4 * hour;
-        nodes.push(Node::start(options, transport, list.member()).await.unwrap());
+        let rarely = |config: &mut crate::Config| {
+            let (times, hour) = (&mut config.times, Duration::from_secs(3600));
+            (times.heartbeat, times.suspect, times.silence) = (hour, 2 * hour, 3 * hour);
+            times.lane = 4 * hour;
+        };
+        nodes.push(node_with(&network, &list, name, rarely).await);
     }
     let [a, b] = nodes.try_into().unwrap();
     // The first node to stop has lanes in both directions.

@@ -2,26 +2,18 @@
 
 use std::time::Duration;
 
+use dchan_test_support::Wait;
 use tokio::time::{sleep, timeout};
 
-use crate::node::{
-    tests::{node, two},
-    *,
-};
+pub(super) use super::cluster::kill;
+use super::{node, two};
 use crate::{DeadLetter, FlushError, MemoryNetwork, ReceiptError, StaticMembership, Worker};
 
 const SOON: Duration = Duration::from_secs(60);
 
-pub(crate) async fn soon<T>(what: &str, future: impl IntoFuture<Output = T>) -> T {
-    timeout(SOON, future).await.unwrap_or_else(|_| panic!("waited in vain: {what}"))
-}
-
-/// Ends all tasks of a node without telling its peers.
-pub(super) async fn kill(node: &Node) {
-    let shared = &node.inner().shared;
-    shared.stopping.cancel();
-    shared.tasks.close();
-    shared.tasks.wait().await;
+#[track_caller]
+pub(crate) fn soon<F: IntoFuture>(what: &str, future: F) -> impl Future<Output = F::Output> {
+    Wait::at_most(SOON).soon(what, future)
 }
 
 pub(crate) async fn next(worker: &mut Worker<u64>) -> crate::Job<u64> {

@@ -13,7 +13,8 @@ use tokio::{
 };
 
 use super::{
-    jobs::{kill, next, soon},
+    cluster::{kill, remove},
+    jobs::{next, soon},
     *,
 };
 use crate::{Job, SendError, Worker};
@@ -228,10 +229,7 @@ async fn the_jobs_of_each_key_are_done_in_order_while_workers_come_and_go() {
                     let _time_is_over = timeout(time, work(&mut worker, rng.fork(), &begun)).await;
                     if rng.u8(0..3) == 0 {
                         kill(&host).await;
-                        list.change(&[crate::Change::NodeGone {
-                            id: host.id(),
-                            incarnation: crate::Incarnation(1),
-                        }]);
+                        remove(&list, &host);
                     } else {
                         drop(worker);
                         host.shutdown().await.unwrap();

@@ -1,4 +1,6 @@
 //! Jobs that are finished after their lane was given up.
+//!
+//! Node `a` sends the jobs. The first worker is on `b`, and the second on `c`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -7,11 +9,10 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    Change, Config, Faults, FlushError, Incarnation, Job, MemoryNetwork, Node, NodeEntry, Receipt,
-    Sender, StaticMembership, Worker,
+    Change, Config, Faults, FlushError, Incarnation, Job, Node, NodeEntry, Receipt, Sender, Worker,
     node::tests::{
-        jobs::{kill, next, soon},
-        node, node_with,
+        cluster::{Cluster, kill, remove},
+        jobs::{next, soon},
     },
     peers::Peer,
     wire::Features,
@@ -21,67 +22,40 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Longer than lanes wait for a connection.
 const LONG: Duration = Duration::from_secs(60);
 
-/// A node that sends jobs, and two with a worker.
-struct Cluster {
-    network: Arc<MemoryNetwork>,
-    list: Arc<StaticMembership>,
-    from: Node,
-    first: Node,
-    second: Node,
+/// Sends a job, which the first worker begins.
+async fn begin(cluster: &Cluster) -> (Worker<u64>, Sender<u64>, Receipt, Job<u64>) {
+    let mut worker = cluster.b.worker("jobs").await.unwrap();
+    let sender = cluster.a.sender("jobs").at_least_once().await.unwrap();
+    let receipt = soon("a worker", sender.send_tracked(7)).await.unwrap();
+    let job = next(&mut worker).await;
+    (worker, sender, receipt, job)
 }
 
-impl Cluster {
-    async fn start() -> Self {
-        Self::with(|_| {}, |_| {}).await
-    }
+/// Cuts the first worker off from the sender for longer than their lanes wait.
+async fn cut(cluster: &Cluster) {
+    cluster.network.partition(cluster.a.addr(), cluster.b.addr());
+    sleep(LONG).await;
+}
 
-    /// With other settings at the sender and at the first worker.
-    async fn with(sender: fn(&mut Config), worker: fn(&mut Config)) -> Self {
-        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-        let from = node_with(&network, &list, "s:1", sender).await;
-        let first = node_with(&network, &list, "a:1", worker).await;
-        let second = node(&network, &list, "b:1").await;
-        Self { network: Arc::new(network), list, from, first, second }
-    }
+/// Ends the cut, and waits until the nodes know how their lanes have ended.
+async fn heal(cluster: &Cluster) {
+    cluster.network.heal_all();
+    sleep(10 * SECOND).await;
+}
 
-    /// Sends a job, which the first worker begins.
-    async fn begin(&self) -> (Worker<u64>, Sender<u64>, Receipt, Job<u64>) {
-        let mut worker = self.first.worker("jobs").await.unwrap();
-        let sender = self.from.sender("jobs").at_least_once().await.unwrap();
-        let receipt = soon("a worker", sender.send_tracked(7)).await.unwrap();
-        let job = next(&mut worker).await;
-        (worker, sender, receipt, job)
-    }
+/// Cuts the first worker off from the sender, and removes `node`, one of these two, from the membership view. Returns
+/// its entry.
+async fn cut_and_remove(cluster: &Cluster, node: &Node) -> NodeEntry {
+    cluster.network.partition(cluster.a.addr(), cluster.b.addr());
+    sleep(10 * SECOND).await;
+    remove(&cluster.list, node)
+}
 
-    /// Cuts the first worker off from the sender for longer than their lanes wait.
-    async fn cut(&self) {
-        self.network.partition(self.from.addr(), self.first.addr());
-        sleep(LONG).await;
-    }
-
-    /// Ends the cut, and waits until the nodes know how their lanes have ended.
-    async fn heal(&self) {
-        self.network.heal_all();
-        sleep(10 * SECOND).await;
-    }
-
-    /// Cuts the first worker off from the sender, and removes `node`, one of these two, from the membership view. Returns
-    /// its entry.
-    async fn cut_and_remove(&self, node: &Node) -> NodeEntry {
-        self.network.partition(self.from.addr(), self.first.addr());
-        sleep(10 * SECOND).await;
-        let entry = self.from.view().borrow().nodes[&node.id()].clone();
-        let gone = Change::NodeGone { id: node.id(), incarnation: entry.incarnation };
-        self.list.change(&[gone]);
-        entry
-    }
-
-    /// Adds the node again, and ends the cut.
-    async fn bring_back(&self, node: &Node, entry: NodeEntry) {
-        let entry = NodeEntry { incarnation: Incarnation(entry.incarnation.0 + 1), ..entry };
-        self.list.change(&[Change::Node { id: node.id(), entry }]);
-        self.heal().await;
-    }
+/// Adds the node again, and ends the cut.
+async fn bring_back(cluster: &Cluster, node: &Node, entry: NodeEntry) {
+    let entry = NodeEntry { incarnation: Incarnation(entry.incarnation.0 + 1), ..entry };
+    cluster.list.change(&[Change::Node { id: node.id(), entry }]);
+    heal(cluster).await;
 }
 
 async fn no_job(worker: &mut Worker<u64>) {
@@ -108,16 +82,16 @@ async fn a_job_that_waits_for_another_attempt_is_done() {
             as [(fn(&mut Config), fn(&mut Config), Duration); 3]
     {
         for heals_before in [false, true] {
-            let c = Cluster::with(sender, worker).await;
-            let (mut worker, sender, mut receipt, job) = c.begin().await;
-            c.network.partition(c.from.addr(), c.first.addr());
+            let cluster = Cluster::start_with([sender, worker, |_| {}]).await;
+            let (mut worker, sender, mut receipt, job) = begin(&cluster).await;
+            cluster.network.partition(cluster.a.addr(), cluster.b.addr());
             sleep(long).await;
             let done = if heals_before {
-                c.heal().await;
+                heal(&cluster).await;
                 job.done()
             } else {
                 let done = job.done();
-                c.network.heal_all();
+                cluster.network.heal_all();
                 done
             };
             assert!(soon("the sender's word", done).await, "after {long:?}");
@@ -132,15 +106,15 @@ async fn a_job_that_waits_for_another_attempt_is_done() {
 async fn of_two_workers_the_first_that_is_done_counts() {
     for is_here in [false, true] {
         for (is_late_first, fails) in [(true, true), (true, false), (false, false)] {
-            let c = Cluster::start().await;
-            let (mut first, sender, mut receipt, late) = c.begin().await;
+            let cluster = Cluster::start().await;
+            let (mut first, sender, mut receipt, late) = begin(&cluster).await;
             first.close();
-            c.cut().await;
-            let other = if is_here { &c.from } else { &c.second };
+            cut(&cluster).await;
+            let other = if is_here { &cluster.a } else { &cluster.c };
             let mut second = other.worker::<u64>("jobs").await.unwrap();
             let again = next(&mut second).await;
             assert_eq!((*again, again.attempt()), (7, 2));
-            c.heal().await;
+            heal(&cluster).await;
             if !is_late_first {
                 assert!(soon("the sender's word", again.done()).await);
                 assert!(!soon("the sender's word", late.done()).await);
@@ -168,10 +142,10 @@ fn unaware(config: &mut Config) {
 #[tokio::test(start_paused = true)]
 async fn a_late_job_counts_although_its_node_was_removed_from_the_view() {
     for (is_late_first, done_before) in [(true, false), (true, true), (false, false)] {
-        let c = Cluster::with(|_| {}, unaware).await;
-        let (_first, sender, mut receipt, late) = c.begin().await;
-        let mut second = c.second.worker::<u64>("jobs").await.unwrap();
-        let entry = c.cut_and_remove(&c.first).await;
+        let cluster = Cluster::start_with([|_| {}, unaware, |_| {}]).await;
+        let (_first, sender, mut receipt, late) = begin(&cluster).await;
+        let mut second = cluster.c.worker::<u64>("jobs").await.unwrap();
+        let entry = cut_and_remove(&cluster, &cluster.b).await;
         let again = next(&mut second).await;
         sleep(LONG).await;
         let done = if done_before { Ok(late.done()) } else { Err(late) };
@@ -182,7 +156,7 @@ async fn a_late_job_counts_although_its_node_was_removed_from_the_view() {
             None
         };
         sleep(LONG).await;
-        c.bring_back(&c.first, entry).await;
+        bring_back(&cluster, &cluster.b, entry).await;
         let done = done.unwrap_or_else(Job::done).into_future();
         assert_eq!(timeout(SECOND, done).await, Ok(is_late_first), "done before: {done_before}");
         if let Some(again) = again {
@@ -195,13 +169,13 @@ async fn a_late_job_counts_although_its_node_was_removed_from_the_view() {
 /// The worker's node has forgotten nothing when the sender is back.
 #[tokio::test(start_paused = true)]
 async fn a_job_counts_that_is_done_while_its_sender_is_removed_from_the_view() {
-    let c = Cluster::with(unaware, |_| {}).await;
-    let (mut worker, sender, mut receipt, job) = c.begin().await;
-    let entry = c.cut_and_remove(&c.from).await;
+    let cluster = Cluster::start_with([unaware, |_| {}, |_| {}]).await;
+    let (mut worker, sender, mut receipt, job) = begin(&cluster).await;
+    let entry = cut_and_remove(&cluster, &cluster.a).await;
     sleep(LONG).await;
     drop(job.done());
     sleep(LONG).await;
-    c.bring_back(&c.from, entry).await;
+    bring_back(&cluster, &cluster.a, entry).await;
     is_done(&sender, &mut receipt).await;
     no_job(&mut worker).await;
 }
@@ -209,13 +183,13 @@ async fn a_job_counts_that_is_done_while_its_sender_is_removed_from_the_view() {
 /// Its sending node has forgotten the lane.
 #[tokio::test(start_paused = true)]
 async fn a_job_that_is_hours_late_does_not_count() {
-    let c = Cluster::with(|_| {}, unaware).await;
-    let (mut worker, sender, mut receipt, late) = c.begin().await;
-    let entry = c.cut_and_remove(&c.first).await;
+    let cluster = Cluster::start_with([|_| {}, unaware, |_| {}]).await;
+    let (mut worker, sender, mut receipt, late) = begin(&cluster).await;
+    let entry = cut_and_remove(&cluster, &cluster.b).await;
     sleep(5400 * SECOND).await;
-    let knows = |peer: &Arc<Peer>| peer.id == c.first.id();
-    assert!(!c.from.inner().peers.all().iter().any(knows), "dead nodes are forgotten");
-    c.bring_back(&c.first, entry).await;
+    let knows = |peer: &Arc<Peer>| peer.id == cluster.b.id();
+    assert!(!cluster.a.inner().peers.all().iter().any(knows), "dead nodes are forgotten");
+    bring_back(&cluster, &cluster.b, entry).await;
     assert_eq!(timeout(8000 * SECOND, late.done().into_future()).await, Ok(false));
     assert!(soon("the sender's word", next(&mut worker).await.done()).await);
     is_done(&sender, &mut receipt).await;
@@ -223,16 +197,16 @@ async fn a_job_that_is_hours_late_does_not_count() {
 
 #[tokio::test(start_paused = true)]
 async fn a_job_that_has_failed_elsewhere_and_waits_is_done() {
-    let c = Cluster::start().await;
-    let (_first, sender, mut receipt, late) = c.begin().await;
+    let cluster = Cluster::start().await;
+    let (_first, sender, mut receipt, late) = begin(&cluster).await;
     let flushing = tokio::spawn({
         let sender = sender.clone();
         async move { sender.flush().await }
     });
-    c.cut().await;
-    let mut second = c.second.worker::<u64>("jobs").await.unwrap();
+    cut(&cluster).await;
+    let mut second = cluster.c.worker::<u64>("jobs").await.unwrap();
     next(&mut second).await.retry_in(3600 * SECOND);
-    c.heal().await;
+    heal(&cluster).await;
     assert!(!flushing.is_finished() && receipt.outcome().is_none());
     assert!(soon("the sender's word", late.done()).await);
     soon("flush", flushing).await.unwrap().unwrap();
@@ -243,13 +217,13 @@ async fn a_job_that_has_failed_elsewhere_and_waits_is_done() {
 /// Its sender was told so, and it goes to no other worker.
 #[tokio::test(start_paused = true)]
 async fn a_job_whose_outcome_was_unknown_stays_so() {
-    let c = Cluster::start().await;
-    let mut worker = c.first.worker::<u64>("jobs").await.unwrap();
-    let sender = c.from.sender::<u64>("jobs").await.unwrap();
+    let cluster = Cluster::start().await;
+    let mut worker = cluster.b.worker::<u64>("jobs").await.unwrap();
+    let sender = cluster.a.sender::<u64>("jobs").await.unwrap();
     soon("a worker", sender.send(7)).await.unwrap();
     let job = next(&mut worker).await;
-    c.cut().await;
-    c.heal().await;
+    cut(&cluster).await;
+    heal(&cluster).await;
     assert!(!soon("the sender's word", job.done()).await);
     assert_eq!(soon("flush", sender.flush()).await, Err(FlushError { unknown: 1, dropped: 0 }));
     let ledger = sender.ledger();
@@ -260,16 +234,16 @@ async fn a_job_whose_outcome_was_unknown_stays_so() {
 #[tokio::test(start_paused = true)]
 async fn a_late_job_of_an_earlier_sender_does_not_count() {
     for heals_before in [false, true] {
-        let c = Cluster::start().await;
+        let cluster = Cluster::start().await;
         let features = Features::WORK | Features::CALL_BACK | Features::TYPES | Features::DELAYS;
-        c.from.inner().shared.features.set(features).expect("it has spoken to nobody yet");
-        let (mut worker, sender, mut receipt, job) = c.begin().await;
-        c.cut().await;
+        cluster.a.inner().shared.features.set(features).expect("it has spoken to nobody yet");
+        let (mut worker, sender, mut receipt, job) = begin(&cluster).await;
+        cut(&cluster).await;
         if heals_before {
-            c.heal().await;
+            heal(&cluster).await;
         }
         let done = job.done();
-        c.network.heal_all();
+        cluster.network.heal_all();
         assert!(!soon("the sender's word", done).await);
         let again = next(&mut worker).await;
         assert_eq!((*again, again.attempt()), (7, 2));
@@ -281,13 +255,13 @@ async fn a_late_job_of_an_earlier_sender_does_not_count() {
 /// The worker's report arrives, the answer to that does not, and both nodes give the lane up.
 #[tokio::test(start_paused = true)]
 async fn a_job_counts_whose_report_was_answered_in_vain() {
-    let c = Cluster::start().await;
-    let (mut worker, sender, mut receipt, job) = c.begin().await;
-    c.network.black_hole(c.from.addr(), c.first.addr());
+    let cluster = Cluster::start().await;
+    let (mut worker, sender, mut receipt, job) = begin(&cluster).await;
+    cluster.network.black_hole(cluster.a.addr(), cluster.b.addr());
     let done = job.done();
     soon("the receipt", receipt.taken()).await.unwrap();
-    c.cut().await;
-    c.heal().await;
+    cut(&cluster).await;
+    heal(&cluster).await;
     assert!(soon("the sender's word", done).await);
     is_done(&sender, &mut receipt).await;
     no_job(&mut worker).await;
@@ -295,11 +269,11 @@ async fn a_job_counts_whose_report_was_answered_in_vain() {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_job_whose_sender_is_gone_does_not_count() {
-    let c = Cluster::start().await;
-    let (_worker, _sender, _receipt, job) = c.begin().await;
-    c.cut().await;
-    kill(&c.from).await;
-    c.heal().await;
+    let cluster = Cluster::start().await;
+    let (_worker, _sender, _receipt, job) = begin(&cluster).await;
+    cut(&cluster).await;
+    kill(&cluster.a).await;
+    heal(&cluster).await;
     let done = job.done();
     assert!(!timeout(LONG, done.into_future()).await.expect("an end"));
 }
@@ -322,19 +296,19 @@ async fn work(mut worker: Worker<u64>, mut rng: Rng, attempts: Attempts) {
 
 /// Breaks the connections of the sender at random times, for up to 50 s. In between, the workers have the time to hear
 /// which jobs count: `done` says `false` if they are cut off for too long.
-async fn break_connections(c: &Cluster, rng: &mut Rng) {
+async fn break_connections(cluster: &Cluster, rng: &mut Rng) {
     for _ in 0..8 {
         sleep(rng.u32(10..30) * SECOND).await;
-        for worker in [&c.first, &c.second] {
+        for worker in [&cluster.b, &cluster.c] {
             match rng.u8(0..4) {
-                0 => c.network.partition(c.from.addr(), worker.addr()),
-                1 => c.network.black_hole(c.from.addr(), worker.addr()),
-                2 => c.network.black_hole(worker.addr(), c.from.addr()),
-                _ => c.network.cut(c.from.addr(), worker.addr()),
+                0 => cluster.network.partition(cluster.a.addr(), worker.addr()),
+                1 => cluster.network.black_hole(cluster.a.addr(), worker.addr()),
+                2 => cluster.network.black_hole(worker.addr(), cluster.a.addr()),
+                _ => cluster.network.cut(cluster.a.addr(), worker.addr()),
             }
         }
         sleep(rng.u32(1..50) * SECOND).await;
-        c.network.heal_all();
+        cluster.network.heal_all();
     }
 }
 
@@ -342,15 +316,15 @@ async fn break_connections(c: &Cluster, rng: &mut Rng) {
 async fn storm(seed: u64) -> usize {
     const JOBS: u64 = 40;
     let rng = &mut Rng::with_seed(seed);
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let delay = Duration::from_millis(1)..Duration::from_millis(300);
-    c.network.set_faults(Faults { delay, cut_every: 0 });
+    cluster.network.set_faults(Faults { delay, cut_every: 0 });
     let attempts = Attempts::default();
-    for at in [&c.first, &c.second] {
+    for at in [&cluster.b, &cluster.c] {
         let worker = at.worker::<u64>("jobs").at_once(3).await.unwrap();
         tokio::spawn(work(worker, rng.fork(), attempts.clone()));
     }
-    let sender = c.from.sender::<u64>("jobs").at_least_once().await.unwrap();
+    let sender = cluster.a.sender::<u64>("jobs").at_least_once().await.unwrap();
     let sending = async {
         for job in 0..JOBS {
             sender.send(job).await.unwrap();
@@ -358,7 +332,7 @@ async fn storm(seed: u64) -> usize {
         sender.flush().await.unwrap();
     };
     let sending = timeout(7200 * SECOND, sending);
-    let (sent, ()) = tokio::join!(sending, break_connections(&c, rng));
+    let (sent, ()) = tokio::join!(sending, break_connections(&cluster, rng));
     assert!(sent.is_ok(), "seed {seed}: {}", sender.ledger());
     // Attempts that are in vain, and answers that are on their way.
     sleep(2 * LONG).await;

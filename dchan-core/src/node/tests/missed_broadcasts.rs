@@ -6,7 +6,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{broadcasts::Cluster, jobs::soon, *};
+use super::{jobs::soon, *};
 use crate::wire::Features;
 
 /// Takes broadcasts, which are numbered without gaps, and checks that each tells what is missing. Ends when none has come

@@ -1,4 +1,4 @@
-use std::{cell::Cell, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 mod acknowledgements;
 mod attempts;
@@ -13,6 +13,7 @@ mod calls_without_answer;
 mod changed_types;
 mod choice_of_receivers;
 mod choice_of_servers;
+mod cluster;
 mod connections;
 mod failing_receivers;
 mod first_burst;
@@ -46,73 +47,12 @@ mod worker_places;
 mod workers_under_faults;
 mod workers_with_old_senders;
 
-use dchan_test_support::Wait;
 use futures::future::select_all;
 
+use self::cluster::Cluster;
+pub(crate) use self::cluster::{expect_violations, listed, node, node_with, two};
 use super::*;
 use crate::{MemoryNetwork, Receiver, RecvError, Sender, StaticMembership};
-
-thread_local! {
-static EXPECTS_VIOLATIONS: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Lets the test on this thread provoke violations of the protocol.
-pub(crate) fn expect_violations() {
-    EXPECTS_VIOLATIONS.set(true);
-}
-
-/// Fails each test of this crate in which a node sees a violation of the protocol, unless it
-/// [expects](expect_violations) that.
-impl Drop for Node {
-    fn drop(&mut self) {
-        if !std::thread::panicking() && !EXPECTS_VIOLATIONS.get() {
-            let violations = self.violations()();
-            assert!(
-                violations.is_empty(),
-                "a peer of {self:?} has violated the protocol: {violations:?}"
-            );
-        }
-    }
-}
-
-pub(crate) async fn node(
-    network: &MemoryNetwork,
-    list: &Arc<StaticMembership>,
-    name: &str,
-) -> Node {
-    node_with(network, list, name, |_| {}).await
-}
-
-/// A node with other settings.
-pub(crate) async fn node_with(
-    network: &MemoryNetwork,
-    list: &Arc<StaticMembership>,
-    name: &str,
-    set: impl FnOnce(&mut crate::Config),
-) -> Node {
-    let listen: Addr = name.parse().unwrap();
-    let transport = network.transport(&listen);
-    let mut options = NodeOptions::new(listen);
-    options.config.seed = 7;
-    set(&mut options.config);
-    Node::start(options, transport, list.member()).await.unwrap()
-}
-
-/// Two nodes that are not connected.
-pub(crate) async fn two() -> (MemoryNetwork, Node, Node) {
-    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let (a, b) = (node(&network, &list, "a:1").await, node(&network, &list, "b:1").await);
-    (network, a, b)
-}
-
-/// Waits until the node's membership view has `count` receivers of the channel. They need not be reachable.
-pub(crate) async fn listed(node: &Node, namespace: &Namespace, count: usize) {
-    let wait = Wait::at_most(Duration::from_secs(3600)).every(Duration::from_millis(1));
-    wait.until("the receivers are listed", || {
-        node.metrics().namespaces[namespace].receivers >= count
-    })
-    .await;
-}
 
 /// Runs a test on a thread of its own, as locking a mutex twice would block it for ever.
 pub(crate) fn takes_no_lock_twice<F: Future<Output = ()>>(

@@ -6,13 +6,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::node::{
-    tests::jobs::{kill, soon},
+    tests::{
+        cluster::{kill, remove},
+        jobs::soon,
+    },
     tests::{node, two},
     *,
 };
 use crate::{
-    Change, Client, MemoryNetwork, Receiver, RecvError, SendError, Sender, StaticMembership,
-    TrySendError,
+    Client, MemoryNetwork, Receiver, RecvError, SendError, Sender, StaticMembership, TrySendError,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -304,8 +306,7 @@ async fn a_sender_that_is_passed_on_hears_that_its_receiver_was_lost_before() {
         let there = soon("the sender", at_b.recv()).await.unwrap().unwrap();
         kill(&a).await;
         if !is_listed {
-            let incarnation = list.member().view().borrow().nodes[&a.id()].incarnation;
-            list.change(&[Change::NodeGone { id: a.id(), incarnation }]);
+            remove(&list, &a);
         }
         // This node was never connected to the receiver's.
         let c = node(&network, &list, "c:1").await;

@@ -1,17 +1,18 @@
 //! Jobs of queues, which keep them until they are done.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
-    jobs::{kill, next, soon},
-    node, node_with,
+    cluster::{Cluster, kill, remove},
+    jobs::{next, soon},
+    node_with,
 };
 use crate::{
-    CallError, Change, Headers, Incarnation, JobId, JobOutcome, JobState, MemoryNetwork, Node,
-    QueueSender, QueuedJob, StaticMembership, StoredMessage, node::QueueHost,
+    CallError, Headers, JobId, JobOutcome, JobState, QueueSender, QueuedJob, StoredMessage,
+    node::QueueHost,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -27,19 +28,9 @@ async fn outcomes(queue: &QueueSender) -> Vec<(u128, JobOutcome)> {
     outcomes.into_iter().map(|(job, outcome)| (job.0, outcome)).collect()
 }
 
-async fn three() -> (MemoryNetwork, Arc<StaticMembership>, [Node; 3]) {
-    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let nodes = [
-        node(&network, &list, "a:1").await,
-        node(&network, &list, "b:1").await,
-        node(&network, &list, "c:1").await,
-    ];
-    (network, list, nodes)
-}
-
 #[tokio::test(start_paused = true)]
 async fn only_workers_get_them_wherever_they_are() {
-    let (_network, _list, [home, here, elsewhere]) = three().await;
+    let Cluster { a: home, b: here, c: elsewhere, .. } = Cluster::start().await;
     let mut plain = elsewhere.receiver::<u64>("jobs").await.unwrap();
     let queue = home.queue_sender("jobs").unwrap();
     assert!(timeout(60 * SECOND, queue.has_room()).await.is_err(), "a plain receiver");
@@ -60,7 +51,7 @@ async fn only_workers_get_them_wherever_they_are() {
 
 #[tokio::test(start_paused = true)]
 async fn one_that_fails_goes_back_with_the_reason() {
-    let (_network, _list, [home, other, _]) = three().await;
+    let Cluster { a: home, b: other, .. } = Cluster::start().await;
     let queue = home.queue_sender("jobs").unwrap();
     for node in [&home, &other] {
         let mut worker = node.worker::<u64>("jobs").await.unwrap();
@@ -88,7 +79,7 @@ async fn one_that_fails_goes_back_with_the_reason() {
 
 #[tokio::test(start_paused = true)]
 async fn one_whose_worker_is_lost_goes_to_another_one() {
-    let (_network, _list, [home, first, second]) = three().await;
+    let Cluster { a: home, b: first, c: second, .. } = Cluster::start().await;
     let queue = home.queue_sender("jobs").unwrap();
     let mut lost = first.worker::<u64>("jobs").await.unwrap();
     assert!(soon("room", queue.has_room()).await);
@@ -108,7 +99,7 @@ async fn one_whose_worker_is_lost_goes_to_another_one() {
 
 #[tokio::test(start_paused = true)]
 async fn one_that_no_worker_can_read_goes_back() {
-    let (_network, _list, [home, other, _]) = three().await;
+    let Cluster { a: home, b: other, .. } = Cluster::start().await;
     let queue = home.queue_sender("jobs").unwrap();
     let mut worker = other.worker::<(String, String)>("jobs").await.unwrap();
     tokio::spawn(async move { worker.recv().await });
@@ -132,7 +123,7 @@ async fn those_of_two_versions_reach_a_worker_in_any_order() {
         to: String,
         copies: u64,
     }
-    let (_network, _list, [home, other, _]) = three().await;
+    let Cluster { a: home, b: other, .. } = Cluster::start().await;
     let queue = home.queue_sender("jobs").unwrap();
     let mut worker = other.worker::<Mail>("jobs").await.unwrap();
     for (id, is_old) in [true, true, false, false, true, false].into_iter().enumerate() {
@@ -152,7 +143,7 @@ async fn those_of_two_versions_reach_a_worker_in_any_order() {
 /// The process of the queue is killed while workers have its jobs.
 #[tokio::test(start_paused = true)]
 async fn a_later_process_finds_out_what_has_become_of_them() {
-    let (network, list, [home, first, second]) = three().await;
+    let Cluster { network, list, a: home, b: first, c: second } = Cluster::start().await;
     let queue = home.queue_sender("jobs").unwrap();
     let mut worker = first.worker::<u64>("jobs").at_once(8).await.unwrap();
     let _other = second.worker::<u64>("jobs").at_once(8).await.unwrap();
@@ -170,8 +161,7 @@ async fn a_later_process_finds_out_what_has_become_of_them() {
     kill(&home).await;
     begun.next().unwrap().done();
     drop(queue);
-    let gone = Change::NodeGone { id: home.id(), incarnation: Incarnation(1) };
-    list.change(&[gone]);
+    remove(&list, &home);
     let home = node_with(&network, &list, "d:1", |_| {}).await;
     let asked: Vec<JobId> = (1..=17).map(JobId).collect();
     let (mut found, have_all) = home.find_jobs(&asked).await;
@@ -193,7 +183,7 @@ async fn a_later_process_finds_out_what_has_become_of_them() {
 /// Otherwise a restarted queue would drop a job that has never run.
 #[tokio::test(start_paused = true)]
 async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
-    let (_network, _list, [home, other, asking]) = three().await;
+    let Cluster { a: home, b: other, c: asking, .. } = Cluster::start().await;
     let queue = QueueHost(&home).lender("mails").unwrap();
     let mut worker = other.worker::<u64>("mails").at_once(2).await.unwrap();
     assert!(soon("room", queue.has_room()).await);
@@ -216,7 +206,7 @@ async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lender_gets_back_what_a_worker_has_lost_and_hears_of_a_late_done() {
-    let (network, _list, [home, first, second]) = three().await;
+    let Cluster { network, a: home, b: first, c: second, .. } = Cluster::start().await;
     let queue = QueueHost(&home).lender("jobs").unwrap();
     let mut cut_off = first.worker::<u64>("jobs").await.unwrap();
     assert!(soon("room", queue.has_room()).await);
@@ -237,7 +227,7 @@ async fn a_lender_gets_back_what_a_worker_has_lost_and_hears_of_a_late_done() {
 
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_leaves_them_to_their_workers() {
-    let (_network, _list, [home, other, third]) = three().await;
+    let Cluster { a: home, b: other, c: third, .. } = Cluster::start().await;
     let queue = home.queue_sender("jobs").unwrap();
     let mut worker = other.worker::<u64>("jobs").await.unwrap();
     assert!(soon("room", queue.has_room()).await);
@@ -255,7 +245,7 @@ async fn a_shutdown_leaves_them_to_their_workers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_service_of_a_node_is_found_by_those_that_have_asked_too_early() {
-    let (_network, _list, [asking, serving, _]) = three().await;
+    let Cluster { a: asking, b: serving, .. } = Cluster::start().await;
     let ask = async || {
         let answer = asking.ask_node::<u32, u32>(serving.id(), 16, 1, SECOND);
         soon("an answer", answer).await

@@ -5,10 +5,7 @@ use std::{cell::Cell, time::Duration};
 use serde::{Deserialize, Serialize, Serializer, ser::Error};
 use tokio::time::timeout;
 
-use crate::node::{
-    tests::{node as start, takes_no_lock_twice, two},
-    *,
-};
+use super::{node as start, node_with, takes_no_lock_twice, two};
 use crate::{MemoryNetwork, ReceiptError, Sender, StaticMembership};
 
 const IN_TIME: Duration = Duration::from_secs(5);
@@ -195,11 +192,8 @@ async fn one_that_is_too_large_for_a_receiver_goes_to_another() {
         let sender = a.sender::<Vec<u8>>("n").await.unwrap();
         let first = b.receiver::<Vec<u8>>("n").await.unwrap();
         sender.send(vec![7; SIZE]).await.unwrap();
-        let with_limit = async |name: &str, limit: usize| {
-            let listen: Addr = name.parse().unwrap();
-            let mut options = NodeOptions::new(listen.clone());
-            options.config.limits.message = limit as u64;
-            Node::start(options, network.transport(&listen), list.member()).await.unwrap()
+        let with_limit = |name, limit: usize| {
+            node_with(&network, &list, name, move |config| config.limits.message = limit as u64)
         };
         let (c, d) = (with_limit("c:1", SIZE / 2).await, with_limit("d:1", 2 * SIZE).await);
         let small = c.receiver::<Vec<u8>>("n").await.unwrap();

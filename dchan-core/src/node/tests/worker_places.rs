@@ -12,6 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use super::node_with;
 use crate::node::{
     tests::jobs::{next, soon},
     tests::{node, two},
@@ -130,11 +131,7 @@ async fn a_permit_keeps_no_place() {
 #[tokio::test(start_paused = true)]
 async fn large_jobs_do_not_hold_up_other_channels() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let listen: Addr = "a:1".parse().unwrap();
-    let transport = network.transport(&listen);
-    let mut options = NodeOptions::new(listen);
-    options.config.limits.retained = 1 << 20;
-    let a = Node::start(options, transport, list.member()).await.unwrap();
+    let a = node_with(&network, &list, "a:1", |config| config.limits.retained = 1 << 20).await;
     let b = node(&network, &list, "b:1").await;
 
     let mut worker = b.worker::<Vec<u8>>("films").at_once(100).await.unwrap();

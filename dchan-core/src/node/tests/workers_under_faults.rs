@@ -10,7 +10,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::node::{Node, tests::jobs::kill, tests::node};
+use crate::node::{
+    Node,
+    tests::cluster::{kill, node, remove},
+};
 use crate::{DeadLetter, Job, MemoryNetwork, StaticMembership, Worker};
 
 const PRODUCERS: u64 = 3;
@@ -74,10 +77,7 @@ async fn host(
         if crashes && rng.bool() {
             kill(&there).await;
             // So that the other nodes do not wait for it.
-            list.change(&[crate::Change::NodeGone {
-                id: there.id(),
-                incarnation: crate::Incarnation(1),
-            }]);
+            remove(&list, &there);
         } else {
             there.shutdown().await.unwrap();
         }
