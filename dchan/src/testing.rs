@@ -52,6 +52,8 @@ mod start;
 pub use cluster::Cluster;
 #[doc(inline)]
 pub use dchan_core::{Misfit, NotStorable, received_as, record, replay};
+#[cfg(all(test, feature = "queue"))]
+pub(crate) use process::Storage;
 pub use start::StartCluster;
 
 /// Runs the examples in `docs/testing.md` as doctests.

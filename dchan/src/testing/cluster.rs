@@ -1,15 +1,20 @@
 use std::{
-    collections::BTreeSet, fmt, future::Future, ops::Range, path::PathBuf, sync::Arc,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    future::Future,
+    ops::Range,
+    path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
-use dchan_core::{Addr, Config, Faults, MemoryNetwork, NodeId, NodeOptions};
+use dchan_core::{Addr, Config, Faults, MemoryNetwork, NodeId, NodeOptions, Transport};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::{
-    membership::SharedView,
-    process::Process,
+    membership::{Member, SharedView},
+    process::{Process, Storage},
     start::{SEED_VARIABLE, StartCluster},
 };
 use crate::Node;
@@ -34,7 +39,8 @@ pub struct Cluster {
 
 #[derive(Default)]
 struct State {
-    processes: Vec<Process>,
+    /// By the number of the node.
+    processes: BTreeMap<usize, Process>,
     /// Pairs of nodes that are partitioned, the lower number first.
     partitions: BTreeSet<(usize, usize)>,
     faults: Faults,
@@ -67,12 +73,19 @@ impl Cluster {
         let cluster = Self { seed, config, data_dir, network, view, state: Mutex::default() };
         for at in 0..nodes {
             let process = cluster.start_process(at).await;
-            cluster.state.lock().processes.push(process);
+            cluster.state.lock().processes.insert(at, process);
         }
         cluster
     }
 
     async fn start_process(&self, at: usize) -> Process {
+        let storage =
+            Storage { dir: self.dir_of(at), is_keeper: true, lane: self.config.times.lane };
+        Process::start(self.prepare(at), storage).await
+    }
+
+    /// Returns what a new process of a node is started with.
+    fn prepare(&self, at: usize) -> (NodeOptions, Arc<dyn Transport>, Arc<Member>) {
         let addr: Addr = format!("node-{at}:7001").parse().expect("an address");
         let (member, incarnation) = self.view.member();
         let mut options = NodeOptions::new(addr.clone());
@@ -80,8 +93,12 @@ impl Cluster {
         options.incarnation = incarnation;
         options.config = self.config.clone();
         options.config.seed = self.seed.wrapping_add(incarnation.0);
-        let dir = self.data_dir.as_ref().map(|dir| dir.join(format!("node-{at}")));
-        Process::start(options, self.network.transport(&addr), member, dir.as_deref()).await
+        (options, self.network.transport(&addr), member)
+    }
+
+    /// Returns the data directory of a node, if the cluster has any.
+    pub(crate) fn dir_of(&self, at: usize) -> Option<PathBuf> {
+        self.data_dir.as_ref().map(|dir| dir.join(format!("node-{at}")))
     }
 
     /// Returns the node with the given number, as the same type that the application uses in production.
@@ -164,8 +181,7 @@ impl Cluster {
 
     /// Ends every [`partition`](Self::partition) and every [isolation](Self::isolate).
     pub fn heal_all(&self) {
-        let count = self.state.lock().processes.len();
-        (0..count).for_each(|at| self.reconnect(at));
+        self.numbers().for_each(|at| self.reconnect(at));
     }
 
     /// Breaks the connection between two nodes once.
@@ -246,7 +262,7 @@ impl Cluster {
     fn with_process<R>(&self, at: usize, use_it: impl FnOnce(&mut Process) -> R) -> R {
         let mut state = self.state.lock();
         let count = state.processes.len();
-        match state.processes.get_mut(at) {
+        match state.processes.get_mut(&at) {
             Some(process) => use_it(process),
             None => panic!("there is no node {at}: the cluster has {count} nodes, from 0 on"),
         }
@@ -259,14 +275,47 @@ impl Cluster {
     }
 
     fn others(&self, at: usize) -> impl Iterator<Item = usize> + use<> {
-        let count = self.state.lock().processes.len();
-        (0..count).filter(move |other| *other != at)
+        self.numbers().filter(move |other| *other != at)
+    }
+
+    fn numbers(&self) -> impl Iterator<Item = usize> + use<> {
+        self.state.lock().processes.keys().copied().collect::<Vec<_>>().into_iter()
     }
 
     fn change_faults(&self, change: impl FnOnce(&mut Faults)) {
         let mut state = self.state.lock();
         change(&mut state.faults);
         self.network.set_faults(state.faults.clone());
+    }
+}
+
+/// For the tests of this crate, whose nodes differ from each other.
+#[cfg(all(test, feature = "queue"))]
+impl Cluster {
+    /// Starts a node under any number. If one had that number before, it must have stopped.
+    pub(crate) async fn start_node(&self, at: usize, storage: Storage) -> Node {
+        let process = Process::start(self.prepare(at), storage).await;
+        let node = process.node.clone();
+        let _stopped = self.state.lock().processes.insert(at, process);
+        node
+    }
+
+    /// Starts a node that offers no services, so that the test can answer in their place. The test owns it, and the
+    /// methods that take a node number do not know it.
+    pub(crate) async fn start_bare(&self, at: usize, tags: &[(&str, &str)]) -> dchan_core::Node {
+        let (mut options, transport, member) = self.prepare(at);
+        options.tags.extend(tags.iter().map(|(key, value)| (key.to_string(), value.to_string())));
+        dchan_core::Node::start(options, transport, member).await.expect("the node starts")
+    }
+
+    /// Like [`partition`](Self::partition), also for [bare](Self::start_bare) nodes.
+    pub(crate) fn partition_nodes(&self, a: &dchan_core::Node, b: &dchan_core::Node) {
+        self.network.partition(a.addr(), b.addr());
+    }
+
+    /// Removes a node from the membership view at once.
+    pub(crate) fn remove(&self, id: NodeId) {
+        self.view.remove(id);
     }
 }
 
@@ -284,7 +333,7 @@ impl Drop for Cluster {
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.state.lock();
-        let nodes: Vec<&Node> = state.processes.iter().map(|process| &process.node).collect();
+        let nodes: Vec<&Node> = state.processes.values().map(|process| &process.node).collect();
         f.debug_struct("Cluster").field("seed", &self.seed).field("nodes", &nodes).finish()
     }
 }

@@ -1,6 +1,6 @@
 use std::{
     future::{Future, poll_fn},
-    path::Path,
+    path::PathBuf,
     pin::pin,
     sync::Arc,
     time::Duration,
@@ -15,7 +15,7 @@ use tokio::{
 use super::membership::{Member, REMOVAL_AFTER};
 use crate::Node;
 #[cfg(feature = "queue")]
-use crate::queue::{FOR_ALL, QUEUES_TAG};
+use crate::queue::{FOR_ALL, OWN, QUEUES_TAG};
 
 /// If this environment variable is set, as it is in dchan's own tests, any protocol violation by a node fails the test.
 const STRICT_VARIABLE: &str = "DCHAN_TEST_STRICT";
@@ -29,6 +29,16 @@ pub(super) struct Process {
     /// The timer task that removes the node from the view unless it reconnects first.
     removal: Option<AbortHandle>,
     is_isolated: bool,
+}
+
+/// How a node stores queues.
+pub(crate) struct Storage {
+    pub(crate) dir: Option<PathBuf>,
+    /// If the node has a directory, it also stores the queues of other nodes there.
+    #[cfg_attr(not(feature = "queue"), expect(dead_code, reason = "there are no queues"))]
+    pub(crate) is_keeper: bool,
+    /// The value of `times.lane` that decides when the node takes over the jobs of others.
+    pub(crate) lane: Duration,
 }
 
 /// A killed process whose tasks may not have ended yet.
@@ -45,25 +55,23 @@ impl Process {
     /// Panics if the node cannot start, because a setting is out of range or the tokio runtime has no timer.
     pub(super) async fn start(
         #[cfg_attr(not(feature = "queue"), expect(unused_mut, reason = "no tag is added"))]
-        mut options: NodeOptions,
-        transport: Arc<dyn Transport>,
-        member: Arc<Member>,
-        data_dir: Option<&Path>,
+        (mut options, transport, member): (NodeOptions, Arc<dyn Transport>, Arc<Member>),
+        storage: Storage,
     ) -> Self {
         let (addr, seed) = (options.listen.clone(), options.config.seed);
-        let lane = options.config.times.lane;
         #[cfg(feature = "queue")]
-        if data_dir.is_some() {
-            options.tags.insert(QUEUES_TAG.into(), FOR_ALL.into());
+        if storage.dir.is_some() {
+            let stores = if storage.is_keeper { FOR_ALL } else { OWN };
+            options.tags.insert(QUEUES_TAG.into(), stores.into());
         }
         let starting = dchan_core::Node::start(options, transport, member.clone());
         let node = with_seed(seed, starting).await;
         let node = node.unwrap_or_else(|error| panic!("{addr} cannot start: {error}"));
         let (tasks, removal, is_isolated) = (Vec::new(), None, false);
         let id = node.id();
-        let node = Node::new(node, data_dir, lane, Some(id));
+        let node = Node::new(node, storage.dir.as_deref(), storage.lane, Some(id));
         #[cfg(feature = "queue")]
-        if data_dir.is_some() {
+        if storage.dir.is_some() && storage.is_keeper {
             node.queues().keep_all().await;
         }
         Self { node, member, tasks, removal, is_isolated }

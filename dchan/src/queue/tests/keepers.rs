@@ -6,16 +6,16 @@ use dchan_core::{JobCounts, JobId};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
-use super::rig::{Rig, WAIT, counts, damage, kill, name, work};
-use crate::{JobState, Node, PushOutcome, Queue, QueueChange, QueueError};
+use super::nodes::{WAIT, counts, damage, kill, name, work};
+use crate::{JobState, Node, PushOutcome, Queue, QueueChange, QueueError, testing::Cluster};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
 async fn an_id_belongs_to_its_queue_and_a_push_tells_added_from_known() {
-    let rig = Rig::new();
+    let (_root, cluster) = Cluster::empty().await;
     let (keeper, web, own) =
-        (rig.keeper(1).await, rig.without_disk(2).await, rig.with_disk(3).await);
+        (cluster.keeper(1).await, cluster.without_disk(2).await, cluster.with_disk(3).await);
     let id = JobId(7);
     for (node, home) in [(&web, &keeper), (&own, &own)] {
         for queue in ["mails", "thumbs"] {
@@ -37,15 +37,15 @@ async fn an_id_belongs_to_its_queue_and_a_push_tells_added_from_known() {
 async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() {
     const STAGES: [&str; 3] = ["upload", "encode", "notify"];
     const ROUND: u32 = 40;
-    let rig = Rig::new();
+    let (_root, cluster) = Cluster::empty().await;
     let ran = Arc::new(Mutex::new(BTreeSet::new()));
     let push =
         async |queue: &Queue<u32>, job: u32| queue.push(job).id(JobId(job.into())).await.is_ok();
     let start = async |id: u64| {
         let (node, stages) = match id {
-            1 | 2 => return rig.keeper(id).await,
-            3 => (rig.with_disk(id).await, &[1][..]),
-            _ => (rig.without_disk(id).await, &[0, 2][..]),
+            1 | 2 => return cluster.keeper(id).await,
+            3 => (cluster.with_disk(id).await, &[1][..]),
+            _ => (cluster.without_disk(id).await, &[0, 2][..]),
         };
         for &stage in stages {
             let mut worker = node.worker::<u32>(STAGES[stage]).at_once(4).await.unwrap();
@@ -69,7 +69,7 @@ async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() 
         node
     };
     let mut nodes: Vec<Node> = stream::iter(1..=4).then(start).collect().await;
-    let uploads = rig.without_disk(9).await.queue::<u32>(STAGES[0]).await.unwrap();
+    let uploads = cluster.without_disk(9).await.queue::<u32>(STAGES[0]).await.unwrap();
     for round in 0..8 {
         let pushing = async {
             for job in round * ROUND..(round + 1) * ROUND {
@@ -96,8 +96,8 @@ async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pushes_that_are_under_way_together_keep_their_order() {
-    let rig = Rig::new();
-    let (keeper, web) = (rig.keeper(1).await, rig.without_disk(2).await);
+    let (_root, cluster) = Cluster::empty().await;
+    let (keeper, web) = (cluster.keeper(1).await, cluster.without_disk(2).await);
     let queue = web.queue::<u32>("q").await.unwrap();
     queue.push(0).id(JobId(0)).await.unwrap();
     let pushes = stream::iter(1..1000).map(|job| queue.push(0).id(JobId(job)).into_future());
@@ -109,15 +109,15 @@ async fn pushes_that_are_under_way_together_keep_their_order() {
 
 #[tokio::test]
 async fn a_damaged_queue_is_a_fault_and_other_keepers_take_its_pushes() {
-    let rig = Rig::new();
-    let (first, web) = (rig.keeper(1).await, rig.without_disk(9).await);
+    let (_root, cluster) = Cluster::empty().await;
+    let (first, web) = (cluster.keeper(1).await, cluster.without_disk(9).await);
     let queue = web.queue::<u32>("q").await.unwrap();
     for job in 0..10 {
         queue.push(job).await.unwrap();
     }
     first.shutdown().await.unwrap();
-    damage(&rig.dir(1).join("queues/q"));
-    let (damaged, healthy) = (rig.keeper(1).await, rig.keeper(2).await);
+    damage(&cluster.dir(1).join("queues/q"));
+    let (damaged, healthy) = (cluster.keeper(1).await, cluster.keeper(2).await);
     for job in 0..20 {
         web.queue::<u32>("q").await.unwrap().push(job).await.unwrap();
     }
@@ -132,24 +132,25 @@ async fn a_damaged_queue_is_a_fault_and_other_keepers_take_its_pushes() {
     assert!(matches!(listed, Err(QueueError::Refused(_))), "{listed:?}");
     assert!(there.delete(&name("q")).await.is_err(), "its jobs can be salvaged");
     // The same bit again.
-    damage(&rig.dir(1).join("queues/q"));
+    damage(&cluster.dir(1).join("queues/q"));
     WAIT.until("it opens by itself", || counts(&damaged, "q").waiting == 10).await;
     WAIT.until("the fault is over", || damaged.metrics().queue_faults.is_empty()).await;
 }
 
 #[tokio::test]
 async fn a_pause_holds_for_nodes_that_get_the_queue_later() {
-    let rig = Rig::new();
-    let (first, web) = (rig.keeper(1).await, rig.without_disk(9).await);
+    let (_root, cluster) = Cluster::empty().await;
+    let (first, web) = (cluster.keeper(1).await, cluster.without_disk(9).await);
     let queue = web.queue::<u32>("q").await.unwrap();
     queue.push(0).await.unwrap();
-    let without_queue = rig.keeper(2).await;
+    let without_queue = cluster.keeper(2).await;
     let change = async |change| {
         assert!(web.change_queue(&name("q"), change).await.iter().all(|(_, made)| made.is_ok()));
     };
     change(QueueChange::Pause).await;
     first.shutdown().await.unwrap();
-    let (first, later, own) = (rig.keeper(1).await, rig.keeper(3).await, rig.with_disk(4).await);
+    let (first, later, own) =
+        (cluster.keeper(1).await, cluster.keeper(3).await, cluster.with_disk(4).await);
     own.queue::<u32>("q").await.unwrap().push(1).await.unwrap();
     for job in 2..40 {
         queue.push(job).id(JobId(job.into())).await.unwrap();
@@ -167,15 +168,15 @@ async fn a_pause_holds_for_nodes_that_get_the_queue_later() {
 
 #[tokio::test]
 async fn a_node_that_is_cut_off_is_an_error_and_no_empty_answer() {
-    let rig = Rig::new();
+    let (_root, cluster) = Cluster::empty().await;
     let (own, idle, web) =
-        (rig.with_disk(1).await, rig.with_disk(2).await, rig.without_disk(9).await);
+        (cluster.with_disk(1).await, cluster.with_disk(2).await, cluster.without_disk(9).await);
     let (queue, there) = (name("q"), web.queues_at(own.id()));
     let id = own.queue::<u32>("q").await.unwrap().push(7).await.unwrap();
     assert_eq!(there.excerpt(&queue, id).await, Ok(Some("7".into())));
     assert_eq!(web.queues_at(idle.id()).try_status().await, Ok(Vec::new()));
     // From both, as the other one would relay.
-    [&web, &idle].iter().for_each(|other| rig.nodes.network.partition(other.addr(), own.addr()));
+    [&web, &idle].iter().for_each(|other| cluster.partition_nodes(other, &own));
     let (status, jobs, read, paused) = tokio::join!(
         there.try_status(),
         there.try_jobs(&queue, JobState::Waiting, None, 9),
@@ -192,8 +193,8 @@ async fn a_node_that_is_cut_off_is_an_error_and_no_empty_answer() {
 
 #[tokio::test]
 async fn jobs_are_discarded_by_state_and_a_queue_is_deleted() {
-    let rig = Rig::new();
-    let (keeper, web) = (rig.keeper(1).await, rig.without_disk(9).await);
+    let (_root, cluster) = Cluster::empty().await;
+    let (keeper, web) = (cluster.keeper(1).await, cluster.without_disk(9).await);
     let (queue, there) = (web.queue::<u32>("q").await.unwrap(), web.queues_at(keeper.id()));
     for job in 0..6 {
         queue.push(job).after(HOUR * (job / 4)).await.unwrap();
@@ -210,7 +211,9 @@ async fn jobs_are_discarded_by_state_and_a_queue_is_deleted() {
     WAIT.until("it is done", || counts(&keeper, "q") == JobCounts::default()).await;
     queue.push(7).await.unwrap();
     assert_eq!(there.delete(queue.name()).await, Ok(1));
-    assert!(there.try_status().await.unwrap().is_empty() && !rig.dir(1).join("queues/q").exists());
+    assert!(
+        there.try_status().await.unwrap().is_empty() && !cluster.dir(1).join("queues/q").exists()
+    );
     assert!(keeper.metrics().queues.is_empty());
     queue.push(8).await.unwrap();
     assert_eq!(work(&web, 1).await, [8].into());
@@ -220,8 +223,8 @@ async fn jobs_are_discarded_by_state_and_a_queue_is_deleted() {
 
 #[tokio::test]
 async fn the_beginning_of_a_large_job_is_shown() {
-    let rig = Rig::new();
-    let keeper = rig.keeper(1).await;
+    let (_root, cluster) = Cluster::empty().await;
+    let keeper = cluster.keeper(1).await;
     let (queue, there) =
         (keeper.queue::<String>("q").await.unwrap(), keeper.queues_at(keeper.id()));
     for lead in ["", "a", "ab"] {
@@ -234,10 +237,10 @@ async fn the_beginning_of_a_large_job_is_shown() {
 
 #[tokio::test]
 async fn a_pause_that_cannot_be_written_down_is_an_error() {
-    let rig = Rig::new();
-    let keeper = rig.keeper(1).await;
+    let (_root, cluster) = Cluster::empty().await;
+    let keeper = cluster.keeper(1).await;
     let (queue, there) = (keeper.queue::<u32>("q").await.unwrap(), keeper.queues_at(keeper.id()));
-    let in_the_way = rig.dir(1).join("queues/q/paused");
+    let in_the_way = cluster.dir(1).join("queues/q/paused");
     std::fs::create_dir(&in_the_way).unwrap();
     let paused = there.try_change(queue.name(), QueueChange::Pause).await;
     assert!(matches!(paused, Err(QueueError::Refused(_))) && queue.is_paused(), "{paused:?}");
@@ -248,20 +251,20 @@ async fn a_pause_that_cannot_be_written_down_is_an_error() {
 
 #[tokio::test]
 async fn the_first_request_to_a_restarted_keeper_is_answered() {
-    let rig = Rig::new();
-    let (mut keeper, web) = (rig.keeper(1).await, rig.without_disk(9).await);
+    let (_root, cluster) = Cluster::empty().await;
+    let (mut keeper, web) = (cluster.keeper(1).await, cluster.without_disk(9).await);
     for _ in 0..5 {
         assert_eq!(web.queues_at(keeper.id()).try_status().await, Ok(Vec::new()));
         keeper.shutdown().await.unwrap();
-        keeper = rig.keeper(1).await;
+        keeper = cluster.keeper(1).await;
     }
 }
 
 #[tokio::test]
 async fn a_restarted_queue_does_not_take_the_job_of_another_node_for_its_own() {
-    let rig = Rig::new();
-    let (first, second) = (rig.with_disk(1).await, rig.with_disk(2).await);
-    let other = rig.without_disk(3).await;
+    let (_root, cluster) = Cluster::empty().await;
+    let (first, second) = (cluster.with_disk(1).await, cluster.with_disk(2).await);
+    let other = cluster.without_disk(3).await;
     let queues = (first.queue::<u32>("q").await.unwrap(), second.queue::<u32>("q").await.unwrap());
     // Both jobs have the same id and the same sequence number, and are pushed in the same second.
     let (one, two) = (queues.0.push(1).id(JobId(7)), queues.1.push(2).id(JobId(7)));
@@ -274,7 +277,7 @@ async fn a_restarted_queue_does_not_take_the_job_of_another_node_for_its_own() {
 
     kill(first).await;
     drop((queues, jobs));
-    let restarted = rig.with_disk(1).await;
+    let restarted = cluster.with_disk(1).await;
     let _queue = restarted.queue::<u32>("q").await.unwrap();
     assert_eq!(*next().await, 1);
 }

@@ -2,14 +2,11 @@
 
 mod copies;
 mod keepers;
-mod rig;
+mod nodes;
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{future::pending, time::Duration};
 
-use dchan_core::{
-    Change, Headers, Incarnation, JobId, MemoryNetwork, Namespace, Node, NodeId, NodeOptions,
-    StaticMembership, StoredMessage,
-};
+use dchan_core::{Headers, JobId, Namespace, Node, NodeId, StoredMessage};
 use futures::{future::join_all, poll};
 use tokio::{
     sync::mpsc,
@@ -19,7 +16,7 @@ use tokio::{
 
 use super::{
     home::Unstored,
-    keeper::{FOR_ALL, Keepers, QUEUES_TAG, RETRY_DELAY},
+    keeper::{Keepers, RETRY_DELAY},
     open::Settings,
     push::{PushOutcome, Refusal},
     service::{Answer, Pushed, QUEUES, Request},
@@ -47,59 +44,32 @@ struct Interrupted {
     _keepers: [Node; 2],
 }
 
-/// Starts nodes that know each other.
-struct Nodes {
-    network: MemoryNetwork,
-    list: Arc<StaticMembership>,
-}
-
-impl Nodes {
-    fn new() -> Self {
-        Self { network: MemoryNetwork::new(1), list: StaticMembership::new() }
+/// Pushes a job while two nodes keep queues and do not answer, and kills the one that is asked.
+async fn push_and_kill(cluster: &Cluster) -> Interrupted {
+    let keepers = [cluster.bare_keeper(1).await, cluster.bare_keeper(2).await];
+    let (asked, mut got) = mpsc::channel(10);
+    for keeper in &keepers {
+        let (id, asked) = (keeper.id(), asked.clone());
+        let take = move |_: Request| {
+            asked.try_send(id).unwrap();
+            pending::<Answer>()
+        };
+        keeper.serve_nodes(QUEUES, take).unwrap();
     }
-
-    /// Starts one that others take for a keeper of queues, before it offers that service.
-    async fn keeper(&self, id: u64, incarnation: u64) -> Node {
-        self.start(id, incarnation, &[(QUEUES_TAG, FOR_ALL)]).await
-    }
-
-    async fn start(&self, id: u64, incarnation: u64, tags: &[(&str, &str)]) -> Node {
-        let addr = format!("n{id}:1").parse().unwrap();
-        let transport = self.network.transport(&addr);
-        let mut options = NodeOptions::new(addr);
-        (options.id, options.incarnation) = (NodeId(id), Incarnation(incarnation));
-        options.tags =
-            tags.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        Node::start(options, transport, self.list.member()).await.unwrap()
-    }
-
-    /// Pushes a job while two nodes keep queues and do not answer, and kills the one that is asked.
-    async fn push_and_kill(&self) -> Interrupted {
-        let keepers = [self.keeper(1, 1).await, self.keeper(2, 1).await];
-        let (asked, mut got) = mpsc::channel(10);
-        for keeper in &keepers {
-            let (id, asked) = (keeper.id(), asked.clone());
-            let take = move |_: Request| {
-                asked.try_send(id).unwrap();
-                pending::<Answer>()
-            };
-            keeper.serve_nodes(QUEUES, take).unwrap();
-        }
-        let pusher = self.start(3, 1, &[]).await;
-        let to = Keepers::new(pusher, Namespace::new("q").unwrap(), Settings::default());
-        let pushing = tokio::spawn(async move { to.push(job(7)).await });
-        let first = timeout(SOON, got.recv()).await.unwrap().unwrap();
-        keepers.iter().find(|keeper| keeper.id() == first).unwrap().abort();
-        Interrupted { first, got, pushing, _keepers: keepers }
-    }
+    let pusher = cluster.bare(3).await;
+    let to = Keepers::new(pusher, Namespace::new("q").unwrap(), Settings::default());
+    let pushing = tokio::spawn(async move { to.push(job(7)).await });
+    let first = timeout(SOON, got.recv()).await.unwrap().unwrap();
+    keepers.iter().find(|keeper| keeper.id() == first).unwrap().abort();
+    Interrupted { first, got, pushing, _keepers: keepers }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_job_that_a_killed_node_may_have_stored_waits_for_its_restart() {
-    let nodes = Nodes::new();
-    let Interrupted { first, mut got, pushing, _keepers } = nodes.push_and_kill().await;
+    let cluster = Cluster::start(0).await;
+    let Interrupted { first, mut got, pushing, _keepers } = push_and_kill(&cluster).await;
     sleep(RETRY_DELAY).await;
-    let restarted = nodes.keeper(first.0, 2).await;
+    let restarted = cluster.bare_keeper(first.0).await;
     sleep(RETRY_DELAY * 10).await;
     restarted.serve_nodes(QUEUES, async |_: Request| Answer::Pushed(Ok(JobId(7)))).unwrap();
     assert_eq!(pushing.await.unwrap(), Ok(PushOutcome::Added(JobId(7))));
@@ -137,9 +107,9 @@ async fn a_push_that_is_repeated_after_a_restart_adds_no_job_that_is_done_by_now
 
 #[tokio::test(start_paused = true)]
 async fn a_job_goes_to_another_node_if_the_first_one_leaves_the_view() {
-    let nodes = Nodes::new();
-    let Interrupted { first, mut got, pushing, _keepers } = nodes.push_and_kill().await;
-    nodes.list.change(&[Change::NodeGone { id: first, incarnation: Incarnation(1) }]);
+    let cluster = Cluster::start(0).await;
+    let Interrupted { first, mut got, pushing, _keepers } = push_and_kill(&cluster).await;
+    cluster.remove(first);
     assert_ne!(timeout(SOON, got.recv()).await.unwrap(), Some(first));
     pushing.abort();
 }
@@ -148,8 +118,8 @@ async fn a_job_goes_to_another_node_if_the_first_one_leaves_the_view() {
 #[tokio::test(start_paused = true)]
 async fn what_a_killed_node_was_asked_may_have_run() {
     const CALLS: u32 = 64;
-    let nodes = Nodes::new();
-    let (keeper, pusher) = (nodes.keeper(1, 1).await, nodes.start(2, 1, &[]).await);
+    let cluster = Cluster::start(0).await;
+    let (keeper, pusher) = (cluster.bare_keeper(1).await, cluster.bare(2).await);
     let (asked, mut got) = mpsc::channel(CALLS as usize);
     let take = move |_: u32| {
         asked.try_send(()).unwrap();
@@ -198,9 +168,9 @@ async fn a_push_that_is_repeated_at_any_moment_adds_no_second_job() {
 
 #[tokio::test]
 async fn a_node_that_has_just_started_is_asked_for_copies_until_it_answers() {
-    let (nodes, dir) = (Nodes::new(), tempfile::tempdir().unwrap());
-    let home = crate::Node::new(nodes.keeper(1, 1).await, Some(dir.path()), SOON, None);
-    let other = nodes.keeper(2, 1).await;
+    let (cluster, dir) = (Cluster::start(0).await, tempfile::tempdir().unwrap());
+    let home = crate::Node::new(cluster.bare_keeper(1).await, Some(dir.path()), SOON, None);
+    let other = cluster.bare_keeper(2).await;
     let _queue = home.queue::<u32>("q").copies(1).await.unwrap();
     sleep(SOON / 10).await;
     let (asked, mut got) = mpsc::channel(10);
@@ -229,8 +199,8 @@ async fn a_queue_can_be_opened_after_a_caller_that_gave_up() {
 /// As for a large job on a narrow path.
 #[tokio::test(start_paused = true)]
 async fn a_keeper_that_is_heard_may_take_long_and_gets_the_job_once() {
-    let nodes = Nodes::new();
-    let (keeper, pusher) = (nodes.keeper(1, 1).await, nodes.start(2, 1, &[]).await);
+    let cluster = Cluster::start(0).await;
+    let (keeper, pusher) = (cluster.bare_keeper(1).await, cluster.bare(2).await);
     let (asked, mut got) = mpsc::channel(10);
     let answer = move |request: Request| {
         asked.try_send(()).unwrap();
@@ -250,19 +220,19 @@ async fn a_keeper_that_is_heard_may_take_long_and_gets_the_job_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_job_goes_to_another_node_if_the_first_one_stays_in_the_view_and_is_not_back() {
-    let nodes = Nodes::new();
-    let Interrupted { first, mut got, pushing, _keepers } = nodes.push_and_kill().await;
+    let cluster = Cluster::start(0).await;
+    let Interrupted { first, mut got, pushing, _keepers } = push_and_kill(&cluster).await;
     assert_ne!(timeout(SOON, got.recv()).await.unwrap(), Some(first));
     pushing.abort();
 }
 
 #[tokio::test(start_paused = true)]
 async fn pushes_do_not_wait_for_a_keeper_that_is_dead_or_silent() {
-    let nodes = Nodes::new();
-    let pusher = nodes.start(9, 1, &[]).await;
+    let cluster = Cluster::start(0).await;
+    let pusher = cluster.bare(9).await;
     let mut keepers = Vec::new();
     for id in 1..=3 {
-        keepers.push(nodes.keeper(id, 1).await);
+        keepers.push(cluster.bare_keeper(id).await);
         let answer = async |request: Request| match request {
             Request::Push(job) => Answer::Pushed(Ok(job.id)),
             _ => panic!("another request"),
@@ -274,7 +244,7 @@ async fn pushes_do_not_wait_for_a_keeper_that_is_dead_or_silent() {
         to.push(job(id)).await.unwrap();
     }
     keepers[0].abort();
-    nodes.network.partition(pusher.addr(), keepers[1].addr());
+    cluster.partition_nodes(&pusher, &keepers[1]);
     sleep(SOON / 5).await;
     let began = Instant::now();
     for id in 30..130 {

@@ -1,63 +1,69 @@
-//! Nodes with and without a disk, on a network in memory.
+//! Nodes with and without a disk in a test cluster, and their queues.
 
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-use dchan_core::{JobCounts, Namespace, NodeId};
+use dchan_core::{JobCounts, Namespace};
 use dchan_test_support::{PATIENCE, Wait};
 use tempfile::TempDir;
 
-use super::Nodes;
 use crate::{
     Node,
-    queue::keeper::{FOR_ALL, OWN, QUEUES_TAG},
+    queue::keeper::{FOR_ALL, QUEUES_TAG},
+    testing::{Cluster, Storage},
 };
 
 pub(super) const WAIT: Wait = Wait::at_most(PATIENCE).every(Duration::from_millis(20));
 /// Holders of copies check their homes every half of this, and take over after four times this.
 const LANE: Duration = Duration::from_secs(2);
 
-pub(super) struct Rig {
-    pub(super) nodes: Nodes,
-    root: TempDir,
-    incarnation: AtomicU64,
-}
-
-impl Rig {
-    pub(super) fn new() -> Self {
-        Self { nodes: Nodes::new(), root: tempfile::tempdir().unwrap(), incarnation: 1.into() }
+/// These methods take the id of a node, which is its number plus one. Each may start a node that has run before.
+impl Cluster {
+    /// Creates a cluster without nodes, and the directory that holds their data.
+    pub(super) async fn empty() -> (TempDir, Self) {
+        let root = tempfile::tempdir().unwrap();
+        let cluster = Self::start(0).data_dir(root.path()).await;
+        (root, cluster)
     }
 
-    /// The data directory of a node.
+    /// Returns the data directory of a node.
     pub(super) fn dir(&self, id: u64) -> PathBuf {
-        self.root.path().join(id.to_string())
+        self.dir_of(number(id)).unwrap()
     }
 
-    /// Starts a node that keeps queues for others. It may have run before.
+    /// Starts a node that keeps queues for others.
     pub(super) async fn keeper(&self, id: u64) -> Node {
-        let node = self.start(id, &[(QUEUES_TAG, FOR_ALL)], Some(&self.dir(id))).await;
-        node.queues().keep_all().await;
-        node
+        let storage = Storage { dir: Some(self.dir(id)), is_keeper: true, lane: LANE };
+        self.start_node(number(id), storage).await
     }
 
     /// Starts a node with a disk for its own queues.
     pub(super) async fn with_disk(&self, id: u64) -> Node {
-        self.start(id, &[(QUEUES_TAG, OWN)], Some(&self.dir(id))).await
+        let storage = Storage { dir: Some(self.dir(id)), is_keeper: false, lane: LANE };
+        self.start_node(number(id), storage).await
     }
 
     pub(super) async fn without_disk(&self, id: u64) -> Node {
-        self.start(id, &[], None).await
+        self.start_node(number(id), Storage { dir: None, is_keeper: false, lane: LANE }).await
     }
 
-    async fn start(&self, id: u64, tags: &[(&str, &str)], dir: Option<&Path>) -> Node {
-        let incarnation = self.incarnation.fetch_add(1, Relaxed);
-        Node::new(self.nodes.start(id, incarnation, tags).await, dir, LANE, Some(NodeId(id)))
+    /// Starts a node that others take for a keeper of queues, before it offers that service.
+    pub(super) async fn bare_keeper(&self, id: u64) -> dchan_core::Node {
+        self.start_bare(number(id), &[(QUEUES_TAG, FOR_ALL)]).await
     }
+
+    /// Starts a node without queues or services.
+    pub(super) async fn bare(&self, id: u64) -> dchan_core::Node {
+        self.start_bare(number(id), &[]).await
+    }
+}
+
+fn number(id: u64) -> usize {
+    usize::try_from(id - 1).unwrap()
 }
 
 pub(super) fn name(name: &str) -> Namespace {
