@@ -10,11 +10,8 @@ use std::{
     sync::{LazyLock, Mutex},
 };
 
+use dchan_test_support::{ClusterDir, VIOLATION};
 pub(crate) use dchan_test_support::{PATIENCE, soon, until_blocking as until};
-use tempfile::TempDir;
-
-/// What a node logs when it ends a connection because of a protocol violation.
-const VIOLATION: &str = "the peer violated the protocol";
 
 /// Says why something is not tested here. Unlike what is printed, that is always shown.
 pub(crate) fn plainly(why: &str) {
@@ -99,36 +96,25 @@ impl DerefMut for Process {
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        // A refused handshake is no violation by a member, and is not logged as "peer down".
-        let is_violation = |line: &&str| line.contains("peer down") && line.contains(VIOLATION);
-        if !std::thread::panicking() {
-            assert_eq!(self.try_stderr().unwrap_or_default().lines().find(is_violation), None);
-        }
-    }
-}
-
 /// The addresses of some founders, and a directory for them and for the nodes that join them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     /// The founder that [`start`](Self::start) has started. It is dropped before the directory with its log.
     node: Option<Process>,
-    pub(crate) dir: TempDir,
+    pub(crate) dir: ClusterDir,
     pub(crate) founders: Vec<String>,
     /// The first of the founders.
     pub(crate) founder: String,
     /// What all nodes are told.
     pub(crate) options: Vec<String>,
-    started: std::cell::Cell<u32>,
 }
 
 impl Cluster {
     /// A cluster with the default name, whose `N` founders are still to be started.
     pub(crate) fn of<const N: usize>() -> Self {
-        let (dir, founders) = (tempfile::tempdir().unwrap(), free_addresses::<N>());
+        let (dir, founders) = (ClusterDir::default(), free_addresses::<N>());
         let founder = founders[0].clone();
-        Self { node: None, dir, founders, founder, options: Vec::new(), started: 0.into() }
+        Self { node: None, dir, founders, founder, options: Vec::new() }
     }
 
     /// A cluster named `test`, with a plain node that founded it alone.
@@ -159,7 +145,7 @@ impl Cluster {
     }
 
     pub(crate) fn data(&self, at: usize) -> PathBuf {
-        self.path(&format!("data{at}"))
+        self.dir.data(at)
     }
 
     /// What the founder has said.
@@ -235,8 +221,7 @@ impl Cluster {
 
     /// Starts a process that keeps what it says.
     pub(crate) fn spawn(&self, command: &mut Command) -> Process {
-        let number = self.started.replace(self.started.get() + 1);
-        Process::start(command, self.path(&format!("{number}.stderr")))
+        Process(self.dir.start(command))
     }
 
     /// The same, with this standard input and output.

@@ -2,13 +2,12 @@
 
 use std::{
     io::{BufRead, BufReader, Write},
-    path::PathBuf,
     process::{Command, Stdio},
     sync::Arc,
     thread::JoinHandle,
 };
 
-use dchan_test_support::Process;
+use dchan_test_support::{ClusterDir, Process};
 
 use crate::{
     player::Notes,
@@ -22,9 +21,9 @@ pub(crate) struct ActorProcess {
 }
 
 impl ActorProcess {
-    /// Starts a process. What it tells goes to the notes, what it logs to that file.
-    pub(crate) fn start(mut command: Command, log: PathBuf, notes: Arc<Notes>) -> Self {
-        let mut process = Process::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()), log);
+    /// Starts a process. What it tells goes to the notes.
+    pub(crate) fn start(dir: &ClusterDir, mut command: Command, notes: Arc<Notes>) -> Self {
+        let mut process = dir.start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let stdout = process.child.stdout.take().expect("a pipe");
         let reader = std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines() {

@@ -1,7 +1,9 @@
 //! Waits and child processes for the tests of dchan. This crate uses no dchan crate, so their unit tests can use it.
 
+mod cluster_dir;
 mod process;
 mod wait;
 
-pub use process::Process;
+pub use cluster_dir::ClusterDir;
+pub use process::{Process, VIOLATION};
 pub use wait::{Condition, PATIENCE, Wait, soon, until, until_blocking};

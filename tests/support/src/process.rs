@@ -11,7 +11,11 @@ use std::{
 
 use crate::{PATIENCE, until_blocking};
 
-/// A child process. Dropping it kills and reaps the process, and prints its log if the test is failing.
+/// What a node logs when it ends a connection because of a protocol violation.
+pub const VIOLATION: &str = "the peer violated the protocol";
+
+/// A child process. Dropping it kills and reaps the process, and fails the test if it has logged a protocol violation. If
+/// the test is failing already, the log is printed.
 #[derive(Debug)]
 pub struct Process {
     /// The process, for access to its id and its pipes.
@@ -92,10 +96,15 @@ impl Drop for Process {
     #[expect(clippy::print_stderr, reason = "it belongs to the message of a test that fails")]
     fn drop(&mut self) {
         self.kill();
-        if thread::panicking()
-            && let Some(log) = self.try_stderr()
-        {
+        let Some(log) = self.try_stderr() else { return };
+        // A refused handshake is no violation by a member, and is not logged as "peer down".
+        let is_violation = |line: &&str| line.contains("peer down") && line.contains(VIOLATION);
+        let violation = log.lines().find(is_violation);
+        if thread::panicking() || violation.is_some() {
             eprintln!("process {} has logged:\n{log}", self.child.id());
+        }
+        if !thread::panicking() {
+            assert_eq!(violation, None);
         }
     }
 }

@@ -9,8 +9,7 @@ use std::{collections::HashMap, path::PathBuf, process::Command, sync::Arc, time
 use dchan_conformance::cluster::{Cluster, Kind, Oracle, Spot};
 use dchan_core::{Addr, Membership};
 use dchan_raft::{DataDir, RaftConfig, RaftMembership};
-use dchan_test_support::Wait;
-use tempfile::TempDir;
+use dchan_test_support::{ClusterDir, Wait};
 use tokio::{sync::mpsc, time::Instant};
 
 use self::{flows::Flow, net::Net};
@@ -34,9 +33,10 @@ pub struct Stage {
     tempo: Tempo,
     oracle: Arc<Oracle>,
     net: Net,
-    dir: TempDir,
     actor: PathBuf,
     seats: Vec<Seat>,
+    /// After the seats, whose processes check their logs when they are dropped.
+    dir: ClusterDir,
     flows: HashMap<u32, Flow>,
     next_handle: u32,
 }
@@ -56,7 +56,7 @@ impl Stage {
             tempo,
             oracle: Arc::new(Oracle::new()),
             net: Net::new(over, form.seed),
-            dir: tempfile::tempdir().expect("a directory"),
+            dir: ClusterDir::default(),
             actor: form.program.clone(),
             seats: Vec::new(),
             flows: HashMap::new(),
@@ -85,10 +85,6 @@ impl Stage {
         founders.map(|seat| seat.addr.clone()).collect()
     }
 
-    fn data(&self, at: usize) -> PathBuf {
-        self.dir.path().join(format!("node-{at}"))
-    }
-
     /// Starts a node, anew if it was there before. It may not be part of the cluster yet.
     pub fn start(&mut self, at: usize) {
         assert!(self.seats[at].player.is_none(), "{at} is there already");
@@ -96,8 +92,7 @@ impl Stage {
         let life = match &self.net {
             Net::Within(cluster) => self.start_within(at, cluster.clone(), notes.clone()),
             Net::Loopback(_) | Net::Switch(_) => {
-                let log = self.dir.path().join(format!("node-{at}.log"));
-                Life::Process(ActorProcess::start(self.command(at), log, notes.clone()))
+                Life::Process(ActorProcess::start(&self.dir, self.command(at), notes.clone()))
             }
         };
         self.seats[at].player = Some(Player { life, notes });
@@ -108,7 +103,7 @@ impl Stage {
         let founders: Vec<_> = self.founders().iter().map(ToString::to_string).collect();
         command.args(["actor", "--transport", self.over.transport_name()]);
         command.args(["--listen", self.seats[at].addr.as_str()]);
-        command.args(["--founders", &founders.join(",")]).arg("--data").arg(self.data(at));
+        command.args(["--founders", &founders.join(",")]).arg("--data").arg(self.dir.data(at));
         command.args(["--lane-millis", &self.tempo.lane.as_millis().to_string()]);
         command
     }
@@ -122,7 +117,7 @@ impl Stage {
             Kind::Memory => self.tempo.of_raft_in_memory(&mut config),
             Kind::Tcp | Kind::Grpc | Kind::Quic => self.tempo.of_raft(&mut config),
         }
-        let dir = DataDir::open(self.data(at)).expect("a data directory");
+        let dir = DataDir::open(self.dir.data(at)).expect("a data directory");
         let id = (dir.node_id(), dir.incarnation());
         let membership: Arc<dyn Membership> =
             Arc::new(RaftMembership::new(dir, config).expect("a membership"));
@@ -170,7 +165,7 @@ impl Stage {
         self.player(at).notes.clone()
     }
 
-    /// What the processes of that seat have logged.
+    /// What the present process of that seat has logged.
     pub(crate) fn log(&self, at: usize) -> String {
         self.player(at).process().stderr()
     }
