@@ -238,7 +238,11 @@ impl Membership for RaftMembership {
         let last = raft.and_then(|raft| raft.last_log_index).unwrap_or(0);
         let log = shared.as_ref().map_or(0, |shared| shared.store.log_bytes());
         let votes = shared.as_ref().is_some_and(|shared| shared.votes());
+        let voters = shared.as_ref().map_or_else(Vec::new, |shared| founders::list(shared));
+        let up = voters.iter().filter(|voter| voter.listed).count();
         status.samples.extend([
+            sample("dchan_founders", "Founders (Raft voters) of the cluster.", voters.len() as f64),
+            sample("dchan_founders_up", "Founders that are in the membership view.", up as f64),
             sample("dchan_votes", "Whether this node votes for the leader.", f64::from(votes)),
             sample("dchan_raft_last_entry", "The number of the last log entry.", last as f64),
             sample(
