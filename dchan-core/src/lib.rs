@@ -70,8 +70,9 @@ pub use membership::{
 };
 pub use memory::{Faults, MemoryNetwork};
 pub use metrics::{
-    CallCounts, Histogram, JobCounts, ListMetrics, Metrics, NamespaceMetrics, PeerMetrics,
-    QueueMetrics, RetainedMetrics, RoundTrips, Traffic,
+    CallCounts, Durations, Histogram, JobCounts, ListMetrics, Metrics, NamespaceMetrics,
+    PeerMetrics, QueueActivity, QueueMetrics, RetainedMetrics, RoundTrips, ServerMetrics, Traffic,
+    WorkerMetrics,
 };
 pub use node::{
     ActivityKind, Health, Node, NodeOptions, NotReady, OpenClient, OpenReceiver, OpenSender,

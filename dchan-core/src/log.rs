@@ -80,8 +80,16 @@ impl LogLimit {
     /// Call this periodically to log the end of a flood even if no further line follows.
     pub fn overdue(&self) -> Vec<(&'static str, u64)> {
         let now = Instant::now();
+        self.take_held(|kind| now.duration_since(kind.since) >= self.interval)
+    }
+
+    /// Like [`overdue`](Self::overdue), but also for intervals that have not ended. Call this before the process exits.
+    pub fn take_suppressed(&self) -> Vec<(&'static str, u64)> {
+        self.take_held(|_| true)
+    }
+
+    fn take_held(&self, over: impl Fn(&Kind) -> bool) -> Vec<(&'static str, u64)> {
         let mut kinds = self.kinds.lock();
-        let over = |kind: &Kind| now.duration_since(kind.since) >= self.interval;
         let held = |(name, kind): (&&'static str, &mut Kind)| {
             let due = kind.held > 0 && over(kind);
             due.then(|| (*name, std::mem::take(&mut kind.held)))

@@ -5,6 +5,10 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
+
+use super::Durations;
+
 /// The number of buckets. The last one holds all durations above a minute.
 const BUCKETS: usize = 104;
 
@@ -14,6 +18,8 @@ pub(crate) struct CallTimes {
     /// The buckets, in microseconds. Each power of two is divided into four buckets.
     answered: [AtomicU64; BUCKETS],
     failed: AtomicU64,
+    /// The same calls as `answered`, in the fewer and round buckets that are exported.
+    durations: Mutex<Durations>,
 }
 
 /// The counters for a server's calls since it was opened.
@@ -27,22 +33,32 @@ pub struct CallCounts {
 
 impl Default for CallTimes {
     fn default() -> Self {
-        Self { answered: [const { AtomicU64::new(0) }; BUCKETS], failed: AtomicU64::new(0) }
+        let answered = [const { AtomicU64::new(0) }; BUCKETS];
+        Self { answered, failed: AtomicU64::new(0), durations: Mutex::default() }
     }
 }
 
 impl CallTimes {
     pub(crate) fn add_answered(&self, took: Duration) {
         self.answered[bucket(took)].fetch_add(1, Relaxed);
+        self.durations.lock().record(took);
     }
 
     pub(crate) fn add_failed(&self) {
         self.failed.fetch_add(1, Relaxed);
     }
 
+    pub(crate) fn failed(&self) -> u64 {
+        self.failed.load(Relaxed)
+    }
+
+    pub(crate) fn durations(&self) -> Durations {
+        self.durations.lock().clone()
+    }
+
     pub(crate) fn read(&self) -> CallCounts {
         let answered = self.answered.iter().map(|count| count.load(Relaxed)).collect();
-        CallCounts { answered, failed: self.failed.load(Relaxed) }
+        CallCounts { answered, failed: self.failed() }
     }
 }
 

@@ -2,8 +2,10 @@
 
 mod call_times;
 mod counters;
+mod durations;
 mod prometheus;
 mod round_trips;
+mod work;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,7 +16,9 @@ use crate::{Addr, Ledger, MembershipStatus, Namespace, NodeId, Version};
 pub use call_times::CallCounts;
 pub(crate) use call_times::CallTimes;
 pub(crate) use counters::{NodeCounters, PeerCounters, Tally};
+pub use durations::Durations;
 pub use round_trips::{Histogram, RoundTrips};
+pub use work::{QueueActivity, ServerMetrics, WorkerMetrics};
 
 /// A snapshot of a node's metrics. Returned by [`Node::metrics`](crate::Node::metrics).
 ///
@@ -45,8 +49,14 @@ pub struct Metrics {
     pub namespaces: BTreeMap<Namespace, NamespaceMetrics>,
     /// The job counts of every queue on this node's disk.
     pub queues: BTreeMap<Namespace, JobCounts>,
+    /// The throughput and the latencies of every queue on this node's disk.
+    pub queue_activity: BTreeMap<Namespace, QueueActivity>,
     /// The queues on this node's disk that are damaged or cannot be opened, each with the reason.
     pub queue_faults: BTreeMap<Namespace, String>,
+    /// The workers on this node, in the order in which they were opened.
+    pub workers: Vec<WorkerMetrics>,
+    /// The servers on this node, in the order in which they were opened.
+    pub servers: Vec<ServerMetrics>,
     /// The memory used by unacknowledged messages to other nodes.
     pub retained: RetainedMetrics,
     /// The memory used by jobs that workers on other nodes hold. It has a separate budget.
@@ -108,6 +118,9 @@ pub struct PeerMetrics {
     pub addr: Option<Addr>,
     /// Whether the peer is connected.
     pub up: bool,
+    /// Whether this node needs a connection to the peer, for example because it sends to a receiver there. Nodes
+    /// connect on demand, so a peer that is neither up nor needed is merely idle.
+    pub needed: bool,
     /// Whether the peer is connected but silent. No new messages are routed to a suspect peer.
     pub suspect: bool,
     /// How long the peer has been silent. `None` if it sent something recently or has never been connected, or if it

@@ -1,6 +1,7 @@
 //! The text format of Prometheus, version 0.0.4.
 
 mod text;
+mod work;
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
@@ -18,6 +19,9 @@ pub(super) fn text(metrics: &Metrics) -> String {
     text.queues(metrics);
     text.namespaces(metrics);
     text.jobs(metrics);
+    text.queue_activity(&metrics.queue_activity);
+    text.workers(&metrics.workers);
+    text.servers(&metrics.servers);
     text.into_string()
 }
 
@@ -236,6 +240,8 @@ impl Text {
         }
         let family = ("dchan_link_up", Gauge, "1 if the peer is connected, otherwise 0.");
         self.peers(m, family, |p| u8::from(p.up));
+        let help = "1 if this node needs a connection to the peer, or 0 if the peer is idle.";
+        self.peers(m, ("dchan_link_needed", Gauge, help), |p| u8::from(p.needed));
         let family = (
             "dchan_link_suspect",
             Gauge,

@@ -2,7 +2,8 @@ use std::collections::{BTreeMap, HashSet};
 
 use super::*;
 use crate::{
-    Dropped, MembershipStatus, Namespace, NodeId, Version,
+    Boot, Dropped, Durations, MembershipStatus, Namespace, NodeId, QueueActivity, ReceiverId,
+    ServerMetrics, Version, WorkerMetrics,
     metrics::{ListMetrics, QueueMetrics, RetainedMetrics, RoundTrips, Traffic},
 };
 
@@ -97,6 +98,7 @@ fn peer() -> PeerMetrics {
     PeerMetrics {
         addr: Some("10.0.0.1:7001".parse().unwrap()),
         up: true,
+        needed: true,
         suspect: false,
         silent: None,
         sent: Traffic { frames: 1, bytes: 2, messages: 3 },
@@ -121,6 +123,14 @@ fn peer() -> PeerMetrics {
     }
 }
 
+fn durations() -> Durations {
+    let mut durations = Durations::default();
+    for millis in [1000, 1001, 86_400_000] {
+        durations.record(Duration::from_millis(millis));
+    }
+    durations
+}
+
 fn metrics() -> Metrics {
     let dropped = Dropped { decode: 3, no_receiver: 4, failed: 5, left: 0 };
     let ledger = Ledger { accepted: 15, taken: 1, unknown: 2, dropped, in_flight: 5, rerouted: 6 };
@@ -138,7 +148,17 @@ fn metrics() -> Metrics {
         (Namespace::new(name).unwrap(), numbers)
     });
     let jobs = JobCounts { waiting: 22, delayed: 23, running: 24, failed: 25 };
+    let (id, namespace) =
+        (ReceiverId { boot: Boot(1), counter: 7 }, Namespace::new("mails").unwrap());
+    let activity = QueueActivity { waits: durations(), ..QueueActivity::default() };
+    let runs = Some(durations());
+    let worker =
+        WorkerMetrics { id, namespace, slots: 4, running: 3, done: 2, attempts_failed: 1, runs };
+    let (service, answered) = ("price".into(), durations());
     Metrics {
+        queue_activity: [(worker.namespace.clone(), activity)].into(),
+        workers: vec![worker],
+        servers: vec![ServerMetrics { id, service, slots: 4, running: 3, failed: 2, answered }],
         node: NodeId(1),
         uptime: Duration::from_millis(1500),
         live: true,
@@ -227,4 +247,15 @@ fn buckets_add_up_to_the_count() {
         assert_eq!(only("dchan_round_trip_seconds_count"), 3.0);
         assert!((only("dchan_round_trip_seconds_sum") - 9.00309).abs() < 1e-9);
     }
+}
+
+#[test]
+fn a_duration_is_in_every_bucket_that_is_not_smaller() {
+    let families = read(&metrics().to_prometheus());
+    let [queue, worker] = [("namespace", "mails"), ("receiver", "7")];
+    let bucket =
+        |le| value(&families, "dchan_worker_job_seconds_bucket", &[queue, worker, ("le", le)]);
+    assert_eq!(["0.5", "1", "2.5", "21600", "+Inf"].map(bucket), [0.0, 1.0, 2.0, 2.0, 3.0]);
+    assert_eq!(value(&families, "dchan_job_wait_seconds_count", &[queue]), 3.0);
+    assert!((value(&families, "dchan_job_wait_seconds_sum", &[queue]) - 86_402.001).abs() < 1e-6);
 }

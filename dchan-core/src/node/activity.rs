@@ -3,7 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{Inner, Node};
-use crate::{JobId, Namespace, ReceiverId, inbox::Inbox, metrics::CallCounts};
+use crate::{
+    JobId, Namespace, ReceiverId,
+    inbox::Inbox,
+    metrics::{CallCounts, ServerMetrics, WorkerMetrics},
+};
 
 /// The activity of one receiver, worker or server. Its counters start at 0 when it is opened.
 #[derive(Clone, Debug)]
@@ -96,11 +100,28 @@ impl Node {
 
 impl Inner {
     fn activity(&self) -> Vec<ReceiverActivity> {
+        self.shown_inboxes().map(|inbox| inbox.activity()).collect()
+    }
+
+    /// Returns the metrics of the node's workers and servers, in the order in which they were opened.
+    pub(super) fn workers_and_servers(&self) -> (Vec<WorkerMetrics>, Vec<ServerMetrics>) {
+        let (mut workers, mut servers) = (Vec::new(), Vec::new());
+        for inbox in self.shown_inboxes() {
+            match inbox.namespace.service() {
+                Some(service) => servers.extend(inbox.server_metrics(service)),
+                None => workers.extend(inbox.worker_metrics()),
+            }
+        }
+        workers.sort_by_key(|worker| worker.id);
+        servers.sort_by_key(|server| server.id);
+        (workers, servers)
+    }
+
+    fn shown_inboxes(&self) -> impl Iterator<Item = Arc<Inbox>> {
         let is_shown = |inbox: &Arc<Inbox>| {
             !inbox.namespace.is_unlisted() && inbox.namespace.tapped().is_none()
         };
-        let shown = self.inboxes().into_iter().filter(is_shown);
-        shown.map(|inbox| inbox.activity()).collect()
+        self.inboxes().into_iter().filter(is_shown)
     }
 }
 
@@ -133,6 +154,36 @@ impl Inbox {
                 last_failure,
                 unreadable: activity.unreadable.clone(),
             })
+        })
+    }
+
+    /// Returns `None` for a plain receiver.
+    fn worker_metrics(&self) -> Option<WorkerMetrics> {
+        self.read(|core| {
+            core.is_worker().then(|| WorkerMetrics {
+                id: self.id,
+                namespace: self.namespace.clone(),
+                slots: core.places(),
+                running: core.begun_jobs(),
+                done: core.activity().done,
+                attempts_failed: core.activity().failed,
+                runs: core.activity().runs(),
+            })
+        })
+    }
+
+    /// Returns `None` until the server has started.
+    fn server_metrics(&self, service: &str) -> Option<ServerMetrics> {
+        let calls = self.calls.get()?;
+        let (slots, running) = self.read(|core| (core.places(), core.begun_jobs()));
+        let (failed, answered) = (calls.failed(), calls.durations());
+        Some(ServerMetrics {
+            id: self.id,
+            service: service.into(),
+            slots,
+            running,
+            failed,
+            answered,
         })
     }
 }

@@ -44,6 +44,7 @@ impl Inner {
             receivers: view.receivers.len(),
             status: self.membership.status(),
         };
+        let (workers, servers) = self.workers_and_servers();
         Metrics {
             node: self.shared.me.id,
             uptime: self.shared.started.elapsed(),
@@ -56,7 +57,10 @@ impl Inner {
             peers: self.peers.all().iter().map(|peer| (peer.id, peer.metrics())).collect(),
             namespaces: self.namespaces(),
             queues: self.job_counts.read(),
+            queue_activity: self.job_counts.activity(),
             queue_faults: self.job_counts.faults(),
+            workers,
+            servers,
             retained: self.shared.budget.metrics(),
             retained_jobs: self.shared.job_budget.metrics(),
             ledger: self.total_ledger(),

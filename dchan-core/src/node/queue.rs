@@ -15,7 +15,7 @@ pub use self::{
     sender::{LentJob, QueueSender, QueuedJob},
 };
 use super::Node;
-use crate::{JobCounts, Namespace, channel::OpenError, router::Choice};
+use crate::{Held, JobCounts, Namespace, QueueActivity, channel::OpenError, router::Choice};
 
 /// A node, as a durable queue uses it: to send jobs, to find them again after a restart, and to publish metrics.
 #[derive(Clone, Copy, Debug)]
@@ -25,12 +25,13 @@ pub struct QueueHost<'a>(pub &'a Node);
 #[derive(Default)]
 pub(super) struct JobCounters {
     /// One callback per queue, which counts its jobs on demand.
-    counters: Mutex<BTreeMap<Namespace, JobCounter>>,
+    counters: Sources<JobCounts>,
+    activity: Sources<QueueActivity>,
     faults: Mutex<BTreeMap<Namespace, String>>,
 }
 
-/// Counts the jobs of a queue. Returns `None` if the queue is closed.
-type JobCounter = Box<dyn Fn() -> Option<JobCounts> + Send + Sync>;
+/// For each queue, a function that reads some of its metrics, and returns `None` if the queue is closed.
+type Sources<T> = Mutex<BTreeMap<Namespace, Box<dyn Fn() -> Option<T> + Send + Sync>>>;
 
 impl QueueHost<'_> {
     /// Opens the sender that dispatches the jobs of a queue to the workers of the channel `name`. Open only one per name.
@@ -61,6 +62,20 @@ impl QueueHost<'_> {
         self.0.inner().job_counts.counters.lock().insert(queue, Box::new(count));
     }
 
+    /// Like [`count_jobs`](Self::count_jobs), for the [activity](crate::Metrics::queue_activity) of a queue.
+    pub fn report_activity(
+        self,
+        queue: Namespace,
+        read: impl Fn() -> Option<QueueActivity> + Send + Sync + 'static,
+    ) {
+        self.0.inner().job_counts.activity.lock().insert(queue, Box::new(read));
+    }
+
+    /// Applies the node's [rate limit](crate::LogLimit::pass) to a warning. The node logs how many it has suppressed.
+    pub fn may_log(self, kind: &'static str) -> Option<Held> {
+        self.0.inner().shared.log.pass(kind)
+    }
+
     /// Sets or clears the [fault](crate::Metrics::queue_faults) of a queue. Returns whether the fault changed.
     pub fn set_fault(self, queue: &Namespace, fault: Option<String>) -> bool {
         let mut faults = self.0.inner().job_counts.faults.lock();
@@ -73,11 +88,18 @@ impl QueueHost<'_> {
 
 impl JobCounters {
     pub(super) fn read(&self) -> BTreeMap<Namespace, JobCounts> {
-        let counters = self.counters.lock();
-        counters.iter().filter_map(|(queue, count)| Some((queue.clone(), count()?))).collect()
+        read_all(&self.counters)
+    }
+
+    pub(super) fn activity(&self) -> BTreeMap<Namespace, QueueActivity> {
+        read_all(&self.activity)
     }
 
     pub(super) fn faults(&self) -> BTreeMap<Namespace, String> {
         self.faults.lock().clone()
     }
+}
+
+fn read_all<T>(sources: &Sources<T>) -> BTreeMap<Namespace, T> {
+    sources.lock().iter().filter_map(|(queue, read)| Some((queue.clone(), read()?))).collect()
 }

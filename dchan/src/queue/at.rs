@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use dchan_core::{CallError, JobId, Namespace, Node, NodeId, StoredMessage};
+use dchan_core::{
+    CallError, JobId, Namespace, Node, NodeId, StoredMessage, internal::queue::QueueHost,
+};
 use futures::future::join_all;
 use tracing::warn;
 
@@ -228,7 +230,9 @@ impl QueueAt {
         self.try_change(queue, change).await.map_err(|error| match error {
             QueueError::NoAnswer(error) => error,
             error => {
-                warn!(peer = %self.at, %queue, %error, "a node has not changed its queue");
+                if let Some(held) = QueueHost(&self.node).may_log("queue not changed") {
+                    warn!(peer = %self.at, %queue, %error, suppressed = held.lines(), "a node has not changed its queue");
+                }
                 CallError::WrongRequest
             }
         })
@@ -268,7 +272,9 @@ impl QueueAt {
 
     fn or_default<T: Default>(&self, answer: Result<T, QueueError>) -> T {
         answer.unwrap_or_else(|error| {
-            warn!(peer = %self.at, %error, "a node has not told of its queues, so the result is empty");
+            if let Some(held) = QueueHost(&self.node).may_log("queues not told") {
+                warn!(peer = %self.at, %error, suppressed = held.lines(), "a node has not told of its queues, so the result is empty");
+            }
             T::default()
         })
     }

@@ -53,6 +53,7 @@ struct Running {
     attempt: u32,
     stamp: Option<u64>,
     lent: LentJob,
+    began: Instant,
 }
 
 impl Feeder {
@@ -134,7 +135,8 @@ impl Feeder {
         let lost = self.home.setbacks.lock().take_lost(id, stamp);
         let job = QueuedJob { id, attempts: begun.attempt - 1, headers, message };
         let lent = self.sender.lend(job, stamp, lost);
-        self.running.insert(id, Running { attempt: begun.attempt, stamp, lent });
+        let began = Instant::now();
+        self.running.insert(id, Running { attempt: begun.attempt, stamp, lent, began });
     }
 
     fn on_disk_error(&mut self, error: &StoreError) {
@@ -146,7 +148,7 @@ impl Feeder {
 
     /// Records the outcomes of jobs in the store.
     fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {
-        let mut done = Vec::new();
+        let (mut done, now) = (Vec::new(), Instant::now());
         for (id, outcome) in outcomes.drain(..) {
             let is_lost = outcome == JobOutcome::Lost;
             if is_lost && (self.home.is_stopping() || self.sender.is_closed()) {
@@ -158,12 +160,20 @@ impl Feeder {
                 (Some(job), _) if !is_lost && !job.lent.is_settled() => {
                     self.running.insert(id, job);
                 }
-                (Some(_), JobOutcome::Done) => done.push(id.0),
+                (Some(job), JobOutcome::Done) => {
+                    self.home.counters.lock().runs.record(now - job.began);
+                    done.push(id.0);
+                }
                 (Some(job), JobOutcome::Lost) => {
                     self.home.setbacks.lock().on_lost(id, job.stamp, job.lent);
                     self.home.retry_or_fail(id, job.attempt, &Failure::Lost);
                 }
-                (Some(job), outcome) => self.home.on_failure(id, job.attempt, outcome),
+                (Some(job), outcome) => {
+                    if matches!(outcome, JobOutcome::Failed { .. } | JobOutcome::Refused { .. }) {
+                        self.home.counters.lock().runs.record(now - job.began);
+                    }
+                    self.home.on_failure(id, job.attempt, outcome);
+                }
                 (None, JobOutcome::Done) => {
                     let stamp = self.home.stamp(id);
                     done.extend(self.home.setbacks.lock().take_lost(id, stamp).map(|_| id.0));
@@ -211,6 +221,7 @@ impl Home {
 
     /// Applies the retry policy to a failed attempt.
     fn retry_or_fail(&self, id: JobId, attempt: u32, failure: &Failure) {
+        self.counters.lock().attempts_failed += 1;
         let (policy, reason) = (self.settings().retry_policy(), failure.reason());
         let line = match (policy.decide(failure, attempt, fastrand::f64()), failure) {
             (Retry::After(delay), _) => return self.store.retry_after(id.0, delay, reason, true),

@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use super::{
+    activity::Counters,
     copies::Copies,
     history::{CopyMark, History},
     info::{JobState, QueueJob},
@@ -51,6 +52,7 @@ pub(crate) struct Home {
     /// The maximum size of a message, in bytes.
     limit: u64,
     pub(super) seen: Seen,
+    pub(super) counters: Mutex<Counters>,
     pub(super) setbacks: Mutex<Setbacks>,
     pub(super) log: LogLimit,
     recent: Arc<RecentPushes>,
@@ -127,6 +129,7 @@ impl Home {
             changed_settings: Notify::new(),
             limit,
             seen: Seen::default(),
+            counters: Mutex::default(),
             setbacks: Mutex::default(),
             log: LogLimit::default(),
             recent,
@@ -183,7 +186,7 @@ impl Home {
         let len = new.len();
         let pushed = self.store.push(new).await;
         self.seen.on_pushed(len, &pushed);
-        Ok(match pushed? {
+        Ok(match pushed.inspect_err(|_| self.counters.lock().pushes_failed += 1)? {
             Insertion::New => PushOutcome::Added(id),
             Insertion::Known(known) => self.known(JobId(known)),
         })
@@ -293,6 +296,15 @@ impl Home {
 
     pub(super) fn is_paused(&self) -> bool {
         self.is_paused.load(Ordering::SeqCst)
+    }
+
+    /// Logs how many lines the rate limits have suppressed, if no later line has reported that.
+    pub(super) fn log_suppressed(&self) {
+        for (kind, suppressed) in
+            self.log.overdue().into_iter().chain(self.store.log_limit().overdue())
+        {
+            warn!(queue = %self.name, kind, suppressed, "similar log lines were suppressed");
+        }
     }
 
     /// Stops delivering jobs, because the node is shutting down.

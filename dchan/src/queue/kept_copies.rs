@@ -272,7 +272,12 @@ pub(super) struct Orphan {
 
 /// Reads a copy that the store has listed.
 pub(super) fn read_copy(store: &Store, copy: &JobInfo) -> Option<Orphan> {
-    let stored = store.read(copy.id).inspect_err(|error| warn!(%error, "cannot read a copy"));
+    let stored = store.read(copy.id);
+    if let Err(error) = &stored
+        && let Some(held) = store.log_limit().pass("copy")
+    {
+        warn!(%error, suppressed = held.lines(), "cannot read a copy");
+    }
     let stored = stored.ok()??;
     let (holders, rest) = postcard::take_from_bytes::<Vec<NodeId>>(&stored.body).ok()?;
     let body: Bytes = stored.body.slice_ref(rest);

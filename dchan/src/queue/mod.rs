@@ -6,6 +6,7 @@
 //! [`service`]. A home can also store [`copies`] of its jobs on other keepers, which perform a
 //! [`takeover`] if the home is lost.
 
+mod activity;
 mod answer;
 mod at;
 mod claims;
@@ -249,7 +250,11 @@ impl<T: DeserializeOwned> Queue<T> {
             Ok(found) => found.map(decode).transpose().map_err(|misfit| misfit.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        read.inspect_err(|error| warn!(queue = %home.name, %job, error, "cannot read a job"))
-            .ok()?
+        if let Err(error) = &read
+            && let Some(held) = home.log.pass("read")
+        {
+            warn!(queue = %home.name, %job, error, suppressed = held.lines(), "cannot read a job");
+        }
+        read.ok()?
     }
 }

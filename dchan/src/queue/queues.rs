@@ -214,10 +214,8 @@ impl Queues {
         self.spawn(home.clone().recover(self.node.clone()));
         self.spawn(home.clone().keep_copies());
         self.spawn(Feeder::new(home.clone(), sender).run());
-        let counted = Arc::downgrade(&home);
-        let count =
-            move || counted.upgrade().filter(|home| !home.is_deleted()).map(|home| home.counts());
-        QueueHost(&self.node).count_jobs(name.clone(), count);
+        QueueHost(&self.node).count_jobs(name.clone(), while_open(&home, Home::counts));
+        QueueHost(&self.node).report_activity(name.clone(), while_open(&home, Home::activity));
         Ok(home)
     }
 
@@ -305,8 +303,8 @@ impl Queues {
 
     // ---- faults ----
 
-    /// Starts the task that updates the fault metrics, unless it is running. On a keeper, the task
-    /// also retries queues that failed to open.
+    /// Starts the task that updates the fault metrics and reports suppressed log lines, unless it
+    /// is running. On a keeper, the task also retries queues that failed to open.
     fn watch_faults(self: &Arc<Self>) {
         if self.is_watching_faults.swap(true, Ordering::SeqCst) {
             return;
@@ -331,6 +329,7 @@ impl Queues {
                     this.faults.lock().of_copies = faults;
                 }
                 this.publish_faults();
+                this.all().iter().for_each(|home| home.log_suppressed());
             }
         });
     }
@@ -477,6 +476,12 @@ impl Queues {
             copies.close().await;
         }
     }
+}
+
+/// Returns a function that reads metrics from a queue until the queue is closed or deleted.
+fn while_open<T>(home: &Arc<Home>, read: fn(&Home) -> T) -> impl Fn() -> Option<T> + use<T> {
+    let home = Arc::downgrade(home);
+    move || home.upgrade().filter(|home| !home.is_deleted()).map(|home| read(&home))
 }
 
 /// Formats an error together with its cause.

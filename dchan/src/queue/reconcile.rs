@@ -105,7 +105,9 @@ impl Home {
             let Answer::Copies { kept, taken, next, marks } = answer else { return Ok(()) };
             let as_of = self.next_mark();
             if !taken.is_empty() {
-                warn!(queue = %self.name, peer = %node, jobs = taken.len(), "another node has taken over jobs while this one was away");
+                if let Some(held) = self.log.pass("taken over") {
+                    warn!(queue = %self.name, peer = %node, jobs = taken.len(), suppressed = held.lines(), "another node has taken over jobs while this one was away");
+                }
                 let ids: Vec<u128> = taken.iter().map(|job| job.0).collect();
                 self.store.finish(&ids);
                 self.on_removed(&ids, Some(as_of));
@@ -130,12 +132,16 @@ impl Home {
         let fetches = stream::iter(jobs).map(|job| self.fetch(node, job));
         let results: Vec<_> = fetches.buffered(MAX_CONCURRENT_FETCHES).collect().await;
         let back: Vec<JobId> = results.iter().flatten().flatten().copied().collect();
-        if !back.is_empty() {
-            warn!(queue = %self.name, peer = %node, jobs = back.len(), "the queue lacked jobs of which another node has copies: they are back, and some may run twice");
+        if !back.is_empty()
+            && let Some(held) = self.log.pass("jobs restored")
+        {
+            warn!(queue = %self.name, peer = %node, jobs = back.len(), suppressed = held.lines(), "the queue lacked jobs of which another node has copies: they are back, and some may run twice");
         }
         let mut errors = results.iter().filter_map(|result| result.as_ref().err());
-        if let Some(error) = errors.next() {
-            warn!(queue = %self.name, peer = %node, jobs = errors.count() + 1, error, "the queue lacks jobs of which another node has copies: these stay there until this node is restarted or gone");
+        if let Some(error) = errors.next()
+            && let Some(held) = self.log.pass("jobs not restored")
+        {
+            warn!(queue = %self.name, peer = %node, jobs = errors.count() + 1, error, suppressed = held.lines(), "the queue lacks jobs of which another node has copies: these stay there until this node is restarted or gone");
         }
         back
     }

@@ -63,8 +63,9 @@ impl Queues {
                 let away = gone_since.entry(home).or_insert_with(Instant::now).elapsed();
                 if away >= copies.takeover_delay
                     && let Err(error) = self.take_over(&queue, home, &store, away).await
+                    && let Some(held) = QueueHost(self.node()).may_log("takeover")
                 {
-                    warn!(%queue, %home, %error, "cannot take over jobs yet");
+                    warn!(%queue, %home, %error, suppressed = held.lines(), "cannot take over jobs yet");
                 }
                 if away > TAKEOVER_RETENTION {
                     let taken = store.list(TAKEN_OVER, None, PAGE_SIZE);
@@ -171,7 +172,11 @@ impl Queues {
                     moved += 1;
                     over.push(id);
                 }
-                Err(refusal) => warn!(%queue, %home, %refusal, "cannot take over a job yet"),
+                Err(refusal) => {
+                    if let Some(held) = own.log.pass("takeover of a job") {
+                        warn!(%queue, %home, %refusal, suppressed = held.lines(), "cannot take over a job yet");
+                    }
+                }
             }
         }
         mark_taken_over(store, &over);

@@ -1,11 +1,11 @@
-//! Statistics about a worker's jobs, for the cluster overview (`dchan top`).
+//! Statistics about a worker's jobs, for the metrics and the cluster overview (`dchan top`).
 
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::{Arrived, Core, InboxJobId};
-use crate::wire::NackReason;
+use crate::{metrics::Durations, wire::NackReason};
 
 /// Start times are recorded only for workers with at most this many slots. Workers with more are assumed to run short
 /// jobs, for which the cost outweighs the benefit.
@@ -24,6 +24,9 @@ pub(crate) struct Activity {
     pub(crate) unreadable: Option<Arc<str>>,
     /// The jobs that the application has, in any order. `None` if their times are not noted.
     begun: Option<Vec<Begun>>,
+    /// How long the completed and failed attempts took. It is allocated on first use, because every plain receiver has
+    /// this struct too.
+    runs: Option<Box<Durations>>,
 }
 
 /// A job that the application has.
@@ -73,8 +76,16 @@ impl Activity {
         if let Some(begun) = &mut self.begun
             && let Some(at) = begun.iter().position(|begun| begun.place == job)
         {
-            begun.swap_remove(at);
+            let began = begun.swap_remove(at).at;
+            if !matches!(nack, Some(NackReason::Returned | NackReason::Undecodable)) {
+                self.runs.get_or_insert_default().record(began.elapsed());
+            }
         }
+    }
+
+    /// Returns how long the completed and failed attempts took, or `None` if jobs are not timed.
+    pub(crate) fn runs(&self) -> Option<Durations> {
+        self.begun.is_some().then(|| self.runs.as_deref().cloned().unwrap_or_default())
     }
 
     /// The job that the application has had for longest.

@@ -1,8 +1,11 @@
 //! Writes lines in the text format.
 
-use std::fmt::{Display, Write};
+use std::{
+    fmt::{Display, Write},
+    time::Duration,
+};
 
-use crate::metrics::Histogram;
+use crate::metrics::{Durations, Histogram};
 
 /// The type of a metric family.
 #[derive(Clone, Copy)]
@@ -55,17 +58,35 @@ impl Text {
         self.sample(name, &[], value);
     }
 
-    /// Writes the samples of one histogram. Each bucket includes all smaller ones, as Prometheus requires.
+    /// Writes the samples of one histogram of round trips.
     pub(super) fn histogram(&mut self, name: &str, label: Label<'_>, histogram: &Histogram) {
+        let buckets = Histogram::BOUNDS.into_iter().zip(histogram.counts);
+        self.buckets(name, &[label], buckets, histogram.count(), histogram.sum);
+    }
+
+    /// Writes the samples of one histogram of jobs or calls.
+    pub(super) fn durations(&mut self, name: &str, labels: &[Label<'_>], durations: &Durations) {
+        self.buckets(name, labels, durations.buckets(), durations.count(), durations.sum());
+    }
+
+    /// Writes the samples of one histogram. Each bucket includes all smaller ones, as Prometheus requires.
+    fn buckets(
+        &mut self,
+        name: &str,
+        labels: &[Label<'_>],
+        buckets: impl Iterator<Item = (Duration, u64)>,
+        count: u64,
+        sum: Duration,
+    ) {
         let bucket = format!("{name}_bucket");
         let mut below = 0;
-        for (bound, count) in Histogram::BOUNDS.iter().zip(&histogram.counts) {
+        for (bound, count) in buckets {
             below += count;
-            self.sample(&bucket, &[label, ("le", &bound.as_secs_f64())], below);
+            self.sample(&bucket, &[labels, &[("le", &bound.as_secs_f64())]].concat(), below);
         }
-        self.sample(&bucket, &[label, ("le", &"+Inf")], histogram.count());
-        self.sample(&format!("{name}_sum"), &[label], histogram.sum.as_secs_f64());
-        self.sample(&format!("{name}_count"), &[label], histogram.count());
+        self.sample(&bucket, &[labels, &[("le", &"+Inf")]].concat(), count);
+        self.sample(&format!("{name}_sum"), labels, sum.as_secs_f64());
+        self.sample(&format!("{name}_count"), labels, count);
     }
 
     /// Returns all that was written.

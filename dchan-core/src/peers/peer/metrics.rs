@@ -20,7 +20,7 @@ impl Peer {
     pub(crate) fn metrics(&self) -> PeerMetrics {
         let queue = self.outbox().map(|outbox| outbox.metrics());
         let (lanes_in, lanes_over) = self.incoming.lock().count();
-        let counters = &self.counters;
+        let (counters, is_wanted) = (&self.counters, self.is_wanted());
         let state = self.state.lock();
         // A peer that nobody has tried to reach for long is not silent: it may have been back for hours.
         let is_awaited = state.connection.is_some() || state.dialling;
@@ -28,6 +28,8 @@ impl Peer {
         PeerMetrics {
             addr: state.addr.clone(),
             up: state.connection.is_some(),
+            // A request fails at the first failed dial, and the dialling task covers the time until the next one.
+            needed: is_wanted || state.dialling,
             suspect: state.connection.is_some() && state.suspect,
             silent: state
                 .presumption

@@ -145,6 +145,7 @@ impl Log {
                 });
                 self.index.update(id, |job, details| {
                     (job.status, job.attempts) = (Status::Waiting, 0);
+                    job.ready_at = now.wall;
                     (details.reason, details.delay) = (None, None);
                 });
             }

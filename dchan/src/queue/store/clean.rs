@@ -239,6 +239,8 @@ fn stored_state(job: &Job, details: &Details) -> StoredState {
         Status::Running => StoredState::Running,
         Status::Failed => StoredState::Failed,
         Status::Delayed => StoredState::Waiting(stored_delay(details.delay, 0)),
-        Status::Waiting | Status::Unsynced => StoredState::Waiting(StoredDelay::default()),
+        Status::Waiting | Status::Unsynced => {
+            StoredState::Waiting(StoredDelay { since: job.ready_at, len: 0 })
+        }
     }
 }

@@ -20,6 +20,11 @@ impl Now {
         let wall = environment::wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { instant: Instant::now(), wall: millis(wall) }
     }
+
+    /// Returns the time since `wall`, or zero if that is in the future.
+    pub(super) fn since(self, wall: u64) -> Duration {
+        Duration::from_millis(self.wall.saturating_sub(wall))
+    }
 }
 
 /// A running delay.

@@ -11,8 +11,11 @@ use tokio::time::Instant;
 
 use super::clock::Delay;
 
+/// The maximum number of jobs that are compared to find the one that has waited longest.
+const MAX_COMPARED_JOBS: usize = 1000;
+
 /// The index of unfinished jobs. A waiting job that never had a delay or a unique key takes about
-/// 85 bytes.
+/// 95 bytes.
 #[derive(Default)]
 pub(super) struct Index {
     slots: Vec<Job>,
@@ -44,6 +47,8 @@ pub(super) struct Job {
     pub(super) location: RecordLocation,
     /// In seconds since 1970.
     pub(super) pushed_at: u32,
+    /// When the job last became ready for a worker, or will do so, in milliseconds since 1970.
+    pub(super) ready_at: u64,
     /// The number of started attempts, including a running one.
     pub(super) attempts: u32,
     pub(super) status: Status,
@@ -222,6 +227,21 @@ impl Index {
         let from = number.map_or(0, |number| number.saturating_add(1));
         let slots = self.by_status[status as usize].range(from..);
         slots.map(|(_, slot)| &self.slots[*slot as usize])
+    }
+
+    /// Returns when the job that has waited longest became ready, in milliseconds since 1970.
+    ///
+    /// The first waiting jobs may have been delayed or retried, so the search continues until it
+    /// has a time that later pushes cannot undercut by more than a second.
+    pub(super) fn waiting_since(&self) -> Option<u64> {
+        let mut since = None;
+        for job in self.after(Status::Waiting, None).take(MAX_COMPARED_JOBS) {
+            let earliest = *since.insert(job.ready_at.min(since.unwrap_or(u64::MAX)));
+            if earliest / 1000 <= u64::from(job.pushed_at) {
+                break;
+            }
+        }
+        since
     }
 
     /// Iterates over the failed jobs, most recent failure first.

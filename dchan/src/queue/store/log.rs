@@ -6,6 +6,7 @@
 use std::{collections::VecDeque, io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use dchan_core::Durations;
 use tracing::error;
 
 use super::{
@@ -42,8 +43,18 @@ pub(super) struct Log {
     pub(super) damage: Option<StoreError>,
     pub(super) sizes: Sizes,
     pub(super) cleaning: Cleaning,
+    pub(super) statistics: Statistics,
     /// The most recently opened segment files.
     pub(super) open_files: VecDeque<(u32, Arc<dyn DiskFile>)>,
+}
+
+/// What has happened since the store was opened.
+#[derive(Default)]
+pub(super) struct Statistics {
+    /// How long the jobs were ready before their attempts began.
+    pub(super) waits: Durations,
+    /// The number of times that a job failed permanently.
+    pub(super) failed: u64,
 }
 
 /// A started attempt, with a reader for its job.
@@ -56,7 +67,7 @@ pub(super) struct Attempt {
 impl Log {
     /// Starts and records the next attempt of the oldest waiting job. Returns `None` if no job is
     /// waiting.
-    pub(super) fn begin_next(&mut self) -> Result<Option<Attempt>, StoreError> {
+    pub(super) fn begin_next(&mut self, now: Now) -> Result<Option<Attempt>, StoreError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
@@ -69,6 +80,7 @@ impl Log {
                 self.fail(job.id(), &error.to_string());
             }
         })?;
+        self.statistics.waits.record(now.since(job.ready_at));
         let (id, attempts) = (job.id, job.attempts.saturating_add(1));
         self.append(&[Record::Begun { id, attempts }]);
         let id = u128::from_le_bytes(id);
@@ -107,6 +119,7 @@ impl Log {
         self.append(&[Record::Retry { id: id_bytes, attempts, delay: stored, reason }]);
         self.index.update(id, |job, details| {
             (job.status, job.attempts) = (status_after(delay), attempts);
+            job.ready_at = stored.end();
             (details.reason, details.delay) = (some_reason(reason), delay);
         });
     }
@@ -118,6 +131,7 @@ impl Log {
         };
         let (attempts, reason) = (job.attempts, shorten(reason));
         self.append(&[Record::Failed { id: job.id, attempts, reason }]);
+        self.statistics.failed += 1;
         self.index.update(id, |job, details| {
             job.status = Status::Failed;
             (details.reason, details.delay) = (some_reason(reason), None);

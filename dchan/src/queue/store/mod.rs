@@ -40,6 +40,7 @@ mod writer;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use dchan_core::{LogLimit, QueueActivity};
 use tokio::time::{Instant, timeout_at};
 
 pub(in crate::queue) use self::disk::{sync_dir, write_file};
@@ -110,8 +111,9 @@ impl Store {
     pub(crate) fn begin_next(&self) -> Result<Option<Begun>, StoreError> {
         let attempt = {
             let mut log = self.shared.log.lock();
-            log.index.promote_due(Instant::now());
-            log.begin_next()
+            let now = Now::read();
+            log.index.promote_due(now.instant);
+            log.begin_next(now)
         };
         let Some(attempt) = attempt.transpose() else { return Ok(None) };
         self.shared.sync_soon();
@@ -209,6 +211,23 @@ impl Store {
             running: count(Status::Running),
             failed: count(Status::Failed),
         }
+    }
+
+    /// Returns the metrics that the store itself has: how long jobs wait, and how many have failed.
+    pub(crate) fn activity(&self) -> QueueActivity {
+        let (now, mut log) = (Now::read(), self.shared.log.lock());
+        self.promote_due(&mut log, now.instant);
+        let mut activity = QueueActivity::default();
+        activity.oldest_waiting =
+            log.index.waiting_since().map_or(Duration::ZERO, |at| now.since(at));
+        activity.waits = log.statistics.waits.clone();
+        activity.failed = log.statistics.failed;
+        activity
+    }
+
+    /// Returns the rate limit for log lines about the files of this store.
+    pub(crate) fn log_limit(&self) -> &LogLimit {
+        &self.shared.log_limit
     }
 
     /// Returns whether the disk is known to have room for a job of `len` bytes.

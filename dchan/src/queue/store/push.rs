@@ -96,19 +96,18 @@ impl Log {
     }
 
     fn insert_unsynced(&mut self, job: &NewJob, now: Now, number: u64, location: RecordLocation) {
+        let delay = Delay::new(job.delay, now);
         let new = Job {
             id: job.id.to_le_bytes(),
             number,
             location,
             pushed_at: seconds(now.wall),
+            ready_at: stored_delay(delay, now.wall).end(),
             attempts: job.attempts,
             status: Status::Unsynced,
         };
         let unique = job.unique.as_deref().map(Arc::from);
-        self.index.insert(
-            new,
-            Details { unique, delay: Delay::new(job.delay, now), ..Details::default() },
-        );
+        self.index.insert(new, Details { unique, delay, ..Details::default() });
     }
 
     /// Records the final location of a job, whose batch was written at the offset `start`.

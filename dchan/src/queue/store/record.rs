@@ -78,6 +78,13 @@ pub(super) struct StoredDelay {
     pub(super) len: u64,
 }
 
+impl StoredDelay {
+    /// Returns the end of the delay, in milliseconds since 1970.
+    pub(super) fn end(self) -> u64 {
+        self.since.saturating_add(self.len)
+    }
+}
+
 /// Appends a record.
 pub(super) fn append(out: &mut Vec<u8>, record: &Record<'_>) {
     let start = out.len();

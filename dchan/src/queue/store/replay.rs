@@ -11,7 +11,7 @@ use super::{
     clock::{Delay, Now},
     disk::{Disk, DiskFile},
     index::{Details, Index, Job, RecordLocation, Status},
-    log::{Log, seconds, some_reason, status_after},
+    log::{Log, Statistics, seconds, some_reason, status_after},
     record::{self, JobRecord, Record, StoredDelay, StoredState},
     scan::{self, CHUNK_SIZE, Scan},
     segments::{self, Segments, file_name},
@@ -105,6 +105,7 @@ pub(super) fn open(
         damage: None,
         sizes,
         cleaning: Cleaning::default(),
+        statistics: Statistics::default(),
         open_files: VecDeque::new(),
     };
     let mark = Mark { oldest: older.first().copied().unwrap_or(last), synced: log.end() };
@@ -302,9 +303,9 @@ impl Replay<'_> {
         if let Some(old) = self.index.remove(u128::from_le_bytes(record.id)) {
             self.segments.leave(old.location);
         }
-        let delay = match record.state {
-            StoredState::Waiting(delay) => self.resume(delay),
-            StoredState::Running | StoredState::Failed => None,
+        let (delay, ready_at) = match record.state {
+            StoredState::Waiting(delay) => (self.resume(delay), delay.end()),
+            StoredState::Running | StoredState::Failed => (None, 0),
         };
         let status = match record.state {
             StoredState::Waiting(_) => status_after(delay),
@@ -316,6 +317,8 @@ impl Replay<'_> {
             number: record.number,
             location,
             pushed_at: seconds(record.pushed_at),
+            // Compaction by release 0.3 has not kept the time at which a job became ready.
+            ready_at: ready_at.max(record.pushed_at),
             attempts: record.attempts,
             status,
         };
@@ -352,6 +355,9 @@ impl Replay<'_> {
         };
         self.index.update(u128::from_le_bytes(id), |job, details| {
             (job.status, job.attempts, details.delay) = (status, attempts, delay);
+            if let Record::Retry { delay, .. } = record {
+                job.ready_at = delay.end();
+            }
             if let Some(reason) = reason {
                 details.reason = some_reason(reason);
             }

@@ -16,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::internal::{environment, files::DirLock};
+use dchan_core::{
+    LogLimit,
+    internal::{environment, files::DirLock},
+};
 use parking_lot::{Condvar, Mutex};
 use tokio::{
     sync::{Notify, oneshot, watch},
@@ -48,6 +51,7 @@ pub(super) struct Shared {
     pub(super) sizes: Sizes,
     watermark: Mutex<Watermark>,
     pub(super) reserve: Reserve,
+    pub(super) log_limit: LogLimit,
     inbox: Mutex<Inbox>,
     /// Wakes the writer thread or, after that has closed the store, the thread that drops the
     /// store.
@@ -94,6 +98,7 @@ impl Shared {
             sizes: log.sizes,
             reserve: Reserve::new(log.disk.clone(), log.sizes.reserve),
             log: Mutex::new(log),
+            log_limit: LogLimit::default(),
             watermark: Mutex::new(watermark),
             inbox: Mutex::new(Inbox { lock, ..Inbox::default() }),
             woken: Condvar::new(),
@@ -135,7 +140,9 @@ impl Shared {
             // The lock prevents a lost wakeup, because the thread may be about to sleep or exit.
             let mut inbox = self.inbox.lock();
             if let Err(error) = self.ensure_thread(&mut inbox) {
-                warn!(%error, "the outcomes of jobs are not synced yet");
+                if let Some(held) = self.log_limit.pass("no thread") {
+                    warn!(%error, suppressed = held.lines(), "the outcomes of jobs are not synced yet");
+                }
                 // Resetting the flag makes the next call try again.
                 self.is_unsynced.store(false, Ordering::Release);
             }
@@ -245,7 +252,9 @@ impl Shared {
             self.sync_all();
             if let Err(error) = self.clean_idle() {
                 self.log.lock().note_damage(&error);
-                warn!(%error, "old files of the queue stay for now");
+                if let Some(held) = self.log_limit.pass("compaction") {
+                    warn!(%error, suppressed = held.lines(), "old files of the queue stay for now");
+                }
             }
         } else {
             let bytes = pushes.iter().map(|push| push.job.0.len()).sum();

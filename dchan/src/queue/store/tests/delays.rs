@@ -90,3 +90,41 @@ async fn a_start_tells_which_jobs_were_pushed_shortly_before_unless_they_were_wi
     let take = || store.take_last_pushed().into_iter().map(|(id, _)| id).collect::<Vec<_>>();
     assert_eq!([take(), take()], [vec![1, 2], vec![]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_job_waits_from_when_it_is_ready_even_across_compaction_and_a_restart() {
+    let disk = FaultyDisk::new(1);
+    let (store, now) = (disk::open(&disk).unwrap(), Now::read());
+    let push = |job: NewJob, hours_ago: u64| {
+        store.shared.push(job, Now { wall: now.wall - hours_ago * 3_600_000, ..now }).unwrap();
+        write_all(&store);
+    };
+    let hours = |store: &Store| store.activity().oldest_waiting.as_secs() / 3600;
+    assert_eq!(store.activity().oldest_waiting, Duration::ZERO);
+    push(NewJob { delay: 7 * HOUR, ..job(1, "was delayed") }, 9);
+    push(job(2, "has waited longest"), 5);
+    advance(7 * HOUR).await;
+    assert_eq!((store.counts().waiting, hours(&store)), (2, 5));
+
+    assert_eq!(store.begin_next().unwrap().unwrap().id, 1);
+    assert_eq!(store.activity().waits.sum().as_secs() / 3600, 2);
+    store.retry_after(1, Duration::ZERO, "busy", true);
+    assert_eq!(hours(&store), 5, "a retried job hides none behind it");
+    store.finish(&[2]);
+    assert_eq!(hours(&store), 0);
+
+    push(job(3, "stays"), 4);
+    let segment = || store.shared.log.lock().index.get(1).unwrap().location.segment;
+    let first = segment();
+    for id in (100..10_000).take_while(|_| segment() == first) {
+        push(job(id, vec![0; 200]), 0);
+        store.finish(&[id]);
+        store.shared.turn(Vec::new());
+    }
+    assert_ne!(segment(), first, "compaction has moved the retried job");
+    drop(store);
+    let store = disk::open(&disk).unwrap();
+    assert_eq!(hours(&store), 4);
+    store.finish(&[3]);
+    assert_eq!((store.counts().waiting, hours(&store)), (1, 0));
+}

@@ -1,0 +1,111 @@
+//! The metric families of queues, workers and servers.
+
+use std::{collections::BTreeMap, fmt::Display};
+
+use super::text::{
+    Kind::{self, Counter, Gauge},
+    Label, Text,
+};
+use crate::{Durations, Namespace, QueueActivity, ServerMetrics, WorkerMetrics};
+
+/// A queue, worker or server, with its labels.
+type Labelled<'a, T> = (Vec<Label<'a>>, &'a T);
+
+impl Text {
+    /// Writes the throughput and the latencies of each durable queue.
+    pub(super) fn queue_activity(&mut self, queues: &BTreeMap<Namespace, QueueActivity>) {
+        let all: Vec<_> =
+            queues.iter().map(|(name, q)| (vec![label("namespace", name)], q)).collect();
+        let help = "Time for which the oldest waiting job has been ready for a worker, or 0.";
+        self.values(&all, ("dchan_oldest_waiting_job_seconds", Gauge, help), |q| {
+            q.oldest_waiting.as_secs_f64()
+        });
+        let help = "1 if the queue is paused on this node, otherwise 0.";
+        self.values(&all, ("dchan_paused_queues", Gauge, help), |q| u8::from(q.paused));
+        let help = "Jobs added to the queue, excluding duplicates.";
+        self.values(&all, ("dchan_jobs_pushed_total", Counter, help), |q| q.pushed);
+        let help = "Pushes that the disk of this node could not store.";
+        self.values(&all, ("dchan_pushes_failed_total", Counter, help), |q| q.pushes_failed);
+        let help = "Jobs that a worker completed.";
+        self.values(&all, ("dchan_jobs_done_total", Counter, help), |q| q.done);
+        let help = "Jobs that failed permanently.";
+        self.values(&all, ("dchan_jobs_failed_total", Counter, help), |q| q.failed);
+        let help = "Attempts that failed, were refused or lost their worker.";
+        self.values(&all, ("dchan_job_attempts_failed_total", Counter, help), |q| {
+            q.attempts_failed
+        });
+        let help = "Time from when a job was ready until its attempt began (queue latency).";
+        self.histograms(&all, ("dchan_job_wait_seconds", help), |q| Some(&q.waits));
+        let help = "Time from the beginning of an attempt until its worker reported the outcome.";
+        self.histograms(&all, ("dchan_job_run_seconds", help), |q| Some(&q.runs));
+    }
+
+    /// Writes the metrics of each worker. They are not summed by channel, because such a sum would decrease when one of
+    /// the workers closes, which a counter must not.
+    pub(super) fn workers<'a>(&mut self, workers: &'a [WorkerMetrics]) {
+        let labels = |w: &'a WorkerMetrics| {
+            vec![label("namespace", &w.namespace), label("receiver", &w.id.counter)]
+        };
+        let all: Vec<_> = workers.iter().map(|w| (labels(w), w)).collect();
+        let help = "Jobs that the worker can run at once (concurrency).";
+        self.values(&all, ("dchan_worker_slots", Gauge, help), |w| w.slots);
+        let help = "Jobs that the worker is running.";
+        self.values(&all, ("dchan_worker_running_jobs", Gauge, help), |w| w.running);
+        let help = "Jobs that the worker completed.";
+        self.values(&all, ("dchan_worker_jobs_done_total", Counter, help), |w| w.done);
+        let help = "Attempts that the worker failed or refused.";
+        self.values(&all, ("dchan_worker_attempts_failed_total", Counter, help), |w| {
+            w.attempts_failed
+        });
+        let help = "Time that the worker took for an attempt, unless it has more than 64 slots.";
+        self.histograms(&all, ("dchan_worker_job_seconds", help), |w| w.runs.as_ref());
+    }
+
+    /// Writes the metrics of each server.
+    pub(super) fn servers<'a>(&mut self, servers: &'a [ServerMetrics]) {
+        let labels = |s: &'a ServerMetrics| {
+            vec![label("call", &s.service), label("receiver", &s.id.counter)]
+        };
+        let all: Vec<_> = servers.iter().map(|s| (labels(s), s)).collect();
+        let help = "Calls that the server can handle at once (concurrency).";
+        self.values(&all, ("dchan_server_slots", Gauge, help), |s| s.slots);
+        let help = "Calls that the server is handling.";
+        self.values(&all, ("dchan_server_running_calls", Gauge, help), |s| s.running);
+        let help = "Calls without a reply, because the handler panicked or missed the deadline.";
+        self.values(&all, ("dchan_server_calls_failed_total", Counter, help), |s| s.failed);
+        let help = "Time that the handler took for an answered call.";
+        self.histograms(&all, ("dchan_server_call_seconds", help), |s| Some(&s.answered));
+    }
+
+    /// Writes a family with one value for each of `all`.
+    fn values<T, V: Display>(
+        &mut self,
+        all: &[Labelled<'_, T>],
+        (name, kind, help): (&str, Kind, &str),
+        value: impl Fn(&T) -> V,
+    ) {
+        self.family(name, kind, help);
+        for (labels, one) in all {
+            self.sample(name, labels, value(one));
+        }
+    }
+
+    /// Writes a family with one histogram for each of `all` that has one.
+    fn histograms<T>(
+        &mut self,
+        all: &[Labelled<'_, T>],
+        (name, help): (&str, &str),
+        durations: impl Fn(&T) -> Option<&Durations>,
+    ) {
+        self.family(name, Kind::Histogram, help);
+        for (labels, one) in all {
+            if let Some(durations) = durations(one) {
+                self.durations(name, labels, durations);
+            }
+        }
+    }
+}
+
+fn label<'a>(name: &'static str, value: &'a dyn Display) -> Label<'a> {
+    (name, value)
+}
