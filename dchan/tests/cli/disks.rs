@@ -3,7 +3,6 @@
 use std::{
     fs::{self, File},
     io::Write,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
@@ -161,8 +160,11 @@ fn a_directory_that_cannot_be_used_is_named_and_what_to_do_about_it() {
     cluster.node(0).ready();
 }
 
+#[cfg(unix)]
 #[test]
 fn a_directory_that_may_not_be_written_to_is_named() {
+    use std::os::unix::fs::PermissionsExt;
+
     let cluster = Cluster::of::<3>();
     let data = cluster.data(0);
     fs::create_dir(&data).unwrap();

@@ -30,7 +30,7 @@ pub(crate) use self::{
     node::{DEFAULT_CLUSTER, NodeArgs},
     queue::{Discarded, JobsArgs, PushArgs, ShownState, WhichJobs},
     top::TopArgs,
-    web::{PlainNodeArgs, WebArgs},
+    web::{HttpArgs, PlainNodeArgs, WebArgs},
 };
 #[cfg(unix)]
 pub(crate) use self::{serve::ServeArgs, work::WorkArgs};
@@ -234,6 +234,8 @@ pub(crate) struct RecvArgs {
     #[arg(skip)]
     pub(crate) is_tap: bool,
     #[command(flatten)]
+    pub(crate) http: HttpArgs,
+    #[command(flatten)]
     pub(crate) node: NodeArgs,
 }
 
@@ -255,11 +257,13 @@ pub(crate) struct TapArgs {
     #[arg(long)]
     headers: bool,
     #[command(flatten)]
+    http: HttpArgs,
+    #[command(flatten)]
     node: NodeArgs,
 }
 
 impl From<TapArgs> for RecvArgs {
-    fn from(TapArgs { namespace, count, null, headers, node }: TapArgs) -> Self {
+    fn from(TapArgs { namespace, count, null, headers, http, node }: TapArgs) -> Self {
         let (until_done, files, dead_letters, capacity) = Default::default();
         Self {
             namespace,
@@ -272,6 +276,7 @@ impl From<TapArgs> for RecvArgs {
             json: true,
             capacity,
             is_tap: true,
+            http,
             node,
         }
     }
@@ -329,6 +334,8 @@ pub(crate) struct SendArgs {
     /// Send each of these files unchanged as one message, instead of reading lines; `-` is all of stdin
     #[arg(long = "file", value_name = "FILE", value_parser = path::path(), num_args = 1.., conflicts_with = "null")]
     pub(crate) files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) http: HttpArgs,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
 }

@@ -3,19 +3,23 @@
 use std::io;
 
 use dchan::RecvError;
-use tracing::{error, warn};
+use tracing::error;
 
 use crate::{
     exit::{Exit, Failure},
-    log::TARGET,
+    log::{LIMIT, TARGET, warn_limited},
 };
 
 /// Logs that a message is missing, and returns the exit code for that. Returns a failure if no further message can
 /// come.
 pub(crate) fn report_recv_error(error: RecvError) -> Result<Exit, Failure> {
     match error {
-        RecvError::Undecodable { .. } => warn!(target: TARGET, "{error}"),
-        RecvError::SenderLost { .. } => error!(target: TARGET, "{error}"),
+        RecvError::Undecodable { .. } => warn_limited("undecodable", format_args!("{error}")),
+        RecvError::SenderLost { .. } => {
+            if let Some(held) = LIMIT.pass("lost sender") {
+                error!(target: TARGET, suppressed = held.lines(), "{error}");
+            }
+        }
         _ => return Err(Failure::new(Exit::Broken, error)),
     }
     Ok(Exit::NotAllTaken)

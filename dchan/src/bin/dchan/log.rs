@@ -1,10 +1,14 @@
 //! Sets up the log of the command line.
 
-use std::io::IsTerminal;
+use std::{fmt, sync::LazyLock, time::Duration};
 
+use dchan::core::LogLimit;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, warn};
 use tracing_subscriber::{EnvFilter, Layer, layer::SubscriberExt, util::SubscriberInitExt};
 
-use crate::stderr::LogWriter;
+use crate::{stderr::LogWriter, terminal};
 
 /// The log target of the commands themselves. Their messages are shown by default.
 pub(crate) const TARGET: &str = "dchan::cli";
@@ -13,6 +17,12 @@ pub(crate) const TARGET: &str = "dchan::cli";
 /// node's health report each cause once.
 const DEFAULT_FILTER: &str = "error,dchan=warn,dchan_raft::founding=error,dchan_raft::shared=error,\
                        dchan_raft::stranded=error,dchan::cli=info,dchan::health=info";
+
+/// How often the log is checked for suppressed lines that no later line has reported.
+const SUPPRESSED_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The rate limit for the lines that each job, call or message can cause.
+pub(crate) static LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 
 /// Starts logging to stderr. `verbose` is the number of `-v` flags. Without any, `RUST_LOG` applies if it is set.
 pub(crate) fn init(verbose: u8) {
@@ -28,7 +38,36 @@ pub(crate) fn init(verbose: u8) {
     };
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(|| LogWriter)
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_ansi(terminal::shows_colour())
         .with_filter(filter);
     tracing_subscriber::registry().with(lines).init();
+}
+
+/// Logs a warning about one job, call or message. Beyond the rate limit of its kind, the line has the level `debug`.
+pub(crate) fn warn_limited(kind: &'static str, line: fmt::Arguments<'_>) {
+    match LIMIT.pass(kind) {
+        Some(held) => warn!(target: TARGET, suppressed = held.lines(), "{line}"),
+        None => debug!(target: TARGET, "{line}"),
+    }
+}
+
+/// Runs a command, and logs how many of its lines were suppressed: after each flood, and when it ends.
+pub(crate) async fn reporting_suppressed<T>(command: impl Future<Output = T>) -> T {
+    let _reporting = AbortOnDropHandle::new(tokio::spawn(report_periodically()));
+    let done = command.await;
+    report(LIMIT.take_suppressed());
+    done
+}
+
+async fn report_periodically() {
+    loop {
+        sleep(SUPPRESSED_INTERVAL).await;
+        report(LIMIT.overdue());
+    }
+}
+
+fn report(counts: Vec<(&'static str, u64)>) {
+    for (kind, suppressed) in counts {
+        warn!(target: TARGET, kind, suppressed, "similar log lines were suppressed");
+    }
 }

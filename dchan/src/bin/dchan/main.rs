@@ -42,6 +42,7 @@ mod stop;
 #[cfg(unix)]
 mod subprocess;
 mod table;
+mod terminal;
 mod top;
 mod wait_report;
 mod web;
@@ -79,7 +80,7 @@ fn main() -> ExitCode {
     log::init(args.verbose);
     #[cfg(unix)]
     open_files::raise_limit(&args.command);
-    block_on(run(args.command))
+    block_on(log::reporting_suppressed(run(args.command)))
 }
 
 /// Runs a command to its end, and returns the exit code of the process.

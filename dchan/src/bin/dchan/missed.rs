@@ -7,8 +7,8 @@ use tracing::warn;
 
 use crate::log::TARGET;
 
-/// The time between two reports, at least.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum time between two reports, which makes five per minute like other warnings.
+const REPORT_INTERVAL: Duration = Duration::from_secs(12);
 
 /// Counts missed messages, and logs their number now and then. The rest is logged when this is dropped.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::sleep};
 use tracing::{info, warn};
 
 use crate::{
-    args::{NodeArgs, PlainNodeArgs},
+    args::{HttpArgs, NodeArgs, PlainNodeArgs},
     exit::{Exit, Failure},
     log::TARGET,
     state_dir,
@@ -31,11 +31,7 @@ pub(crate) async fn run(args: PlainNodeArgs, stop: Stop) -> Result<Exit, Failure
     let args = with_defaults(args, dir);
     let builder = args.plain_node_builder()?;
     let builder = if args.data.is_some() { builder.keep_queues() } else { builder };
-    let builder = if let Some(http) = http { builder.http(http) } else { builder };
-    let node = start_built(builder, &args, &stop).await?;
-    if let Some(http) = node.http_addr() {
-        info!(target: TARGET, addr = %http, "answers over HTTP");
-    }
+    let node = start_serving(builder, http.as_ref(), &args, &stop).await?;
     match &args.data {
         Some(data) => info!(target: TARGET, addr = %node.addr(), data = %data.display(), "ready"),
         None => info!(target: TARGET, addr = %node.addr(), "ready"),
@@ -94,6 +90,30 @@ pub(crate) fn not_ready(node: &Node, what: &str) -> String {
 /// Starts the node of a command, and logs what it waits for.
 pub(crate) async fn start(args: &NodeArgs, stop: &Stop) -> Result<Node, Failure> {
     start_built(args.builder()?, args, stop).await
+}
+
+/// Like [`start`], for a command that has the option `--http`.
+pub(crate) async fn start_with_http(
+    args: &NodeArgs,
+    http: &HttpArgs,
+    stop: &Stop,
+) -> Result<Node, Failure> {
+    start_serving(args.builder()?, http.addr.as_ref(), args, stop).await
+}
+
+/// Like [`start_built`], and serves HTTP if there is an address for that.
+async fn start_serving(
+    builder: Builder,
+    http: Option<&Addr>,
+    args: &NodeArgs,
+    stop: &Stop,
+) -> Result<Node, Failure> {
+    let builder = if let Some(http) = http { builder.http(http) } else { builder };
+    let node = start_built(builder, args, stop).await?;
+    if let Some(http) = node.http_addr() {
+        info!(target: TARGET, addr = %http, "answers over HTTP");
+    }
+    Ok(node)
 }
 
 /// Like [`start`], for a command that only observes the cluster.

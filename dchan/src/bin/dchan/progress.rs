@@ -1,6 +1,5 @@
 use std::{
     collections::VecDeque,
-    io::IsTerminal,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -13,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{input::Source, status_line::StatusLine, stderr};
+use crate::{input::Source, status_line::StatusLine, stderr, terminal};
 
 /// How often the line is updated.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
@@ -81,7 +80,7 @@ impl Progress {
     /// Shows how many jobs are done, below what their commands write.
     #[cfg(unix)]
     pub(crate) fn of_jobs() -> Self {
-        let has_terminal = std::io::stdout().is_terminal();
+        let has_terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
         Self::with_line(
             ["job done", "jobs done"],
             has_terminal.then_some(StatusLine::Last { shown: None }),
@@ -91,7 +90,7 @@ impl Progress {
 
     fn with_line(unit: Unit, line: Option<StatusLine>, total: Option<u64>) -> Self {
         let counts = Arc::new(Counts::default());
-        let shown = line.filter(|_| can_replace_lines()).map(|line| {
+        let shown = line.filter(|_| terminal::understands_escapes()).map(|line| {
             let line = Arc::new(Mutex::new(Some(line)));
             let display = Display { unit, total, recent: VecDeque::new() };
             let updates = tokio::spawn(show(counts.clone(), line.clone(), display));
@@ -127,11 +126,6 @@ impl Counts {
         self.messages.fetch_add(messages, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
-}
-
-/// Whether stderr is a terminal that can do more than add lines, unlike that of an editor.
-fn can_replace_lines() -> bool {
-    std::io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
 /// Updates the line for ever.

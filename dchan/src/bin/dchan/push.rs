@@ -24,7 +24,7 @@ use crate::{
     jobs::count_jobs,
     lines::Line,
     log::TARGET,
-    node::{shut_down, start},
+    node::{shut_down, start_with_http},
     payload::Payload,
     progress::Progress,
     stderr,
@@ -40,7 +40,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let headers: Headers = args.headers.iter().cloned().collect();
     headers.check().map_err(|error| Failure::new(Exit::Usage, error))?;
-    let node = start(&args.node, &stop).await?;
+    let node = start_with_http(&args.node, &args.http, &stop).await?;
     let queue = match open(&node, &args).await {
         Ok(queue) => queue,
         Err(error) => {

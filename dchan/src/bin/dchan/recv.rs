@@ -19,7 +19,7 @@ use crate::{
     json::Text,
     log::TARGET,
     missed::MissedReport,
-    node::{not_ready, shut_down, start, wait_until_broken},
+    node::{not_ready, shut_down, start_with_http, wait_until_broken},
     output::{Destination, Output, WriteError},
     progress::Progress,
     received::{Printable, Received},
@@ -37,7 +37,7 @@ pub(crate) async fn run(args: RecvArgs, stop: Stop) -> Result<Exit, Failure> {
     if !args.json && !args.dead_letters {
         Text::refuse_values();
     }
-    let node = start(&args.node, &stop).await?;
+    let node = start_with_http(&args.node, &args.http, &stop).await?;
     let done = if args.dead_letters {
         open_and_receive::<DeadLetter<Text>>(&node, &args, &stop).await
     } else {

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use dchan::{Namespace, Node};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::task::TaskTracker;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::{
     args::ServeArgs,
     escape::{Escaped, Excerpt},
     exit::{Exit, Failure},
     json::Text,
-    log::TARGET,
-    node::{not_ready, shut_down, start, wait_until_broken},
+    log::{TARGET, warn_limited},
+    node::{not_ready, shut_down, start_with_http, wait_until_broken},
     service::{Answer, largest_payload},
     stop::Stop,
     subprocess::{JobCommand, JobRunner, Outcome, Watchdog},
@@ -24,7 +24,7 @@ use crate::{
 pub(crate) async fn run(args: ServeArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
-    let node = start(&args.node, &stop).await?;
+    let node = start_with_http(&args.node, &args.http, &stop).await?;
     let serving = serve(&node, &args, runner.clone(), &stop);
     let done = runner.watchdog().outlast(&stop, serving).await;
     shut_down(node).await;
@@ -118,11 +118,17 @@ impl CommandService {
             Outcome::Failed(reason) => {
                 // Further lines are those of the command's stderr, which are there already.
                 let line = reason.lines().next().unwrap_or_default().trim_end_matches(':');
-                warn!(target: TARGET, "call {} has failed: {}", Excerpt(&request), Escaped(line));
+                warn_limited(
+                    "failed call",
+                    format_args!("call {} has failed: {}", Excerpt(&request), Escaped(line)),
+                );
                 Err(reason)
             }
             Outcome::Refused(reason) => {
-                warn!(target: TARGET, "call {} is refused: {reason}", Excerpt(&request));
+                warn_limited(
+                    "refused call",
+                    format_args!("call {} is refused: {reason}", Excerpt(&request)),
+                );
                 Err(format!("the request is refused: {reason}"))
             }
             // Its caller has gone while the command waited to be started.

@@ -113,11 +113,27 @@ impl Signals {
     }
 }
 
-/// Whether to handle SIGHUP. Not if the process ignores it, as `nohup` makes it do, or if the system does not tell.
+/// Whether to handle SIGHUP. Not if the process ignores it, as `nohup` makes it do, or if that cannot be found out.
 #[cfg(unix)]
 pub(crate) fn handles_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ignored_signals(&status).is_some_and(|ignored| ignored & 1 == 0)
+    match ignored_signals(&status) {
+        Some(ignored) => ignored & 1 == 0,
+        None => dies_of_hangup(std::process::Command::new("/bin/sh")),
+    }
+}
+
+/// Returns whether a shell dies of a SIGHUP that it sends to itself.
+///
+/// Systems without `/proc`, such as macOS, reveal only to unsafe code whether a signal is ignored. A child inherits
+/// ignored signals, so its fate gives the answer.
+#[cfg(unix)]
+fn dies_of_hangup(mut shell: std::process::Command) -> bool {
+    use std::{os::unix::process::ExitStatusExt, process::Stdio};
+
+    shell.args(["-c", "kill -s HUP $$"]).env_clear();
+    let ended = shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+    ended.is_ok_and(|status| status.signal() == Some(rustix::process::Signal::HUP.as_raw()))
 }
 
 /// Reads from `/proc/self/status` which signals the process ignores. The lowest bit stands for signal 1, SIGHUP.
@@ -160,5 +176,16 @@ mod tests {
                 stop.requested.cancel()
             });
         assert_eq!(stopped.unwrap_err().exit, Exit::Interrupted);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_shell_shows_whether_hangups_are_ignored() {
+        use std::process::Command;
+
+        assert_eq!(dies_of_hangup(Command::new("/bin/sh")), handles_hangup());
+        let mut ignoring = Command::new("/bin/sh");
+        ignoring.args(["-c", "trap '' HUP && exec /bin/sh \"$@\"", "sh"]);
+        assert!(!dies_of_hangup(ignoring));
     }
 }

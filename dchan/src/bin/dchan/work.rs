@@ -11,7 +11,7 @@ use tokio::{
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
 use crate::{
     args::WorkArgs,
@@ -20,8 +20,8 @@ use crate::{
     exit::{Exit, Failure},
     jobs::count_jobs,
     json::Text,
-    log::TARGET,
-    node::{not_ready, shut_down, start, wait_until_broken},
+    log::{TARGET, warn_limited},
+    node::{not_ready, shut_down, start_with_http, wait_until_broken},
     output::stdout_closed,
     progress::{Counts, Progress},
     stop::Stop,
@@ -36,7 +36,7 @@ type UnstartedJob = (Job<Text>, io::Error);
 pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
-    let node = start(&args.node, &stop).await?;
+    let node = start_with_http(&args.node, &args.http, &stop).await?;
     let done = match open_worker(&node, &args, &stop).await {
         Ok(worker) => {
             let work = WorkLoop {
@@ -183,11 +183,15 @@ async fn run_job(
             counts.add(1, 0);
         }
         Outcome::Failed(reason) => {
-            warn!(target: TARGET, "attempt {number} of {} has failed: {reason}", Excerpt(&job));
+            let shown = Excerpt(&job);
+            warn_limited(
+                "failed attempt",
+                format_args!("attempt {number} of {shown} has failed: {reason}"),
+            );
             job.fail(reason);
         }
         Outcome::Refused(reason) => {
-            warn!(target: TARGET, "{} is refused: {reason}", Excerpt(&job));
+            warn_limited("refused job", format_args!("{} is refused: {reason}", Excerpt(&job)));
             job.refuse(reason);
         }
         Outcome::NotStarted(error) => return Err((job, error)),

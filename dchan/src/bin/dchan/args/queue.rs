@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::ValueEnum;
 use dchan::{JobId, JobState, Namespace};
 
-use super::{NodeArgs, duration::delay, header, path::path};
+use super::{HttpArgs, NodeArgs, duration::delay, header, path::path};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PushArgs {
@@ -50,6 +50,8 @@ pub(crate) struct PushArgs {
     /// Push each of these files unchanged as one job, instead of reading lines; `-` is all of stdin
     #[arg(long = "file", value_name = "FILE", value_parser = path(), num_args = 1.., conflicts_with = "null")]
     pub(crate) files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) http: HttpArgs,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
 }

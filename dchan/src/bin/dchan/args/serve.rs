@@ -2,7 +2,7 @@ use std::{ffi::OsString, time::Duration};
 
 use dchan::Namespace;
 
-use super::{duration::duration, node::NodeArgs, work::at_once};
+use super::{HttpArgs, duration::duration, node::NodeArgs, work::at_once};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServeArgs {
@@ -19,6 +19,8 @@ pub(crate) struct ServeArgs {
     /// The command to run for each call, and its arguments; `{}` is replaced with the request
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub(crate) command: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) http: HttpArgs,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
 }

@@ -15,6 +15,18 @@ pub(crate) struct PlainNodeArgs {
     pub(crate) node: NodeArgs,
 }
 
+/// The option `--http` of the commands that send or receive. They do not read `DCHAN_HTTP`, because they often share
+/// their environment with a `dchan node` that listens at that address.
+#[derive(Debug, clap::Args)]
+pub(crate) struct HttpArgs {
+    /// Serve HTTP on this address: /live and /ready for health probes, /metrics for Prometheus, and the dashboard at /
+    ///
+    /// On a non-loopback address, the dashboard requires HTTPS and a client certificate from the cluster's CA. Unlike
+    /// `dchan node`, this command takes the address only from this option, and not from the environment.
+    #[arg(id = "http", long = "http", value_name = "HOST:PORT", value_parser = super::addr::trimmed)]
+    pub(crate) addr: Option<Addr>,
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct WebArgs {
     /// The port of the dashboard on 127.0.0.1 [default: any free port]

@@ -2,7 +2,7 @@ use std::{ffi::OsString, time::Duration};
 
 use dchan::Namespace;
 
-use super::{capacity::CAPACITY, duration::duration, node::NodeArgs};
+use super::{HttpArgs, capacity::CAPACITY, duration::duration, node::NodeArgs};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WorkArgs {
@@ -18,6 +18,8 @@ pub(crate) struct WorkArgs {
     /// The command to run for each job, and its arguments; `{}` is replaced with the job
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub(crate) command: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) http: HttpArgs,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
 }
