@@ -641,8 +641,10 @@ impl Effects {
 /// Settles the messages that were given up, and sends their dead letters.
 fn settle(router: &Router, given_up: Vec<(Message, Reason)>) {
     let unsendable = given_up.iter().filter(|(_, reason)| *reason == Reason::Unsendable).count();
-    if unsendable > 0 {
-        warn!(namespace = %router.namespace, messages = unsendable, "messages dropped: they are too large for the other receivers, or cannot be encoded");
+    if unsendable > 0
+        && let Some(held) = router.peers.shared.log.pass("unsendable")
+    {
+        warn!(namespace = %router.namespace, messages = unsendable, suppressed = held.lines(), "messages dropped: they are too large for the other receivers, or cannot be encoded");
     }
     for (message, reason) in given_up {
         reason.settle(&message);

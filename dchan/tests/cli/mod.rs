@@ -24,6 +24,8 @@ mod input;
 #[cfg(unix)]
 mod json;
 mod list;
+#[cfg(unix)]
+mod log;
 mod membership;
 #[cfg(target_os = "linux")]
 mod open_files;

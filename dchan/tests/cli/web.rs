@@ -1,4 +1,4 @@
-//! What `dchan web` and `dchan node --http` serve.
+//! What `dchan web` and the option `--http` serve.
 
 use std::{
     fs::{self, File},
@@ -56,4 +56,37 @@ fn a_plain_node_answers_probes() {
     );
     node.signal("-TERM");
     node.ends_with(0);
+}
+
+#[cfg(unix)]
+#[test]
+fn every_command_that_stays_takes_the_option_but_not_the_variable() {
+    let cluster = Cluster::start();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let start = |command: &str, http: &[&str]| {
+        let mut program = cluster.program();
+        program.env("DCHAN_HTTP", taken.local_addr().unwrap().to_string());
+        program
+            .args([command, command, "--cluster", "test", "--peers", &cluster.founder])
+            .args(http);
+        if matches!(command, "work" | "serve") {
+            program.args(["--", "true"]);
+        }
+        cluster.spawn_with(&mut program, Stdio::piped(), Stdio::null()).ready()
+    };
+    for (command, own) in [
+        ("work", "dchan_worker_slots{namespace=\"work\""),
+        ("serve", "dchan_server_slots{call=\"serve\""),
+        ("recv", "dchan_receivers_here{namespace=\"recv\"} 1"),
+        ("send", "dchan_senders{namespace=\"send\"} 1"),
+        ("tap", "dchan_live 1"),
+        ("push", "dchan_live 1"),
+    ] {
+        assert!(!start(command, &[]).stderr().contains("HTTP"), "{command}");
+        let process = start(command, &["--http", "127.0.0.1:0"]);
+        let said = process.stderr();
+        let at = said.split_once("answers over HTTP addr=").unwrap().1.lines().next().unwrap();
+        until("it is ready", || get(at, "/ready").next().unwrap() == "HTTP/1.1 200 OK");
+        assert!(get(at, "/metrics").any(|line| line.starts_with(own)), "{command}");
+    }
 }

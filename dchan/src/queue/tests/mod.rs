@@ -3,6 +3,7 @@
 mod copies;
 mod keepers;
 mod nodes;
+mod takeover;
 
 use std::{future::pending, time::Duration};
 

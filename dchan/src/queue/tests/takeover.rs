@@ -1,0 +1,24 @@
+//! A takeover that fails does not flood the log.
+
+use dchan_core::NodeId;
+use futures::future::join_all;
+
+use super::nodes::{WAIT, kill, name};
+use crate::testing::Cluster;
+
+#[tokio::test]
+async fn jobs_that_cannot_be_taken_over_are_counted_instead_of_logged() {
+    let (_root, cluster) = Cluster::empty().await;
+    let (home, holder) = (cluster.keeper(1).await, cluster.keeper(2).await);
+    let queue = home.queue::<u32>("q").copies(1).await.unwrap();
+    join_all((0..100).map(async |job| queue.push(job).await.unwrap())).await;
+    let _opened = holder.queue::<u32>("q").await.unwrap();
+    let own = holder.queues().find(&name("q")).unwrap();
+    // A closed store refuses every job, as a full disk does.
+    own.store.close().await;
+    kill(home).await;
+    cluster.remove(NodeId(1));
+    let suppressed = WAIT.until("a takeover fails", || own.log.take_suppressed().pop()).await;
+    assert_eq!(suppressed, ("takeover of a job", 95));
+    assert_eq!(holder.metrics().queue_activity[&name("q")].pushes_failed, 100);
+}
