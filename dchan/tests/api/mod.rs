@@ -2,6 +2,7 @@
 
 mod handbook;
 mod identity;
+mod metrics;
 mod node;
 mod queue;
 mod relays;

@@ -1,0 +1,138 @@
+# Prometheus alert rules for dchan. ../metrics.md describes the metrics, and tests.yml tests these rules.
+#
+# No expression names the label `namespace`, because Prometheus renames it to `exported_namespace` in Kubernetes.
+groups:
+  - name: dchan-cluster
+    rules:
+      - alert: DchanDown
+        expr: up{job=~".*dchan.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The dchan process at {{ $labels.instance }} does not answer."
+          description: "Check that it runs, and that it was started with --http. Jobs on its disk wait until it is back."
+
+      - alert: DchanNoQuorum
+        expr: dchan_quorum == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no leader with a quorum."
+          description: "Open channels keep working, but no receiver or worker can be opened. Start the founders that are down."
+
+      # Only the leader is asked, so that a cluster raises this alert once.
+      - alert: DchanFounderDown
+        expr: dchan_founders_up < dchan_founders and dchan_leads == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A founder is missing from the cluster that {{ $labels.instance }} leads."
+          description: "Another failure may cost the quorum. Run dchan founders to see which one it is, and start or replace it."
+
+      - alert: DchanMembershipFault
+        expr: dchan_membership_fault == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The membership of {{ $labels.instance }} has a fault that needs an operator."
+          description: "The path /ready and the log of that node name the fault."
+
+      # A rolling restart of three founders causes up to six changes.
+      - alert: DchanLeaderUnstable
+        expr: increase(dchan_leader_changes_total[15m]) > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps seeing new leaders."
+          description: "Check the network latency, the fsync latency and the CPU load of the founders."
+
+      # Nodes connect on demand, so a peer that is down and not needed is merely idle.
+      - alert: DchanPeerUnreachable
+        expr: dchan_link_needed == 1 and (dchan_link_up == 0 or dchan_link_suspect == 1)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} needs the peer {{ $labels.peer }}, and cannot reach it."
+          description: "Look up its address in dchan_peer_info, and the cause in dchan_dials_failed_total."
+
+  - name: dchan-queues
+    rules:
+      - alert: DchanQueueFaulty
+        expr: dchan_faulty_queues > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The queue {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} is damaged or cannot be opened."
+          description: "The log of that node names the cause. dchan salvage recovers the readable jobs of a damaged queue."
+
+      - alert: DchanPushesFailing
+        expr: increase(dchan_pushes_failed_total[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The queue {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} cannot store jobs."
+          description: "Its disk is full or has failed."
+
+      - alert: DchanJobsWaiting
+        expr: dchan_oldest_waiting_job_seconds > 600 and dchan_paused_queues == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of the queue {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} have waited for more than 10 minutes."
+          description: "The queue has no worker, or too few. Run dchan top for details."
+
+      - alert: DchanJobsFailed
+        expr: dchan_failed_jobs > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The queue {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} has jobs that failed permanently."
+          description: "List them with dchan jobs NAME --state failed, and then retry or discard them."
+
+      # The condition must outlast its range, so that a single failure at an idle worker raises no alert.
+      - alert: DchanAttemptsFailing
+        expr: rate(dchan_worker_attempts_failed_total[10m]) > rate(dchan_worker_jobs_done_total[10m])
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A worker of {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} fails most of its attempts."
+          description: "The log of that worker and dchan top show the reasons."
+
+  - name: dchan-messages
+    rules:
+      - alert: DchanCallsFailing
+        expr: rate(dchan_server_calls_failed_total[5m]) > 0.05 * rate(dchan_server_call_seconds_count[5m])
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The server of {{ $labels.call }} on {{ $labels.instance }} leaves calls unanswered."
+          description: "Its handler panics, or takes longer than its callers wait."
+
+      - alert: DchanNoReceiver
+        expr: dchan_sends_waiting + dchan_homeless_messages > 0 and dchan_receivers == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has messages for {{ or $labels.exported_namespace $labels.namespace }}, which has no receiver."
+          description: "Start a receiver, a worker or a server, or compare the name with the output of dchan list."
+
+      # A subscriber that leaves is no fault.
+      - alert: DchanMessagesDropped
+        expr: increase(dchan_node_dropped_messages_total{reason!="left"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped messages, for the reason {{ $labels.reason }}."
+          description: "dchan_dropped_messages_total shows the channel."
+
+      - alert: DchanMessagesUnknown
+        expr: increase(dchan_node_unknown_messages_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Messages of {{ $labels.instance }} may be lost, because their receiver was lost."
+          description: "dchan_unknown_messages_total shows the channel. At-least-once delivery sends such messages again."
+
+      - alert: DchanMessagesUndecodable
+        expr: increase(dchan_undecodable_messages_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot decode messages of {{ or $labels.exported_namespace $labels.namespace }}."
+          description: "Sender and receiver have incompatible types. The log of the receiver describes the mismatch."
