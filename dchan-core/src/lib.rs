@@ -84,7 +84,7 @@ pub use router::Pick;
 pub use spans::{OpenSpan, begin_pushing};
 pub use spans::{Propagator, set_propagator};
 pub use timers::{Sleep, Timers};
-pub use trace_context::in_trace;
+pub use trace_context::{in_trace, in_trace_with_state};
 pub use transport::{
     Connection, ErrorKind, Frame, FrameBatch, FrameSink, FrameStream, Identity, Incoming, Listener,
     Ready, Received, SocketRetry, Transport, TransportError,

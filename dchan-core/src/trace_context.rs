@@ -1,28 +1,69 @@
-//! The task-local trace context, in the format of the W3C `traceparent` header. The task's messages and calls propagate
-//! it.
+//! The task-local trace context, in the format of the W3C headers `traceparent` and `tracestate`. The task's messages
+//! and calls propagate it.
 
 use std::{
     future::Future,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use futures::future::Either;
 
 use crate::Headers;
 
-/// The key of the header that carries the trace context.
 const TRACEPARENT_KEY: &str = "traceparent";
+const TRACESTATE_KEY: &str = "tracestate";
 /// The maximum length of a `traceparent` header, several times what W3C defines today. Calls from peers may carry
 /// longer values.
 const MAX_TRACEPARENT_BYTES: usize = 256;
+/// The maximum length of a `tracestate` header, which is the least that W3C asks a system to propagate.
+const MAX_TRACESTATE_BYTES: usize = 512;
+/// Longer entries are the first to be removed from a `tracestate` that is too long.
+const LONG_ENTRY_BYTES: usize = 128;
+/// The maximum number of entries in a valid `tracestate`.
+const MAX_ENTRIES: usize = 32;
 
 tokio::task_local! {
     /// `None` if an inner scope has cleared the trace context of an outer scope.
-    static CURRENT: Option<String>;
+    static CURRENT: Option<Arc<TraceContext>>;
 }
 
 /// Set once any task of this process has had a trace context or may have spans. Until then, sends skip the lookup.
 static IS_USED: AtomicBool = AtomicBool::new(false);
+
+/// The values of the two W3C headers.
+#[derive(Debug)]
+pub(crate) struct TraceContext {
+    pub(crate) parent: String,
+    pub(crate) state: Option<String>,
+}
+
+impl TraceContext {
+    /// Creates a context, and shortens a `tracestate` that is too long.
+    pub(crate) fn new(parent: String, state: Option<&str>) -> Arc<Self> {
+        Arc::new(Self { parent, state: state.map(truncate).filter(|state| !state.is_empty()) })
+    }
+
+    /// Returns whether the context is short enough for headers.
+    pub(crate) fn is_short(&self) -> bool {
+        self.parent.len() <= MAX_TRACEPARENT_BYTES
+    }
+
+    /// Sets the context in `headers`. It must be [short enough](Self::is_short).
+    pub(crate) fn set_in(&self, headers: &mut Headers) {
+        headers.set(TRACEPARENT_KEY, &self.parent);
+        self.set_state_in(headers);
+    }
+
+    /// Sets only `tracestate` in `headers`, for a call, whose request has a field for `traceparent`.
+    pub(crate) fn set_state_in(&self, headers: &mut Headers) {
+        if let Some(state) = &self.state {
+            headers.set(TRACESTATE_KEY, state);
+        }
+    }
+}
 
 /// Runs `work` with a trace context, which propagates to the messages and calls that it sends.
 ///
@@ -31,7 +72,7 @@ static IS_USED: AtomicBool = AtomicBool::new(false);
 /// `None`, the work belongs to no trace.
 ///
 /// The handler of a [server](crate::Node::serve) does not need this function, because it already runs in the trace of
-/// its call.
+/// its call. Use [`in_trace_with_state`] to propagate `tracestate` as well.
 ///
 /// ```
 /// # use dchan_core::{Sender, Worker};
@@ -49,20 +90,39 @@ pub fn in_trace<F: Future>(
     traceparent: Option<&str>,
     work: F,
 ) -> impl Future<Output = F::Output> + use<F> {
-    if traceparent.is_none() && !is_used() {
+    in_trace_with_state(traceparent, None, work)
+}
+
+/// Like [`in_trace`], and also propagates the W3C `tracestate` header, which holds data of tracing vendors.
+///
+/// `tracestate` is ignored without a `traceparent`. If it exceeds 512 bytes, whole entries are removed from it.
+pub fn in_trace_with_state<F: Future>(
+    traceparent: Option<&str>,
+    tracestate: Option<&str>,
+    work: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    in_context(traceparent.map(|parent| TraceContext::new(parent.into(), tracestate)), work)
+}
+
+/// Like [`in_trace`], with a context that exists already.
+pub(crate) fn in_context<F: Future>(
+    trace: Option<Arc<TraceContext>>,
+    work: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    if trace.is_none() && !is_used() {
         return Either::Left(work);
     }
     begin_use();
-    Either::Right(CURRENT.scope(traceparent.map(String::from), work))
+    Either::Right(CURRENT.scope(trace, work))
 }
 
-/// Like [`in_trace`], for synchronous work.
-pub(crate) fn in_trace_sync<R>(traceparent: Option<&str>, work: impl FnOnce() -> R) -> R {
-    if traceparent.is_none() && !is_used() {
+/// Like [`in_context`], for synchronous work.
+pub(crate) fn in_context_sync<R>(trace: Option<Arc<TraceContext>>, work: impl FnOnce() -> R) -> R {
+    if trace.is_none() && !is_used() {
         return work();
     }
     begin_use();
-    CURRENT.sync_scope(traceparent.map(String::from), work)
+    CURRENT.sync_scope(trace, work)
 }
 
 /// Whether messages and calls of this process may belong to a trace.
@@ -80,30 +140,39 @@ pub(crate) fn begin_use() {
 /// have a trace context.
 #[cold]
 pub(crate) fn add_to(headers: &mut Headers) -> bool {
-    if of(headers).is_none()
-        && let Some(trace) = current().filter(|trace| is_short(trace))
+    if parent_of(headers).is_none()
+        && let Some(trace) = current().filter(|trace| trace.is_short())
     {
-        set(headers, &trace);
+        trace.set_in(headers);
     }
-    of(headers).is_some()
+    parent_of(headers).is_some()
 }
 
-/// Returns the trace context in `headers`.
-pub(crate) fn of(headers: &Headers) -> Option<&str> {
+/// Returns the header `traceparent`.
+pub(crate) fn parent_of(headers: &Headers) -> Option<&str> {
     headers.get(TRACEPARENT_KEY)
 }
 
-/// Sets the trace context in `headers`. The value must be [short enough](is_short).
-pub(crate) fn set(headers: &mut Headers, traceparent: &str) {
-    headers.set(TRACEPARENT_KEY, traceparent);
-}
-
-/// Returns whether a trace context is short enough for a header.
-pub(crate) fn is_short(traceparent: &str) -> bool {
-    traceparent.len() <= MAX_TRACEPARENT_BYTES
+/// Returns the header `tracestate`.
+pub(crate) fn state_of(headers: &Headers) -> Option<&str> {
+    headers.get(TRACESTATE_KEY)
 }
 
 /// Returns the trace context of the current task.
-pub(crate) fn current() -> Option<String> {
+pub(crate) fn current() -> Option<Arc<TraceContext>> {
     CURRENT.try_with(Clone::clone).ok().flatten()
+}
+
+/// Shortens a `tracestate` as W3C Trace Context prescribes: it removes long entries first, and then those at the end.
+fn truncate(state: &str) -> String {
+    if state.len() <= MAX_TRACESTATE_BYTES {
+        return state.into();
+    }
+    let entries = state.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    let mut entries: Vec<&str> = entries.take(MAX_ENTRIES).collect();
+    while entries.iter().map(|entry| entry.len() + 1).sum::<usize>() > MAX_TRACESTATE_BYTES + 1 {
+        let long = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY_BYTES);
+        entries.remove(long.unwrap_or(entries.len() - 1));
+    }
+    entries.join(",")
 }

@@ -102,7 +102,7 @@ pub use dchan_core::{
     OwnedPermit, PendingCall, Permit, PermitError, Pick, PositionalMatch, QuorumError, Receipt,
     ReceiptError, Receiver, ReceiverId, RecvError, SendError, SendTimeoutError, Sender, Server,
     ShutdownError, StaticMembership, TagError, Times, Transport, TransportError, TryRecvError,
-    TrySendError, Version, View, Worker, in_trace,
+    TrySendError, Version, View, Worker, in_trace, in_trace_with_state,
 };
 pub use error::StartError;
 pub use node::Node;

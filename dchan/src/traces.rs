@@ -10,6 +10,9 @@ use opentelemetry::{
 use tracing::{Span, info};
 use tracing_opentelemetry::{OpenTelemetrySpanExt, SetParentError};
 
+/// The flags that W3C Trace Context defines: `sampled` and `random-trace-id`. All others must be cleared.
+const KNOWN_FLAGS: TraceFlags = TraceFlags::new(0b11);
+
 /// Enables spans for all nodes in this process. Spans cost almost nothing unless a subscriber records them.
 pub(crate) fn begin() {
     set_propagator(&OpenTelemetry);
@@ -27,20 +30,33 @@ impl Propagator for OpenTelemetry {
             return None;
         }
         let (trace, span) = (context.trace_id(), context.span_id());
-        let flags = context.trace_flags() & TraceFlags::SAMPLED;
+        let flags = context.trace_flags() & KNOWN_FLAGS;
         Some(format!("00-{trace}-{span}-{flags:02x}"))
     }
 
     fn set_parent(&self, span: &Span, traceparent: &str) {
-        if let Some(parent) = parse(traceparent) {
+        self.set_parent_with_state(span, traceparent, None);
+    }
+
+    fn add_link(&self, span: &Span, traceparent: &str) {
+        self.add_link_with_state(span, traceparent, None);
+    }
+
+    fn tracestate(&self, span: &Span) -> Option<String> {
+        Some(span.context().span().span_context().trace_state().header())
+            .filter(|state| !state.is_empty())
+    }
+
+    fn set_parent_with_state(&self, span: &Span, traceparent: &str, tracestate: Option<&str>) {
+        if let Some(parent) = parse(traceparent).map(|parent| with_state(&parent, tracestate)) {
             let parent = Context::new().with_remote_span_context(parent);
             report_missing_layer(span.set_parent(parent));
         }
     }
 
-    fn add_link(&self, span: &Span, traceparent: &str) {
+    fn add_link_with_state(&self, span: &Span, traceparent: &str, tracestate: Option<&str>) {
         if let Some(linked) = parse(traceparent) {
-            span.add_link(linked);
+            span.add_link(with_state(&linked, tracestate));
         }
     }
 }
@@ -64,10 +80,17 @@ fn parse(traceparent: &str) -> Option<SpanContext> {
     if version == "ff" || version == "00" && fields.next().is_some() {
         return None;
     }
-    let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?) & TraceFlags::SAMPLED;
+    let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?) & KNOWN_FLAGS;
     let (trace, span) = (TraceId::from_hex(trace).ok()?, SpanId::from_hex(span).ok()?);
     let context = SpanContext::new(trace, span, flags, true, TraceState::default());
     context.is_valid().then_some(context)
+}
+
+/// Adds a `tracestate` header to a remote context. An invalid one is discarded and does not affect the rest, as W3C
+/// Trace Context requires.
+fn with_state(context: &SpanContext, tracestate: Option<&str>) -> SpanContext {
+    let state = tracestate.and_then(|state| state.parse().ok()).unwrap_or_default();
+    SpanContext::new(context.trace_id(), context.span_id(), context.trace_flags(), true, state)
 }
 
 /// Returns whether a field consists of exactly `len` lower-case hex digits, as W3C Trace Context requires.

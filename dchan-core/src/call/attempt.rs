@@ -16,11 +16,11 @@ use super::{
     waiting::{RejectsType, Waiting},
 };
 use crate::{
-    Namespace,
+    Headers, Namespace,
     lane::ReceiptCell,
     router::{OpenCall, Router},
     spans::{OpenSpan, begin_call},
-    trace_context,
+    trace_context::{self, TraceContext},
 };
 
 /// The default timeout of a call.
@@ -35,7 +35,7 @@ pub(super) struct CallSettings {
     pub(super) within: Duration,
     /// Whether the handler has no timeout and keeps running when the call is dropped.
     to_completion: bool,
-    trace: Option<String>,
+    trace: Option<Arc<TraceContext>>,
     /// Set once enough other servers have answered, so that the handler may finish although its answer is not needed.
     pub(super) is_enough: Option<Arc<AtomicBool>>,
 }
@@ -52,7 +52,8 @@ impl CallSettings {
         let left = context.as_ref().and_then(CallContext::remaining).unwrap_or(NO_TIMEOUT);
         let within =
             within.unwrap_or(if left < NO_TIMEOUT { left } else { DEFAULT_TIMEOUT }).min(left);
-        let trace = trace.or_else(trace_context::current);
+        let trace =
+            trace.map(|parent| TraceContext::new(parent, None)).or_else(trace_context::current);
         let deadline = Instant::now() + within;
         Self { deadline, within, to_completion, trace, is_enough: None }
     }
@@ -81,8 +82,16 @@ impl CallSettings {
             caller: call.calls.peers.shared.me.boot,
             id: call.waiting.id,
             within: (!self.to_completion).then_some(TimeLeft::Until(self.deadline)),
-            trace: self.trace.clone(),
+            trace: self.trace.as_ref().map(|trace| trace.parent.clone()),
             body,
+        }
+    }
+
+    /// Adds the `tracestate` of the call to the headers of a request. Servers of release 0.3 ignore the header.
+    #[inline]
+    pub(super) fn add_headers(&self, headers: &mut Headers) {
+        if let Some(trace) = &self.trace {
+            trace.set_state_in(headers);
         }
     }
 }

@@ -288,7 +288,8 @@ where
     ) -> impl Future<Output = Result<OpenCall, CallError>> {
         let request = call.attempt.request(call, request);
         let receipt = call.receipt.clone();
-        let meta = Meta { destination: destination.clone(), ..Meta::with_receipt(receipt) };
+        let mut meta = Meta { destination: destination.clone(), ..Meta::with_receipt(receipt) };
+        call.attempt.add_headers(&mut meta.headers);
         let mut message = Outgoing::new(request, Flags::default(), Some(meta));
         let assigned = self.sender.router().assign_to(&destination, &mut message);
         if !matches!(assigned, Err(Unassigned::Full)) {

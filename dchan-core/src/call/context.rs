@@ -1,4 +1,4 @@
-use std::{thread, time::Duration};
+use std::{sync::Arc, thread, time::Duration};
 
 use futures::{FutureExt, future::Either};
 use tokio::time::Instant;
@@ -8,7 +8,7 @@ use super::CallError;
 use crate::{
     Namespace, NodeId, ReceiverId,
     spans::{OpenSpan, begin_handler, record_error},
-    trace_context::{in_trace, in_trace_sync},
+    trace_context::{TraceContext, in_context, in_context_sync},
 };
 
 tokio::task_local! {
@@ -35,7 +35,7 @@ pub struct CallContext {
     /// The worker that receives the server's requests.
     pub(super) server: ReceiverId,
     pub(super) deadline: Option<Instant>,
-    pub(super) trace: Option<String>,
+    pub(super) trace: Option<Arc<TraceContext>>,
 }
 
 impl CallContext {
@@ -60,7 +60,12 @@ impl CallContext {
 
     /// Returns the trace context of the call, in the format of the W3C `traceparent` header.
     pub fn traceparent(&self) -> Option<&str> {
-        self.trace.as_deref()
+        Some(&self.trace.as_ref()?.parent)
+    }
+
+    /// Returns the W3C `tracestate` header that accompanies the [`traceparent`](Self::traceparent).
+    pub fn tracestate(&self) -> Option<&str> {
+        self.trace.as_ref()?.state.as_deref()
     }
 
     /// Returns the id of the worker that receives the requests of this handler's server.
@@ -71,7 +76,7 @@ impl CallContext {
     /// Starts the span of the handler, if the call has a trace. `channel` is the request channel.
     #[inline]
     pub(super) fn begin_span(&self, channel: &Namespace) -> OpenSpan {
-        let span = self.traceparent().map(|trace| begin_handler(channel, trace));
+        let span = self.trace.as_ref().map(|trace| begin_handler(channel, trace));
         span.unwrap_or_default()
     }
 
@@ -84,7 +89,7 @@ impl CallContext {
         let handler = match span.into_span() {
             // Messages and calls that the handler sends belong to its span.
             Some(span) => Either::Left(handler.inspect(record_panic).instrument(span)),
-            None => Either::Right(in_trace(self.traceparent(), handler)),
+            None => Either::Right(in_context(self.trace.clone(), handler)),
         };
         CURRENT.scope(self, handler)
     }
@@ -94,7 +99,7 @@ impl CallContext {
         let handler = || CURRENT.sync_scope(self.clone(), handler);
         match span.as_ref() {
             Some(span) => span.in_scope(handler),
-            None => in_trace_sync(self.traceparent(), handler),
+            None => in_context_sync(self.trace.clone(), handler),
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::{
     ReceiverId,
     channel::{Job, Worker},
     metrics::CallTimes,
+    trace_context::{TraceContext, state_of},
 };
 
 /// A handle to a running server, which answers calls until the handle is dropped.
@@ -151,6 +152,7 @@ impl<F> Dispatcher<F> {
         }
         let began = Instant::now();
         let deadline = within.map(|within| within.deadline(began));
+        let trace = trace.map(|parent| TraceContext::new(parent, state_of(job.headers())));
         let context = CallContext { from, server: self.server, deadline, trace };
         let span = context.begin_span(job.channel());
         // Call the handler before spawning, so that handlers are called in the order of the requests.

@@ -22,7 +22,7 @@ use crate::{
     inbox::{Arrived, Body, DecodeError, InboxJobId, JobBody},
     lane::{ErasedQueue, Meta},
     router::{LocalItem, Values},
-    spans::processing_job,
+    spans::{OpenSpan, processing_job},
     wire::{Flags, NackReason, Report},
 };
 
@@ -52,6 +52,8 @@ struct JobGuard {
     flags: Flags,
     /// Only the owner of the job uses this. The lock exists to make the job `Sync`, which an `ErasedQueue` is not.
     return_parts: Mutex<ReturnParts>,
+    /// The last span that [`Job::span`] has created. It stays open until the outcome is known.
+    span: Mutex<OpenSpan>,
 }
 
 /// The data that the sending node needs, besides the value, if the job is returned to it.
@@ -71,6 +73,11 @@ impl<T: Send + 'static> OpenJob<T> {
     /// Returns the channel of the job.
     pub(crate) fn channel(&self) -> &Namespace {
         self.0.channel()
+    }
+
+    /// Returns the headers that the sender set.
+    pub(crate) fn headers(&self) -> &Headers {
+        self.0.headers()
     }
 
     /// Reports that the job is done.
@@ -183,6 +190,9 @@ impl<T: Send + 'static> Job<T> {
     /// span is a child of that span instead, and is linked to the sender's span. Messages that the worker sends inside
     /// the new span belong to the same trace.
     ///
+    /// The span stays open until the job is settled, and gets the attribute `error.type` if the attempt fails. If this
+    /// method is called several times, that applies to the last span.
+    ///
     /// The span is disabled unless the `opentelemetry` feature of the `dchan` crate is enabled or another
     /// [`Propagator`](crate::Propagator) is set.
     ///
@@ -198,7 +208,9 @@ impl<T: Send + 'static> Job<T> {
     /// # Ok(()) }
     /// ```
     pub fn span(&self) -> Span {
-        processing_job(self.channel(), self.headers(), self.id, self.attempt())
+        let span = processing_job(self.channel(), self.headers(), self.id, self.attempt());
+        *self.guard.span.lock() = OpenSpan::new(span.clone());
+        span
     }
 
     /// Returns the channel of the job.
@@ -305,7 +317,7 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
             }
         };
         let (shared, return_parts) = (Some(shared.clone()), Mutex::new(return_parts));
-        let guard = JobGuard { shared, id, flags, return_parts };
+        let guard = JobGuard { shared, id, flags, return_parts, span: Mutex::default() };
         let id = meta.as_ref().and_then(|meta| meta.job).unwrap_or(first_id);
         Some(Self { value: Some(value), from, id, meta, guard })
     }
@@ -347,8 +359,19 @@ impl JobGuard {
         value: Option<Body>,
     ) -> Option<(u64, Arc<WorkerShared>)> {
         let shared = self.shared.take()?;
+        std::mem::take(self.span.get_mut()).end(nack.as_ref().and_then(error_type));
         let report = shared.inbox.with(|core| core.settle_job(self.id, self.flags, nack, value))?;
         Some((report, shared))
+    }
+}
+
+/// Returns the `error.type` for the span of an attempt, or `None` if the attempt has not failed.
+fn error_type(nack: &NackReason) -> Option<&'static str> {
+    match nack {
+        NackReason::Failed(_) if thread::panicking() => Some("Panicked"),
+        NackReason::Failed(_) | NackReason::Later(..) => Some("Failed"),
+        NackReason::Refused(_) => Some("Refused"),
+        NackReason::Returned | NackReason::Undecodable => None,
     }
 }
 

@@ -6,7 +6,7 @@
 
 mod propagator;
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use tracing::{
     Span,
@@ -16,7 +16,10 @@ use tracing::{
 
 use self::propagator::propagator;
 pub use self::propagator::{Propagator, set_propagator};
-use crate::{Headers, JobId, Namespace, trace_context};
+use crate::{
+    Headers, JobId, Namespace,
+    trace_context::{self, TraceContext},
+};
 
 /// The target of all spans, for filters.
 const TARGET: &str = "dchan::traces";
@@ -31,7 +34,7 @@ pub struct OpenSpan(Option<Box<Span>>);
 
 impl OpenSpan {
     /// Wraps `span`, or holds nothing if the span is disabled.
-    fn new(span: Span) -> Self {
+    pub(crate) fn new(span: Span) -> Self {
         Self((!span.is_disabled()).then(|| Box::new(span)))
     }
 
@@ -74,7 +77,7 @@ pub(crate) fn begin_sending(
         return OpenSpan::default();
     }
     let span = || message_span("producer", "send", operation, channel);
-    begin_child(span, |traceparent| trace_context::set(headers, &traceparent))
+    begin_child(span, |trace| trace.set_in(headers))
 }
 
 /// Like [`begin_sending`], for a job that is pushed to a queue on disk.
@@ -91,10 +94,10 @@ pub fn begin_pushing(queue: &Namespace, job: JobId, headers: &mut Headers) -> Op
 /// Starts the span of a call that this task makes, and stores the span's context in `trace`. Does nothing if the call
 /// already has a trace or is internal to dchan. `channel` is the request channel.
 #[cold]
-pub(crate) fn begin_call(channel: &Namespace, trace: &mut Option<String>) -> OpenSpan {
+pub(crate) fn begin_call(channel: &Namespace, trace: &mut Option<Arc<TraceContext>>) -> OpenSpan {
     match (service(channel), &trace) {
         (Some(service), None) => {
-            begin_child(|| call_span("client", service), |traceparent| *trace = Some(traceparent))
+            begin_child(|| call_span("client", service), |own| *trace = Some(own))
         }
         _ => OpenSpan::default(),
     }
@@ -103,12 +106,12 @@ pub(crate) fn begin_call(channel: &Namespace, trace: &mut Option<String>) -> Ope
 /// Starts the span of a handler, as a child of the caller's span. Does nothing if the service is internal to dchan.
 /// `channel` is the request channel.
 #[cold]
-pub(crate) fn begin_handler(channel: &Namespace, traceparent: &str) -> OpenSpan {
+pub(crate) fn begin_handler(channel: &Namespace, trace: &TraceContext) -> OpenSpan {
     let (Some(propagator), Some(service)) = (propagator(), service(channel)) else {
         return OpenSpan::default();
     };
     let span = call_span("server", service);
-    propagator.set_parent(&span, traceparent);
+    propagator.set_parent_with_state(&span, &trace.parent, trace.state.as_deref());
     OpenSpan::new(span)
 }
 
@@ -119,19 +122,24 @@ fn service(channel: &Namespace) -> Option<&str> {
 
 /// Starts a child of the current span, and passes its context to `set`. If a filter disables the child, passes the
 /// context of the current span instead. Returns no span if neither has a context.
-fn begin_child(span: impl FnOnce() -> Span, set: impl FnOnce(String)) -> OpenSpan {
+fn begin_child(span: impl FnOnce() -> Span, set: impl FnOnce(Arc<TraceContext>)) -> OpenSpan {
     let Some(propagator) = propagator() else { return OpenSpan::default() };
     let current = Span::current();
     if current.is_none() {
         return OpenSpan::default();
     }
     let span = span();
-    let own = propagator.traceparent(&span);
-    let traceparent = own.or_else(|| propagator.traceparent(&current));
-    let Some(traceparent) = traceparent.filter(|trace| trace_context::is_short(trace)) else {
+    let context_of = |span: &Span| {
+        Some(TraceContext::new(
+            propagator.traceparent(span)?,
+            propagator.tracestate(span).as_deref(),
+        ))
+    };
+    let trace = context_of(&span).or_else(|| context_of(&current));
+    let Some(trace) = trace.filter(|trace| trace.is_short()) else {
         return OpenSpan::default();
     };
-    set(traceparent);
+    set(trace);
     OpenSpan::new(span)
 }
 
@@ -141,11 +149,12 @@ pub(crate) fn processing(channel: &Namespace, headers: &Headers) -> Span {
     let Some(propagator) = propagator() else { return Span::none() };
     let is_root = Span::current().is_none();
     let span = message_span("consumer", "process", "process", channel);
-    if let Some(traceparent) = trace_context::of(headers) {
+    if let Some(traceparent) = trace_context::parent_of(headers) {
+        let tracestate = trace_context::state_of(headers);
         if is_root {
-            propagator.set_parent(&span, traceparent);
+            propagator.set_parent_with_state(&span, traceparent, tracestate);
         }
-        propagator.add_link(&span, traceparent);
+        propagator.add_link_with_state(&span, traceparent, tracestate);
     }
     span
 }
@@ -159,7 +168,8 @@ pub(crate) fn processing_job(
 ) -> Span {
     let span = processing(channel, headers);
     record_job(&span, job);
-    span.record("messaging.dchan.message.delivery_attempt", attempt);
+    // OpenTelemetry has only signed integers, and `tracing-opentelemetry` exports an unsigned one as text.
+    span.record("messaging.dchan.message.delivery_attempt", i64::from(attempt));
     span
 }
 

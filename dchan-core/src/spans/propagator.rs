@@ -4,10 +4,11 @@ use tracing::Span;
 
 use crate::trace_context;
 
-/// Propagates trace context between processes, by translating between `tracing` spans and the W3C `traceparent` header.
+/// Propagates trace context between processes, by translating between `tracing` spans and the W3C headers `traceparent` and
+/// `tracestate`.
 ///
 /// The `opentelemetry` feature of the `dchan` crate provides an implementation. Implement this trait to use a different
-/// version of `tracing-opentelemetry`, or a different tracing system.
+/// version of `tracing-opentelemetry`, or a different tracing system. The provided methods ignore `tracestate`.
 pub trait Propagator: Send + Sync {
     /// Returns the `traceparent` value that identifies `span`.
     ///
@@ -19,6 +20,21 @@ pub trait Propagator: Send + Sync {
 
     /// Links `span` to the span that `traceparent` identifies.
     fn add_link(&self, span: &Span, traceparent: &str);
+
+    /// Returns the `tracestate` value that accompanies the [`traceparent`](Self::traceparent) of `span`.
+    fn tracestate(&self, _span: &Span) -> Option<String> {
+        None
+    }
+
+    /// Like [`set_parent`](Self::set_parent), with the parent's `tracestate`. dchan calls only this method.
+    fn set_parent_with_state(&self, span: &Span, traceparent: &str, _tracestate: Option<&str>) {
+        self.set_parent(span, traceparent);
+    }
+
+    /// Like [`add_link`](Self::add_link), with the linked span's `tracestate`. dchan calls only this method.
+    fn add_link_with_state(&self, span: &Span, traceparent: &str, _tracestate: Option<&str>) {
+        self.add_link(span, traceparent);
+    }
 }
 
 static PROPAGATOR: OnceLock<&'static dyn Propagator> = OnceLock::new();

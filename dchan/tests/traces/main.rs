@@ -125,7 +125,7 @@ async fn one_trace_goes_through_two_processes() {
         follows(attempt, job);
         assert_eq!(attempt.attributes()["messaging.dchan.message.delivery_attempt"], number);
     }
-    assert!(has_failed(failed));
+    assert!(has_failed(failed) && failed.attributes()["error.type"] == "Failed");
     let id = |sent: &Sent| sent.attributes()["messaging.message.id"].clone();
     assert_eq!(id(failed), id(done));
     has(

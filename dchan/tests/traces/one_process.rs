@@ -2,10 +2,12 @@
 
 use std::sync::OnceLock;
 
-use dchan::{CallError, Headers, in_trace, testing::Cluster};
+use dchan::{
+    CallContext, CallError, Headers, Job, in_trace, in_trace_with_state, testing::Cluster,
+};
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_otlp::{SpanExporter, WithExportConfig};
-use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+use opentelemetry_proto::tonic::{common::v1::any_value::Value, trace::v1::span::SpanKind};
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use tokio::task::spawn_blocking;
 use tracing::{
@@ -205,4 +207,86 @@ async fn a_subscriber_without_opentelemetry_gets_no_spans() {
     let cluster = Cluster::start(2).await;
     let sent = send_one(&cluster, |span| assert!(!span.is_none()));
     assert!(sent.instrument(info_span!("request")).await.is_empty());
+}
+
+#[tokio::test]
+async fn the_state_and_the_random_flag_go_through_calls_and_jobs() {
+    const STATE: &str = "rojo=00f067aa0ba902b7,congo=t61rcWkgMzE";
+    let (recording, cluster) = (Recording::begin(everything()).await, Cluster::start(2).await);
+    let mut worker = cluster.node(0).worker::<()>("jobs").await.unwrap();
+    let jobs = cluster.node(1).sender::<()>("jobs").await.unwrap();
+    let send_job = move |(): ()| {
+        let jobs = jobs.clone();
+        async move { jobs.send(()).await.is_ok() }
+    };
+    let _server = cluster.node(1).serve("first", send_job).await.unwrap();
+    let state_of_call =
+        async |(): ()| CallContext::current().unwrap().tracestate().map(String::from);
+    let _server = cluster.node(1).serve("last", state_of_call).await.unwrap();
+    let first = cluster.node(0).client::<(), bool>("first").await.unwrap();
+    let last = cluster.node(0).client::<(), Option<String>>("last").await.unwrap();
+
+    // All flags are set, and only the two that are defined may go on. An invalid state does not end the trace.
+    let parent = format!("00-{TRACE}-00f067aa0ba902b7-ff");
+    for (sent, expected) in [(STATE, Some(STATE)), ("no entry", None)] {
+        assert!(
+            in_trace_with_state(Some(&parent), Some(sent), async { first.call(()).await })
+                .await
+                .unwrap()
+        );
+        let job = worker.recv().await.unwrap().unwrap();
+        let traceparent = job.headers().get("traceparent").unwrap();
+        assert!(traceparent.contains(TRACE) && traceparent.ends_with("-03"), "{traceparent}");
+        assert_eq!(job.headers().get("tracestate"), expected);
+        let answer = async { last.call(()).await }.instrument(job.span()).await;
+        assert_eq!(answer.unwrap().as_deref(), expected);
+        job.done();
+    }
+    let spans = recording.end().await;
+    let handler = all(&spans, "last", SpanKind::Server)[0];
+    assert_eq!((&*handler.span.trace_state, handler.span.flags & 0xff), (STATE, 0b11));
+    assert_eq!(all(&spans, "process jobs", SpanKind::Consumer)[0].span.links[0].trace_state, STATE);
+}
+
+#[tokio::test]
+async fn a_state_that_is_too_long_loses_its_long_entries_and_then_its_last_ones() {
+    let cluster = Cluster::start(2).await;
+    let short: Vec<String> = (0..6).map(|key| format!("k{key}={}", "v".repeat(97))).collect();
+    let state = format!("long={},{}", "v".repeat(124), short.join(", "));
+    let headers = in_trace_with_state(Some(PARENT), Some(&state), send_one(&cluster, drop)).await;
+    assert_eq!(headers.get("tracestate"), Some(&*short[..5].join(",")));
+}
+
+#[tokio::test]
+async fn the_span_of_an_attempt_has_its_number_and_says_how_it_failed() {
+    type Outcome = (fn(Job<()>), Option<&'static str>);
+    let outcomes: [Outcome; 7] = [
+        (|job| drop(job.done()), None),
+        (|job| job.fail("no paper"), Some("Failed")),
+        (|job| job.retry_in(std::time::Duration::ZERO), Some("Failed")),
+        (drop, Some("Failed")),
+        (|job| job.refuse("no address"), Some("Refused")),
+        (|_job| panic!("as expected"), Some("Panicked")),
+        (Job::hand_back, None),
+    ];
+    let (recording, cluster) = (Recording::begin(everything()).await, Cluster::start(2).await);
+    let mut worker = cluster.node(1).worker::<()>("jobs").await.unwrap();
+    let jobs = cluster.node(0).sender::<()>("jobs").await.unwrap();
+    for (settle, error) in outcomes {
+        jobs.send(()).await.unwrap();
+        let job = worker.recv().await.unwrap().unwrap();
+        // The application's handle of the span is gone before the outcome is known.
+        async {}.instrument(job.span()).await;
+        let settled = tokio::spawn(async move { settle(job) }).await;
+        assert_eq!(settled.is_err(), error == Some("Panicked"));
+    }
+    let spans = recording.end().await;
+    let attempts = all(&spans, "process jobs", SpanKind::Consumer);
+    assert_eq!(attempts.len(), outcomes.len());
+    for (attempt, (_, error)) in attempts.into_iter().zip(outcomes) {
+        assert_eq!(attempt.attributes().get("error.type").map(String::as_str), error);
+        assert_eq!(has_failed(attempt), error.is_some());
+        let number = attempt.span.attributes.iter().find(|it| it.key.ends_with("delivery_attempt"));
+        assert_eq!(number.unwrap().value.as_ref().unwrap().value, Some(Value::IntValue(1)));
+    }
 }
