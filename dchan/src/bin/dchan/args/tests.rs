@@ -72,12 +72,15 @@ fn what_cannot_be_right_is_refused_before_anything_starts() {
         &["send", "x", "--null", "--file", "a"],
         &["send", "x", "--peers", "7001"],
         &["send", "x", "--attempts", "16"],
+        #[cfg(unix)]
         &["work", "x", "--at-once", "0", "--", "true"],
+        #[cfg(unix)]
         &["work", "x", "--time-limit", "soon", "--", "true"],
         &["recv", "x", "--dead-letters", "--file", "a"],
         &["call", "a.*"],
         &["call", "x", "--within", "0"],
         &["call", "x", "--all", "--idempotent"],
+        #[cfg(unix)]
         &["serve", "x", "--at-once", "0", "--", "true"],
     ] {
         let error = parse(args).unwrap_err();
@@ -93,8 +96,10 @@ fn examples_work_as_typed() {
         help::NODE,
         help::RECV,
         help::SEND,
+        #[cfg(unix)]
         help::WORK,
         help::CALL,
+        #[cfg(unix)]
         help::SERVE,
         help::LIST,
         help::TOP,
