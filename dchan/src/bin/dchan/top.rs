@@ -36,7 +36,7 @@ use crate::{
 
 /// Runs `dchan top`.
 pub(crate) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
-    if args.once || args.json || !std::io::stdout().is_terminal() {
+    if args.once || args.json || !std::io::stdout().is_terminal() || look::is_dumb() {
         return once::run(args, stop).await;
     }
     let node = start_viewer(&args.node, &stop).await?;

@@ -30,7 +30,7 @@ impl Capabilities {
         let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(variable);
         Self {
             is_utf8: locale.is_none_or(|locale| names_utf8(&locale)),
-            has_colour: variable("NO_COLOR").is_none(),
+            has_colour: variable("NO_COLOR").is_none() && !is_dumb(),
         }
     }
 
@@ -52,6 +52,11 @@ impl Capabilities {
             .into_iter()
             .fold(text.into(), |text: String, (char, spelled)| text.replace(char, spelled))
     }
+}
+
+/// Whether the terminal understands no escape sequences, neither for colours nor for the cursor.
+pub(super) fn is_dumb() -> bool {
+    std::env::var_os("TERM").is_some_and(|name| name == "dumb")
 }
 
 /// Whether this is the name of a locale with UTF-8. Without any, as in most containers, terminals have it all the same.

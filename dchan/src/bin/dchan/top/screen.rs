@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{self, BufWriter, IsTerminal},
+    mem::ManuallyDrop,
     thread,
     time::Duration,
 };
@@ -36,7 +37,8 @@ const KEY_TIMEOUT: Duration = Duration::from_millis(50);
 /// The whole terminal. Dropped, also in a panic, it is as it was.
 #[derive(Debug)]
 pub(super) struct Screen {
-    terminal: Terminal<CrosstermBackend<BufWriter<Blocking<File>>>>,
+    /// Its destructor only shows the cursor, as [`Taken`] does, and panics if the terminal has closed.
+    terminal: ManuallyDrop<Terminal<CrosstermBackend<BufWriter<Blocking<File>>>>>,
     _taken: Taken,
 }
 
@@ -44,7 +46,7 @@ impl Screen {
     pub(super) fn open(stop: &Stop) -> io::Result<Self> {
         let taken = Taken::new(stop)?;
         let backend = CrosstermBackend::new(BufWriter::new(Blocking(stdout()?)));
-        Ok(Self { terminal: Terminal::new(backend)?, _taken: taken })
+        Ok(Self { terminal: ManuallyDrop::new(Terminal::new(backend)?), _taken: taken })
     }
 
     /// Waits while the terminal takes nothing.

@@ -1,6 +1,10 @@
 //! The event loop, which applies snapshots, key presses and timeouts to the screen.
 
-use std::{io, pin::pin, time::Duration};
+use std::{
+    io::{self, IsTerminal},
+    pin::pin,
+    time::Duration,
+};
 
 use anyhow::anyhow;
 use dchan::{
@@ -33,6 +37,16 @@ const STALE_AFTER: Duration = Duration::from_secs(5);
 
 /// Shows the cluster until the user or a signal ends that.
 pub(super) async fn run(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
+    match show(node, stop).await {
+        // A terminal that closes ends the command as its SIGHUP does, whichever is noticed first.
+        Err(failure) if failure.exit == Exit::Broken && !io::stdout().is_terminal() => {
+            Ok(Exit::Done)
+        }
+        shown => shown,
+    }
+}
+
+async fn show(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
     let (mut snapshots, _following) = follow(node);
     let Some(first) = stop.unless_requested(snapshots.recv()).await? else {
         return Err(Failure::new(Exit::Broken, anyhow!("the node has stopped")));
