@@ -109,7 +109,7 @@ pub use node::Node;
 #[cfg(feature = "queue")]
 pub use queue::{
     JobState, OpenQueue, OpenQueueError, Push, PushError, PushOutcome, Queue, QueueAt, QueueChange,
-    QueueError, QueueJob, QueueStatus, salvage,
+    QueueError, QueueJob, QueueStatus, StrandedJobs, salvage,
 };
 
 /// The core crate, with the interfaces for implementing a transport or a membership.

@@ -4,7 +4,7 @@ use std::{fmt, ops::Deref, path::Path, time::Duration};
 
 use dchan_core::ShutdownError;
 #[cfg(feature = "queue")]
-use dchan_core::{Namespace, NodeId};
+use dchan_core::{Addr, Namespace, NodeId, internal::queue::QueueHost};
 
 use tracing::warn;
 
@@ -12,7 +12,8 @@ use crate::overview::{Overview, offer};
 
 #[cfg(feature = "queue")]
 use crate::queue::{
-    OpenQueue, QueueAt, QueueChange, QueueError, Queues, change_everywhere, nodes_with_queues,
+    Announcer, OpenQueue, QueueAt, QueueChange, QueueError, Queues, StrandedJobs,
+    change_everywhere, forget_stranded_jobs, nodes_with_queues, stranded_jobs,
 };
 
 /// A handle to a running node, which is this process's member of the cluster.
@@ -40,6 +41,8 @@ pub struct Node {
     core: dchan_core::Node,
     #[cfg(feature = "queue")]
     queues: Arc<Queues>,
+    #[cfg(feature = "queue")]
+    announcer: Arc<Announcer>,
     #[cfg(feature = "http")]
     http: Option<crate::http::Server>,
 }
@@ -66,6 +69,8 @@ impl Node {
             warn!(%error, "other nodes cannot see what this one does");
         }
         Self {
+            #[cfg(feature = "queue")]
+            announcer: Announcer::start(queues.clone()),
             #[cfg(feature = "queue")]
             queues,
             #[cfg(feature = "http")]
@@ -148,6 +153,39 @@ impl Node {
         change_everywhere(&self.core, name, &change).await
     }
 
+    /// Returns the jobs that are out of reach, because the nodes that store them have shut down or were lost.
+    ///
+    /// Up to three founders or keepers remember these jobs, in memory. They forget them when the node returns, when
+    /// another node opens the queue's directory or takes over its copies, and on
+    /// [`forget_stranded_jobs`](Self::forget_stranded_jobs).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`QueueError::NoAnswer`] if none of those nodes answers.
+    #[cfg(feature = "queue")]
+    pub async fn stranded_jobs(&self) -> Result<Vec<StrandedJobs>, QueueError> {
+        stranded_jobs(&self.core).await
+    }
+
+    /// Stops reporting the [stranded jobs](Self::stranded_jobs) of the node that had this address, and returns their
+    /// number. `queue` limits this to one queue. No job is deleted: if the node returns with its disk, its jobs run.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`QueueError::NoAnswer`] if no node has confirmed the change.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the jobs may or may not be forgotten.
+    #[cfg(feature = "queue")]
+    pub async fn forget_stranded_jobs(
+        &self,
+        addr: &Addr,
+        queue: Option<&Namespace>,
+    ) -> Result<usize, QueueError> {
+        forget_stranded_jobs(&self.core, addr, queue).await
+    }
+
     /// Returns an [`Overview`] for monitoring the whole cluster: its nodes, the waiting, running and failed work in its
     /// channels, and any problems.
     pub fn overview(&self) -> Overview {
@@ -172,7 +210,7 @@ impl Node {
     ///
     /// Dropping the future stops the node abruptly.
     pub async fn shutdown(self) -> Result<(), ShutdownError> {
-        self.shutdown_in(dchan_core::Node::shutdown).await
+        self.shutdown_in(None).await
     }
 
     /// Shuts the node down gracefully like [`shutdown`](Self::shutdown), but within `time` instead of 10 s.
@@ -185,22 +223,25 @@ impl Node {
     ///
     /// Dropping the future stops the node abruptly.
     pub async fn shutdown_within(self, time: Duration) -> Result<(), ShutdownError> {
-        self.shutdown_in(|core| core.shutdown_within(time)).await
+        self.shutdown_in(Some(time)).await
     }
 
-    /// Stops the node with the given function, and closes its queues. Jobs that are already on other nodes stay there.
-    async fn shutdown_in<F>(
-        self,
-        shutdown: impl FnOnce(dchan_core::Node) -> F,
-    ) -> Result<(), ShutdownError>
-    where
-        F: Future<Output = Result<(), ShutdownError>>,
-    {
+    /// Stops the node within `time` or the default time, and closes its queues. Jobs that are already on other nodes
+    /// stay there.
+    async fn shutdown_in(self, time: Option<Duration>) -> Result<(), ShutdownError> {
         #[cfg(feature = "queue")]
-        self.queues.stop();
-        let result = shutdown(self.core.clone()).await;
-        #[cfg(feature = "queue")]
-        self.queues.closed().await;
+        let result = {
+            self.queues.stop();
+            let result = QueueHost(&self.core).shutdown(time, self.announcer.farewell()).await;
+            self.queues.closed().await;
+            self.announcer.log_remaining_jobs();
+            result
+        };
+        #[cfg(not(feature = "queue"))]
+        let result = match time {
+            Some(time) => self.core.clone().shutdown_within(time).await,
+            None => self.core.clone().shutdown().await,
+        };
         #[cfg(feature = "http")]
         if let Some(server) = &self.http {
             server.stop().await;

@@ -17,6 +17,7 @@ use std::{
 
 use litemap::LiteMap;
 
+pub use self::activity::FailedAttempt;
 pub(crate) use self::work::{Arrived, InboxJobId, JobBody, NextJob, Verdict};
 use super::{
     Batch, Body, Inbox, LocalSender, QueueOutcomes, Source, Upstream,

@@ -33,6 +33,7 @@ use crate::{
     wire::{Flags, Records},
 };
 
+pub use self::core::FailedAttempt;
 pub(crate) use self::{
     announced_type::{AnnouncedType, log_difference, report_renamed},
     core::{Arrived, Core, InboxJobId, JobBody, Next, NextJob, State, Verdict},

@@ -3,5 +3,6 @@
 pub mod environment;
 pub mod files;
 pub mod fs;
+pub mod overview;
 pub mod queue;
 pub mod retry;

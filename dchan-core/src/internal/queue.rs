@@ -2,5 +2,5 @@
 
 pub use crate::{
     lane::JobOutcome,
-    node::{JobState, LentJob, QueueHost, QueueSender, QueuedJob},
+    node::{Farewell, JobState, LentJob, QueueHost, QueueSender, QueuedJob},
 };

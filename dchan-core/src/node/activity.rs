@@ -1,12 +1,17 @@
 //! Activity statistics of a node's receivers, workers and servers.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{Inner, Node};
 use crate::{
-    JobId, Namespace, ReceiverId,
-    inbox::Inbox,
+    JobId, Namespace, NodeId, ReceiverId,
+    inbox::{FailedAttempt, Inbox},
     metrics::{CallCounts, ServerMetrics, WorkerMetrics},
+    peers::Outage,
 };
 
 /// The activity of one receiver, worker or server. Its counters start at 0 when it is opened.
@@ -65,6 +70,20 @@ pub struct WorkerActivity {
     pub last_failure: Option<Arc<str>>,
     /// The reason why a recent job could not be decoded as the worker's type.
     pub unreadable: Option<Arc<str>>,
+    /// The last failed attempts, oldest first.
+    #[doc(hidden)]
+    pub recent_failures: Vec<FailedAttempt>,
+}
+
+/// Returns the peers of a node from which nothing arrives. Briefly locks each peer.
+pub fn outages(node: &Node) -> BTreeMap<NodeId, Outage> {
+    let peers = node.inner().peers.all();
+    peers.iter().filter_map(|peer| Some((peer.id, peer.outage()?))).collect()
+}
+
+/// Returns the peers to which a node has lost its direct connection, and which it now reaches through a relay.
+pub fn detours(node: &Node) -> BTreeSet<NodeId> {
+    node.inner().peers.all().iter().filter(|peer| peer.is_detoured()).map(|peer| peer.id).collect()
 }
 
 impl Node {
@@ -81,7 +100,7 @@ impl Node {
     /// broadcast first had to wait for it. A receiver that is merely slow is also listed, with a short time. Briefly
     /// locks the router of each channel.
     #[doc(hidden)]
-    pub fn stalled_broadcasts(&self) -> Vec<(Namespace, ReceiverId, crate::NodeId, Duration)> {
+    pub fn stalled_broadcasts(&self) -> Vec<(Namespace, ReceiverId, NodeId, Duration)> {
         let mut stalled = Vec::new();
         for router in self.inner().all_routers() {
             for (at, waited) in router.stalls() {
@@ -143,7 +162,7 @@ impl Inbox {
             let activity = core.activity();
             let oldest = activity.oldest().map(|job| (job.id, job.at.elapsed()));
             let (done, failed) = (activity.done, activity.failed);
-            let last_failure = activity.last_failure.clone();
+            let last_failure = activity.recent_failures.back().map(|last| last.reason.clone());
             ActivityKind::Worker(WorkerActivity {
                 places,
                 running,
@@ -153,6 +172,7 @@ impl Inbox {
                 failed_in_row: activity.failed_in_row,
                 last_failure,
                 unreadable: activity.unreadable.clone(),
+                recent_failures: activity.recent_failures.iter().cloned().collect(),
             })
         })
     }

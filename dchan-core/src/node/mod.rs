@@ -48,12 +48,12 @@ use crate::{
     router::{Choice, Router},
 };
 
-pub use activity::{ActivityKind, ReceiverActivity, WorkerActivity};
+pub use activity::{ActivityKind, ReceiverActivity, WorkerActivity, detours, outages};
 pub use call::{OpenClient, OpenServer};
 pub use health::{Health, NotReady};
 pub use open::{OpenReceiver, OpenSender};
 pub use queue::{JobState, LentJob, QueueHost, QueueSender, QueuedJob};
-pub use shutdown::ShutdownError;
+pub use shutdown::{Farewell, ShutdownError};
 pub use tags::TagError;
 pub use work::OpenWorker;
 

@@ -165,6 +165,13 @@ impl Inner {
         self.call_node(to, process, &client, request, within).await
     }
 
+    /// Returns the routers through which this node calls the service `number` of any process.
+    pub(super) fn routers_of_service(&self, number: u8) -> Vec<Arc<Router>> {
+        let clients = self.node_clients.lock();
+        let of_service = clients.iter().filter(|(id, _)| id.counter == counter_of(number));
+        of_service.map(|(_, client)| client.router.clone()).collect()
+    }
+
     /// Returns the boot id of a node in the view, and a client for one of its services.
     fn client_of<Req, Resp>(
         self: &Arc<Self>,
@@ -259,6 +266,10 @@ fn no_server(node: NodeId) -> CallError {
 /// Returns the channel and the receiver id of a service of the given process.
 fn address_of(number: u8, process: Boot) -> Result<(Namespace, ReceiverId), OpenError> {
     let name = service(&format!("{}{number}/{process}", Namespace::INTERNAL))?;
-    // The highest counter value is reserved for the receiver of replies.
-    Ok((name, ReceiverId { boot: process, counter: u64::MAX - 1 - u64::from(number) }))
+    Ok((name, ReceiverId { boot: process, counter: counter_of(number) }))
+}
+
+/// Returns the counter in the receiver id of a service. The highest value is reserved for the receiver of replies.
+fn counter_of(number: u8) -> u64 {
+    u64::MAX - 1 - u64::from(number)
 }

@@ -9,8 +9,8 @@ use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
-use super::{Inner, Node};
-use crate::{CallContext, Ledger, MembershipError, timers::in_runtime};
+use super::{Inner, Node, QueueHost};
+use crate::{CallContext, Ledger, MembershipError, router::Router, timers::in_runtime};
 
 /// The default timeout of a graceful shutdown.
 const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +35,26 @@ pub enum ShutdownError {
     /// gone.
     #[error("the node could not leave the cluster in time")]
     Membership(#[source] MembershipError),
+}
+
+/// The last calls of a node to an internal service of other nodes. They are made after its workers have finished, and
+/// may take 5% of the shutdown's time.
+pub struct Farewell {
+    /// The number of the service.
+    pub service: u8,
+    /// Makes the calls, and returns whether all were answered.
+    pub calls: BoxFuture<'static, bool>,
+}
+
+impl QueueHost<'_> {
+    /// Like [`Node::shutdown_within`], with a farewell. Without a `time`, it takes that of [`Node::shutdown`].
+    pub fn shutdown(
+        self,
+        time: Option<Duration>,
+        farewell: Farewell,
+    ) -> BoxFuture<'static, Result<(), ShutdownError>> {
+        self.0.clone().shutdown_boxed(time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT), Some(farewell))
+    }
 }
 
 impl Node {
@@ -74,18 +94,26 @@ impl Node {
     ///
     /// Dropping the future stops the node abruptly.
     pub async fn shutdown_within(self, time: Duration) -> Result<(), ShutdownError> {
-        self.shutdown_boxed(time).await
+        self.shutdown_boxed(time, None).await
     }
 
     /// Boxes the future of [`shutdown_within`](Self::shutdown_within), so that it is compiled only in this crate. See
     /// [`start_boxed`](Self::start_boxed).
-    fn shutdown_boxed(self, time: Duration) -> BoxFuture<'static, Result<(), ShutdownError>> {
+    fn shutdown_boxed(
+        self,
+        time: Duration,
+        farewell: Option<Farewell>,
+    ) -> BoxFuture<'static, Result<(), ShutdownError>> {
         let runtime = self.inner().shared.runtime.clone();
-        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_here(time))))
+        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_here(time, farewell))))
     }
 
     /// Implements [`shutdown_within`](Self::shutdown_within). Only [`shutdown_boxed`](Self::shutdown_boxed) calls it.
-    async fn shutdown_here(self, time: Duration) -> Result<(), ShutdownError> {
+    async fn shutdown_here(
+        self,
+        time: Duration,
+        farewell: Option<Farewell>,
+    ) -> Result<(), ShutdownError> {
         let inner = self.inner().clone();
         // The caller may be one of this node's handlers. Waiting for it to finish would use up the whole timeout.
         let call = CallContext::current();
@@ -104,7 +132,9 @@ impl Node {
         let [finished_by, settled_by, left_by] =
             [16, 17, 18].map(|twentieths| now + time / 20 * twentieths);
         let _late = timeout_at(finished_by, inner.finish_work()).await;
+        let unanswered = inner.bid_farewell(farewell, time / 20).await;
         let before = inner.close_channels();
+        unanswered.iter().for_each(|router| router.leave_jobs());
         inner.leave_queued_jobs();
         let mut missable = 0;
         let _late = timeout_at(settled_by, inner.settle_all(&mut missable)).await;
@@ -160,6 +190,16 @@ impl Drop for LeaveWhenDropped {
 }
 
 impl Inner {
+    /// Makes the calls of a farewell. If one is not answered, returns the routers of the service: the shutdown must not
+    /// wait for their requests.
+    async fn bid_farewell(&self, farewell: Option<Farewell>, within: Duration) -> Vec<Arc<Router>> {
+        let Some(Farewell { service, calls }) = farewell else { return Vec::new() };
+        match timeout_at(Instant::now() + within, calls).await {
+            Ok(true) => Vec::new(),
+            Ok(false) | Err(_) => self.routers_of_service(service),
+        }
+    }
+
     /// Closes all senders, and makes all receivers return their untaken messages. Returns the node's ledger from before
     /// the messages were returned.
     fn close_channels(&self) -> Ledger {

@@ -105,7 +105,7 @@ impl Peers {
             }
         };
         self.shared.was_dialled.store(true, Ordering::Relaxed);
-        self.answer(connection, theirs).await
+        self.answer(connection, theirs, false).await
     }
 
     /// Accepts a relayed connection from the node `from`. The relay has already verified that node's identity.
@@ -116,7 +116,7 @@ impl Peers {
     ) {
         let limit = self.shared.config.times.handshake;
         let answered = match timeout(limit, expect_hello(&mut connection)).await {
-            Ok(Ok(theirs)) if theirs.node == from => self.answer(connection, theirs).await,
+            Ok(Ok(theirs)) if theirs.node == from => self.answer(connection, theirs, true).await,
             Ok(Err(error)) => Err(error),
             _ => Err(timed_out(&connection.peer).into()),
         };
@@ -138,6 +138,7 @@ impl Peers {
         self: &Arc<Self>,
         connection: Connection,
         theirs: Hello,
+        is_relayed: bool,
     ) -> Result<(), HandshakeError> {
         let mine = self.shared.hello(theirs.attempt);
         let listed = self.shared.listed_at(theirs.node);
@@ -149,6 +150,9 @@ impl Peers {
         });
         let refusal = match let_in {
             Ok((installed, peer)) => {
+                if is_relayed {
+                    peer.on_relayed(&installed);
+                }
                 let role = Role::Listener(Box::new(mine));
                 peer.spawn(peer.clone().serve(installed, connection, role));
                 peer.send_waiting();

@@ -7,6 +7,7 @@ mod lanes;
 mod late;
 mod lost_jobs;
 mod metrics;
+mod outage;
 mod presumption;
 
 use std::{
@@ -42,6 +43,7 @@ pub(crate) use lanes::stop_lane;
 pub(crate) use late::LATE_JOBS_KEPT;
 pub(super) use late::LateOutcomes;
 use lost_jobs::LostJobs;
+pub use outage::Outage;
 pub(super) use presumption::Port;
 use presumption::Presumption;
 
@@ -118,6 +120,10 @@ pub(super) struct PeerState {
     last_heartbeat: LastHeartbeat,
     /// The last connection in which the peer sent `Bye`.
     goodbye: Epoch,
+    /// The last connection that was relayed.
+    relayed: Epoch,
+    /// An earlier connection to the peer's current process was direct.
+    was_direct: bool,
     presumption: Presumption,
     pub(super) port: Port,
     /// This node must detect the end of the peer's process. Either a local receiver that tracks its senders has had a

@@ -150,6 +150,7 @@ impl Peer {
         let Ok(installed) = self.establish(&hello, rank) else { return self.is_up() };
         // This node still cannot dial the peer: that its port is closed shows nothing.
         self.state.lock().port = Port::Unreachable;
+        self.on_relayed(&installed);
         self.log_relayed(through);
         self.send_waiting();
         self.spawn(self.clone().serve(installed, connection, Role::Dialler));

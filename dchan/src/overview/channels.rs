@@ -7,7 +7,8 @@ use dchan_core::JobId;
 use super::{
     ChannelRow, JobRow, ReasonRow, WorkerRow,
     parts::{ChannelParts, Parts},
-    report::{QueueReport, WorkerReport},
+    reasons::{Group, group},
+    report::{FailedReport, QueueReport, WorkerReport},
 };
 
 pub(super) fn rows(parts: &Parts<'_>) -> Vec<ChannelRow> {
@@ -87,21 +88,18 @@ fn with_queues(row: ChannelRow, queues: &[(&str, &QueueReport)]) -> ChannelRow {
 
 /// The failed jobs of all nodes with the queue, by reason. The most frequent reasons come first.
 fn reasons<'a>(queues: impl Iterator<Item = &'a QueueReport>) -> Vec<ReasonRow> {
-    let mut reasons = BTreeMap::<&str, ReasonRow>::new();
-    for failed in queues.flat_map(|queue| &queue.failed) {
-        let row = reasons.entry(&failed.reason).or_default();
-        row.reason.clone_from(&failed.reason);
-        row.count += failed.count;
-        row.jobs.extend(failed.jobs.iter().map(|job| JobRow {
+    let failed = queues.flat_map(|queue| &queue.failed);
+    let groups = group(failed.map(|failed| (&*failed.reason, failed.count, failed)));
+    let row = |Group { reason, count, members }: Group<&FailedReport>| {
+        let jobs = members.iter().flat_map(|failed| &failed.jobs).map(|job| JobRow {
             id: job.id.to_string(),
             job: job.text.clone(),
             attempts: job.attempts,
             ago: job.age,
-        }));
-    }
-    let mut reasons: Vec<_> = reasons.into_values().collect();
-    reasons.sort_by_key(|row| std::cmp::Reverse(row.count));
-    reasons
+        });
+        ReasonRow { reason, count, jobs: jobs.collect() }
+    };
+    groups.into_iter().map(row).collect()
 }
 
 /// Adds series of minutes whose last values belong together.

@@ -2,18 +2,20 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use dchan_core::{CallError, Node, NodeEntry, NodeId, View};
+use dchan_core::{CallError, Node, NodeEntry, NodeId, View, internal::overview::outages};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{report::Report, service::ask};
+use super::{
+    losses::{LOSS_RETENTION, MIN_LOSS_SILENCE},
+    report::Report,
+    service::ask,
+};
 
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait for further reports ends when none has arrived for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
-/// How long a node is still shown if it was unresponsive when it left the view.
-const LOST_NODE_RETENTION: Duration = Duration::from_secs(600);
 
 /// What is known of the nodes of a cluster.
 #[derive(Debug, Default)]
@@ -31,12 +33,20 @@ pub(super) struct KnownNode {
     heard: Instant,
     /// It has not answered the last question.
     pub(super) is_silent: bool,
+    /// It was silent for a while when it was last in the view, and had not said goodbye.
+    is_missed: bool,
 }
 
 impl KnownNode {
     fn new(entry: &NodeEntry, now: Instant) -> Self {
         let addr = entry.addr.to_string();
-        Self { addr, report: None, heard: now, is_silent: true }
+        Self { addr, report: None, heard: now, is_silent: true, is_missed: false }
+    }
+
+    #[cfg(test)]
+    pub(super) fn answering(report: Report) -> Self {
+        let (addr, report, heard) = (String::new(), Some(report), Instant::now());
+        Self { addr, report, heard, is_silent: false, is_missed: false }
     }
 
     /// For how many seconds it has not answered.
@@ -72,6 +82,16 @@ impl Known {
             }
         }
         self.find_earlier_versions(node, &without_service);
+        self.find_missed(node, view);
+    }
+
+    /// Tells nodes that have failed from those that are shutting down, which also miss a question or two.
+    fn find_missed(&mut self, node: &Node, view: &View) {
+        let outages = outages(node);
+        for (id, known) in self.nodes.iter_mut().filter(|(id, _)| view.nodes.contains_key(*id)) {
+            let has_left = outages.get(id).is_some_and(|outage| outage.has_left);
+            known.is_missed = !has_left && known.silence() >= MIN_LOSS_SILENCE.as_secs_f64();
+        }
     }
 
     /// Nodes of earlier versions do not have the service, and neither does one that is gone: it has no connection.
@@ -94,7 +114,7 @@ impl Known {
         self.nodes.retain(|id, known| {
             let has_successor =
                 || view.nodes.values().any(|entry| entry.addr.as_str() == known.addr);
-            let is_lost = known.is_silent && now - known.heard < LOST_NODE_RETENTION;
+            let is_lost = known.is_missed && now - known.heard < LOSS_RETENTION;
             view.nodes.contains_key(id) || is_lost && !has_successor()
         });
         for known in self.nodes.values_mut() {

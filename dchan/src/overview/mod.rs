@@ -6,8 +6,10 @@
 mod act;
 mod channels;
 mod gather;
+mod losses;
 mod nodes;
 mod parts;
+pub(crate) mod reasons;
 #[cfg(test)]
 pub(crate) mod recorded_tests;
 mod recorder;
@@ -43,6 +45,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Overview {
     node: Node,
     known: Known,
+    /// The last answer of the nodes that remember stranded jobs.
+    #[cfg(feature = "queue")]
+    stranded: Vec<crate::queue::StrandedJobs>,
     lasting: Debouncer,
     next: Instant,
 }
@@ -62,7 +67,14 @@ pub enum ActError {
 impl Overview {
     pub(crate) fn new(node: &Node) -> Self {
         let (known, lasting) = Default::default();
-        Self { node: node.that_lets_stop(), known, lasting, next: Instant::now() }
+        Self {
+            node: node.that_lets_stop(),
+            known,
+            #[cfg(feature = "queue")]
+            stranded: Vec::new(),
+            lasting,
+            next: Instant::now(),
+        }
     }
 
     /// Queries all nodes and returns a snapshot of the cluster.
@@ -77,7 +89,7 @@ impl Overview {
         sleep_until(self.next).await;
         self.next = Instant::now() + REFRESH_INTERVAL;
         let view = self.seen_view();
-        self.known.update(&self.node, &view).await;
+        self.gather(&view).await;
         // A membership without votes has none.
         let founders = self.node.founders().await.unwrap_or_default();
         let parts = Parts::new(&self.known, &view, &founders);
@@ -90,8 +102,32 @@ impl Overview {
             services: services::rows(&parts),
         };
         let found = troubles::find(&snapshot, &parts);
+        #[cfg(feature = "queue")]
+        let found = troubles::with_stranded(found, &self.stranded);
         snapshot.troubles = self.lasting.filter(Instant::now(), found);
+        self.lasting.warm_up_while(snapshot.nodes.iter().any(troubles::is_undecided));
         snapshot
+    }
+
+    /// Returns whether the snapshots so far may lack problems that exist already, because a node has neither answered
+    /// nor been silent for long enough to be reported. This ends a few seconds after the first snapshot at the latest.
+    pub fn is_warming_up(&self) -> bool {
+        self.lasting.is_warming_up()
+    }
+
+    #[cfg(feature = "queue")]
+    async fn gather(&mut self, view: &View) {
+        let stranded = crate::queue::stranded_jobs(&self.node);
+        let ((), stranded) = futures::join!(self.known.update(&self.node, view), stranded);
+        // If no node answers, their silence is the problem that is shown.
+        if let Ok(stranded) = stranded {
+            self.stranded = stranded;
+        }
+    }
+
+    #[cfg(not(feature = "queue"))]
+    async fn gather(&mut self, view: &View) {
+        self.known.update(&self.node, view).await;
     }
 
     /// Returns the view without the nodes that only monitor the cluster.

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::{
     ActivityKind, CallCounts, Metrics, Namespace, NamespaceMetrics, NodeId, ReceiverActivity,
-    ReceiverId, WorkerActivity,
+    ReceiverId, WorkerActivity, internal::overview::Outage,
 };
 use tokio::time::Instant;
 
 use super::{
     report::{
-        LinkReport, QueueReport, ReceiverReport, Report, SeenQueue, SendersReport, ServerReport,
-        WorkerReport,
+        FailureReport, LinkReport, QueueReport, ReceiverReport, Report, SeenQueue, SendersReport,
+        ServerReport, WorkerReport,
     },
     series::{Counter, Hour},
 };
@@ -19,6 +19,8 @@ use super::{
 /// What a node sees of itself at one moment.
 pub(super) struct Seen {
     pub(super) metrics: Metrics,
+    pub(super) outages: BTreeMap<NodeId, Outage>,
+    pub(super) detours: BTreeSet<NodeId>,
     pub(super) activity: Vec<ReceiverActivity>,
     pub(super) queues: Vec<SeenQueue>,
 }
@@ -84,13 +86,13 @@ impl Recorder {
 
     /// Records what the node sees, and returns what it says of itself.
     pub(super) fn report(&mut self, now: Instant, seen: Seen) -> Report {
-        let Seen { metrics, activity, queues } = seen;
+        let Seen { metrics, outages, detours, activity, queues } = seen;
         let mut report = Report {
             version: env!("CARGO_PKG_VERSION").into(),
             uptime: metrics.uptime.as_secs_f64(),
             has_leader: metrics.list.status.quorum,
             fault: metrics.list.status.fault.clone(),
-            links: self.links(&metrics),
+            links: self.links(&metrics, &outages, &detours),
             senders: self.senders(now, &metrics),
             queues: self.queues(now, queues),
             queue_faults: (metrics.queue_faults.iter())
@@ -105,7 +107,12 @@ impl Recorder {
         report
     }
 
-    fn links(&mut self, metrics: &Metrics) -> Vec<LinkReport> {
+    fn links(
+        &mut self,
+        metrics: &Metrics,
+        outages: &BTreeMap<NodeId, Outage>,
+        detours: &BTreeSet<NodeId>,
+    ) -> Vec<LinkReport> {
         self.cuts.retain(|id, _| metrics.peers.contains_key(id));
         let links = metrics.peers.iter().map(|(id, peer)| {
             let total = peer.cuts.iter().filter(|(why, _)| is_fault(why)).map(|(_, cuts)| cuts);
@@ -113,10 +120,21 @@ impl Recorder {
             if self.ends_minute {
                 hour.end_minute(total);
             }
-            let silent = peer.silent.map(|silent| silent.as_secs_f64());
+            // A node that has shut down is not silent until somebody calls it again.
+            let outage = outages.get(id).filter(|outage| outage.is_awaited || !outage.has_left);
+            let silent = outage.and(peer.silent).map(|silent| silent.as_secs_f64());
+            let is_awaited = outage.map(|outage| outage.is_awaited);
             let round_trip = peer.round_trips.smoothed.map(|time| time.as_secs_f64() * 1000.0);
             let is_up = peer.up && !peer.suspect;
-            LinkReport { node: *id, is_up, silent, round_trip, cuts: hour.grown_to(total) }
+            LinkReport {
+                node: *id,
+                is_up,
+                silent,
+                round_trip,
+                cuts: hour.grown_to(total),
+                is_awaited,
+                is_detoured: detours.contains(id),
+            }
         });
         links.collect()
     }
@@ -233,6 +251,7 @@ impl ReceiverSeries {
         self.failed.record(now, worker.failed);
         WorkerReport {
             channel,
+            failures: failures(&worker),
             places: worker.places,
             running: worker.running,
             oldest: worker.oldest.map(|(job, age)| (job, age.as_secs_f64())),
@@ -264,6 +283,17 @@ impl CallSeries {
     fn last_minute(&self, calls: &CallCounts) -> Vec<(u64, u64)> {
         since(&self.before[0], calls)
     }
+}
+
+/// The last failed attempts of a worker. Only those since its last completed job need their reasons.
+fn failures(worker: &WorkerActivity) -> Vec<FailureReport> {
+    let newer = (0..worker.recent_failures.len() as u64).rev();
+    let reports = worker.recent_failures.iter().zip(newer).map(|(failure, newer)| FailureReport {
+        job: failure.job,
+        reason: (newer < worker.failed_in_row).then(|| failure.reason.as_ref().into()),
+        is_deliberate: failure.is_deliberate,
+    });
+    reports.collect()
 }
 
 /// The calls since the counts were `before`: the limit of the times in microseconds, and how many.

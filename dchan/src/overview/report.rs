@@ -24,6 +24,17 @@ pub(crate) struct Report {
     pub(super) queue_faults: Vec<(String, String)>,
     pub(super) stalls: Vec<StallReport>,
     pub(super) positional: Vec<PositionalReport>,
+    pub(super) losses: Vec<LossReport>,
+}
+
+/// A node that was removed from the view because it fell silent.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct LossReport {
+    pub(super) node: NodeId,
+    pub(super) addr: String,
+    /// The time since its removal, in seconds.
+    pub(super) age: f64,
 }
 
 /// A receiver that holds up broadcasts of the node.
@@ -62,6 +73,10 @@ pub(super) struct LinkReport {
     pub(super) round_trip: Option<f64>,
     /// How often the connection was cut in the last hour.
     pub(super) cuts: u64,
+    /// Whether the node is trying to reach the silent one. Release 0.3 does not tell.
+    pub(super) is_awaited: Option<bool>,
+    /// A direct connection has broken, and another node relays the new one.
+    pub(super) is_detoured: bool,
 }
 
 /// All senders of a channel, or all clients of a service, on one node.
@@ -106,6 +121,19 @@ pub(super) struct WorkerReport {
     pub(super) last_failure: String,
     /// Why a recent job has not fitted its type.
     pub(super) unreadable: Option<String>,
+    /// Its last failed attempts, oldest first. Release 0.3 reports none.
+    pub(super) failures: Vec<FailureReport>,
+}
+
+/// An attempt that has failed at a worker.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct FailureReport {
+    pub(super) job: Option<JobId>,
+    /// `None` if the worker has completed a job since.
+    pub(super) reason: Option<String>,
+    /// The worker has refused or postponed the job.
+    pub(super) is_deliberate: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -2,12 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{CallError, Namespace, Node, NodeId, OpenError, internal::environment};
+use dchan_core::{
+    CallError, Namespace, Node, NodeId, OpenError,
+    internal::{
+        environment,
+        overview::{detours, outages},
+    },
+};
+use futures::future::join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
+    losses::Losses,
     recorder::{Recorder, Seen},
     report::{PositionalReport, Report, SeenQueue, StallReport},
 };
@@ -33,6 +41,7 @@ pub(super) struct Question {}
 struct Observer {
     node: Node,
     recorder: Mutex<Recorder>,
+    losses: Losses,
     #[cfg_attr(not(feature = "queue"), expect(dead_code, reason = "there are none"))]
     queues: Queues,
 }
@@ -42,6 +51,7 @@ pub(crate) fn offer(node: &Node, queues: Queues) -> Result<(), OpenError> {
     let observer = Arc::new(Observer {
         node: node.that_lets_stop(),
         recorder: Mutex::new(Recorder::new(Instant::now())),
+        losses: Losses::default(),
         queues,
     });
     tokio::spawn(environment::task(observer.clone().observe()));
@@ -66,7 +76,8 @@ impl Observer {
     fn report(&self) -> Report {
         let seen = self.see(true);
         let report = self.recorder.lock().report(Instant::now(), seen);
-        Report { stalls: self.stalls(), positional: self.positional(), ..report }
+        let losses = self.losses.report();
+        Report { stalls: self.stalls(), positional: self.positional(), losses, ..report }
     }
 
     fn stalls(&self) -> Vec<StallReport> {
@@ -95,13 +106,17 @@ impl Observer {
 
     /// Records what the node sees, until it stops.
     async fn observe(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            () = self.node.closing() => {}
+            _ = join(self.sample(), self.losses.watch(&self.node)) => {}
+        }
+    }
+
+    async fn sample(&self) {
         let begin = Instant::now();
         for step in 1.. {
-            tokio::select! {
-                biased;
-                () = self.node.closing() => return,
-                () = sleep_until(begin + SAMPLE_INTERVAL * step) => {}
-            }
+            sleep_until(begin + SAMPLE_INTERVAL * step).await;
             let (seen, now) = (self.see(false), Instant::now());
             let mut recorder = self.recorder.lock();
             if step % SAMPLES_PER_MINUTE == 0 {
@@ -115,7 +130,13 @@ impl Observer {
     /// `details`: with what only those want who look.
     fn see(&self, details: bool) -> Seen {
         let (metrics, activity) = (self.node.metrics(), self.node.activity());
-        Seen { metrics, activity, queues: self.queues(details) }
+        Seen {
+            metrics,
+            outages: outages(&self.node),
+            detours: detours(&self.node),
+            activity,
+            queues: self.queues(details),
+        }
     }
 
     #[cfg(feature = "queue")]

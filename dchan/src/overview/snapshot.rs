@@ -75,7 +75,7 @@ pub struct NodeRow {
     pub links: Vec<LinkRow>,
 }
 
-/// A connection that is down or keeps dropping.
+/// A connection that is down, keeps dropping, or has fallen back to a relay.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -154,7 +154,7 @@ pub struct WorkerRow {
 #[serde(default)]
 #[non_exhaustive]
 pub struct ReasonRow {
-    /// The failure reason.
+    /// The failure reason, with `<*>` in place of each name or number in which the jobs' reasons differ.
     pub reason: String,
     /// The number of jobs in the group.
     pub count: usize,

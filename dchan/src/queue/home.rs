@@ -33,6 +33,7 @@ use super::{
     setbacks::Setbacks,
     store::{Insertion, NewJob, Store, StoreError, sync_dir, write_file},
 };
+use crate::overview::reasons::matches;
 
 /// The file that exists while the queue is paused.
 const PAUSED_FILE: &str = "paused";
@@ -110,6 +111,7 @@ impl Home {
         limit: u64,
         recent: Arc<RecentPushes>,
         lasting_id: Option<NodeId>,
+        news: Arc<Notify>,
     ) -> Result<Self, StoreError> {
         let store = Store::open(&dir)?;
         let pause = read_pause(&dir);
@@ -128,7 +130,7 @@ impl Home {
             settings: Mutex::new(settings),
             changed_settings: Notify::new(),
             limit,
-            seen: Seen::default(),
+            seen: Seen::new(&dir, news),
             counters: Mutex::default(),
             setbacks: Mutex::default(),
             log: LogLimit::default(),
@@ -184,6 +186,7 @@ impl Home {
         let body = with_headers(&headers, value);
         let new = NewJob { id: id.0, schema, body, delay, unique, attempts: 0 };
         let len = new.len();
+        let _pending = self.seen.begin_push();
         let pushed = self.store.push(new).await;
         self.seen.on_pushed(len, &pushed);
         Ok(match pushed.inspect_err(|_| self.counters.lock().pushes_failed += 1)? {
@@ -266,7 +269,7 @@ impl Home {
     ) -> usize {
         let failed = self.store.last_failed(usize::MAX);
         let seen = failed.iter().skip_while(|job| job.id != newest.0);
-        let same = seen.filter(|job| job.reason.as_deref().unwrap_or_default() == reason);
+        let same = seen.filter(|job| matches(reason, job.reason.as_deref().unwrap_or_default()));
         same.filter(|job| change(JobId(job.id))).count()
     }
 

@@ -30,6 +30,7 @@ mod seen;
 mod service;
 mod setbacks;
 mod store;
+mod stranded;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -47,11 +48,13 @@ pub use self::{
     push::{Push, PushError, PushOutcome},
     service::{QueueChange, QueueStatus},
     store::salvage,
+    stranded::StrandedJobs,
 };
 pub(crate) use self::{
     at::{change_everywhere, nodes_with_queues},
     keeper::{FOR_ALL, OWN, QUEUES_TAG},
     queues::Queues,
+    stranded::{Announcer, forget_stranded_jobs, stranded_jobs},
 };
 use self::{
     home::{Home, Pause},

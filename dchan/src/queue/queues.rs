@@ -19,7 +19,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
-    sync::watch,
+    sync::{Notify, watch},
     task::JoinHandle,
     time::{Instant, sleep},
 };
@@ -68,6 +68,8 @@ pub(crate) struct Queues {
     copies: Option<KeptCopies>,
     /// The recent pushes of other nodes.
     pub(super) recent: Arc<RecentPushes>,
+    /// Wakes the [`Announcer`](super::Announcer) when a queue is opened or gets a job.
+    pub(super) news: Arc<Notify>,
     /// Whether the node is still opening the queues on its disk, and so does not know all of them
     /// yet.
     is_starting: watch::Sender<bool>,
@@ -94,6 +96,7 @@ impl Queues {
             opening: tokio::sync::Mutex::default(),
             copies: data_dir.map(|dir| KeptCopies::new(dir, takeover_delay)),
             recent: Arc::default(),
+            news: Arc::default(),
             is_starting: watch::Sender::new(false),
             is_watching_faults: false.into(),
             is_stopping: false.into(),
@@ -174,6 +177,7 @@ impl Queues {
         let has_news = match &opened {
             Ok(home) => {
                 self.open.lock().insert(name.clone(), home.clone());
+                self.news.notify_one();
                 self.faults.lock().on_opened(&name)
             }
             Err(OpenQueueError::Node(_)) => false,
@@ -201,9 +205,9 @@ impl Queues {
         let sender = QueueHost(&self.node).lender(name.as_str())?;
         let is_paused = !fs::exists(&dir) && self.is_paused_elsewhere(name).await;
         let (node, opened, recent) = (self.node.clone(), name.clone(), self.recent.clone());
-        let (limit, lasting_id) = (sender.max_message(), self.lasting_id);
+        let (limit, lasting_id, news) = (sender.max_message(), self.lasting_id, self.news.clone());
         let opening = environment::spawn_blocking(move || {
-            let home = Home::open(node, opened, dir, limit, recent, lasting_id)?;
+            let home = Home::open(node, opened, dir, limit, recent, lasting_id, news)?;
             home.set(&settings);
             if is_paused {
                 home.set_paused(Some(Pause::Everywhere));

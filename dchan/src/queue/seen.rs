@@ -2,17 +2,28 @@
 
 use std::{
     collections::HashMap,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use dchan_core::{JobId, internal::environment};
 use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{
     home::Home,
     store::{Insertion, JobInfo, State, StoreError},
+    stranded::StoreId,
 };
-use crate::overview::report::{FailedJob, FailedReport, QueueReport, SeenQueue};
+use crate::overview::{
+    reasons::{Group, group},
+    report::{FailedJob, FailedReport, QueueReport, SeenQueue},
+};
 
 /// The maximum number of jobs that are scanned for failure reasons.
 const MAX_SCANNED_JOBS: usize = 10_000;
@@ -22,16 +33,25 @@ const MAX_SHOWN_REASONS: usize = 10;
 const MAX_SHOWN_PER_REASON: usize = 20;
 /// How many running jobs are shown.
 const MAX_SHOWN_RUNNING: usize = 100;
+/// The disk is reported as hanging when pushes are pending, and none has ended for this long.
+const HANG_TIME: Duration = Duration::from_secs(10);
 
 /// The counters of a queue since it was opened, and a cache of the excerpts in the last report.
-#[derive(Default)]
 pub(super) struct Seen {
+    pub(super) store: StoreId,
+    /// Notified when the queue gets a job.
+    news: Arc<Notify>,
     pushed: AtomicU64,
     done: AtomicU64,
     /// The error of the last push, if it failed.
     refusal: Mutex<Option<LastRefusal>>,
+    /// The number of pushes that wait for the disk, and when the first began or the last ended.
+    pending: Mutex<(usize, Instant)>,
     texts: Mutex<HashMap<u128, String>>,
 }
+
+/// Counts a push as pending until it is dropped.
+pub(super) struct PendingPush<'a>(&'a Seen);
 
 #[derive(Clone, PartialEq)]
 struct LastRefusal {
@@ -41,18 +61,35 @@ struct LastRefusal {
 }
 
 impl Seen {
+    /// `dir` is the directory of the queue. Blocks.
+    pub(super) fn new(dir: &Path, news: Arc<Notify>) -> Self {
+        let (pushed, done, refusal, texts) = Default::default();
+        let pending = Mutex::new((0, Instant::now()));
+        Self { store: StoreId::of(dir), news, pushed, done, refusal, pending, texts }
+    }
+
+    pub(super) fn begin_push(&self) -> PendingPush<'_> {
+        let mut pending = self.pending.lock();
+        *pending = (pending.0 + 1, if pending.0 == 0 { Instant::now() } else { pending.1 });
+        PendingPush(self)
+    }
+
     /// Records the result of a push of `len` bytes.
     pub(super) fn on_pushed(&self, len: usize, pushed: &Result<Insertion, StoreError>) {
         let refusal = match pushed {
             Ok(Insertion::New) => {
                 self.pushed.fetch_add(1, Relaxed);
+                self.news.notify_one();
                 None
             }
             Ok(Insertion::Known(_)) => None,
             // This is a problem of the job, not of the queue.
             Err(StoreError::TooLarge { .. }) => return,
             Err(error) => {
-                let needed = matches!(error, StoreError::Full { .. }).then_some(len);
+                // Free space does not show whether a quota or a limit of the file size still applies.
+                let lacks_space = |cause: &io::Error| cause.kind() == io::ErrorKind::StorageFull;
+                let needed = matches!(error, StoreError::Full { cause, .. } if lacks_space(cause))
+                    .then_some(len);
                 Some(LastRefusal { reason: error.to_string(), needed })
             }
         };
@@ -64,6 +101,27 @@ impl Seen {
 
     pub(super) fn on_done(&self, jobs: usize) {
         self.done.fetch_add(jobs as u64, Relaxed);
+    }
+
+    /// Returns why the queue accepts no jobs. `has_room` tells whether the disk has room for so many bytes.
+    fn refusal(&self, has_room: impl Fn(usize) -> bool) -> Option<String> {
+        let (pending, since) = *self.pending.lock();
+        if pending > 0 && since.elapsed() >= HANG_TIME {
+            return Some(format!(
+                "its disk has not completed a write for {} s",
+                since.elapsed().as_secs()
+            ));
+        }
+        // A full disk is no longer a problem once it has room, even if no further push shows that.
+        let last = self.refusal.lock().clone()?;
+        last.needed.is_none_or(|len| !has_room(len)).then_some(last.reason)
+    }
+}
+
+impl Drop for PendingPush<'_> {
+    fn drop(&mut self) {
+        let mut pending = self.0.pending.lock();
+        *pending = (pending.0 - 1, Instant::now());
     }
 }
 
@@ -88,13 +146,10 @@ impl Home {
             Texts { home: self, before: self.seen.texts.lock().clone(), now: HashMap::new() };
         report.oldest = self.store.list(State::Waiting, None, 1).first().map(age);
         report.unreadable = self.setbacks.lock().unreadable();
-        // A full disk is no longer a problem once it has room, even if no further push shows that.
-        let refusal = self.seen.refusal.lock().clone();
-        let lasts = |last: &LastRefusal| last.needed.is_none_or(|len| !self.store.has_room(len));
-        report.refusal = refusal.filter(lasts).map(|last| last.reason);
+        report.refusal = self.seen.refusal(|len| self.store.has_room(len));
         let running = self.store.list(State::Running, None, MAX_SHOWN_RUNNING);
         report.running = running.iter().map(|job| (JobId(job.id), texts.of(job.id))).collect();
-        report.failed = by_reason(self.store.last_failed(MAX_SCANNED_JOBS), &mut texts);
+        report.failed = by_reason(&self.store.last_failed(MAX_SCANNED_JOBS), &mut texts);
         let delayed = self.store.list(State::Delayed, None, MAX_SCANNED_JOBS);
         report.retried = most_frequent(&delayed);
         *self.seen.texts.lock() = texts.now;
@@ -122,46 +177,58 @@ impl Texts<'_> {
 }
 
 /// Groups failed jobs by their reason. The most frequent reasons come first.
-fn by_reason(failed: Vec<JobInfo>, texts: &mut Texts<'_>) -> Vec<FailedReport> {
-    let mut reasons = HashMap::<Box<str>, Vec<JobInfo>>::new();
-    let mut counts = HashMap::<Box<str>, usize>::new();
-    for mut job in failed {
-        let reason = job.reason.take().unwrap_or_default();
-        *counts.entry(reason.clone()).or_default() += 1;
-        let jobs = reasons.entry(reason).or_default();
-        if jobs.len() < MAX_SHOWN_PER_REASON {
-            jobs.push(job);
-        }
-    }
-    let mut reasons: Vec<_> =
-        reasons.into_iter().map(|(reason, jobs)| (counts[&reason], reason, jobs)).collect();
-    reasons.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
-    reasons.truncate(MAX_SHOWN_REASONS);
-    let job = |texts: &mut Texts<'_>, job: &JobInfo| FailedJob {
+fn by_reason(failed: &[JobInfo], texts: &mut Texts<'_>) -> Vec<FailedReport> {
+    let groups =
+        group(failed.iter().map(|job| (job.reason.as_deref().unwrap_or_default(), 1, job)));
+    let mut job = |job: &&JobInfo| FailedJob {
         id: JobId(job.id),
         text: texts.of(job.id),
         attempts: job.attempts,
         age: age(job),
     };
-    let report = |(count, reason, jobs): (usize, Box<str>, Vec<JobInfo>)| FailedReport {
-        reason: reason.into(),
-        count,
-        jobs: jobs.iter().map(|info| job(texts, info)).collect(),
+    let report = |Group { reason, count, members }: Group<&JobInfo>| {
+        let jobs = members.iter().take(MAX_SHOWN_PER_REASON).map(&mut job).collect();
+        FailedReport { reason, count, jobs }
     };
-    reasons.into_iter().map(report).collect()
+    groups.into_iter().take(MAX_SHOWN_REASONS).map(report).collect()
 }
 
 /// Returns the most frequent failure reason among these jobs, and the number of jobs that have it.
 fn most_frequent(jobs: &[JobInfo]) -> Option<(String, usize)> {
-    let mut counts = HashMap::<&str, usize>::new();
-    for reason in jobs.iter().filter_map(|job| job.reason.as_deref()) {
-        *counts.entry(reason).or_default() += 1;
-    }
-    let most = counts.into_iter().max_by_key(|(reason, count)| (*count, *reason))?;
-    Some((most.0.into(), most.1))
+    let reasons = jobs.iter().filter_map(|job| Some((job.reason.as_deref()?, 1, ())));
+    group(reasons).into_iter().next().map(|most| (most.reason, most.count))
 }
 
 /// Returns the time since a job was pushed, in seconds.
 fn age(job: &JobInfo) -> f64 {
     environment::wall_clock().duration_since(job.pushed_at).unwrap_or_default().as_secs_f64()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quota_and_a_hanging_disk_are_reported_although_there_is_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let seen = Seen::new(dir.path(), Arc::default());
+        let is_refusing = || seen.refusal(|_| true).is_some();
+        for (kind, lasts) in
+            [(io::ErrorKind::StorageFull, false), (io::ErrorKind::QuotaExceeded, true)]
+        {
+            let full = StoreError::Full { path: "q".into(), cause: Arc::new(kind.into()) };
+            seen.on_pushed(1, &Err(full));
+            assert_eq!(is_refusing(), lasts, "{kind}");
+        }
+        seen.on_pushed(1, &Ok(Insertion::New));
+        advance(HANG_TIME).await;
+        let (first, _second) = (seen.begin_push(), seen.begin_push());
+        assert!(!is_refusing());
+        advance(HANG_TIME).await;
+        assert!(is_refusing());
+        drop(first);
+        assert!(!is_refusing(), "the disk is only slow");
+    }
 }

@@ -198,6 +198,7 @@ pub enum QueueChange {
     /// Resumes the delivery of jobs after a pause.
     Resume,
     /// Retries the failed jobs that have this reason: the given job, and all that failed before it.
+    /// In the reason, `<*>` stands for any name or number, as in the groups of the overview.
     RetryReason(String, JobId),
     /// Removes the failed jobs that have this reason: the given job, and all that failed before it.
     DiscardReason(String, JobId),

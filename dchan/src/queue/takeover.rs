@@ -21,6 +21,7 @@ use super::{
     reconcile::COPIES_TIMEOUTS,
     service::{Answer, BETWEEN_KEEPERS, Forget, OPERATIONS, Request, ask, ask_only},
     store::{State, Store},
+    stranded::forget_taken_over,
 };
 
 /// How long a holder remembers a takeover, so that a returning home can learn of it.
@@ -182,6 +183,11 @@ impl Queues {
         mark_taken_over(store, &over);
         if moved > 0 {
             info!(%queue, %home, jobs = moved, "took over jobs of a node that is gone");
+        }
+        if !over.is_empty()
+            && let Err(error) = forget_taken_over(self.node(), home, queue).await
+        {
+            warn!(%queue, %home, %error, "jobs that were taken over are still reported as out of reach");
         }
         for holder in holders.into_iter().filter(|holder| *holder != self.node().id()) {
             let request = || {

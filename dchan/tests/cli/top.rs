@@ -9,13 +9,17 @@ use std::{io::Write, process::Command};
 
 use serde_json::Value;
 
-use crate::cli::process::{Cluster, Process, until};
+use crate::cli::process::{Cluster, Process, free_addresses, until};
 
 /// What `dchan top` writes to a file, when it ends with that code.
 fn top(cluster: &Cluster, more: &[&str], code: i32) -> String {
+    output(cluster, &[&["top"], more].concat(), code)
+}
+
+/// What a command writes to a file, when it ends with that code.
+fn output(cluster: &Cluster, args: &[&str], code: i32) -> String {
     let to = cluster.path("top");
-    let args = [&["top"], more].concat();
-    cluster.run(&args, Stdio::null(), File::create(&to).unwrap().into()).ends_with(code);
+    cluster.run(args, Stdio::null(), File::create(&to).unwrap().into()).ends_with(code);
     fs::read_to_string(to).unwrap()
 }
 
@@ -97,4 +101,61 @@ fn the_terminal_is_given_back_before_the_log_goes_on() {
         assert!(after.contains("INFO") && after.contains("code 0"), "{got}");
         assert!(after.contains(" icanon") && after.contains(" echo "), "{got}");
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_terminal_that_closes_ends_it_gracefully() {
+    let cluster = Cluster::start();
+    let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
+    let code = cluster.path("code");
+    let top = format!("{program} top --cluster test --peers {founder}");
+    let script = format!("trap : HUP; {top}; echo $? >{}", code.display());
+    let Some(terminal) = cluster.on_terminal(&script) else { return };
+    until("it shows the cluster", || terminal.stderr().contains("CHANNELS"));
+    drop(terminal);
+    until("it ends", || fs::read_to_string(&code).is_ok_and(|code| code.ends_with('\n')));
+    assert_eq!(fs::read_to_string(code).unwrap(), "0\n");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_terminal_without_colours_gets_no_escape_sequences() {
+    let cluster = Cluster::start();
+    let (program, founder) = (env!("CARGO_BIN_EXE_dchan"), &cluster.founder);
+    for (variables, options, is_plain) in
+        [("NO_COLOR=", "--once", false), ("NO_COLOR=1", "--once", true), ("TERM=dumb", "", true)]
+    {
+        let top = format!("{variables} {program} top {options} --cluster test --peers {founder}");
+        let Some(mut terminal) = cluster.on_terminal(&top) else { return };
+        terminal.ends_with(0);
+        let got = terminal.stderr();
+        assert!(got.contains("no problems") && got.contains('\x1b') != is_plain, "{top}: {got}");
+    }
+}
+
+#[test]
+fn jobs_on_a_stopped_keeper_are_shown_until_they_are_forgotten() {
+    let cluster = Cluster::start();
+    let ([addr], data) = (&free_addresses::<1>()[..], cluster.data(1)) else { unreachable!() };
+    let node = ["node", "--data", data.to_str().unwrap()];
+    let mut keeper = cluster.run_at(addr, &node, Stdio::null(), Stdio::null()).ready();
+    fs::write(cluster.path("jobs"), "a\nb\nc\n").unwrap();
+    let jobs = File::open(cluster.path("jobs")).unwrap();
+    cluster.run(&["push", "q"], jobs.into(), Stdio::null()).ends_with(0);
+    keeper.signal("-TERM");
+    keeper.ends_with(0);
+    let said = keeper.stderr();
+    assert!(said.contains("jobs stay on this node's disk") && said.contains("jobs=3"), "{said}");
+
+    let expected = format!("3 jobs of q on {addr} are out of reach");
+    assert!(top(&cluster, &["--once"], 0).contains(&expected));
+    let table = output(&cluster, &["jobs"], 0);
+    assert!(table.contains(addr) && table.ends_with("out of reach\n"), "{table}");
+    let rows: Value = serde_json::from_str(&output(&cluster, &["jobs", "--json"], 0)).unwrap();
+    assert!(rows[0]["out_of_reach"] == true && rows[0]["waiting"] == 3, "{rows}");
+
+    output(&cluster, &["jobs", "other", "--forget", addr], 1);
+    assert_eq!(output(&cluster, &["jobs", "--forget", addr], 0), "3 jobs forgotten\n");
+    assert!(top(&cluster, &["--once"], 0).contains("no problems"));
 }

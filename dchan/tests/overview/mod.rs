@@ -1,10 +1,13 @@
 //! What those see who look at a cluster.
 
+mod absent;
+mod failures;
+
 use std::time::Duration;
 
 use dchan::{
     Node,
-    overview::{Act, Action, ChannelRow, Overview, ServiceRow, Snapshot},
+    overview::{Act, Action, ChannelRow, Overview, ServiceRow, Snapshot, Trouble},
     testing::Cluster,
 };
 use dchan_test_support::Wait;
@@ -16,6 +19,11 @@ async fn until<T>(overview: &mut Overview, is: impl Fn(&Snapshot) -> Option<T>) 
         is(&snapshot).ok_or_else(|| format!("{snapshot:#?}"))
     };
     Wait::at_most(Duration::from_secs(60)).until_async("the expected snapshot", look).await
+}
+
+/// Looks until there is a problem of this kind.
+async fn trouble(overview: &mut Overview, kind: &str) -> Trouble {
+    until(overview, |seen| seen.troubles.iter().find(|one| one.kind == kind).cloned()).await
 }
 
 fn channel(snapshot: &Snapshot, name: &str) -> Option<ChannelRow> {

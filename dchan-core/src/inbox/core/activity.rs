@@ -1,6 +1,6 @@
 //! Statistics about a worker's jobs, for the metrics and the cluster overview (`dchan top`).
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use tokio::time::Instant;
 
@@ -10,6 +10,8 @@ use crate::{metrics::Durations, wire::NackReason};
 /// Start times are recorded only for workers with at most this many slots. Workers with more are assumed to run short
 /// jobs, for which the cost outweighs the benefit.
 const MAX_TIMED_SLOTS: u64 = 64;
+/// The number of failed attempts that a worker remembers.
+const MAX_RECENT_FAILURES: usize = 16;
 
 /// The job outcomes of a worker, and the jobs that it is running.
 #[derive(Debug, Default)]
@@ -18,8 +20,8 @@ pub(crate) struct Activity {
     pub(crate) failed: u64,
     /// The number of consecutive failures since the last completed job.
     pub(crate) failed_in_row: u64,
-    /// Why the last failed job has failed.
-    pub(crate) last_failure: Option<Arc<str>>,
+    /// The last failed attempts, oldest first.
+    pub(crate) recent_failures: VecDeque<FailedAttempt>,
     /// Why a job has not fitted the type of the worker: the last reason that was logged.
     pub(crate) unreadable: Option<Arc<str>>,
     /// The jobs that the application has, in any order. `None` if their times are not noted.
@@ -27,6 +29,17 @@ pub(crate) struct Activity {
     /// How long the completed and failed attempts took. It is allocated on first use, because every plain receiver has
     /// this struct too.
     runs: Option<Box<Durations>>,
+}
+
+/// An attempt that has failed at a worker.
+#[derive(Clone, Debug)]
+pub struct FailedAttempt {
+    /// `None` for a worker with more than 64 slots, which does not track its jobs.
+    pub job: Option<crate::JobId>,
+    /// The reason that the worker gave.
+    pub reason: Arc<str>,
+    /// Whether the worker has refused or postponed the job, which says nothing about the worker's health.
+    pub is_deliberate: bool,
 }
 
 /// A job that the application has.
@@ -57,6 +70,10 @@ impl Activity {
 
     /// Records the outcome of a job. `nack`: why it was not finished.
     pub(super) fn on_settled(&mut self, job: InboxJobId, nack: Option<&NackReason>) {
+        let begun = self.begun.as_mut().and_then(|begun| {
+            let at = begun.iter().position(|begun| begun.place == job)?;
+            Some(begun.swap_remove(at))
+        });
         match nack {
             None => {
                 self.done += 1;
@@ -69,17 +86,21 @@ impl Activity {
             ) => {
                 self.failed += 1;
                 self.failed_in_row += 1;
-                self.last_failure = Some(reason.as_str().into());
+                if self.recent_failures.len() == MAX_RECENT_FAILURES {
+                    self.recent_failures.pop_front();
+                }
+                self.recent_failures.push_back(FailedAttempt {
+                    job: begun.map(|begun| begun.id),
+                    reason: reason.as_str().into(),
+                    is_deliberate: !matches!(nack, Some(NackReason::Failed(_))),
+                });
             }
             Some(NackReason::Returned | NackReason::Undecodable) => {}
         }
-        if let Some(begun) = &mut self.begun
-            && let Some(at) = begun.iter().position(|begun| begun.place == job)
+        if let Some(begun) = begun
+            && !matches!(nack, Some(NackReason::Returned | NackReason::Undecodable))
         {
-            let began = begun.swap_remove(at).at;
-            if !matches!(nack, Some(NackReason::Returned | NackReason::Undecodable)) {
-                self.runs.get_or_insert_default().record(began.elapsed());
-            }
+            self.runs.get_or_insert_default().record(begun.at.elapsed());
         }
     }
 

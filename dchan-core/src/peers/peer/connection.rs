@@ -49,6 +49,7 @@ impl Peer {
             attempt: connection.attempt,
             dialler: connection.dialler,
         })?;
+        state.was_direct = !reborn && (state.was_direct || state.relayed != state.epoch);
         state.epoch += 1;
         let epoch = state.epoch;
         let outbox = Arc::new(Outbox::new(epoch, self.shared.config.limits.link));

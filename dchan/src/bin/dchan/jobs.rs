@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, time::SystemTime};
 
 use anyhow::anyhow;
 use dchan::{
-    JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueError, QueueJob, QueueStatus,
+    Addr, JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueError, QueueJob,
+    QueueStatus, StrandedJobs,
 };
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use serde::Serialize;
 use tracing::warn;
 
@@ -46,6 +47,8 @@ struct QueueQuery<'a> {
     errors: BTreeMap<NodeId, QueueError>,
     /// The queues that are damaged or not open.
     faults: Vec<String>,
+    /// The queues on nodes that have left the cluster.
+    stranded: Vec<StrandedJobs>,
 }
 
 /// A queue on one node.
@@ -62,6 +65,8 @@ struct QueueRow {
     node: String,
     addr: String,
     paused: bool,
+    /// The node has left the cluster, and the counts are its last ones.
+    out_of_reach: bool,
     #[serde(flatten)]
     jobs: JobCounts,
 }
@@ -86,12 +91,17 @@ impl<'a> QueueQuery<'a> {
     fn new(node: &'a Node) -> Self {
         let view = node.view().borrow().clone();
         let addrs = view.nodes.iter().map(|(id, entry)| (*id, entry.addr.to_string())).collect();
-        Self { node, addrs, errors: BTreeMap::new(), faults: Vec::new() }
+        Self { node, addrs, errors: BTreeMap::new(), faults: Vec::new(), stranded: Vec::new() }
     }
 
     /// Makes the changes that the arguments ask for, and returns what is to be shown.
     async fn show(&mut self, args: &JobsArgs) -> Result<String, Failure> {
-        let found = self.find(args.queue.as_ref()).await;
+        let (node, queue) = (self.node, args.queue.as_ref());
+        if let Some(addr) = &args.forget {
+            return forget(node, addr, queue).await;
+        }
+        let (found, stranded) = join(self.find(queue), find_stranded(node, queue)).await;
+        self.stranded = stranded;
         let down = self.founders_down().await;
         if args.delete {
             self.errors.extend(down.iter().map(|founder| (*founder, QueueError::FounderDown)));
@@ -119,7 +129,7 @@ impl<'a> QueueQuery<'a> {
         if args.json {
             return Ok(json(&rows));
         }
-        let mut text = overview(&found, false);
+        let mut text = self.overview(&found, false);
         if !rows.is_empty() {
             text.push('\n');
             text += &jobs_table(&rows);
@@ -161,9 +171,14 @@ impl<'a> QueueQuery<'a> {
     }
 
     fn overview(&self, found: &[Found], as_json: bool) -> String {
-        match found {
-            [] if !as_json && !self.is_complete() => String::new(),
-            found => overview(found, as_json),
+        let stranded = self.stranded.iter().map(QueueRow::from);
+        let mut rows: Vec<_> = found.iter().map(QueueRow::from).chain(stranded).collect();
+        rows.sort_by(|a, b| (&a.queue, &a.addr).cmp(&(&b.queue, &b.addr)));
+        match &rows[..] {
+            _ if as_json => json(&rows),
+            [] if self.is_complete() => "No node has a queue.\n".into(),
+            [] => String::new(),
+            rows => queues_table(rows),
         }
     }
 
@@ -261,29 +276,79 @@ impl<'a> QueueQuery<'a> {
     }
 }
 
-fn overview(found: &[Found], as_json: bool) -> String {
-    if as_json {
-        let row = |found: &Found| QueueRow {
+/// Finds the jobs on nodes that have left the cluster, of all queues or of one, and warns of them.
+async fn find_stranded(node: &Node, queue: Option<&Namespace>) -> Vec<StrandedJobs> {
+    let mut stranded = node.stranded_jobs().await.unwrap_or_else(|error| {
+        warn!(target: TARGET, %error, "cannot ask any founder or keeper whether jobs are out of reach");
+        Vec::new()
+    });
+    stranded.retain(|jobs| queue.is_none_or(|name| jobs.queue == *name));
+    let mut nodes = BTreeMap::<&str, usize>::new();
+    for jobs in &stranded {
+        let sum = nodes.entry(jobs.addr.as_str()).or_default();
+        *sum = sum.saturating_add(jobs.count());
+    }
+    for (addr, jobs) in nodes {
+        let (addr, jobs) = (Escaped(addr), count_jobs(jobs));
+        warn!(target: TARGET, "the node {addr} has left the cluster, with {jobs} out of reach: start it again, or give up with `dchan jobs --forget {addr}`");
+    }
+    stranded
+}
+
+async fn forget(node: &Node, addr: &Addr, queue: Option<&Namespace>) -> Result<String, Failure> {
+    match node.forget_stranded_jobs(addr, queue).await {
+        Ok(0) => {
+            Err(Failure::new(Exit::NotAllTaken, anyhow!("no jobs are out of reach on {addr}")))
+        }
+        Ok(jobs) => Ok(format!("{} forgotten\n", count_jobs(jobs))),
+        Err(error) => {
+            let error =
+                anyhow!(error).context("cannot ask any founder or keeper to forget the jobs");
+            Err(Failure::new(Exit::Broken, error))
+        }
+    }
+}
+
+impl From<&Found> for QueueRow {
+    fn from(found: &Found) -> Self {
+        Self {
             queue: found.status.name.as_str().into(),
             node: found.node.to_string(),
             addr: found.addr.clone(),
             paused: found.status.is_paused,
+            out_of_reach: false,
             jobs: found.status.jobs,
-        };
-        return json(&found.iter().map(row).collect::<Vec<_>>());
+        }
     }
-    if found.is_empty() {
-        return "No node has a queue.\n".into();
+}
+
+impl From<&StrandedJobs> for QueueRow {
+    fn from(stranded: &StrandedJobs) -> Self {
+        Self {
+            queue: stranded.queue.as_str().into(),
+            node: stranded.node.to_string(),
+            addr: stranded.addr.to_string(),
+            paused: false,
+            out_of_reach: true,
+            jobs: stranded.jobs,
+        }
     }
+}
+
+fn queues_table(queues: &[QueueRow]) -> String {
     let head = ["QUEUE", "NODE", "WAITING", "DELAYED", "RUNNING", "FAILED", ""];
     let mut rows = vec![head.map(str::to_owned)];
-    rows.extend(found.iter().map(|found| {
-        let JobCounts { waiting, delayed, running, failed, .. } = found.status.jobs;
+    rows.extend(queues.iter().map(|row| {
+        let JobCounts { waiting, delayed, running, failed, .. } = row.jobs;
         let [waiting, delayed, running, failed] =
             [waiting, delayed, running, failed].map(|count| count.to_string());
-        let name = Escaped(found.status.name.as_str()).to_string();
-        let note = if found.status.is_paused { "paused" } else { "" };
-        [name, found.addr.clone(), waiting, delayed, running, failed, note.into()]
+        let note = match row {
+            QueueRow { out_of_reach: true, .. } => "out of reach",
+            QueueRow { paused: true, .. } => "paused",
+            _ => "",
+        };
+        let name = Escaped(&row.queue).to_string();
+        [name, row.addr.clone(), waiting, delayed, running, failed, note.into()]
     }));
     table(&rows)
 }

@@ -1,19 +1,12 @@
 //! Detects problems of channels and queues.
 
-use std::collections::BTreeMap;
-
-use super::{CRITICAL, Trouble, WARNING, count, quoted, wait};
+use super::{CRITICAL, Trouble, WARNING, count, failures, quoted, wait};
 use crate::overview::{
     ChannelRow, WorkerRow,
     parts::ChannelParts,
     units::{short, time},
 };
 
-/// A worker is reported after this many consecutive failures. A failure rate would not do, because the circuit breaker
-/// gives such a worker few jobs.
-const MANY_FAILURES: u64 = 5;
-/// Jobs that wait for a retry are reported from this number on.
-const MANY_RETRIES: usize = 10;
 /// A backlog is reported if the workers need at least this many seconds to process it.
 const BACKLOG_SECONDS: f64 = 600.0;
 /// A job is stuck if it runs for longer than this many seconds, and [`STUCK_FACTOR`] times longer than the average job.
@@ -21,12 +14,10 @@ const STUCK_SECONDS: f64 = 60.0;
 const STUCK_FACTOR: f64 = 10.0;
 
 pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
-    let failing = failing(row);
     let mut troubles = vec![refused(row, parts), paused(row), no_workers(row)];
     let unreadable = unreadable(row, parts);
-    troubles.push(retried(row, parts).filter(|_| failing.is_empty() && unreadable.is_none()));
+    let failing = failures::find(row, parts, unreadable.is_some());
     troubles.push(unreadable);
-    troubles.push(failed(row).filter(|_| failing.is_empty()));
     troubles.push(behind(row));
     troubles.extend(stuck(row).map(Some));
     troubles.into_iter().flatten().chain(failing).collect()
@@ -92,86 +83,6 @@ fn no_workers(row: &ChannelRow) -> Option<Trouble> {
             .todo(format!("Start a receiver for {name}."))
     };
     Some(trouble.on("channel", name).cells(&["waiting", "workers"]))
-}
-
-/// Workers that finish nothing and fail all the time. If others finish their jobs, the worker is to blame, and otherwise
-/// the jobs or what they need.
-fn failing(row: &ChannelRow) -> Vec<Trouble> {
-    let fails = |worker: &&WorkerRow| worker.fails > 0.0 && worker.fails_in_row >= MANY_FAILURES;
-    let failing: Vec<_> = row.workers.iter().filter(fails).collect();
-    let Some(first) = failing.first() else { return Vec::new() };
-    if row.workers.iter().any(|worker| worker.places > 0 && worker.done >= 0.5) {
-        let mut nodes = BTreeMap::<&str, Vec<&WorkerRow>>::new();
-        failing.into_iter().for_each(|worker| nodes.entry(&worker.node).or_default().push(worker));
-        return nodes.into_iter().map(|(node, workers)| failing_at(row, node, &workers)).collect();
-    }
-    let fails: u64 = failing.iter().map(|worker| worker.fails_in_row).sum();
-    let why = format!("{} failures in a row: {}.", short(fails as f64), quoted(&first.reason));
-    let trouble =
-        Trouble::new(CRITICAL, "all-fail", format!("all jobs of {} are failing", row.name))
-            .on("channel", &row.name)
-            .cells(&["failed", "later", "fails"])
-            .why(why + &used_up(row))
-            .todo(format!("Fix the reported error{}.", then_retry(row)));
-    vec![trouble]
-}
-
-fn failing_at(row: &ChannelRow, node: &str, workers: &[&WorkerRow]) -> Trouble {
-    let fails: u64 = workers.iter().map(|worker| worker.fails_in_row).sum();
-    let reason = quoted(&workers[0].reason);
-    let why =
-        format!("Other workers succeed. {} failures in a row: {reason}.", short(fails as f64));
-    Trouble::new(CRITICAL, "worker-fails", format!("{node} fails every job of {}", row.name))
-        .on("channel", &row.name)
-        .on("node", node)
-        .cells(&["failed", "later", "fails"])
-        .why(why + &used_up(row))
-        .todo(format!("Fix or restart that worker{}.", then_retry(row)))
-}
-
-/// The end of the advice if there are failed jobs to retry. Only a queue keeps them.
-fn then_retry(row: &ChannelRow) -> &'static str {
-    if row.queue && row.failed > 0 { ", then retry the failed jobs" } else { "" }
-}
-
-fn used_up(row: &ChannelRow) -> String {
-    match row.failed {
-        0 => String::new(),
-        1 => " 1 job has exhausted its attempts.".into(),
-        failed => format!(" {} jobs have exhausted their attempts.", short(failed as f64)),
-    }
-}
-
-fn failed(row: &ChannelRow) -> Option<Trouble> {
-    let reason = row.reasons.first();
-    let reason = reason.map_or_else(String::new, |reason| quoted(&reason.reason));
-    let what = used_up(row).trim().trim_end_matches('.').replacen(
-        " ha",
-        &format!(" of {} ha", row.name),
-        1,
-    );
-    let trouble = Trouble::new(WARNING, "failed", what).on("channel", &row.name).cells(&["failed"]);
-    let trouble = if row.queue {
-        trouble.why(reason).todo(format!("Inspect and retry them with `dchan jobs {}`.", row.name))
-    } else {
-        trouble
-            .why("Their senders stopped retrying them within the last hour.")
-            .todo("Check the sender's log or its dead-letter channel.")
-    };
-    (row.failed > 0).then_some(trouble)
-}
-
-fn retried(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
-    let retried = parts?.queues.iter().filter_map(|(_, queue)| queue.retried.as_ref());
-    let (reason, _) = retried.clone().max_by_key(|(_, jobs)| *jobs)?;
-    let jobs: usize = retried.map(|(_, jobs)| jobs).sum();
-    let what = format!("{} of {} are waiting for a retry", count(jobs as u64, "job"), row.name);
-    let trouble = Trouble::new(WARNING, "later", what)
-        .on("channel", &row.name)
-        .cells(&["later"])
-        .why(quoted(reason))
-        .todo("Fix the reported error. The jobs stay in the queue and are retried.");
-    (jobs >= MANY_RETRIES).then_some(trouble)
 }
 
 /// Whether the workers need long for what waits: forever if more comes in than they finish.

@@ -6,7 +6,7 @@ use super::{CRITICAL, Trouble, WARNING, list, quoted};
 use crate::overview::{NodeRow, Snapshot, nodes::MANY_CUTS, parts::Parts, units::time};
 
 /// A node is reported after it has not responded for this many seconds.
-const SILENT_SECONDS: f64 = 5.0;
+pub(super) const SILENT_SECONDS: f64 = 5.0;
 
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let silent = snapshot.nodes.iter().filter(|node| node.silent >= SILENT_SECONDS);

@@ -10,12 +10,15 @@ use super::{Trouble, sort};
 const SHOW_DELAY: Duration = Duration::from_secs(5);
 /// How long a problem is still shown after it has ended.
 const HIDE_DELAY: Duration = Duration::from_secs(3);
+/// For how long after the first snapshot a problem may still count as one that existed before.
+const MAX_WARM_UP: Duration = Duration::from_secs(6);
 
 /// The problems that were detected recently.
 #[derive(Debug, Default)]
 pub(in crate::overview) struct Debouncer {
     troubles: HashMap<(String, Vec<String>), RecentTrouble>,
-    has_looked: bool,
+    first_look: Option<Instant>,
+    is_warm: bool,
 }
 
 #[derive(Debug)]
@@ -26,17 +29,18 @@ struct RecentTrouble {
 }
 
 impl Debouncer {
-    /// Returns the problems that have persisted. The first call returns all of them, because their age is unknown.
+    /// Returns the problems that have persisted. While it warms up, it returns all of them, because their age is
+    /// unknown.
     pub(in crate::overview) fn filter(
         &mut self,
         now: Instant,
         found: Vec<Trouble>,
     ) -> Vec<Trouble> {
-        let since = match self.has_looked {
+        let since = match self.is_warm {
             true => now,
             false => now.checked_sub(SHOW_DELAY).unwrap_or(now),
         };
-        self.has_looked = true;
+        self.first_look.get_or_insert(now);
         for trouble in found {
             let key = (trouble.kind.clone(), trouble.on.clone());
             let since = self.troubles.get(&key).map_or(since, |lately| lately.since);
@@ -47,6 +51,16 @@ impl Debouncer {
         let mut lasting: Vec<_> = lasting.map(|lately| lately.trouble.clone()).collect();
         sort(&mut lasting);
         lasting
+    }
+
+    /// Ends the warm-up, unless the last snapshot was incomplete and is one of the first.
+    pub(in crate::overview) fn warm_up_while(&mut self, is_incomplete: bool) {
+        let is_late = self.first_look.is_some_and(|first| first.elapsed() >= MAX_WARM_UP);
+        self.is_warm |= !is_incomplete || is_late;
+    }
+
+    pub(in crate::overview) fn is_warming_up(&self) -> bool {
+        !self.is_warm
     }
 }
 
@@ -61,6 +75,7 @@ mod tests {
         let mut shown = |seconds, found: &[&str]| -> Vec<String> {
             let found = found.iter().map(|kind| trouble(kind)).collect();
             let shown = lasting.filter(start + Duration::from_secs(seconds), found);
+            lasting.warm_up_while(false);
             shown.into_iter().map(|trouble| trouble.kind).collect()
         };
         assert_eq!(shown(0, &["a"]), ["a"], "the first look");

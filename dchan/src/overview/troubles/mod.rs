@@ -1,18 +1,22 @@
 //! Detects problems in a snapshot. The terminal, the web page and the JSON output share the descriptions and advice.
 
+mod absent;
 mod channels;
 mod cluster;
+mod failures;
 mod lasting;
 mod receivers;
 mod services;
 #[cfg(test)]
 mod tests;
 
-pub(super) use self::lasting::Debouncer;
+#[cfg(feature = "queue")]
+pub(super) use self::absent::with_stranded;
+pub(super) use self::{absent::is_undecided, lasting::Debouncer};
 use super::{Snapshot, Trouble, parts::Parts};
 
 /// All kinds of problems. Within a level, earlier kinds are more severe.
-const KINDS: [&str; 19] = [
+const KINDS: &[&str] = &[
     "no-leader",
     "fault",
     "queue-fault",
@@ -24,7 +28,10 @@ const KINDS: [&str; 19] = [
     "holds-up",
     "silent",
     "founder-down",
+    "stranded",
+    "lost",
     "field-names",
+    "jobs-fail",
     "failed",
     "behind",
     "slow",
@@ -42,6 +49,7 @@ const WARNING: u8 = 1;
 /// Returns all problems in the snapshot, the most severe first.
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = cluster::find(snapshot, parts);
+    troubles.extend(absent::lost(snapshot, parts));
     troubles.extend(receivers::find(parts));
     for row in &snapshot.channels {
         troubles.extend(channels::find(row, parts.channels.get(&*row.name)));

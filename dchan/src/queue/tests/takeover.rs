@@ -1,4 +1,4 @@
-//! A takeover that fails does not flood the log.
+//! A takeover that fails does not flood the log, and one that succeeds leaves no jobs stranded.
 
 use dchan_core::NodeId;
 use futures::future::join_all;
@@ -21,4 +21,19 @@ async fn jobs_that_cannot_be_taken_over_are_counted_instead_of_logged() {
     let suppressed = WAIT.until("a takeover fails", || own.log.take_suppressed().pop()).await;
     assert_eq!(suppressed, ("takeover of a job", 95));
     assert_eq!(holder.metrics().queue_activity[&name("q")].pushes_failed, 100);
+}
+
+#[tokio::test]
+async fn jobs_that_were_taken_over_are_no_longer_stranded() {
+    let (_root, cluster) = Cluster::empty().await;
+    let (home, holder) = (cluster.keeper(1).await, cluster.keeper(2).await);
+    for (queue, copies) in [("copied", 1), ("plain", 0)] {
+        home.queue::<u32>(queue).copies(copies).await.unwrap().push(1).await.unwrap();
+    }
+    home.shutdown().await.unwrap();
+    let stranded = async || -> Vec<_> {
+        holder.stranded_jobs().await.unwrap().into_iter().map(|jobs| jobs.queue).collect()
+    };
+    WAIT.until_async("only one queue is left", async || stranded().await == [name("plain")]).await;
+    assert_eq!(holder.metrics().queues[&name("copied")].waiting, 1);
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     history::{Content, Event, Kind},
-    plan::{Clock, Feature},
+    plan::{Clock, FaultKind, Feature},
 };
 
 /// How long the overview may take to show a problem, or to drop it.
@@ -51,15 +51,29 @@ pub(crate) async fn check(app: App, other: App) {
 async fn expect_none(app: &App) {
     let (mut overview, deadline) = (app.node.overview(), Instant::now() + TIMEOUT);
     loop {
+        give_up_lost_jobs(app).await;
         let mut troubles = overview.next().await.troubles;
         troubles.retain(|trouble| !PAST_TROUBLES.contains(&&*trouble.kind));
         // A connection that has dropped often within the last hour is a problem of the past, too.
         troubles.retain(|trouble| !trouble.what.ends_with("keeps dropping"));
+        // A relay is replaced only by a dial, which backs off for up to a minute.
+        troubles.retain(|trouble| !trouble.why.ends_with("relayed by another node."));
         let Some(Trouble { kind, what, why, .. }) = troubles.first() else { return };
         if Instant::now() >= deadline {
             let text = format!("the overview shows {kind}: {what}. {why}");
             return app.record(Event::Unexpected(text));
         }
+    }
+}
+
+/// Gives up the jobs of lost disks, as an operator does. Without such a loss, no job may stay out of reach.
+async fn give_up_lost_jobs(app: &App) {
+    if !app.plan().faults.contains(&FaultKind::DiskLost) {
+        return;
+    }
+    // After an error the problem stays, and the caller tries again.
+    for jobs in app.node.stranded_jobs().await.unwrap_or_default() {
+        let _repeated = app.node.forget_stranded_jobs(&jobs.addr, Some(&jobs.queue)).await;
     }
 }
 

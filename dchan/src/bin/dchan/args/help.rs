@@ -116,6 +116,8 @@ Examples:
   dchan jobs pictures --discard waiting
   dchan jobs pcitures --delete
       deletes a queue that was created by a typo
+  dchan jobs --forget 10.0.0.4:7001
+      stops reporting the jobs of a node that will not return
 
 If a node does not respond or rejects the request, the command names it on stderr and exits with code 4. The output
 then lacks that node's queues.

@@ -3,9 +3,9 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::ValueEnum;
-use dchan::{JobId, JobState, Namespace};
+use dchan::{Addr, JobId, JobState, Namespace};
 
-use super::{HttpArgs, NodeArgs, duration::delay, header, path::path};
+use super::{HttpArgs, NodeArgs, addr::trimmed, duration::delay, header, path::path};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PushArgs {
@@ -82,6 +82,10 @@ pub(crate) struct JobsArgs {
     /// Resume a paused queue
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) resume: bool,
+    /// Stop reporting the jobs that are out of reach on the absent node with this address; NAME limits this to one
+    /// queue. No job is deleted
+    #[arg(long, value_name = "ADDR", value_parser = trimmed, group = "change")]
+    pub(crate) forget: Option<Addr>,
     /// Print machine-readable JSON
     #[arg(long, conflicts_with = "change")]
     pub(crate) json: bool,

@@ -33,7 +33,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
     let starting = timeout(START_TIMEOUT, start_viewer(&args.node, &stop)).await;
     let node = starting.map_err(|_| no_answer())??;
-    let snapshot = stop.unless_requested(second_snapshot(&node)).await;
+    let snapshot = stop.unless_requested(complete_snapshot(&node)).await;
     shut_down(node).await;
     let news = TimedSnapshot { snapshot: snapshot?, at: clock::now() };
     if !is_answered(&news.snapshot) {
@@ -48,11 +48,16 @@ fn no_answer() -> Failure {
     Failure::new(Exit::Start, anyhow!("no node responded"))
 }
 
-/// Rates are known from the second snapshot on.
-async fn second_snapshot(node: &Node) -> Snapshot {
+/// Rates are known from the second snapshot on. A node that does not answer takes a few more to be reported.
+async fn complete_snapshot(node: &Node) -> Snapshot {
     let mut overview = node.overview();
     overview.next().await;
-    overview.next().await
+    loop {
+        let snapshot = overview.next().await;
+        if !overview.is_warming_up() {
+            return snapshot;
+        }
+    }
 }
 
 fn json(snapshot: &Snapshot) -> Result<String, Failure> {

@@ -1,0 +1,7 @@
+//! What the cluster overview of the `dchan` crate needs of a node, beyond its metrics.
+
+pub use crate::{
+    inbox::FailedAttempt,
+    node::{detours, outages},
+    peers::Outage,
+};

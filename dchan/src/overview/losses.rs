@@ -1,0 +1,97 @@
+//! Remembers the nodes that were removed from the view because they fell silent, for observers that start later.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use dchan_core::{
+    Addr, Node, NodeId, View,
+    internal::overview::{Outage, outages},
+};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::{SHOWS_TAG, report::LossReport};
+
+/// How long a lost node is shown.
+pub(super) const LOSS_RETENTION: Duration = Duration::from_secs(600);
+/// A node that leaves the view is lost if it has been silent for this long, and has not said goodbye.
+pub(super) const MIN_LOSS_SILENCE: Duration = Duration::from_secs(2);
+const MAX_LOSSES: usize = 100;
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// The nodes that were lost recently, oldest first.
+///
+/// Only the leader notes them, because any other node may be the one that is cut off. With a membership that has no
+/// leader, every ready node does.
+#[derive(Default)]
+pub(super) struct Losses(Mutex<VecDeque<Loss>>);
+
+struct Loss {
+    node: NodeId,
+    addr: Addr,
+    at: Instant,
+}
+
+impl Losses {
+    /// Follows the view for as long as the node has one.
+    pub(super) async fn watch(&self, node: &Node) {
+        let leads = |view: &View| view.leader.is_none_or(|leader| leader == node.id());
+        let mut views = node.view();
+        loop {
+            let is_needed = |view: &Arc<View>| leads(view) || !self.0.lock().is_empty();
+            let Ok(before) = views.wait_for(is_needed).await.map(|view| view.clone()) else {
+                return;
+            };
+            // A peer is forgotten soon after its removal, so its silence is read beforehand.
+            let (silent, was_ready) = (outages(node), node.health().ready);
+            sleep(CHECK_PERIOD).await;
+            let now = views.borrow().clone();
+            if was_ready && leads(&before) && leads(&now) {
+                self.add_removed(&before, &now, &silent);
+            }
+            self.forget_old(&now);
+        }
+    }
+
+    pub(super) fn report(&self) -> Vec<LossReport> {
+        let report = |loss: &Loss| LossReport {
+            node: loss.node,
+            addr: loss.addr.to_string(),
+            age: loss.at.elapsed().as_secs_f64(),
+        };
+        self.0.lock().iter().map(report).collect()
+    }
+
+    fn add_removed(&self, before: &View, now: &View, silent: &BTreeMap<NodeId, Outage>) {
+        let mut losses = self.0.lock();
+        for (node, outage) in silent {
+            if let Some(entry) = before.nodes.get(node)
+                && !now.nodes.contains_key(node)
+                && !entry.tags.contains_key(SHOWS_TAG)
+                && !outage.has_left
+                && outage.silent >= MIN_LOSS_SILENCE
+            {
+                if losses.len() == MAX_LOSSES {
+                    losses.pop_front();
+                }
+                losses.push_back(Loss {
+                    node: *node,
+                    addr: entry.addr.clone(),
+                    at: Instant::now(),
+                });
+            }
+        }
+    }
+
+    /// Forgets old losses, and nodes that are back or have a successor at their address.
+    fn forget_old(&self, view: &View) {
+        self.0.lock().retain(|loss| {
+            let mut nodes = view.nodes.iter();
+            let is_back = nodes.any(|(node, entry)| *node == loss.node || entry.addr == loss.addr);
+            !is_back && loss.at.elapsed() < LOSS_RETENTION
+        });
+    }
+}

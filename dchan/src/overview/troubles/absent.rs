@@ -1,0 +1,88 @@
+//! Detects nodes that are no longer in the view, and the jobs that are stranded on their disks.
+
+use std::collections::BTreeMap;
+
+#[cfg(feature = "queue")]
+pub(in crate::overview) use self::stranded::with_stranded;
+use super::{Trouble, WARNING, cluster::SILENT_SECONDS, list};
+use crate::overview::{NodeRow, Snapshot, parts::Parts, units::time};
+
+/// Whether a node has not answered, but has not been silent for long enough to be reported.
+pub(in crate::overview) fn is_undecided(node: &NodeRow) -> bool {
+    node.silent > 0.0 && node.silent < SILENT_SECONDS
+}
+
+/// Reports the nodes that were lost before the first snapshot. Those that were lost later have a row, and are silent.
+pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
+    let losses = parts.nodes.iter().flat_map(|(_, report)| &report.losses);
+    let mut ages: BTreeMap<&str, f64> = losses.map(|loss| (&*loss.addr, loss.age)).collect();
+    ages.retain(|addr, _| {
+        snapshot.nodes.iter().all(|node| node.name != *addr)
+            && parts.founders.iter().all(|founder| founder.addr.as_str() != *addr)
+    });
+    let ago = time(ages.values().copied().reduce(f64::min)?);
+    let addrs: Vec<_> = ages.into_keys().collect();
+    let what = format!("{} stopped responding without a graceful shutdown", list(&addrs));
+    let (why, todo) = match addrs[..] {
+        [_] => (
+            format!("It was removed from the cluster {ago} ago."),
+            "Check whether its process has crashed, or its host is cut off.",
+        ),
+        _ => (
+            format!("They were removed from the cluster, the last one {ago} ago."),
+            "Check whether their processes have crashed, or their hosts are cut off.",
+        ),
+    };
+    let trouble = Trouble::new(WARNING, "lost", what).why(why).todo(todo);
+    Some(addrs.into_iter().fold(trouble, |trouble, addr| trouble.on("node", addr)))
+}
+
+#[cfg(feature = "queue")]
+mod stranded {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{
+        overview::troubles::{CRITICAL, count},
+        queue::StrandedJobs,
+    };
+
+    /// Jobs are only a warning for this long after a graceful shutdown, because their node may be restarting.
+    const RESTART_TIME: Duration = Duration::from_secs(300);
+
+    /// Adds one problem for each address at which a node has left jobs behind.
+    pub(in crate::overview) fn with_stranded(
+        mut troubles: Vec<Trouble>,
+        stranded: &[StrandedJobs],
+    ) -> Vec<Trouble> {
+        let mut nodes = BTreeMap::<&str, Vec<&StrandedJobs>>::new();
+        stranded.iter().for_each(|jobs| nodes.entry(jobs.addr.as_str()).or_default().push(jobs));
+        troubles.extend(nodes.into_iter().map(|(addr, queues)| out_of_reach(addr, &queues)));
+        troubles
+    }
+
+    /// `queues` is sorted by name, and not empty.
+    fn out_of_reach(addr: &str, queues: &[&StrandedJobs]) -> Trouble {
+        let jobs = queues.iter().map(|queue| queue.count() as u64).fold(0, u64::saturating_add);
+        let mut names: Vec<_> = queues.iter().map(|queue| queue.queue.as_str()).collect();
+        names.dedup();
+        let verb = if jobs == 1 { "is" } else { "are" };
+        let what =
+            format!("{} of {} on {addr} {verb} out of reach", count(jobs, "job"), list(&names));
+        let has_shut_down = queues.iter().all(|queue| queue.has_shut_down);
+        let absent_for = queues.iter().map(|queue| queue.absent_for).max().unwrap_or_default();
+        let level = if has_shut_down && absent_for < RESTART_TIME { WARNING } else { CRITICAL };
+        let why = format!(
+            "The node {} {} ago. Its jobs do not run until its data directory is back.",
+            if has_shut_down { "shut down" } else { "was lost" },
+            time(absent_for.as_secs_f64())
+        );
+        let trouble = Trouble::new(level, "stranded", what)
+            .why(why)
+            .todo("Start it again, or give the jobs up with `dchan jobs --forget ADDR`.");
+        names
+            .into_iter()
+            .fold(trouble, |trouble, name| trouble.on("channel", name))
+            .on("node", addr)
+    }
+}

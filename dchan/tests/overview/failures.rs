@@ -1,0 +1,103 @@
+//! Who is blamed for failing jobs, and for which reasons.
+
+use std::time::Duration;
+
+use dchan::{
+    Queue,
+    overview::{Act, Action, Snapshot},
+    testing::Cluster,
+};
+use tempfile::TempDir;
+
+use super::{channel, trouble, until};
+
+async fn queue_with(attempts: u8) -> (TempDir, Cluster, Queue<u32>) {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(3).data_dir(dir.path()).await;
+    let pause = Duration::from_millis(200);
+    let queue =
+        cluster.node(0).queue::<u32>("q").attempts(attempts).retry_after(pause..=pause * 50);
+    let queue = queue.await.unwrap();
+    (dir, cluster, queue)
+}
+
+/// Starts a worker that fails the jobs for which `reason` returns one.
+async fn work(cluster: &Cluster, at: usize, reason: fn(u32) -> Option<String>) {
+    let mut worker = cluster.node(at).worker::<u32>("q").await.unwrap();
+    cluster.spawn(at, async move {
+        while let Ok(Some(job)) = worker.recv().await {
+            match reason(*job) {
+                Some(reason) => job.fail(reason),
+                None => _ = job.done(),
+            }
+        }
+    });
+}
+
+async fn push(queue: &Queue<u32>, jobs: std::ops::Range<u32>) {
+    for job in jobs {
+        queue.push(job).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn each_count_belongs_to_its_reason() {
+    const REASONS: [&str; 6] = ["no ink", "no paper", "no power", "no toner", "no tray", "too hot"];
+    let (_dir, cluster, queue) = queue_with(1).await;
+    work(&cluster, 1, |job| Some(REASONS[job as usize].into())).await;
+    push(&queue, 0..6).await;
+    let has_failed = |seen: &Snapshot| channel(seen, "q").filter(|row| row.failed == 6);
+    until(&mut cluster.node(2).overview(), has_failed).await;
+    assert_eq!(
+        trouble(&mut cluster.node(2).overview(), "all-fail").await.why,
+        "6 failures in a row: 1 with “no ink”, 1 with “no paper”, and 4 more. 6 jobs have exhausted their attempts."
+    );
+}
+
+#[tokio::test]
+async fn reasons_with_different_numbers_are_one_group_that_can_be_discarded() {
+    let (_dir, cluster, queue) = queue_with(1).await;
+    let reason = |job| Some(if job == 0 { "no ink".into() } else { format!("{job}.png is empty") });
+    work(&cluster, 1, reason).await;
+    push(&queue, 0..4).await;
+    let has_failed = |seen: &Snapshot| channel(seen, "q").filter(|row| row.failed == 4);
+    let row = until(&mut cluster.node(2).overview(), has_failed).await;
+    let mut overview = cluster.node(2).overview();
+    let failed = trouble(&mut overview, "failed").await;
+    assert_eq!(failed.why, "3 with “<*> is empty”, 1 with “no ink”");
+    let group = &row.reasons[0];
+    let discard = Action::reason(Act::Discard, "q", &group.reason, &group.jobs[0].id);
+    assert_eq!(overview.act(&discard).await.unwrap(), "3 jobs discarded.");
+}
+
+#[tokio::test]
+async fn jobs_that_fail_everywhere_blame_no_worker() {
+    // Four jobs are too few to say anything about a worker. Eight are not, but both workers fail them.
+    for bad in [4, 8] {
+        let (_dir, cluster, queue) = queue_with(15).await;
+        for at in [1, 2] {
+            work(&cluster, at, |job| (job >= 100).then(|| "not a picture".into())).await;
+        }
+        push(&queue, 0..20).await;
+        push(&queue, 100..100 + bad).await;
+        let have_all_failed = |seen: &Snapshot| {
+            let workers = channel(seen, "q")?.workers;
+            workers.iter().all(|worker| worker.fails_in_row >= 8).then_some(())
+        };
+        until(&mut cluster.node(0).overview(), have_all_failed).await;
+        let troubles = cluster.node(0).overview().next().await.troubles;
+        let [only] = &troubles[..] else { panic!("{troubles:?}") };
+        assert_eq!((&*only.what, only.level), ("some jobs of q keep failing", 1));
+    }
+}
+
+#[tokio::test]
+async fn a_worker_is_blamed_for_jobs_that_others_complete() {
+    let (_dir, cluster, queue) = queue_with(15).await;
+    work(&cluster, 1, |job| Some(format!("out of memory at job {job}"))).await;
+    work(&cluster, 2, |_| None).await;
+    push(&queue, 0..100).await;
+    let blamed = trouble(&mut cluster.node(0).overview(), "worker-fails").await;
+    assert_eq!(blamed.what, "node-1:7001 fails every job of q");
+    assert!(blamed.why.ends_with(": “out of memory at job <*>”."), "{blamed:?}");
+}
