@@ -1,8 +1,8 @@
 //! Serves the membership's outgoing requests to other nodes.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 use tracing::debug;
 
 use super::{
@@ -37,14 +37,28 @@ impl Peers {
     async fn identify(self: Arc<Self>, identify: Identify) {
         let Identify { at, deadline, mut reply } = identify;
         let stopping = self.shared.stopping.clone();
-        let found = tokio::select! {
+        let mut identifying = pin!(self.identify_node_at(&at));
+        let error = tokio::select! {
             biased;
-            found = self.identify_node_at(&at) => found,
-            () = tokio::time::sleep_until(deadline) => Err(RequestError::TimedOut),
-            () = reply.closed() => return,
-            () = stopping.cancelled() => Err(RequestError::Stopped),
+            found = &mut identifying => {
+                let _gone = reply.send(found);
+                return;
+            }
+            () = tokio::time::sleep_until(deadline) => RequestError::TimedOut,
+            // The caller has the same deadline, and may notice it first.
+            () = reply.closed() => match Instant::now() < deadline {
+                true => return,
+                false => RequestError::TimedOut,
+            },
+            () = stopping.cancelled() => RequestError::Stopped,
         };
-        let _gone = reply.send(found);
+        let _gone = reply.send(Err(error));
+        // One late dial to each address is finished, and the next request finds its connection. Otherwise, nodes that
+        // start together would keep a slow founder busy with handshakes that they all abandon.
+        if self.late_dials.lock().insert(at.clone()) {
+            let _found = stopping.run_until_cancelled(identifying).await;
+            self.late_dials.lock().remove(&at);
+        }
     }
 
     /// Returns the node at an address: a connected peer, or the one that answers when dialled, which may be this node.

@@ -1,7 +1,7 @@
 //! The registry of a node's peers.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
 };
 
@@ -18,6 +18,8 @@ pub(crate) struct Peers {
     me: Weak<Peers>,
     map: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     circuits: Circuits,
+    /// The addresses that are still being dialled for the membership, although it has stopped waiting.
+    pub(super) late_dials: Mutex<BTreeSet<Addr>>,
 }
 
 impl Peers {
@@ -28,6 +30,7 @@ impl Peers {
             me: me.clone(),
             map: Mutex::default(),
             circuits: Circuits::default(),
+            late_dials: Mutex::default(),
         })
     }
 

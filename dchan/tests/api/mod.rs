@@ -6,4 +6,5 @@ mod metrics;
 mod node;
 mod queue;
 mod relays;
+mod slow_handshakes;
 mod testing;
