@@ -20,6 +20,10 @@ pub struct RaftConfig {
     pub limits: Limits,
     /// The thread that performs disk writes.
     pub writes: Writes,
+    /// For monitoring tools: if no leader answers for this long, a node that is not a founder starts with the view of
+    /// any founder. It is then not in the view and not ready, and registers once there is a quorum. By default, the
+    /// start waits for a quorum.
+    pub start_without_quorum_after: Option<Duration>,
 }
 
 /// The intervals and timeouts of Raft, which determine how long leader failover takes.
@@ -151,6 +155,7 @@ impl RaftConfig {
             times: Times::default(),
             limits: Limits::default(),
             writes: Writes::default(),
+            start_without_quorum_after: None,
         }
     }
 

@@ -9,6 +9,7 @@
 //!   has no log and no vote, unless [`change_founders`](dchan_core::Node::change_founders) makes it a founder.
 //! - Every node renews a lease with the leader. The leader removes a node from the view when its lease expires.
 //! - Persistent state is stored in a [`DataDir`], which is locked while it is in use.
+//! - If a majority of the founders is lost for good, a [`Recovery`] continues the cluster from one survivor.
 //!
 //! Add `openraft=off` to your program's log filter. openraft logs ten warnings a second while a founder is down, and
 //! this crate logs the relevant events itself.
@@ -40,5 +41,5 @@ mod recorded_tests;
 
 pub use config::{ConfigError, Limits, RaftConfig, Times, Writes};
 pub use membership::{NewError, RaftMembership};
-pub use storage::{DataDir, DataDirError};
+pub use storage::{DataDir, DataDirError, Recovery, RecoveryError, Survivor};
 pub use telemetry::{FounderError, MissingFounders, QuorumLoss, StartStatus};

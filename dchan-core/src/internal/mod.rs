@@ -6,3 +6,10 @@ pub mod fs;
 pub mod overview;
 pub mod queue;
 pub mod retry;
+
+/// The node id of an *address claim*, which tells a node of another cluster that its address belongs to a founder.
+///
+/// Nodes of different clusters refuse each other, so a claim is a handshake that asks for this id. A membership sends
+/// one as a request to this id, which has no reply. The other membership gets a question from this id, whose body is
+/// the sender's address.
+pub const ADDRESS_CLAIM: crate::NodeId = crate::NodeId(u64::MAX - 0xc1a1);

@@ -34,24 +34,28 @@ pub struct FounderChange {
     /// Whether to make the change even if nodes of dchan 0.2 or earlier could lose contact with the cluster as a
     /// result.
     pub forced: bool,
+    /// Whether the new founder may be a node without a data directory.
+    pub allows_no_data_dir: bool,
 }
 
 impl FounderChange {
-    /// Promotes the node at this address to a founder. The node must already be a member of the cluster.
+    /// Promotes the node at this address to a founder. The node must already be a member of the cluster, and have
+    /// a data directory if the leader has one.
     pub fn add(addr: Addr) -> Self {
-        Self { added: Some(addr), removed: None, forced: false }
+        Self::new(Some(addr), None)
     }
 
     /// Removes the vote of the founder at this address.
     ///
     /// The founder can be down. If it is running, it stays in the cluster as a non-voting member.
     pub fn remove(addr: Addr) -> Self {
-        Self { added: None, removed: Some(addr), forced: false }
+        Self::new(None, Some(addr))
     }
 
-    /// Moves the vote of the founder at `old` to the node at `new`, in a single step.
+    /// Moves the vote of the founder at `old` to the node at `new`, in a single step. That node must not be a founder
+    /// yet.
     pub fn replace(old: Addr, new: Addr) -> Self {
-        Self { added: Some(new), removed: Some(old), forced: false }
+        Self::new(Some(new), Some(old))
     }
 
     /// Makes the change even if the cluster contains nodes of dchan 0.2 or earlier.
@@ -60,5 +64,17 @@ impl FounderChange {
     pub fn force(mut self) -> Self {
         self.forced = true;
         self
+    }
+
+    /// Allows a new founder that has no data directory.
+    ///
+    /// Such a founder is a new node after each restart, and needs a quorum of the others to get its vote back.
+    pub fn without_data_dir(mut self) -> Self {
+        self.allows_no_data_dir = true;
+        self
+    }
+
+    fn new(added: Option<Addr>, removed: Option<Addr>) -> Self {
+        Self { added, removed, forced: false, allows_no_data_dir: false }
     }
 }

@@ -30,8 +30,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns [`MembershipError::FoundersNotChanged`] with the reason if the change is not possible, for example
-    /// because a node is not running.
+    /// Returns [`MembershipError::FoundersNotChanged`] with the reason if the change is not possible or not safe,
+    /// for example because no majority of the old or of the new founders answers. Returns [`MembershipError::Unknown`]
+    /// instead if an earlier attempt got no response, and may still take effect.
     ///
     /// # Cancel safety
     ///

@@ -2,12 +2,13 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use tokio::time::timeout;
+use tokio::{sync::oneshot, time::timeout};
 use tracing::{debug, error, info, warn};
 
 use super::{Peers, Shared, handshake_limiter::HandshakeLimiter, peer::Role};
 use crate::{
-    Addr, Breach, Connection, ErrorKind, Incoming, Listener, NodeId, TransportError,
+    Addr, Breach, Connection, ErrorKind, Incoming, Listener, NodeId, Question, TransportError,
+    internal::ADDRESS_CLAIM,
     link::{HandshakeError, Rank, expect_hello, refuse},
     log::ErrorChain,
     wire::{Hello, Refusal},
@@ -160,6 +161,12 @@ impl Peers {
             }
             Err(refusal) => refusal,
         };
+        if matches!(refusal, Refusal::Cluster { .. }) && theirs.wanted == Some(ADDRESS_CLAIM) {
+            let (body, reply) = (theirs.addr.to_string().into(), oneshot::channel().0);
+            // The claim is repeated, so it may be dropped if the membership is busy.
+            let _busy =
+                self.shared.questions.try_send(Question { from: ADDRESS_CLAIM, body, reply });
+        }
         self.send_refusal(connection, &refusal, mine).await;
         if refusal.breach().is_some() {
             return Err(HandshakeError::Refused(refusal, Some(Box::new(theirs))));

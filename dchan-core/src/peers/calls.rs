@@ -10,7 +10,9 @@ use super::{
     dial::{DialError, Found, dial_and_handshake},
     peer::{Role, info_of},
 };
-use crate::{Addr, Call, ErrorKind, Identify, PeerInfo, RequestError, link::Rank};
+use crate::{
+    Addr, Call, ErrorKind, Identify, PeerInfo, RequestError, internal::ADDRESS_CLAIM, link::Rank,
+};
 
 /// Sends the membership's requests to other nodes, and identifies the nodes at given addresses for it, until the node
 /// stops.
@@ -18,6 +20,9 @@ pub(crate) async fn serve_calls(peers: Arc<Peers>, mut calls: mpsc::Receiver<Cal
     let stopping = peers.shared.stopping.clone();
     while let Some(Some(call)) = stopping.run_until_cancelled(calls.recv()).await {
         match call {
+            Call::Ask(ask) if ask.to == ADDRESS_CLAIM => {
+                peers.shared.spawn(peers.clone().claim_address(ask.at));
+            }
             Call::Ask(ask) => {
                 let peer = peers.peer(ask.to, None);
                 if !peer.is_up() {
@@ -33,6 +38,12 @@ pub(crate) async fn serve_calls(peers: Arc<Peers>, mut calls: mpsc::Receiver<Cal
 }
 
 impl Peers {
+    /// Sends an [address claim](ADDRESS_CLAIM).
+    async fn claim_address(self: Arc<Self>, at: Addr) {
+        let claim = dial_and_handshake(&self.shared, &at, 0, Some(ADDRESS_CLAIM));
+        let _refused = self.shared.stopping.run_until_cancelled(claim).await;
+    }
+
     /// Identifies the node at an address, and replies to the membership.
     async fn identify(self: Arc<Self>, identify: Identify) {
         let Identify { at, deadline, mut reply } = identify;

@@ -6,7 +6,7 @@ use dchan_core::{Addr, ClusterId, NodeId};
 
 use super::{
     identity::duplicate_identity,
-    probe::{FounderStatus, ProbeError, ProbeResults, majority_refusal, missing_founders},
+    probe::{FounderStatus, ProbeError, ProbeResults, found, majority_refusal, missing_founders},
 };
 use crate::{StartStatus, network::ClusterStatus, types::InitialCluster};
 
@@ -37,14 +37,10 @@ pub(super) fn decide(
     if let Some(initial) = initial_clusters(probes).find(|initial| initial.includes(id)) {
         return accept_or_refuse(founders, initial);
     }
-    let joined = found(probes).find_map(|founder| match &founder.status {
-        ClusterStatus::Joined { cluster, .. } => Some(*cluster),
-        ClusterStatus::NotJoined { .. } => None,
-    });
-    if let Some(cluster) = joined {
-        return Decision::Join(cluster);
-    }
     let is_founder = founders.contains(addr);
+    if let Some(decision) = choose_cluster(founders, is_founder, probes) {
+        return decision;
+    }
     if let Some(reason) = address_conflict(addr, id, is_founder, probes) {
         return Decision::Refuse(reason);
     }
@@ -81,17 +77,47 @@ pub(super) fn decide(
     }
 }
 
-/// The founders that answered.
-fn found(probes: &ProbeResults) -> impl Iterator<Item = &FounderStatus> {
-    probes.iter().filter_map(|(_, probe)| probe.as_ref().ok())
+/// Decides which cluster to join, if any founder is in one. That is the cluster of a majority of `founders`, or else the
+/// only one that was found. A [doubtful](FounderStatus::is_doubtful) cluster is good enough only for a node that is in
+/// the list itself, as that is how a cluster grows.
+fn choose_cluster(founders: &[Addr], is_founder: bool, probes: &ProbeResults) -> Option<Decision> {
+    let answered = probes.iter().filter_map(|(addr, probe)| Some((addr, probe.as_ref().ok()?)));
+    let members = answered.filter_map(|(addr, founder)| Some((addr, founder, founder.cluster()?)));
+    let members: Vec<_> = members.collect();
+    let size = |cluster| members.iter().filter(|(.., its)| *its == cluster).count();
+    let (addr, _, largest) = *members.iter().max_by_key(|(.., cluster)| size(*cluster))?;
+    if size(largest) > founders.len() / 2 {
+        return Some(Decision::Join(largest));
+    }
+    let wait = |founder: &Addr, reason| {
+        Some(Decision::WaitForRestart(StartStatus::SettingsConflict {
+            founder: founder.clone(),
+            reason,
+        }))
+    };
+    if let Some((other, ..)) = members.iter().find(|(.., cluster)| *cluster != largest) {
+        return wait(
+            other,
+            format!(
+                "it is in another cluster than {addr}, and neither has a majority of this node's list of founders"
+            ),
+        );
+    }
+    match members.iter().find(|(_, founder, _)| founder.is_doubtful && !is_founder) {
+        Some((doubtful, ..)) => wait(
+            doubtful,
+            String::from(
+                "it has founded a cluster without most of this node's list of founders, which may be a second cluster: \
+             start the others, or name only its founders",
+            ),
+        ),
+        None => Some(Decision::Join(largest)),
+    }
 }
 
 /// The initial clusters that other founders have accepted.
-pub(super) fn initial_clusters(probes: &ProbeResults) -> impl Iterator<Item = &InitialCluster> {
-    found(probes).filter_map(|founder| match &founder.status {
-        ClusterStatus::Joined { initial, .. } => initial.as_ref(),
-        ClusterStatus::NotJoined { .. } => None,
-    })
+fn initial_clusters(probes: &ProbeResults) -> impl Iterator<Item = &InitialCluster> {
+    found(probes).filter_map(FounderStatus::initial)
 }
 
 /// Accepts an initial cluster that includes this node. Gives up if the settings of this node name other founders.
@@ -159,12 +185,12 @@ mod tests {
 
     fn not_joined(id: u64) -> Result<FounderStatus, ProbeError> {
         let status = ClusterStatus::NotJoined { founders: founders() };
-        Ok(FounderStatus { id: NodeId(id), status })
+        Ok(FounderStatus { id: NodeId(id), status, serves_views: true, is_doubtful: false })
     }
 
     fn joined(id: u64, initial: Option<InitialCluster>) -> Result<FounderStatus, ProbeError> {
         let status = ClusterStatus::Joined { cluster: ClusterId(9), initial };
-        Ok(FounderStatus { id: NodeId(id), status })
+        Ok(FounderStatus { id: NodeId(id), status, serves_views: true, is_doubtful: false })
     }
 
     fn initial_cluster(ids: [u64; 3]) -> InitialCluster {
@@ -204,5 +230,27 @@ mod tests {
         assert_eq!(wiped, Decision::Join(ClusterId(9)));
         let learner = decision(3, [(1, joined(1, None)), (2, down())]);
         assert_eq!(learner, Decision::Join(ClusterId(9)));
+    }
+
+    #[test]
+    fn of_two_clusters_a_node_joins_only_that_of_a_majority() {
+        let second = || {
+            let status = ClusterStatus::Joined { cluster: ClusterId(8), initial: None };
+            Ok(FounderStatus { id: NodeId(1), status, serves_views: true, is_doubtful: true })
+        };
+        let at = |port, probes: [_; 3]| {
+            decide(
+                &founders(),
+                &addr(port),
+                NodeId(7),
+                &founders().into_iter().zip(probes).collect(),
+            )
+        };
+        let real = |id| joined(id, None);
+        assert_eq!(at(7, [second(), real(2), real(3)]), Decision::Join(ClusterId(9)));
+        assert!(matches!(at(7, [second(), real(2), down()]), Decision::WaitForRestart(_)));
+        assert!(matches!(at(7, [second(), down(), down()]), Decision::WaitForRestart(_)));
+        let grows = decision(2, [(1, second()), (3, down())]);
+        assert_eq!(grows, Decision::Join(ClusterId(8)));
     }
 }

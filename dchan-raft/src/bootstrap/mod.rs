@@ -4,7 +4,8 @@
 //! lowest address proposes the initial cluster. Each founder accepts at most one proposal, and stores it on disk.
 //!
 //! A node that finds a member of an existing cluster joins that cluster. If the node is one of that cluster's initial
-//! founders, it accepts the same proposal as the member.
+//! founders, it accepts the same proposal as the member. If there are signs of two clusters, the node joins only one
+//! that a majority of its list of founders is in.
 
 mod decide;
 mod identity;
@@ -24,10 +25,10 @@ use crate::{
     types::InitialCluster,
 };
 
-use decide::{Decision, decide, initial_clusters};
+use decide::{Decision, decide};
 pub(crate) use identity::ensure_single_instance;
 pub(crate) use probe::wait_for_refusal;
-use probe::{MAX_PAUSE, probe_founders};
+use probe::{MAX_PAUSE, note_offer, probe_founders};
 pub(crate) use role::runs_raft;
 
 /// How long a node waits for the cluster before it logs a warning. Founders rarely start at the same moment.
@@ -43,16 +44,17 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
     loop {
         let known = shared.store.cluster();
         if known.id.is_some() {
-            known.initial.iter().for_each(|initial| warn_if_fewer_voters(founders, initial));
             return Ok(known);
         }
         let probes = probe_founders(shared).await;
         match decide(founders, &shared.me.addr, shared.me.id, &probes) {
             Decision::Join(cluster) => {
                 tracing::info!(target: targets::BOOTSTRAP, %cluster, "joins a cluster");
-                let initial = initial_clusters(&probes).next();
-                initial.into_iter().for_each(|initial| warn_if_fewer_voters(founders, initial));
-                return shared.store.record_cluster(cluster).await.map_err(storage_error);
+                let stored = shared.store.record_cluster(cluster).await.map_err(storage_error)?;
+                for (addr, probe) in &probes {
+                    probe.iter().for_each(|founder| note_offer(shared, addr, founder));
+                }
+                return Ok(stored);
             }
             Decision::Accept(initial) => {
                 return shared.store.record_initial_cluster(initial).await.map_err(storage_error);
@@ -91,10 +93,11 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
     }
 }
 
-/// Warns if the settings name more founders than the cluster has initial voters: the others have no vote.
-fn warn_if_fewer_voters(founders: &[Addr], initial: &InitialCluster) {
-    if initial.founders.len() < founders.len() {
-        let voters: Vec<_> = initial.founders.keys().collect();
+/// Warns if the settings name more founders than the cluster has voters: the others have no vote.
+pub(crate) fn warn_if_fewer_voters(shared: &Shared) {
+    let voters: Vec<_> = shared.voters().into_iter().filter_map(|(_, addr)| addr).collect();
+    let founders = &shared.config.founders;
+    if (1..founders.len()).contains(&voters.len()) {
         tracing::warn!(target: targets::BOOTSTRAP, ?voters, ?founders, "fewer nodes have a vote than are named as founders");
     }
 }

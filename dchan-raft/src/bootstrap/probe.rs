@@ -2,13 +2,14 @@
 
 use std::{fmt, time::Duration};
 
-use dchan_core::{Addr, ErrorKind, MembershipError, NodeId, RequestError};
+use dchan_core::{Addr, ClusterId, ErrorKind, MembershipError, NodeId, RequestError};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use crate::{
     FounderError, MissingFounders,
     network::{CallError, ClusterStatus},
     state::Shared,
+    types::InitialCluster,
 };
 
 /// The longest pause between two probes of the founders, so that the cluster forms soon after the last one has started.
@@ -22,6 +23,34 @@ const NEXT_FOUNDER_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct FounderStatus {
     pub(super) id: NodeId,
     pub(super) status: ClusterStatus,
+    pub(super) serves_views: bool,
+    /// Its cluster has never had other founders than its first ones, which are a minority of this node's list. Either
+    /// the list is ahead of the cluster, or these founders have lost their directories and founded a second cluster.
+    pub(super) is_doubtful: bool,
+}
+
+impl FounderStatus {
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        match &self.status {
+            ClusterStatus::Joined { cluster, .. } => Some(*cluster),
+            ClusterStatus::NotJoined { .. } => None,
+        }
+    }
+
+    /// The first founders of its cluster, if it is one of them.
+    pub(super) fn initial(&self) -> Option<&InitialCluster> {
+        match &self.status {
+            ClusterStatus::Joined { initial, .. } => initial.as_ref(),
+            ClusterStatus::NotJoined { .. } => None,
+        }
+    }
+
+    /// How many of these addresses belong to the first founders of its cluster, as far as it knows them.
+    fn first_founders_among(&self, founders: &[Addr]) -> usize {
+        let is_first =
+            |addr| self.initial().is_some_and(|initial| initial.founders.contains_key(addr));
+        founders.iter().filter(|addr| is_first(*addr)).count()
+    }
 }
 
 /// Why the status of a founder is unknown.
@@ -93,8 +122,8 @@ pub(super) fn missing_founders(probes: &ProbeResults) -> MissingFounders {
 }
 
 /// Asks the other founders which cluster they belong to. A founder asks all of them, because it needs every response to
-/// form a cluster. Any other node asks them one after another, until it finds a cluster member that serves the view. If
-/// it has been in the cluster before, it also asks the voters that it knew then.
+/// form a cluster. Any other node asks them one after another, until it is sure of its cluster and has found a
+/// member that serves the view. If it has been in the cluster before, it also asks the voters that it knew then.
 pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
     let mut others = shared.contacts();
     let probe = async |addr: Addr| {
@@ -118,7 +147,7 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
             },
             () = tokio::time::sleep(NEXT_FOUNDER_DELAY), if has_more => {}
         }
-        if shared.state.watching.offer().is_some() {
+        if shared.state.watching.offer().is_some() || is_conclusive(shared, &results) {
             break;
         }
     }
@@ -126,14 +155,45 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
     results
 }
 
+/// Whether a node without a cluster need not ask further founders: a member of a cluster serves the view, and a majority
+/// of the node's list has founded that cluster or is in it.
+fn is_conclusive(shared: &Shared, probes: &ProbeResults) -> bool {
+    let founders = &shared.config.founders;
+    let is_enough = |one: &FounderStatus| {
+        let members = found(probes).filter(|other| other.cluster() == one.cluster()).count();
+        one.cluster().is_some()
+            && members.max(one.first_founders_among(founders)) > founders.len() / 2
+    };
+    shared.peers.cluster().is_none() && found(probes).any(|one| one.serves_views && is_enough(one))
+}
+
+/// The founders that answered.
+pub(super) fn found(probes: &ProbeResults) -> impl Iterator<Item = &FounderStatus> {
+    probes.iter().filter_map(|(_, probe)| probe.as_ref().ok())
+}
+
+/// Notes a founder as the first source of the view, if it is in this node's cluster and serves views.
+pub(super) fn note_offer(shared: &Shared, addr: &Addr, founder: &FounderStatus) {
+    if founder.serves_views
+        && founder.cluster().is_some_and(|its| Some(its) == shared.peers.cluster())
+    {
+        shared.state.watching.on_offer(founder.id, addr.clone());
+    }
+}
+
 /// Asks the node at a founder's address for its id, and which cluster it belongs to.
 async fn probe(shared: &Shared, addr: &Addr) -> Result<FounderStatus, ProbeError> {
     let id = identify(shared, addr).await?;
     let (status, serves_views) = shared.peers.status_of(id, addr, timeout(shared)).await?;
-    if serves_views && matches!(status, ClusterStatus::Joined { .. }) {
-        shared.state.watching.on_offer(id, addr.clone());
+    let mut founder = FounderStatus { id, status, serves_views, is_doubtful: false };
+    let founders = &shared.config.founders;
+    let is_minority = (1..=founders.len() / 2).contains(&founder.first_founders_among(founders));
+    if is_minority && shared.peers.cluster().is_none() {
+        let profile = shared.peers.profile_of(id, addr, timeout(shared)).await?;
+        founder.is_doubtful = profile.is_some_and(|its| !its.has_changed_members);
     }
-    Ok(FounderStatus { id, status })
+    note_offer(shared, addr, &founder);
+    Ok(founder)
 }
 
 /// Returns the id of the node at an address, or an error if it is the id of this node.

@@ -16,13 +16,14 @@ use crate::{
     telemetry::{LogBackoff, targets},
 };
 
-/// Returns whether this node runs Raft. Founders and voters always do. Other nodes do only if no founder can serve them
+/// Returns whether this node runs Raft. Founders, voters and nodes that were about to become voters always do.
+/// Other nodes do only if no founder can serve them
 /// the view, as with founders of release 0.2 or earlier. Waits until a founder of the cluster `stored` has responded.
 pub(crate) async fn runs_raft(
     shared: &Shared,
     stored: &StoredCluster,
 ) -> Result<bool, MembershipError> {
-    if shared.is_founder() || stored.initial.is_some() {
+    if shared.is_founder() || stored.initial.is_some() || shared.store.is_promoted() {
         return Ok(true);
     }
     if shared.store.has_vote(shared.me.id).await.map_err(storage_error)? {

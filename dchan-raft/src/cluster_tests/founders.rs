@@ -9,16 +9,19 @@ use tracing::Level;
 
 use super::{
     log_capture::LogCapture,
-    net::{Cluster, Node, WAIT, addr, config, leader, receiver_count},
+    net::{Cluster, Node, TIMEOUT, WAIT, addr, config, leader, receiver_count},
 };
-use crate::Times;
+use crate::{
+    Times,
+    network::{Request, Response},
+};
 
 /// The ports of the founders, as a node knows them.
-async fn founders(node: &Node) -> Vec<u16> {
+pub(super) async fn founders(node: &Node) -> Vec<u16> {
     node.raft.founders().await.unwrap().iter().map(|founder| founder.addr.port()).collect()
 }
 
-async fn change(node: &Node, change: FounderChange) -> Result<(), MembershipError> {
+pub(super) async fn change(node: &Node, change: FounderChange) -> Result<(), MembershipError> {
     WAIT.soon("the change ends", node.raft.change_founders(change)).await
 }
 
@@ -157,6 +160,94 @@ async fn what_cannot_be_done_is_refused_with_the_reason() {
     assert!(text.contains("0.2 or earlier") && text.contains("127.0.0.1:2"), "{text}");
     change(&node, FounderChange::add(addr(3)).force()).await.unwrap();
     assert_eq!(founders(&new).await, [1, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_would_lose_the_quorum_is_refused() {
+    let cluster = Cluster::new(config(3));
+    let mut nodes = cluster.start_founders().await;
+    let leading = nodes.remove(leader(&nodes, None).await);
+    let (live, dead) = (nodes.remove(0), nodes.remove(0));
+    let dead_addr = dead.addr.clone();
+    cluster.net.isolate(&dead);
+    for wrong in [&live, &leading] {
+        let refusal = change(&live, FounderChange::remove(wrong.addr.clone())).await.unwrap_err();
+        assert!(matches!(refusal, MembershipError::FoundersNotChanged(_)), "{refusal}");
+        let text = refusal.to_string();
+        assert!(
+            text.contains("1 of the 2 founders after") && text.ends_with(dead_addr.as_str()),
+            "{text}"
+        );
+    }
+    WAIT.soon("there is a quorum", live.raft.apply(vec![live.receiver(1)])).await.unwrap();
+    assert_eq!(founders(&leading).await, [1, 2, 3]);
+    change(&live, FounderChange::remove(dead_addr)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_changes_do_not_overwrite_each_other() {
+    let cluster = Cluster::new(config(3));
+    cluster.net.set_round_trip(Duration::from_millis(10));
+    let all = cluster.start_founders().await;
+    let new = [cluster.start(4).await, cluster.start(5).await];
+    let [one, other] = [0, 1].map(|at| change(&all[at], FounderChange::add(new[at].addr.clone())));
+    let (one, other) = tokio::join!(one, other);
+    one.and(other).unwrap();
+    assert_eq!(founders(&all[leader(&all, None).await]).await, [1, 2, 3, 4, 5]);
+    let refusal = change(&all[0], FounderChange::replace(addr(1), addr(2))).await.unwrap_err();
+    assert!(refusal.to_string().contains("127.0.0.1:2 is a founder already"), "{refusal}");
+}
+
+/// The leader may have logged the change by then. It then needs a vote that the node's own log does not show.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_crashes_during_its_promotion_runs_raft_again() {
+    let cluster = Cluster::new(config(1));
+    let (first, second) = (cluster.start(1).await, cluster.start(2).await);
+    let leader = first.raft.shared().unwrap();
+    let asked = leader.peers.call(second.id(), &second.addr, Request::RunRaft, TIMEOUT).await;
+    assert!(matches!(asked, Ok(Response::Done)), "{asked:?}");
+    second.kill();
+    assert!(!cluster.start(2).await.raft.shared().unwrap().watches());
+}
+
+/// Its settings do not name it as a founder, so it returns as a watcher.
+#[tokio::test(start_paused = true)]
+async fn an_added_founder_that_loses_its_directory_gets_its_vote_back() {
+    let cluster = Cluster::new(config(2));
+    let all = cluster.start_founders().await;
+    let added = cluster.start(3).await;
+    change(&all[0], FounderChange::add(addr(3))).await.unwrap();
+    added.kill();
+    cluster.wipe(3);
+    let new = cluster.start(3).await;
+    WAIT.until("it votes", || new.raft.shared().unwrap().votes()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_that_has_missed_all_replacements_finds_the_new_founders() {
+    let cluster = Cluster::new(config(1));
+    let (old, new, watcher) =
+        (cluster.start(1).await, cluster.start(2).await, cluster.start(3).await);
+    cluster.net.isolate(&watcher);
+    change(&new, FounderChange::replace(addr(1), addr(2))).await.unwrap();
+    old.kill();
+    new.wait_for_view("only itself", |view| view.nodes.len() == 1).await;
+    cluster.net.heal();
+    watcher.wait_for_view("the new founder leads", |view| view.leader == Some(new.id())).await;
+    new.wait_for_view("the watcher", |view| view.nodes.contains_key(&watcher.id())).await;
+    assert_eq!(founders(&watcher).await, [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_cut_off_from_the_leader_alone_keeps_its_lease() {
+    let cluster = Cluster::new(config(3));
+    let all = cluster.start_founders().await;
+    let watcher = cluster.start(4).await;
+    let leading = &all[leader(&all, None).await];
+    cluster.net.disconnect(&watcher, leading);
+    let mut view = leading.raft.view();
+    let removed = view.wait_for(|view| !view.nodes.contains_key(&watcher.id()));
+    assert!(tokio::time::timeout(Duration::from_secs(60), removed).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,6 +11,7 @@ mod durable;
 mod founders;
 mod leases;
 mod leaving;
+mod recovery;
 mod seeds;
 mod start_status;
 mod watching;

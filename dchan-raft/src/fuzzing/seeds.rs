@@ -14,14 +14,14 @@ use openraft::{
 use super::CLUSTER;
 use crate::{
     network::{
-        ClusterStatus, Envelope, LeaseStatus, ProcessInstance, Request, Response, SnapshotChunk,
-        ViewPart, ViewRequest, ViewUpdate, VoterChange,
+        ClusterStatus, Envelope, LeaseStatus, ProcessInstance, RecoveryNotice, Request, Response,
+        SnapshotChunk, ViewPart, ViewRequest, ViewUpdate, VoterChange,
     },
     storage::ReplicatedState,
     telemetry::Telemetry,
     types::{
-        Command, CommandId, Entry, InitialCluster, LogId, SnapshotMeta, StoredMembership, Vote,
-        encode,
+        Command, CommandId, Entry, Epoch, InitialCluster, LogId, SnapshotMeta, StoredMembership,
+        Vote, encode,
     },
 };
 
@@ -48,8 +48,8 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     seeds
 }
 
-/// A valid request of each kind but `PreVote`, which has the same content as `Vote`.
-fn requests() -> [Request; 13] {
+/// A valid request of each kind, except those that have the same content as another.
+fn requests() -> [Request; 14] {
     let (vote, member) = (Vote::new_committed(3, 1), Membership::from(initial_cluster().voters()));
     let payloads = [
         EntryPayload::Blank,
@@ -87,6 +87,10 @@ fn requests() -> [Request; 13] {
         }),
         Request::ViewChanged(update()),
         Request::ChangeVoters(VoterChange { added: Some(addr()), removed: None, forced: true }),
+        Request::Recovered(RecoveryNotice {
+            epoch: Epoch::default().next(1),
+            leader: Some((NodeId(1), addr())),
+        }),
     ]
 }
 

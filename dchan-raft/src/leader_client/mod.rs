@@ -1,16 +1,19 @@
 //! Sends requests to the leader, from any node.
 
+mod forwarded_lease;
 mod proposals;
 
 use dchan_core::{Addr, NodeId, RequestError};
 use openraft::async_runtime::watch::WatchReceiver;
 
+pub(crate) use forwarded_lease::{forward_lease, renew_through_founder};
 pub(crate) use proposals::{apply, propose, send_proposals};
 
 use crate::{
     leadership,
-    network::{CallError, Request, Response},
+    network::{CallError, LeaseStatus, RecoveryNotice, Request, Response},
     state::Shared,
+    types::Epoch,
 };
 
 /// Sends a request once to the leader, which may be this node, or to one of the founders if the leader is not known. A
@@ -27,7 +30,8 @@ pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Res
         if id == shared.me.id {
             return Ok(leadership::handle_request(shared, id, request).await);
         }
-        shared.peers.call(id, &addr, request, shared.config.times.request).await
+        let response = shared.peers.call(id, &addr, request, shared.config.times.request).await?;
+        Ok(check_epoch(shared, id, &addr, response).await)
     };
     // A leader that has failed does not answer, but openraft reports its successor.
     let response = tokio::select! {
@@ -40,6 +44,27 @@ pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Res
         Ok(Response::NotLeader(named)) => hint.record_failure(id, named.clone()),
         Ok(_) => hint.record_leader(id, addr),
         Err(_) => hint.record_failure(id, None),
+    }
+    response
+}
+
+/// Compares the epoch of a leader's response with that of this node. A leader of an earlier epoch does not count, and is
+/// told of the recovery.
+async fn check_epoch(shared: &Shared, id: NodeId, addr: &Addr, response: Response) -> Response {
+    let (Response::Committed(version) | Response::Lease(LeaseStatus { version, .. })) = &response
+    else {
+        return response;
+    };
+    let (theirs, own) = (Epoch::of(version.0), shared.peers.epoch());
+    if theirs < own {
+        let notice = Request::Recovered(shared.recovery_notice());
+        // If this fails, the next response of that leader causes another attempt.
+        let _ = shared.peers.call(id, addr, notice, shared.config.times.request).await;
+        return Response::NotLeader(None);
+    }
+    if own < theirs && theirs <= Epoch::MAX_ANNOUNCED {
+        let notice = RecoveryNotice { epoch: theirs, leader: Some((id, addr.clone())) };
+        shared.peers.on_recovery_notice(&notice).await;
     }
     response
 }

@@ -11,7 +11,7 @@ use crate::{
     state::{Proposal, Shared, raise},
     storage::storage_error,
     telemetry::targets,
-    types::{Command, CommandId, encode},
+    types::{Command, CommandId, Epoch, encode},
 };
 
 /// The maximum size of a log entry without its changes, in bytes.
@@ -50,10 +50,16 @@ pub(crate) async fn apply(
     changes: Vec<Change>,
 ) -> Result<Version, MembershipError> {
     let applied = async {
-        let version = propose(shared, changes).await?;
-        let mut view = shared.peers.view.subscribe();
-        let applied = view.wait_for(|view| view.version >= version).await;
-        applied.map(|_| version).map_err(|_| MembershipError::Stopped)
+        loop {
+            let version = propose(shared, changes.clone()).await?;
+            let mut view = shared.peers.view.subscribe();
+            let applied = view.wait_for(|view| view.version >= version).await;
+            let seen = applied.map_err(|_| MembershipError::Stopped)?.version;
+            // A recovery in between may have lost the changes.
+            if Epoch::of(seen.0) == Epoch::of(version.0) {
+                return Ok(version);
+            }
+        }
     };
     tokio::select! {
         biased;

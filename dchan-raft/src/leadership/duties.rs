@@ -21,7 +21,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut quorum_loss = QuorumLossReporter::default();
     loop {
         shared.timers.sleep(interval).await;
-        if !raft.is_leader() {
+        if !raft.is_leader() || shared.peers.is_fenced() {
             quorum_loss.reset();
             continue;
         }

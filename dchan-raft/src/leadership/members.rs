@@ -1,8 +1,28 @@
-use dchan_core::NodeId;
+use std::time::Duration;
+
+use dchan_core::{Addr, NodeId};
 use openraft::{BasicNode, async_runtime::watch::WatchReceiver};
 use tokio::time::timeout;
 
-use crate::{state::Shared, storage::Raft};
+use crate::{
+    network::{CallError, Request, Response},
+    state::Shared,
+    storage::Raft,
+};
+
+/// Makes a node run Raft, now and after each restart, and makes it a learner. `within` is the timeout for its answer.
+pub(super) async fn start_replication(
+    shared: &Shared,
+    raft: &Raft,
+    id: NodeId,
+    addr: &Addr,
+    within: Duration,
+) -> Result<(), CallError> {
+    let runs =
+        matches!(shared.peers.call(id, addr, Request::RunRaft, within).await?, Response::Done);
+    let is_learner = runs && set_replication(shared, raft, id, Some(BasicNode::new(addr))).await;
+    if is_learner { Ok(()) } else { Err(CallError::Unexpected) }
+}
 
 /// Makes openraft replicate to a node at `addr`, or stop if that is `None`. Returns whether that is committed within
 /// the request timeout. If not, it may still be committed later: repeat it. Stopping has no effect on a voter, and

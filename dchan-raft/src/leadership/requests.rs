@@ -8,7 +8,7 @@ use super::{
     authorize,
     members::{replication_addr, set_replication},
     quorum::has_quorum,
-    voters::change_voters,
+    voters::{DataDirRule, change_voters},
 };
 use crate::{
     network::{LeaseStatus, ProcessInstance, Request, Response},
@@ -20,15 +20,23 @@ use crate::{
 
 /// Handles a request for the leader. Responds with [`Response::NotLeader`] if this node is not the leader.
 pub(crate) async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Response {
-    let Some(raft) = shared.running_raft().filter(|raft| raft.is_leader()) else {
+    let Some(raft) = shared.current_raft().filter(|raft| raft.is_leader()) else {
         return Response::NotLeader(shared.leader());
     };
     match request {
         Request::Propose(command) => propose(shared, raft, from, command).await,
         Request::Join { addr } => join(shared, raft, from, addr).await,
         Request::RenewLease(_) => renew_lease(shared, raft, from),
+        Request::RenewLeaseOf(node) if raft.voter_ids().any(|id| id == from.0) => {
+            renew_lease(shared, raft, node)
+        }
         Request::Leave => leave(shared, raft, from).await,
-        Request::ChangeVoters(change) => change_voters(shared, raft, change).await,
+        Request::ChangeVoters(change) => {
+            change_voters(shared, raft, change, DataDirRule::Required).await
+        }
+        Request::ChangeVotersWithoutDataDir(change) => {
+            change_voters(shared, raft, change, DataDirRule::Optional).await
+        }
         _ => Response::Refused("not a request for the leader".into()),
     }
 }

@@ -3,9 +3,13 @@
 use std::collections::BTreeSet;
 
 use dchan_core::{Addr, NodeId};
+use openraft::BasicNode;
 use tokio::time::{Instant, timeout};
 
-use super::{members::replication_addr, removal::commit_removal};
+use super::{
+    members::{replication_addr, start_replication},
+    removal::commit_removal,
+};
 use crate::{state::Shared, storage::Raft, telemetry::targets, types::Metrics};
 
 /// The maximum replication lag, in log entries, at which a node can become a voter.
@@ -24,15 +28,22 @@ pub(super) async fn move_vote(shared: &Shared, raft: &Raft, metrics: &Metrics) {
     if let [_, after] = &members.get_joint_config()[..] {
         // Until the joint configuration ends, a quorum needs a majority of both the old and the new voters. If this
         // fails, the next round retries.
-        let change = shared.state.member_changes.replace_voters(raft, after.clone());
+        let change = shared.state.member_changes.replace_voters(
+            raft,
+            &metrics.membership_config,
+            after.clone(),
+        );
         let _ = timeout(shared.config.times.request, change).await;
         return;
     }
-    let Some(VoteMove { from, to }) = next_move(shared, metrics).await else { return };
+    let Some(VoteMove { from, to }) = next_move(shared, metrics).await else {
+        return recruit_successor(shared, raft, metrics).await;
+    };
     let mut voters: BTreeSet<u64> = members.voter_ids().collect();
     voters.remove(&from);
     voters.insert(to);
-    let change = shared.state.member_changes.replace_voters(raft, voters);
+    let change =
+        shared.state.member_changes.replace_voters(raft, &metrics.membership_config, voters);
     // If the time runs out, the next round finds out whether the vote has moved.
     if !matches!(timeout(shared.config.times.request, change).await, Ok(true)) {
         return;
@@ -61,6 +72,28 @@ async fn next_move(shared: &Shared, metrics: &Metrics) -> Option<VoteMove> {
     let is_ready = has_caught_up(metrics, next.to)
         && shared.peers.is_at(NodeId(next.to), &addr, shared.config.times.request).await;
     is_ready.then_some(next)
+}
+
+/// Makes a learner of a watcher at the address of a voter whose process has exited, so that a later round moves the vote.
+/// A founder that was added later returns as a watcher, because its settings do not name it as a founder.
+async fn recruit_successor(shared: &Shared, raft: &Raft, metrics: &Metrics) {
+    let (members, view) = (metrics.membership_config.membership(), shared.view());
+    let voters: Vec<_> =
+        members.voter_ids().filter_map(|id| Some((id, members.get_node(&id)?))).collect();
+    let successor = view.nodes.iter().find(|(id, node)| {
+        let has_left = |(from, voter): &(u64, &BasicNode)| {
+            voter.addr == node.addr.as_str()
+                && has_ended(shared, &VoteMove { from: *from, to: id.0 })
+        };
+        members.get_node(&id.0).is_none() && voters.iter().any(has_left)
+    });
+    let Some((id, node)) = successor else { return };
+    let within = shared.config.times.request / 4;
+    let profile = shared.peers.profile_of(*id, &node.addr, within).await;
+    if matches!(profile, Ok(Some(its)) if shared.is_as_durable(&its)) {
+        // After a failure, the next round retries.
+        let _ = start_replication(shared, raft, *id, &node.addr, within).await;
+    }
 }
 
 /// Returns whether the old voter's process seems to have exited. That is the case if its lease has expired, or if it

@@ -1,6 +1,6 @@
 //! Lists the founders (Raft voters), and asks the leader to change them.
 
-use dchan_core::{Addr, Founder, FounderChange, MembershipError};
+use dchan_core::{Addr, Founder, FounderChange, MembershipError, RequestError};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 
@@ -8,6 +8,7 @@ use crate::{
     leader_client::call_leader,
     network::{CallError, Request, Response, VoterChange},
     state::Shared,
+    telemetry::targets,
     views,
 };
 
@@ -24,10 +25,11 @@ pub(super) fn list(shared: &Shared) -> Vec<Founder> {
     founders
 }
 
-/// Sends the change to the leader, and retries until the leader has committed or refused it.
+/// Sends the change to the leader, and retries until the leader has committed or refused it. A refusal proves that
+/// nothing changes, unless an earlier attempt got no response: that one may still be on its way.
 pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(), MembershipError> {
     let refused = MembershipError::FoundersNotChanged;
-    let FounderChange { added, removed, forced, .. } = change;
+    let FounderChange { added, removed, forced, allows_no_data_dir, .. } = change;
     if let Some(removed) = &removed {
         let founders = list(shared);
         if founders.iter().all(|founder| founder.addr != *removed) {
@@ -39,7 +41,11 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
         }
     }
     let change = VoterChange { added, removed, forced };
-    let request = Request::ChangeVoters(change.clone());
+    let request = match is_leader_current(shared).await && allows_no_data_dir {
+        true => Request::ChangeVotersWithoutDataDir(change.clone()),
+        false => Request::ChangeVoters(change.clone()),
+    };
+    let mut may_be_in_flight = false;
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     let mut log_backoff = shared.log_backoff();
     loop {
@@ -50,7 +56,14 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
                 return Ok(());
             }
             Ok(Response::Refused(reason)) | Err(CallError::Refused(reason)) => {
-                return Err(refused(reason));
+                return Err(if may_be_in_flight {
+                    MembershipError::Unknown(reason)
+                } else {
+                    refused(reason)
+                });
+            }
+            Err(CallError::Request(RequestError::TimedOut | RequestError::Broken)) => {
+                may_be_in_flight = true
             }
             // The leader may have changed, or needs more time.
             Ok(_) | Err(_) => {}
@@ -62,6 +75,19 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
             () = shared.pause_until_new_leader(backoff.next_wait()) => {}
         }
     }
+}
+
+/// Returns `false`, and logs a warning, if the leader is known to be of release 0.3 or earlier.
+async fn is_leader_current(shared: &Shared) -> bool {
+    let Some((id, addr)) = shared.leader().filter(|(id, _)| *id != shared.me.id) else {
+        return true;
+    };
+    let is_old =
+        matches!(shared.peers.profile_of(id, &addr, shared.config.times.request).await, Ok(None));
+    if is_old {
+        tracing::warn!(target: targets::MEMBERS, leader = %addr, "the leader runs dchan 0.3 or earlier, which does not check that a change of the founders is safe");
+    }
+    !is_old
 }
 
 /// Waits until this node's [`list`] reflects a change that the leader has committed.

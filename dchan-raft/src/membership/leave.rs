@@ -33,6 +33,10 @@ pub(super) async fn leave_cluster(
     if shared.raft.get().is_none() && !shared.watches() {
         return Ok(());
     }
+    if shared.watches() && !shared.telemetry().leader_responded_within(Duration::MAX) {
+        // It registers only after a leader has answered.
+        return Ok(());
+    }
     if shared.state.superseded.borrow().is_some() {
         // The entry in the view belongs to another process.
         return Ok(());

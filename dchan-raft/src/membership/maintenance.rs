@@ -31,14 +31,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
         if now.running_state.is_err() {
             return report_failure(&shared, &now);
         }
-        shared.publish_leader(now.current_leader.map(NodeId), now.current_term);
+        let is_fenced = shared.peers.is_fenced();
+        let leader = now.current_leader.filter(|_| !is_fenced);
+        shared.publish_leader(leader.map(NodeId), now.current_term);
         if voters.replace(*now.membership_config.log_id()) != Some(*now.membership_config.log_id())
         {
             shared.state.watchers.voters_changed.notify_one();
         }
         // Only a voter needs openraft's ticks, which wake the process 50 times a second. Disabling them lets other
         // nodes sleep.
-        raft.runtime_config().tick(may_vote(&now));
+        raft.runtime_config().tick(may_vote(&now) && !is_fenced);
         let is_large = shared.store.log_bytes() > shared.config.limits.log_bytes;
         if is_large && compacted.elapsed() > COMPACTION_INTERVAL {
             compacted = Instant::now();

@@ -3,6 +3,7 @@
 mod error;
 mod founders;
 mod leave;
+mod lookout;
 mod maintenance;
 mod registration;
 mod remaining_quorum;
@@ -31,7 +32,7 @@ use crate::{
     DataDir, RaftConfig, StartStatus, bootstrap, leader_client, leadership,
     network::{PeerClient, SharedView},
     state::{Proposal, Shared, State, Tasks},
-    storage::{self, Store},
+    storage::Store,
     telemetry::{StartReporter, Telemetry, sample, targets},
     views,
 };
@@ -40,8 +41,8 @@ pub use error::NewError;
 
 /// A [`Membership`] that replicates the membership view with Raft.
 ///
-/// A majority of the founders (the Raft voters) must keep their data directories, or the cluster is lost. A founder
-/// that has lost its directory returns as a new node at the same address, and takes over the old node's vote.
+/// A majority of the founders (the Raft voters) must keep their data directories, or the cluster needs a
+/// [`Recovery`](crate::Recovery). A founder that has lost its directory returns as a new node at the same address, and takes over the old node's vote.
 ///
 /// A founder that leaves remains a voter so that it can return, and counts as down until then. Any other node that
 /// leaves is removed completely.
@@ -82,19 +83,16 @@ impl RaftMembership {
     ///
     /// Fails if a setting is out of range, or if the data directory cannot be read.
     pub fn new(dir: DataDir, config: RaftConfig) -> Result<Self, NewError> {
-        if dir.is_in_memory() {
-            let config = config.validated()?;
-            return Ok(Self::with_store(Store::in_memory(Arc::new(dir), config.writes), config));
-        }
-        if dchan_core::internal::environment::current().is_some() {
-            let backend = storage::simulated_backend(&dir)?;
-            return Self::with_backend(dir, config, backend);
-        }
-        let backend = storage::backend(&dir)?;
-        Self::with_backend(dir, config, backend)
+        let (config, dir) = (config.validated()?, Arc::new(dir));
+        let store = match dir.is_in_memory() {
+            true => Store::in_memory(dir, config.writes),
+            false => Store::on_disk(dir, config.writes)?,
+        };
+        Ok(Self::with_store(store, config))
     }
 
     /// Like [`new`](Self::new), with a database behind `backend` instead of the file in the directory.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn with_backend(
         dir: DataDir,
         config: RaftConfig,
@@ -147,6 +145,7 @@ impl RaftMembership {
             store: store.clone(),
             raft: raft.clone(),
             telemetry: self.telemetry.clone(),
+            referral: Arc::default(),
         };
         let state = State::new(self.config.seed ^ me.id.0, self.config.times.removal_after);
         let shared = Arc::new(Shared {
@@ -194,11 +193,14 @@ impl Membership for RaftMembership {
         shared.spawn(Box::pin(registration::run(shared.clone())));
         shared.spawn(Box::pin(leadership::run(shared.clone())));
         shared.spawn(Box::pin(maintenance::run(shared.clone())));
+        shared.spawn(Box::pin(lookout::run(shared.clone())));
         tokio::select! {
             biased;
             registered = start::wait_until_registered(&shared) => registered?,
             refused = bootstrap::wait_for_refusal(&shared) => return Err(refused),
+            () = start::wait_for_view_without_quorum(&shared) => {}
         }
+        bootstrap::warn_if_fewer_voters(&shared);
         shared.start_status.set(StartStatus::Started);
         Ok(())
     }

@@ -3,12 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{Change, NodeEntry};
-use tokio::time::timeout;
+use dchan_core::{Change, NodeEntry, RequestError};
+use tokio::time::{sleep, timeout};
 
 use crate::{
     StartStatus,
-    leader_client::{call_leader, propose},
+    leader_client::{call_leader, propose, renew_through_founder},
     leadership::QuorumLossReporter,
     network::{CallError, LeaseStatus, ProcessInstance, Request, Response},
     state::{Shared, raise},
@@ -117,14 +117,39 @@ fn warn_if_due(shared: &Shared, no_vote: &mut LogBackoff) {
 /// Renews this node's lease with the leader, and returns the next step.
 async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     let instance = shared.instance();
-    match call_leader(shared, Request::RenewLease(instance)).await? {
-        Response::Lease(status) => {
-            shared.telemetry().record_leader_response();
-            raise(&shared.state.watching.named, status.version);
-            let addr = (!shared.watches()).then_some(shared.me.addr.as_str());
-            Ok(decide(&status, instance, addr, shared.view().version.0))
+    let status = request_renewal(shared, instance).await?;
+    shared.telemetry().record_leader_response();
+    raise(&shared.state.watching.named, status.version);
+    let addr = (!shared.watches()).then_some(shared.me.addr.as_str());
+    Ok(decide(&status, instance, addr, shared.view().version.0))
+}
+
+/// Asks the leader to renew the lease. If the leader is slow to answer or cannot be reached, a node in the view also
+/// asks another founder to pass the request on (a hedged request).
+async fn request_renewal(
+    shared: &Shared,
+    instance: ProcessInstance,
+) -> Result<LeaseStatus, CallError> {
+    let is_listed =
+        shared.view().nodes.get(&shared.me.id).is_some_and(|entry| entry.boot == instance.boot);
+    let hedge = async {
+        sleep(shared.config.times.request / 2).await;
+        renew_through_founder(shared).await
+    };
+    let response = tokio::select! {
+        biased;
+        response = call_leader(shared, Request::RenewLease(instance)) => response,
+        Some(status) = hedge, if is_listed => return Ok(status),
+    };
+    match response {
+        Ok(Response::Lease(status)) => Ok(status),
+        Ok(_) => Err(CallError::NoLeader),
+        Err(error @ CallError::Request(RequestError::Unreachable { .. })) if is_listed => {
+            let forwarded =
+                timeout(shared.config.times.request / 2, renew_through_founder(shared)).await;
+            forwarded.ok().flatten().ok_or(error)
         }
-        _ => Err(CallError::NoLeader),
+        Err(error) => Err(error),
     }
 }
 

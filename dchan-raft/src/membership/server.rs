@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dchan_core::{NodeId, Question, Requests};
+use dchan_core::{ClusterId, NodeId, Question, Requests, internal::ADDRESS_CLAIM};
 use futures::future::BoxFuture;
 use openraft::{async_runtime::watch::WatchReceiver, raft::SnapshotResponse};
 use tokio::{
@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    leadership,
+    leader_client, leadership,
     network::{
         Assembled, ClusterStatus, Envelope, Request, Response, SnapshotAssembly, SnapshotChunk,
         validate,
@@ -31,6 +31,10 @@ pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
     let for_raft = Arc::new(Semaphore::new(half));
     let for_others = Arc::new(Semaphore::new(half));
     while let Some(Question { from, body, reply }) = questions.recv().await {
+        if from == ADDRESS_CLAIM {
+            on_address_claim(&shared, &body);
+            continue;
+        }
         let Envelope { cluster, request } = match Envelope::decode(&body) {
             Ok(envelope) => envelope,
             Err(error) => {
@@ -47,13 +51,12 @@ pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
             shared.telemetry().report_refused_request();
             continue;
         };
-        let is_newer = cluster == Some(Envelope::NEWER);
         let own = shared.peers.cluster();
         if !request.precedes_membership() && (own.is_none() || cluster != own) {
             tracing::debug!(target: targets::SERVER, peer = %from, ?cluster, ?own, "a request of another cluster is dropped");
             continue;
         }
-        let response = respond(shared.clone(), from, request, is_newer, permit, reply);
+        let response = respond(shared.clone(), from, request, cluster, permit, reply);
         poll_then_spawn(&shared, Box::pin(response)).await;
     }
 }
@@ -72,18 +75,21 @@ async fn poll_then_spawn(shared: &Shared, mut response: BoxFuture<'static, ()>) 
     }
 }
 
-/// Handles a request and sends the response, if there is one. Holds the concurrency permit until then. `is_newer` is
-/// true if the sender has [announced](Envelope::NEWER) that it is newer than release 0.2.
+/// Handles a request and sends the response, if there is one. Holds the concurrency permit until then. `cluster` is
+/// that of the envelope, with which the sender chooses the response to [`Request::Status`].
 async fn respond(
     shared: Arc<Shared>,
     from: NodeId,
     request: Request,
-    is_newer: bool,
+    cluster: Option<ClusterId>,
     permit: OwnedSemaphorePermit,
     reply: oneshot::Sender<Bytes>,
 ) {
     let response = match request {
-        Request::Status if is_newer => Some(Response::Greeting(cluster_status(&shared))),
+        Request::Status => Some(status(&shared, cluster)),
+        request if shared.peers.is_outdated(from, &request) => {
+            Some(Response::Recovered(shared.recovery_notice()))
+        }
         request => handle_request(&shared, from, request).await,
     };
     let Some(response) = response else { return };
@@ -101,10 +107,14 @@ async fn respond(
 /// shutdown, or after a disk failure), and for an initial cluster that cannot be stored.
 async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Option<Response> {
     match request {
-        Request::Status => Some(Response::Status(cluster_status(shared))),
+        Request::Recovered(notice) => {
+            shared.peers.on_recovery_notice(&notice).await;
+            Some(Response::Recovered(shared.recovery_notice()))
+        }
         Request::Bootstrap(initial) => accept_initial_cluster(shared, initial).await,
         Request::Snapshot(chunk) => receive_snapshot(shared, from, chunk).await,
         Request::View(request) => Some(views::answer(shared, from, request)),
+        Request::ForwardLease => Some(leader_client::forward_lease(shared, from).await),
         Request::RunRaft => Some(run_raft(shared, from).await),
         Request::ViewChanged(changed) => Some(views::on_changed(shared, from, &changed)),
         Request::Append(_)
@@ -125,6 +135,27 @@ async fn handle_raft_rpc(raft: &Raft, request: Request) -> Option<Response> {
             raft.handle_transfer_leader(rpc).await.ok().map(Response::TransferLeader)
         }
         _ => None,
+    }
+}
+
+/// Reports a fault if this node has founded a cluster alone, and a voter of another cluster claims its address.
+/// `claimant` is the address of that voter.
+fn on_address_claim(shared: &Shared, claimant: &[u8]) {
+    let is_alone = shared.config.founders == [shared.me.addr.clone()] && shared.voters().len() == 1;
+    let claimant = String::from_utf8_lossy(claimant);
+    if is_alone && let Some(fault) = shared.state.address_claim.record(&claimant) {
+        tracing::error!(target: targets::BOOTSTRAP, "{fault}");
+    }
+}
+
+/// Returns the response to [`Request::Status`] in the form that the sender has asked for. A second cluster refuses, so
+/// that no further node joins it.
+fn status(shared: &Shared, form: Option<ClusterId>) -> Response {
+    match (shared.state.address_claim.fault(), form) {
+        (Some(fault), _) => Response::Refused(fault),
+        (None, Some(Envelope::PROFILE)) => Response::Profile(shared.profile()),
+        (None, Some(Envelope::NEWER)) => Response::Greeting(cluster_status(shared)),
+        (None, _) => Response::Status(cluster_status(shared)),
     }
 }
 
@@ -173,6 +204,12 @@ async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Opt
 async fn run_raft(shared: &Shared, from: NodeId) -> Response {
     if shared.voters().iter().all(|(id, _)| *id != from) {
         return Response::Retry;
+    }
+    if let Err(error) = shared.store.record_promotion().await {
+        return Response::Refused(format!(
+            "{} cannot write to its data directory: {error}",
+            shared.me.addr
+        ));
     }
     if shared.watches() {
         shared.state.watching.needs_raft.notify_one();

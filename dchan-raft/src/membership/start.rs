@@ -99,3 +99,16 @@ pub(super) async fn wait_until_registered(shared: &Shared) -> Result<(), Members
         () = shared.tasks.stop.cancelled() => Err(MembershipError::Stopped),
     }
 }
+
+/// Waits until a node that may [start without a quorum](crate::RaftConfig::start_without_quorum_after) has waited long
+/// enough for a leader, and has the view of a founder. Never returns on other nodes.
+pub(super) async fn wait_for_view_without_quorum(shared: &Shared) {
+    if let Some(delay) = shared.config.start_without_quorum_after.filter(|_| shared.watches()) {
+        tokio::time::sleep(delay).await;
+        // A leader that has answered will register this node.
+        if !shared.telemetry().leader_responded_within(delay) {
+            return views::fetch_view(shared).await;
+        }
+    }
+    std::future::pending().await
+}

@@ -2,9 +2,10 @@ use std::{sync::Arc, time::Duration};
 
 use dchan_core::{Addr, ClusterId, NodeId, Requests, View};
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 
-use super::{CallError, ClusterStatus, Envelope, Request, Response, validate};
+use super::{CallError, ClusterStatus, Envelope, Profile, Request, Response, validate};
 use crate::{
     storage::{Raft, Store},
     telemetry::{Malformed, Telemetry},
@@ -23,6 +24,8 @@ pub(crate) struct PeerClient {
     /// Set when openraft has started.
     pub(crate) raft: Arc<SetOnce<Raft>>,
     pub(crate) telemetry: Arc<Telemetry>,
+    /// The leader that another node has named, which may be none of the founders that this node knows.
+    pub(crate) referral: Arc<Mutex<Option<(NodeId, Addr)>>>,
 }
 
 impl PeerClient {
@@ -68,6 +71,21 @@ impl PeerClient {
         }
     }
 
+    /// Asks a node for its profile. Returns `None` if it answers, but is of release 0.3 or earlier.
+    pub(crate) async fn profile_of(
+        &self,
+        to: NodeId,
+        at: &Addr,
+        timeout: Duration,
+    ) -> Result<Option<Profile>, CallError> {
+        let envelope = Envelope { cluster: Some(Envelope::PROFILE), request: Request::Status };
+        match self.send(to, at, envelope, timeout).await? {
+            Response::Profile(profile) => Ok(Some(profile)),
+            Response::Status(_) => Ok(None),
+            _ => Err(CallError::Unexpected),
+        }
+    }
+
     /// Sends a request to the node `to`, expected at the address `at`, and returns its validated response.
     ///
     /// # Errors
@@ -80,7 +98,15 @@ impl PeerClient {
         request: Request,
         timeout: Duration,
     ) -> Result<Response, CallError> {
-        self.send(to, at, Envelope { cluster: self.cluster(), request }, timeout).await
+        if request.is_raft_rpc() && self.is_fenced() {
+            return Err(CallError::Fenced);
+        }
+        let envelope = Envelope { cluster: self.cluster(), request };
+        let response = self.send(to, at, envelope, timeout).await?;
+        if let Response::Recovered(notice) = &response {
+            self.on_recovery_notice(notice).await;
+        }
+        Ok(response)
     }
 
     /// Like [`call`](Self::call), but the caller chooses the cluster id that is sent.

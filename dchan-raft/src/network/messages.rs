@@ -7,7 +7,9 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::{ViewRequest, ViewUpdate};
-use crate::types::{Command, InitialCluster, SnapshotMeta, TypeConfig, Vote, decode, encode};
+use crate::types::{
+    Command, Epoch, InitialCluster, SnapshotMeta, TypeConfig, Vote, decode, encode,
+};
 
 /// A request with the cluster of its sender.
 #[derive(Debug, Serialize, Deserialize)]
@@ -17,7 +19,8 @@ pub(crate) struct Envelope {
     pub(crate) request: Request,
 }
 
-/// A request from one node to another. Releases up to 0.2 know only the variants up to [`Leave`](Self::Leave).
+/// A request from one node to another. Releases up to 0.2 know only the variants up to [`Leave`](Self::Leave),
+/// and release 0.3 those up to [`ChangeVoters`](Self::ChangeVoters).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Asks which cluster the node belongs to.
@@ -47,6 +50,32 @@ pub(crate) enum Request {
     RunRaft,
     /// Asks the leader to change the voters.
     ChangeVoters(VoterChange),
+    /// Like `ChangeVoters`, but the new voter needs no data directory.
+    ChangeVotersWithoutDataDir(VoterChange),
+    /// Tells a node of the sender's epoch. The response has that of the node.
+    Recovered(RecoveryNotice),
+    /// Asks a founder to renew the sender's lease with the leader, and to return the leader's response.
+    ForwardLease,
+    /// Renews the lease of another node with the leader. Only a voter may send this.
+    RenewLeaseOf(NodeId),
+}
+
+/// The latest epoch that a node knows of, and the leader there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecoveryNotice {
+    pub(crate) epoch: Epoch,
+    pub(crate) leader: Option<(NodeId, Addr)>,
+}
+
+/// What others need to know about a node before they rely on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    /// Whether the node keeps its data when it restarts.
+    pub(crate) is_durable: bool,
+    /// Whether Raft runs on the node, with a log of the current epoch.
+    pub(crate) can_vote: bool,
+    /// Whether the Raft membership in the node's log has changed since the cluster was founded.
+    pub(crate) has_changed_members: bool,
 }
 
 /// A change of the voters, by their addresses.
@@ -109,6 +138,10 @@ pub(crate) enum Response {
     View(ViewUpdate),
     /// To `ViewChanged`: the version that the node has now.
     Watching(Version),
+    /// To `Status` with [`Envelope::PROFILE`].
+    Profile(Profile),
+    /// To `Recovered`, and to a Raft RPC from a log of an earlier epoch.
+    Recovered(RecoveryNotice),
 }
 
 /// Whether a node belongs to a cluster.
@@ -144,6 +177,8 @@ pub(crate) enum CallError {
     NoLeader,
     #[error("the address of the node is not known")]
     UnknownAddr,
+    #[error("the cluster was recovered, and this node has an older log")]
+    Fenced,
     #[error("refused: {0}")]
     Refused(String),
 }
@@ -153,6 +188,10 @@ impl Envelope {
     /// [`Response::Greeting`]. Releases up to 0.2 ignore the cluster id of that request, and respond with
     /// [`Response::Status`].
     pub(crate) const NEWER: ClusterId = ClusterId(u128::MAX);
+
+    /// The cluster id that a sender puts into [`Request::Status`] to ask for a [`Response::Profile`]. Releases up to 0.3
+    /// respond with [`Response::Status`].
+    pub(crate) const PROFILE: ClusterId = ClusterId(u128::MAX - 1);
 
     /// Encodes the request for [`Requests::ask`](dchan_core::Requests::ask), which carries it as opaque bytes.
     pub(crate) fn encode(&self) -> Result<Bytes, postcard::Error> {

@@ -1,6 +1,7 @@
 //! RPCs between nodes: their message types, their validation, and the network layer for openraft.
 
 mod client;
+mod fence;
 mod messages;
 mod raft_network;
 mod snapshot_assembly;
@@ -9,8 +10,8 @@ mod views;
 
 pub(crate) use client::{PeerClient, SharedView};
 pub(crate) use messages::{
-    CallError, ClusterStatus, Envelope, LeaseStatus, ProcessInstance, Request, Response,
-    SnapshotChunk, VoterChange,
+    CallError, ClusterStatus, Envelope, LeaseStatus, ProcessInstance, Profile, RecoveryNotice,
+    Request, Response, SnapshotChunk, VoterChange,
 };
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use snapshot_assembly::{Assembled, SnapshotAssembly};

@@ -7,8 +7,8 @@ use openraft::{
     raft::{AppendEntriesRequest, AppendEntriesResponse},
 };
 
-use super::{Request, Response, SnapshotChunk};
-use crate::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
+use super::{RecoveryNotice, Request, Response, SnapshotChunk};
+use crate::types::{Entry, Epoch, LogId, StoredMembership, TypeConfig, Vote};
 
 /// The exclusive upper bound of terms and log indexes, which ensures that openraft can increment them without overflow.
 pub(crate) const TERM_AND_INDEX_LIMIT: u64 = 1 << 62;
@@ -29,7 +29,8 @@ pub(crate) fn term_limit_without_vote(own: u64) -> u64 {
 }
 
 /// Checks that a request of openraft on the node `from` is possible: its vote is the sender's, of a term less than
-/// `term_limit`, and its log ids, entries and voters are consistent. All other requests pass.
+/// `term_limit`, and its log ids, entries and voters are consistent. Also checks the range of an epoch. All
+/// other requests pass.
 pub(crate) fn request(from: NodeId, request: &Request, term_limit: u64) -> Validity {
     match request {
         Request::Append(rpc) => check_append(from, rpc, term_limit),
@@ -42,12 +43,13 @@ pub(crate) fn request(from: NodeId, request: &Request, term_limit: u64) -> Valid
             check_vote(rpc.from_leader(), from, true, term_limit)?;
             check_log_id(rpc.last_log_id(), rpc.from_leader().leader_id.term)
         }
+        Request::Recovered(notice) => check_epoch(notice),
         _ => Ok(()),
     }
 }
 
 /// Checks the response to a Raft RPC: the term of its vote must be less than `term_limit`, and a log index less than
-/// [`TERM_AND_INDEX_LIMIT`]. All other responses pass.
+/// [`TERM_AND_INDEX_LIMIT`]. Also checks the range of an epoch. All other responses pass.
 pub(crate) fn response(response: &Response, term_limit: u64) -> Validity {
     match response {
         Response::Append(AppendEntriesResponse::HigherVote(found)) => check_term(found, term_limit),
@@ -59,8 +61,14 @@ pub(crate) fn response(response: &Response, term_limit: u64) -> Validity {
             check_log_id(rpc.last_log_id.as_ref(), TERM_AND_INDEX_LIMIT)
         }
         Response::SnapshotInstalled(rpc) => check_term(&rpc.vote, term_limit),
+        Response::Recovered(notice) => check_epoch(notice),
         _ => Ok(()),
     }
+}
+
+/// Checks that an epoch leaves room for further recoveries.
+fn check_epoch(notice: &RecoveryNotice) -> Validity {
+    if notice.epoch > Epoch::MAX_ANNOUNCED { Err("an epoch that is out of range") } else { Ok(()) }
 }
 
 /// Checks log entries or a heartbeat of the leader `from`: the entries must follow each other without a gap, and none

@@ -58,17 +58,32 @@ impl MemberChanges {
         committed.await.unwrap_or(false)
     }
 
-    /// Makes these nodes the only voters. Returns whether that is committed: if not, it may still happen.
-    pub(crate) async fn replace_voters(&self, raft: &Raft, voters: BTreeSet<u64>) -> bool {
-        let _guard = self.lock(raft).await;
-        match raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await {
+    /// Makes these nodes the only voters, provided that the voters are still those of `seen` (compare-and-set). Returns
+    /// whether that is committed: if not, it may still happen.
+    pub(crate) async fn replace_voters(
+        &self,
+        raft: &Raft,
+        seen: &StoredMembership,
+        voters: BTreeSet<u64>,
+    ) -> bool {
+        let Some(_guard) = self.lock(raft).await else { return false };
+        // Learners may have come and gone in the meantime.
+        let last = raft.metrics().borrow_watched().membership_config.clone();
+        if last.membership().get_joint_config() != seen.membership().get_joint_config() {
+            return false;
+        }
+        let unchanged =
+            Precondition::LastMembershipLogId { last_membership_log_id: *last.log_id() };
+        let change = ChangeMembers::ReplaceAllVoters(voters);
+        match raft.change_membership_if(change, false, [unchanged]).await {
             Ok(_) => true,
             Err(error) => log_failure(&error),
         }
     }
 
     /// Waits until no other change is in progress and the last one is committed, because openraft would otherwise
-    /// refuse the next change and log an error. Returns `None` if openraft has stopped.
+    /// refuse the next change and log an error. Returns `None` if openraft has stopped, or if this node is
+    /// no voter: a leader that has been removed goes on leading for a moment, but must not change the membership.
     async fn lock(&self, raft: &Raft) -> Option<MutexGuard<'_, ()>> {
         let guard = self.in_progress.lock().await;
         let mut metrics = raft.metrics();
@@ -76,7 +91,11 @@ impl MemberChanges {
             {
                 let now = metrics.borrow_watched();
                 if now.membership_config.log_id() == now.committed_membership_config.log_id() {
-                    return Some(guard);
+                    return now
+                        .membership_config
+                        .voter_ids()
+                        .any(|id| id == now.id)
+                        .then_some(guard);
                 }
             }
             metrics.changed().await.ok()?;

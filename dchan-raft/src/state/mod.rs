@@ -1,5 +1,6 @@
 //! The state that the tasks of one membership share.
 
+mod address_claim;
 mod leader_hint;
 mod leases;
 mod member_changes;
@@ -7,6 +8,7 @@ mod shared;
 mod watchers;
 mod watching;
 
+pub(crate) use address_claim::AddressClaim;
 pub(crate) use leader_hint::LeaderHint;
 pub(crate) use leases::Leases;
 pub(crate) use member_changes::MemberChanges;

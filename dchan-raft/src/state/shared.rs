@@ -18,10 +18,10 @@ use tokio::sync::{Notify, SetOnce, mpsc, oneshot, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, Span};
 
-use super::{LeaderHint, Leases, MemberChanges, Watchers, Watching};
+use super::{AddressClaim, LeaderHint, Leases, MemberChanges, Watchers, Watching};
 use crate::{
     RaftConfig,
-    network::{PeerClient, ProcessInstance, SnapshotAssembly},
+    network::{PeerClient, ProcessInstance, Profile, RecoveryNotice, SnapshotAssembly},
     storage::{Raft, Store},
     telemetry::{LogBackoff, StartReporter, Telemetry, targets},
     types::{Metrics, runtime},
@@ -95,6 +95,8 @@ pub(crate) struct State {
     pub(crate) superseded: watch::Sender<Option<String>>,
     /// This node's tags after their last change, or `None` if it still has the tags that it started with.
     pub(crate) changed_tags: Mutex<Option<OrdMap<String, String>>>,
+    /// Used by a founder that is alone.
+    pub(crate) address_claim: AddressClaim,
     warned_not_durable: AtomicBool,
 }
 
@@ -129,6 +131,7 @@ impl State {
             raft_fault: SetOnce::new(),
             superseded: watch::Sender::new(None),
             changed_tags: Mutex::default(),
+            address_claim: AddressClaim::default(),
             warned_not_durable: AtomicBool::new(false),
         }
     }
@@ -176,7 +179,8 @@ impl Shared {
     /// one.
     pub(crate) fn fault(&self) -> Option<String> {
         let lasting = self.state.raft_fault.get().cloned();
-        lasting.or_else(|| self.telemetry().registration_fault())
+        let passing = || self.telemetry().registration_fault();
+        lasting.or_else(passing).or_else(|| self.state.address_claim.fault())
     }
 
     /// Returns the error for a call that fails because openraft has stopped on this node: `Refused` if another process
@@ -200,6 +204,37 @@ impl Shared {
         (!has_ended && !self.tasks.stop.is_cancelled()).then_some(raft)
     }
 
+    /// Like [`running_raft`](Self::running_raft), but only if its log is of the current epoch.
+    pub(crate) fn current_raft(&self) -> Option<&Raft> {
+        self.running_raft().filter(|_| !self.peers.is_fenced())
+    }
+
+    /// What this node tells others about itself.
+    pub(crate) fn profile(&self) -> Profile {
+        let changed_at = self.metrics().and_then(|metrics| *metrics.membership_config.log_id());
+        Profile {
+            is_durable: self.store.dir().is_durable(),
+            can_vote: self.current_raft().is_some(),
+            has_changed_members: changed_at.is_some_and(|entry| entry.index > 0),
+        }
+    }
+
+    /// Whether another node keeps its data across restarts, or this node does not either. A cluster whose leader has no
+    /// data directory is not meant to last.
+    pub(crate) fn is_as_durable(&self, other: &Profile) -> bool {
+        other.is_durable || !self.store.dir().is_durable()
+    }
+
+    /// What this node tells a node of an earlier epoch.
+    pub(crate) fn recovery_notice(&self) -> RecoveryNotice {
+        RecoveryNotice { epoch: self.peers.epoch(), leader: self.leader() }
+    }
+
+    /// Whether this node has a working connection to another.
+    pub(crate) fn is_linked(&self, id: NodeId) -> bool {
+        self.links.borrow().get(&id).is_some_and(|link| link.alive)
+    }
+
     /// The last term that this node knows, or 0.
     pub(crate) fn term(&self) -> u64 {
         self.metrics().map_or_else(|| self.state.watching.term(), |metrics| metrics.current_term)
@@ -207,6 +242,9 @@ impl Shared {
 
     /// The leader and its address, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<(NodeId, Addr)> {
+        if self.peers.is_fenced() {
+            return self.peers.referral.lock().clone();
+        }
         let Some(metrics) = self.metrics() else {
             let id = self.view().leader?;
             return Some((id, self.peers.addr_of(id)?));
@@ -233,9 +271,20 @@ impl Shared {
         members.voter_ids().map(|id| (NodeId(id), addr(id))).collect()
     }
 
-    /// Returns the other nodes that may know the leader: first the configured founders, and then the current voters,
-    /// which may have changed since this node was configured.
+    /// Returns the other nodes that may know the leader: the [known founders](Self::known_founders), and then a leader
+    /// that another node has named.
     pub(crate) fn contacts(&self) -> Vec<Addr> {
+        let mut contacts = self.known_founders();
+        let referral = self.peers.referral.lock().clone().map(|(_, addr)| addr);
+        let is_new = |addr: &Addr| *addr != self.me.addr && !contacts.contains(addr);
+        let referral = referral.filter(is_new);
+        contacts.extend(referral);
+        contacts
+    }
+
+    /// Returns the other founders: first the configured ones, and then the current voters, which may have changed since
+    /// this node was configured.
+    pub(crate) fn known_founders(&self) -> Vec<Addr> {
         let mut voters: Vec<Addr> =
             self.voters().into_iter().filter_map(|(_, addr)| addr).collect();
         if voters.is_empty() {
@@ -256,7 +305,8 @@ impl Shared {
     /// Whether this node votes.
     pub(crate) fn votes(&self) -> bool {
         let is_me = |id| NodeId(id) == self.me.id;
-        self.metrics().is_some_and(|metrics| metrics.membership_config.voter_ids().any(is_me))
+        let is_voter = |metrics: Metrics| metrics.membership_config.voter_ids().any(is_me);
+        self.metrics().is_some_and(is_voter) && !self.peers.is_fenced()
     }
 
     /// Sets the leader of the view, and counts and logs a change.

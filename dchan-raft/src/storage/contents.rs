@@ -2,7 +2,7 @@ use std::{collections::BTreeMap, ops::RangeBounds};
 
 use dchan_core::{Addr, ClusterId};
 
-use crate::types::{Entry, InitialCluster, LogId, Vote};
+use crate::types::{Entry, Epoch, InitialCluster, LogId, Vote};
 
 /// The content of the database, which is also kept in memory.
 #[derive(Debug, Default)]
@@ -20,8 +20,12 @@ pub(super) struct Contents {
     pub(super) cluster: StoredCluster,
     /// The address at which the node last ran.
     pub(super) addr: Option<Addr>,
-    /// The last known addresses of the voters, if the node was a watcher.
+    /// The last known addresses of the voters, if the node was a watcher or was recovered.
     pub(super) voters: Vec<Addr>,
+    /// Whether a leader has asked the node to run Raft, in order to make it a voter.
+    pub(super) is_promoted: bool,
+    /// The latest epoch that the node has learned of.
+    pub(super) epoch: Epoch,
 }
 
 /// A log entry, and its encoded size in bytes.

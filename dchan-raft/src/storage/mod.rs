@@ -9,6 +9,7 @@ mod files;
 mod history;
 mod open;
 mod raft_log;
+mod recovery;
 mod replicated_state;
 mod snapshot;
 mod state_machine;
@@ -24,7 +25,9 @@ pub use data_dir::DataDir;
 pub use error::DataDirError;
 pub(crate) use error::storage_error;
 pub(crate) use history::History;
-pub(crate) use open::{backend, simulated_backend};
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use open::backend;
+pub use recovery::{Recovery, RecoveryError, Survivor};
 pub(crate) use replicated_state::{ReplicatedState, is_valid_snapshot};
 pub(crate) use state_machine::StateMachine;
 pub(crate) use store::Store;

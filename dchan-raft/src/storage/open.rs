@@ -17,8 +17,8 @@ use super::{
     contents::Contents,
     files, snapshot,
     tables::{
-        ADDR, CLUSTER, COMMITTED, INITIAL_CLUSTER, LOG, META, PURGED, TRANSACTION, VOTE, VOTERS,
-        verify_entry, verify_value,
+        ADDR, CLUSTER, COMMITTED, EPOCH, INITIAL_CLUSTER, LOG, META, PROMOTED, PURGED, TRANSACTION,
+        VOTE, VOTERS, verify_entry, verify_value,
     },
     watermark::AckWatermark,
 };
@@ -40,7 +40,7 @@ pub(crate) fn backend(dir: &DataDir) -> Result<FileBackend> {
 }
 
 /// Like [`backend`], on the disk of a simulation.
-pub(crate) fn simulated_backend(dir: &DataDir) -> Result<impl StorageBackend + use<>> {
+pub(super) fn simulated_backend(dir: &DataDir) -> Result<impl StorageBackend + use<>> {
     let path = dir.path().join(files::LOG);
     let file = File::open(&path, true).and_then(|file| sync_dir(dir.path()).map(|()| file));
     file.map(SimulatedBackend).map_err(DataDirError::io(&path))
@@ -130,6 +130,8 @@ fn read(path: &Path, database: &Database) -> Result<Contents> {
         },
         addr: get(path, &meta, ADDR)?,
         voters: get(path, &meta, VOTERS)?.unwrap_or_default(),
+        is_promoted: get(path, &meta, PROMOTED)?.unwrap_or_default(),
+        epoch: get(path, &meta, EPOCH)?.unwrap_or_default(),
         ..Contents::default()
     };
     let log = match read.open_table(LOG) {

@@ -1,6 +1,6 @@
 use std::{io, sync::Arc};
 
-use dchan_core::{Addr, ClusterId, NodeId};
+use dchan_core::{Addr, ClusterId, NodeId, internal::environment};
 use openraft::{EntryPayload, vote::leader_id_std::CommittedLeaderId};
 use parking_lot::Mutex;
 use redb::StorageBackend;
@@ -10,12 +10,12 @@ use super::{
     contents::Contents,
     open,
     snapshot::SnapshotStore,
-    tables::{ADDR, CLUSTER, INITIAL_CLUSTER, VOTERS, encode_value},
+    tables::{ADDR, CLUSTER, EPOCH, INITIAL_CLUSTER, PROMOTED, VOTERS, encode_value},
     writer::{WriteOp, Writer},
 };
 use crate::{
     Writes,
-    types::{Entry, InitialCluster, LogId},
+    types::{Entry, Epoch, InitialCluster, LogId},
 };
 
 /// A node's log, vote and cluster. They are stored on disk and cached in memory, so reads never wait for the disk.
@@ -38,6 +38,16 @@ pub(super) struct Inner {
 }
 
 impl Store {
+    /// Opens the store of a directory on disk.
+    pub(crate) fn on_disk(dir: Arc<DataDir>, writes: Writes) -> Result<Self, DataDirError> {
+        if environment::current().is_some() {
+            let backend = open::simulated_backend(&dir)?;
+            return Self::open(dir, writes, backend);
+        }
+        let backend = open::backend(&dir)?;
+        Self::open(dir, writes, backend)
+    }
+
     /// Opens the store of a directory, whose database is behind `backend`: its file, or a simulated disk in tests.
     ///
     /// # Errors
@@ -146,6 +156,38 @@ impl Store {
             self.inner.contents.lock().voters = voters;
         }
         Ok(())
+    }
+
+    /// Whether [`record_promotion`](Self::record_promotion) was called, perhaps in an earlier process of the node.
+    pub(crate) fn is_promoted(&self) -> bool {
+        self.inner.contents.lock().is_promoted
+    }
+
+    /// Records that this node must run Raft from now on. The leader may count on its vote before its own log shows
+    /// that, so it must not return from a crash as a watcher.
+    pub(crate) async fn record_promotion(&self) -> io::Result<()> {
+        if !self.is_promoted() {
+            self.inner.writer.write(WriteOp::Put(vec![(PROMOTED, encode_value(&true)?)])).await?;
+            self.inner.contents.lock().is_promoted = true;
+        }
+        Ok(())
+    }
+
+    /// The highest epoch that [`record_epoch`](Self::record_epoch) has recorded, perhaps in an earlier process.
+    pub(crate) fn recorded_epoch(&self) -> Epoch {
+        self.inner.contents.lock().epoch
+    }
+
+    /// Records an epoch if it is later than the recorded one. It takes effect at once, even if it cannot be written.
+    pub(crate) async fn record_epoch(&self, epoch: Epoch) -> io::Result<()> {
+        {
+            let mut contents = self.inner.contents.lock();
+            if epoch <= contents.epoch {
+                return Ok(());
+            }
+            contents.epoch = epoch;
+        }
+        self.inner.writer.write(WriteOp::Put(vec![(EPOCH, encode_value(&epoch)?)])).await
     }
 
     /// Records the cluster that this node joins, unless one is recorded already. Returns the recorded one.

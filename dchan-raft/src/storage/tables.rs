@@ -24,8 +24,12 @@ pub(super) const CLUSTER: &str = "cluster";
 pub(super) const INITIAL_CLUSTER: &str = "founding";
 /// The address at which the node last ran.
 pub(super) const ADDR: &str = "addr";
-/// The addresses of the voters, on a watcher.
+/// The addresses of the voters on a watcher, and of the former voters on a recovered founder.
 pub(super) const VOTERS: &str = "voters";
+/// Set once a leader has asked the node to run Raft.
+pub(super) const PROMOTED: &str = "promoted";
+/// The latest epoch that the node has learned of.
+pub(super) const EPOCH: &str = "epoch";
 
 /// Encodes a value for the database.
 pub(super) fn encode_value<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {

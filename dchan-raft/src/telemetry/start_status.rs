@@ -73,7 +73,8 @@ pub enum QuorumLoss {
         /// The limit that follows from the settings.
         allowed: Duration,
     },
-    /// So many founders have lost their data directories that the rest are no majority. The cluster cannot recover.
+    /// So many founders have lost their data directories that the rest are no majority. The cluster needs a
+    /// [`Recovery`](crate::Recovery).
     DataLost {
         /// The founders that have lost their data directories.
         lost: Vec<Addr>,
@@ -119,7 +120,8 @@ impl fmt::Display for QuorumLoss {
         match self {
             Self::FoundersDown => f.write_str(
                 "there is no leader with a majority: channels that are open flow on, and opening waits until a \
-                 majority of the founders runs again, each with its data directory",
+                 majority of the founders runs again, each with its data directory. If they were replaced, restart this \
+                 node with the new list (`founders`, `--peers`). If they are lost for good, see `dchan recover --help`",
             ),
             Self::NoElection => f.write_str(
                 "there is no leader with a majority, although most founders answer: their logs say why. They may be \
@@ -136,8 +138,8 @@ impl fmt::Display for QuorumLoss {
                 write!(
                     f,
                     "{count} of {founders} founders have lost their data directories ({addrs}): the cluster cannot \
-                     recover. Stop all of its nodes, move everything out of their data directories except `queues` \
-                     and `queue-copies`, which hold jobs, and start them again"
+                     recover by itself. Stop a founder that still has its directory, run `dchan recover` on that, and \
+                     start it again"
                 )
             }
         }

@@ -1,6 +1,7 @@
 //! The types that openraft is configured with, and the content of the log.
 
 mod command;
+mod epoch;
 pub(crate) mod runtime;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use openraft::{BasicNode, alias, impls::leader_id_std};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub(crate) use command::{Command, CommandId};
+pub(crate) use epoch::Epoch;
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft.

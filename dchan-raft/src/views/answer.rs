@@ -13,9 +13,9 @@ use crate::{
 pub(super) const MAX_CHANGE_BYTES: usize = 1 << 20;
 
 /// Responds to a watcher with the changes since its version, or with a chunk of the complete view. The response is
-/// [`Response::NotLeader`] if this node has no log, and [`Response::Retry`] if its view is too old.
+/// [`Response::NotLeader`] if this node has no current log, and [`Response::Retry`] if its view is too old.
 pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Response {
-    if shared.running_raft().is_none() {
+    if shared.current_raft().is_none() {
         return Response::NotLeader(shared.leader());
     }
     let view = shared.view();

@@ -10,4 +10,4 @@ pub(crate) use answer::answer;
 pub(crate) use publish::publish;
 #[cfg(feature = "fuzzing")]
 pub(crate) use update::DecodedUpdate;
-pub(crate) use watch::{fetch_voters, on_changed, watch};
+pub(crate) use watch::{fetch_view, fetch_voters, on_changed, watch};

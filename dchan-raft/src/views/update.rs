@@ -4,7 +4,12 @@ use std::sync::Arc;
 
 use dchan_core::{Change, ClusterId, Version, View};
 
-use crate::{network::ViewUpdate, state::Shared, telemetry::Malformed, types::decode};
+use crate::{
+    network::ViewUpdate,
+    state::Shared,
+    telemetry::Malformed,
+    types::{Epoch, decode},
+};
 
 /// The decoded view data of an update.
 pub(crate) struct DecodedUpdate {
@@ -16,8 +21,11 @@ pub(crate) struct DecodedUpdate {
 
 /// Applies an update to this node's view, and publishes its leader and voters. `whole` is the complete encoded view,
 /// assembled from its chunks. Returns whether the view has reached the update's version. If not, earlier changes are
-/// missing, or the update is invalid. The view never moves backwards.
+/// missing, or the update is invalid or of an earlier epoch. The view never moves backwards.
 pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) -> bool {
+    if Epoch::of(update.version().0) < shared.peers.epoch() {
+        return false;
+    }
     let decoded = match DecodedUpdate::decode(shared.peers.cluster(), update, whole) {
         Ok(decoded) => decoded,
         Err(reason) => {

@@ -61,6 +61,22 @@ pub(crate) async fn fetch_voters(shared: &Shared) {
     }
 }
 
+/// Fetches the view from any founder that has one, whether or not there is a leader. Retries until that succeeds.
+pub(crate) async fn fetch_view(shared: &Shared) {
+    let mut backoff = shared.backoff(shared.config.times.backoff_max);
+    let mut failed = Failures::default();
+    while shared.view().version == Version(0) {
+        let source = choose_source(shared, &failed);
+        if let Some(source) = &source
+            && fetch(shared, source, Version(1), false).await.is_ok()
+        {
+            return;
+        }
+        source.iter().for_each(|(id, _)| *failed.entry(*id).or_default() += 1);
+        tokio::time::sleep(backoff.next_wait()).await;
+    }
+}
+
 /// Fetches this node's own changes from the leader as soon as they are committed, because the caller is waiting for
 /// them.
 async fn catch_up(shared: &Shared) {
@@ -169,10 +185,12 @@ async fn lags(shared: &Shared, named: &mut Receiver<Version>) {
 fn choose_source(shared: &Shared, failed: &Failures) -> Option<(NodeId, Addr)> {
     let (leader, source) = (shared.view().leader, *shared.state.watching.source.lock());
     let links = shared.links.borrow().clone();
+    // All voters that this node knows may have been replaced while it was cut off.
+    let answering = shared.state.leader_hint.lock().leader();
     let (watching, mut rng) = (&shared.state.watching, shared.state.rng.lock());
     let others = watching.voters().into_iter().filter(|(id, _)| *id != shared.me.id);
     // No voters are known before the first view.
-    others.chain(watching.offer().cloned()).min_by_key(|(id, _)| {
+    others.chain(answering).chain(watching.offer().cloned()).min_by_key(|(id, _)| {
         let is_linked = links.get(id).is_some_and(|link| link.alive);
         let failed = failed.get(id).copied().unwrap_or(0);
         (failed, Some(*id) == leader, Some(*id) != source, !is_linked, rng.u64(..))
@@ -244,7 +262,8 @@ async fn fetch_parts(
     }
 }
 
-/// Stores the voters' addresses whenever they change, because the configured founders may be gone after a restart.
+/// Stores the voters' addresses and the epoch whenever the voters change, because the configured founders may be gone
+/// or outdated after a restart.
 async fn record_voters(shared: &Shared) {
     let mut known = shared.state.watching.subscribe_voters();
     // The voters that an earlier process stored are kept until this process knows some.
@@ -253,6 +272,9 @@ async fn record_voters(shared: &Shared) {
         let addrs = voters.into_iter().map(|(_, addr)| addr).collect();
         if let Err(error) = shared.store.record_voters(addrs).await {
             tracing::warn!(target: targets::VIEWS, %error, "cannot record the founders: after a restart this node looks for those of its settings");
+        }
+        if let Err(error) = shared.store.record_epoch(shared.peers.epoch()).await {
+            tracing::warn!(target: targets::VIEWS, %error, "cannot record the epoch: after a restart this node has to learn it again");
         }
     }
     std::future::pending().await

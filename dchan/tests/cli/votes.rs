@@ -29,6 +29,103 @@ fn node(cluster: &Cluster, peer: &str) -> (Process, String) {
     (node, addr)
 }
 
+/// Runs a command that joins the cluster, and returns its exit code and all that it has printed.
+fn run(cluster: &Cluster, args: &[&str]) -> (i32, String) {
+    let printed = cluster.path("printed");
+    let mut process = cluster.run(args, Stdio::null(), File::create(&printed).unwrap().into());
+    let code = process.wait().code().unwrap();
+    (code, fs::read_to_string(printed).unwrap() + &process.stderr())
+}
+
+fn recover(cluster: &Cluster, at: usize, option: Option<&str>) -> (i32, String) {
+    let done = cluster
+        .program()
+        .args(["recover", "--data"])
+        .arg(cluster.data(at))
+        .args(option)
+        .output()
+        .unwrap();
+    (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+}
+
+#[test]
+fn a_founder_needs_a_data_directory_unless_that_is_waived() {
+    let mut cluster = Cluster::of::<1>();
+    cluster.options = vec!["--cluster".into(), "test".into()];
+    let mut first = cluster.program();
+    let _first = cluster.spawn(first.args(cluster.args(0, &["node", "--cluster", "test"]))).ready();
+    let (_second, second) = node(&cluster, &cluster.founder);
+    let (code, text) = run(&cluster, &["founders", "add", &second, "--force"]);
+    assert!(code == 1 && text.contains("has no data directory"), "{text}");
+    let (code, text) = run(&cluster, &["founders", "add", &second, "--without-data-dir"]);
+    assert!(code == 0 && text.contains("Set --peers (DCHAN_PEERS) to 127.0.0.1:"), "{text}");
+}
+
+#[test]
+fn a_cluster_without_a_majority_is_shown_and_recovered() {
+    let cluster = Cluster::of::<3>();
+    let [mut survivor, lost @ ..] = [0, 1, 2].map(|at| cluster.node(at)).map(Process::ready);
+    let lines = cluster.path("lines");
+    fs::write(&lines, "a\nb\nc\n").unwrap();
+    let received = cluster.path("received");
+    let _receiver = cluster.recv(&received, &[]);
+    drop(lost);
+
+    let (code, text) = run(&cluster, &["top", "--json"]);
+    assert!(code == 1 && text.contains("\"no-leader\""), "{text}");
+    let (code, text) = run(&cluster, &["founders"]);
+    assert!(
+        code == 1 && text.contains("no-leader") && text.matches("down\n").count() == 2,
+        "{text}"
+    );
+    let (code, text) =
+        run(&cluster, &["founders", "remove", &cluster.founders[1], "--within", "6s"]);
+    assert!(code == 1 && text.contains("not changed"), "{text}");
+    let (code, text) = run(&cluster, &["list"]);
+    assert!(code == 0 && text.contains("lines") && text.contains("no leader"), "{text}");
+    assert!(run(&cluster, &["jobs"]).1.contains("no-leader"));
+
+    let (code, text) = recover(&cluster, 0, Some("--yes"));
+    assert!(code == 3 && text.contains("stop that node first"), "{text}");
+    survivor.signal("-TERM");
+    survivor.wait();
+    let (code, text) = recover(&cluster, 9, Some("--yes"));
+    assert!(code == 2 && !cluster.data(9).exists(), "{text}");
+    let (code, text) = recover(&cluster, 0, None);
+    assert!(code == 2 && text.contains("confirm with --yes"), "{text}");
+    let (code, text) = recover(&cluster, 0, Some("--dry-run"));
+    assert!(code == 0 && text.contains(&cluster.founders[2]) && text.contains("index"), "{text}");
+    let (code, text) = recover(&cluster, 0, Some("--yes"));
+    assert!(code == 0 && text.contains("is the only founder"), "{text}");
+    let _survivor = cluster.node(0).ready();
+    cluster.send(&lines).ends_with(0);
+    assert_eq!(fs::read_to_string(&received).unwrap(), "a\nb\nc\n");
+}
+
+#[test]
+fn a_first_founder_that_returns_empty_with_its_old_list_reports_a_second_cluster() {
+    let cluster = Cluster::of::<3>();
+    let with_old_list = |at: usize| {
+        let mut command = cluster.program();
+        command.args(["node", "--listen", &cluster.founders[at], "--peers", &cluster.founder]);
+        cluster.spawn(command.arg("--data").arg(cluster.data(at)))
+    };
+    let first = with_old_list(0).ready();
+    let _others = [1, 2].map(|at| with_old_list(at).ready());
+    for added in &cluster.founders[1..] {
+        let (code, text) = run(&cluster, &["founders", "add", added]);
+        assert_eq!(code, 0, "{text}");
+    }
+    drop(first);
+    fs::remove_dir_all(cluster.data(0)).unwrap();
+    let first = with_old_list(0);
+    until("it reports the fault", || first.stderr().contains("has founded a second cluster"));
+    for _ in 0..6 {
+        let (code, text) = run(&cluster, &["founders"]);
+        assert!(code == 0 && text.contains(&cluster.founders[2]), "{text}");
+    }
+}
+
 /// A node that has just joined knows the leader.
 #[test]
 fn the_leader_is_shown_each_time() {

@@ -133,6 +133,12 @@ pub(crate) enum Command {
     /// while the founders change.
     #[command(after_help = help::FOUNDERS, override_usage = "dchan founders [add ADDR | remove ADDR | replace OLD NEW] [OPTIONS]")]
     Founders(FoundersArgs),
+    /// Recover a cluster that has lost a majority of its founders for good
+    ///
+    /// The command makes a stopped founder the only founder of its cluster, with everything that is on its disk. It
+    /// changes only that data directory, and contacts no node.
+    #[command(after_help = crate::recover::HELP, override_usage = "dchan recover --data <DIR> [--dry-run | --yes]")]
+    Recover(crate::recover::RecoverArgs),
     /// Monitor the cluster in the terminal: problems with advice, and statistics of channels, services and nodes
     ///
     /// The screen refreshes every second. Press `?` for the keys.

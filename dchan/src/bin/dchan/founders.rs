@@ -1,34 +1,98 @@
 //! `dchan founders`: lists and changes the Raft voters.
 
+use std::time::Duration;
+
 use anyhow::anyhow;
-use dchan::Founder;
-use tokio::time::timeout;
+use dchan::{Founder, FounderChange, MembershipError, Node};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
     args::FoundersArgs,
     exit::{Exit, Failure},
-    node::{shut_down, start_viewer},
+    node::{NO_LEADER, has_quorum, shut_down, start_built, viewer},
     output::write_to_stdout,
+    stderr,
     stop::Stop,
     table::table,
 };
 
+/// How often a change checks whether there is a leader again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Runs `dchan founders`, which ends with the list of founders after any change.
 pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure> {
     let (change, within) = (args.change()?, args.within);
-    let node = start_viewer(&args.node, &stop).await?;
+    // Beyond this, the addition could overflow.
+    let deadline = Instant::now() + within.min(Duration::from_secs(u32::MAX.into()));
+    let builder = viewer(&args.node)?.raft(|raft| {
+        raft.start_without_quorum_after = raft.start_without_quorum_after.min(Some(within / 2));
+    });
+    let started = timeout_at(deadline, start_built(builder, &args.node, &stop)).await;
+    let node = started.map_err(|_| {
+        Failure::new(Exit::Start, anyhow!("no founder responded within {within:?}"))
+    })??;
     let done = async {
-        if let Some(change) = change {
-            let changed = timeout(within, node.change_founders(change)).await;
-            changed.map_err(|_| anyhow!("the founders have not changed within {within:?}"))??;
+        if let Some(change) = change.clone() {
+            make_change(&node, change, deadline, within).await?;
         }
-        anyhow::Ok(node.founders().await?)
+        list(&node).await
     };
     let done = stop.unless_requested(done).await;
     shut_down(node).await;
-    let founders = done?.map_err(|error| Failure::new(Exit::NotAllTaken, error))?;
+    let (founders, has_leader) = done??;
     write_to_stdout(rows(&founders), &stop).await?;
+    if change.is_some() {
+        stderr::print(&advice(&founders));
+    } else if !has_leader {
+        return Err(Failure::new(Exit::NotAllTaken, anyhow!(NO_LEADER)));
+    }
     Ok(Exit::Done)
+}
+
+/// Makes a change. It waits for a leader first, because only a change that was never sent is certain not to happen.
+async fn make_change(
+    node: &Node,
+    change: FounderChange,
+    deadline: Instant,
+    within: Duration,
+) -> Result<(), Failure> {
+    while !has_quorum(node) {
+        if Instant::now() >= deadline {
+            let error = anyhow!("the founders are not changed: {NO_LEADER}");
+            return Err(Failure::new(Exit::NotAllTaken, error));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let reason = match timeout_at(deadline, node.change_founders(change)).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error @ MembershipError::FoundersNotChanged(_))) => {
+            return Err(Failure::new(Exit::NotAllTaken, error));
+        }
+        Ok(Err(MembershipError::Unknown(refusal))) => {
+            format!("one attempt got no response, and the next was refused ({refusal})")
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("the leader has not confirmed it within {within:?}"),
+    };
+    let error = anyhow!("the change may still happen: {reason}. Check with `dchan founders`");
+    Err(Failure::new(Exit::NoAnswer, error))
+}
+
+/// Returns the founders, and whether they have a leader. Without one the view is outdated, so the founders are asked.
+async fn list(node: &Node) -> Result<(Vec<Founder>, bool), Failure> {
+    let founders = node.founders().await;
+    let mut founders = founders.map_err(|error| Failure::new(Exit::NotAllTaken, error))?;
+    if has_quorum(node) {
+        return Ok((founders, true));
+    }
+    let nodes = node.overview().next().await.nodes;
+    for founder in &mut founders {
+        founder.leads = false;
+        founder.listed = nodes
+            .iter()
+            .any(|row| row.name == founder.addr.as_str() && row.votes && row.silent == 0.0);
+    }
+    Ok((founders, false))
 }
 
 /// The founders as a table.
@@ -43,4 +107,14 @@ fn rows(founders: &[Founder]) -> String {
         [founder.addr.to_string(), founder.id.to_string(), note.into()]
     }));
     table(&rows)
+}
+
+/// Says which option to change after a change of the founders.
+fn advice(founders: &[Founder]) -> String {
+    let list: Vec<_> = founders.iter().map(|founder| founder.addr.as_str()).collect();
+    format!(
+        "Set --peers (DCHAN_PEERS) to {} on every node, including the founders. No restart is needed now, but a founder \
+         that loses its disk and starts with the old list can found a second cluster.\n",
+        list.join(",")
+    )
 }

@@ -17,7 +17,7 @@ use crate::{
     exit::{Exit, Failure},
     json::Text,
     log::TARGET,
-    node::{shut_down, start},
+    node::{NO_LEADER, has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
     stop::Stop,
     table::table,
@@ -25,7 +25,10 @@ use crate::{
 
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
-    let node = start(&args.node, &stop).await?;
+    let node = start_viewer(&args.node, &stop).await?;
+    if !has_quorum(&node) {
+        warn!(target: TARGET, "{NO_LEADER}");
+    }
     let mut asking = QueueQuery::new(&node);
     let shown = stop.unless_requested(asking.show(&args)).await;
     let failure = asking.failure();

@@ -28,6 +28,7 @@ mod pipe;
 mod progress;
 mod push;
 mod received;
+mod recover;
 mod recv;
 mod salvage;
 mod send;
@@ -111,6 +112,7 @@ async fn run(command: Command) -> Result<Exit, Failure> {
         Command::Serve(args) => serve::run(args, stop).await,
         Command::List(args) => list::run(args, stop).await,
         Command::Founders(args) => founders::run(args, stop).await,
+        Command::Recover(args) => recover::run(args, stop).await,
         Command::Top(args) => top::run(args, stop).await,
         Command::Web(args) => web::run(args, stop).await,
         Command::Salvage(args) => salvage::run(args, stop).await,

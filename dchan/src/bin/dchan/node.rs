@@ -4,10 +4,12 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::anyhow;
 use dchan::{
-    Addr, Builder, Node, ShutdownError, StartError,
+    Addr, Builder, Node, NotReady, ShutdownError, StartError,
     core::ErrorKind,
     overview::SHOWS_TAG,
-    raft::{DataDirError, FounderError, MissingFounders, NewError, QuorumLoss, StartStatus},
+    raft::{
+        DataDirError, FounderError, MissingFounders, NewError, QuorumLoss, RaftConfig, StartStatus,
+    },
 };
 use tokio::{sync::watch, time::sleep};
 use tracing::{info, warn};
@@ -23,6 +25,9 @@ use crate::{
 
 /// How often the node's health is checked.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What a command that only observes the cluster says if it finds no quorum.
+pub(crate) const NO_LEADER: &str = "no-leader: the cluster has no leader with a quorum of founders";
 
 /// Runs `dchan node`.
 pub(crate) async fn run(args: PlainNodeArgs, stop: Stop) -> Result<Exit, Failure> {
@@ -81,6 +86,11 @@ pub(crate) async fn wait_until_broken(node: &Node) -> Failure {
     }
 }
 
+/// Whether a leader with a quorum has answered the node recently.
+pub(crate) fn has_quorum(node: &Node) -> bool {
+    !node.health().reasons.contains(&NotReady::NoQuorum)
+}
+
 /// Adds the reasons from the node's health to `what`, a text that says what cannot be done yet.
 pub(crate) fn not_ready(node: &Node, what: &str) -> String {
     let reasons: Vec<_> = node.health().reasons.iter().map(ToString::to_string).collect();
@@ -121,9 +131,13 @@ pub(crate) async fn start_viewer(args: &NodeArgs, stop: &Stop) -> Result<Node, F
     start_built(viewer(args)?, args, stop).await
 }
 
-/// Returns the builder for a command that only observes the cluster. Its tag hides the node from other observers.
+/// Returns the builder for a command that only observes the cluster. Its tag hides the node from other observers,
+/// and it starts even if the cluster has no quorum.
 pub(crate) fn viewer(args: &NodeArgs) -> Result<Builder, Failure> {
-    Ok(args.builder()?.tag(SHOWS_TAG, "cluster"))
+    // A normal election takes about twice the timeout.
+    let unless_elected =
+        |raft: &mut RaftConfig| raft.start_without_quorum_after = Some(raft.times.election_max * 4);
+    Ok(args.builder()?.tag(SHOWS_TAG, "cluster").raft(unless_elected))
 }
 
 /// Like [`start`], with a `builder` that was already configured from `args`.

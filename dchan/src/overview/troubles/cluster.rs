@@ -38,7 +38,10 @@ fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let todo = if down.is_empty() {
         "Check that a majority of the founders are running and can reach each other.".into()
     } else {
-        format!("Start the founders that are down: {}.", list(&down))
+        format!(
+            "Start the founders that are down: {}. If they are permanently lost, see `dchan recover --help`.",
+            list(&down)
+        )
     };
     let trouble = Trouble::new(CRITICAL, "no-leader", what).cells(&["silent"]).why(why).todo(todo);
     Some(silent.into_iter().fold(trouble, |trouble, node| trouble.on("node", node)))
@@ -77,7 +80,9 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
 fn founders_without_row<'a>(snapshot: &Snapshot, parts: &Parts<'a>) -> Vec<&'a str> {
     let unlisted = parts.founders.iter().filter(|founder| !founder.listed);
     let addrs = unlisted.map(|founder| founder.addr.as_str());
-    addrs.filter(|addr| snapshot.nodes.iter().all(|node| node.name != *addr)).collect()
+    // A new node at the address of a founder does not have its vote yet, or never gets it.
+    let has_row = |addr| snapshot.nodes.iter().any(|node| node.name == addr && node.votes);
+    addrs.filter(|addr| !has_row(*addr)).collect()
 }
 
 fn broken(node: &str, fault: &str) -> Trouble {

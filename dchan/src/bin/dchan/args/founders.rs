@@ -19,6 +19,9 @@ pub(crate) struct FoundersArgs {
     /// --peers
     #[arg(long, requires = "change")]
     force: bool,
+    /// Allow a new founder that has no data directory, and so loses its vote at each restart
+    #[arg(long, requires = "change")]
+    without_data_dir: bool,
     /// The timeout for finding a leader and for the new founder to become ready
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1m")]
     pub(crate) within: Duration,
@@ -56,6 +59,7 @@ impl FoundersArgs {
                 );
             }
         };
+        let change = if self.without_data_dir { change.without_data_dir() } else { change };
         Ok(Some(if self.force { change.force() } else { change }))
     }
 }

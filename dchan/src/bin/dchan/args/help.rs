@@ -11,7 +11,7 @@ Exit codes:
   1    `send`: some messages were not acknowledged, or their outcome is unknown; the ledger has the counts
        `push`: some jobs were not enqueued
        `jobs`: the queue or job does not exist
-       `founders`: the change was not made
+       `founders`: the change was refused, or the cluster has no leader
        `top --once`, `top --json`: the cluster has a critical problem
        `recv`: a message could not be decoded, or (with --until-done or --file) not all messages arrived
   2    usage error, or an unusable certificate or data directory; a restart will fail in the same way
@@ -22,6 +22,7 @@ Exit codes:
   5    `call`: the server's command failed, or its handler returned an error
   6    `call`: the request was not executed, because no server exists or none became free in time
   7    `call`: the call timed out or the server was lost; the request may have been executed
+       `founders`: the change was not confirmed in time, and may still happen
   130  interrupted before the command was ready, or by a second signal
 
 Ctrl-C, SIGTERM and closing the terminal start a graceful shutdown. A second Ctrl-C exits immediately.
@@ -213,7 +214,8 @@ Examples:
   dchan founders replace 10.0.0.1:7001 10.0.0.4:7001
       replaces a founder whose machine is lost or whose address has changed
 
-After a change, start nodes with the new list of founders in --peers.
+A change is refused, with exit code 1, unless a majority of the old and of the new founders answers. Exit code 7 means
+that the change may still happen. After a change, put the new list of founders into --peers on every node.
 
 "
 );

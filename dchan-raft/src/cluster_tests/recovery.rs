@@ -1,0 +1,107 @@
+//! The recovery of a cluster that has lost a majority of its founders.
+
+use std::time::Duration;
+
+use dchan_core::{FounderChange, Membership};
+use tokio::time::sleep;
+
+use super::{
+    founders::{change, founders},
+    net::{Cluster, Node, WAIT, addr, config, leader, open_when_free, receiver_count},
+};
+use crate::{Recovery, RecoveryError, types::Epoch};
+
+async fn open(cluster: &Cluster, port: u16) -> Result<Recovery, RecoveryError> {
+    drop(open_when_free(&cluster.path(port)).await);
+    Recovery::open(cluster.path(port)).await
+}
+
+async fn recover(cluster: &Cluster, port: u16) -> Node {
+    open(cluster, port).await.unwrap().run().await.unwrap();
+    cluster.start(port).await
+}
+
+async fn add_receiver(node: &Node, counter: u64) {
+    WAIT.soon("the change", node.raft.apply(vec![node.receiver(counter)])).await.unwrap();
+}
+
+/// Waits until all nodes follow this leader in a recovered cluster, and checks that each can change its view.
+async fn assert_follow(nodes: &[&Node], leading: &Node) {
+    for node in nodes {
+        let follows = |view: &dchan_core::View| {
+            Epoch::of(view.version.0) == Epoch::of(leading.view().version.0)
+                && view.leader == Some(leading.id())
+                && view.nodes.get(&node.id()).is_some_and(|entry| entry.boot == node.me.boot)
+        };
+        node.wait_for_view("it follows", follows).await;
+        add_receiver(node, 1000).await;
+        leading
+            .wait_for_view("its receiver", |view| {
+                view.receivers_on(node.id()).any(|(_, id)| id.counter == 1000)
+            })
+            .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_follows_a_survivor_whose_log_is_behind_its_view() {
+    let cluster = Cluster::new(config(3));
+    let all = cluster.start_founders().await;
+    let watcher = cluster.start(4).await;
+    add_receiver(&watcher, 0).await;
+    all[0].wait_for_view("the receiver", |view| receiver_count(view) == 1).await;
+    cluster.net.isolate(&all[0]);
+    for counter in 1..20 {
+        add_receiver(&watcher, counter).await;
+    }
+    all.into_iter().for_each(Node::kill);
+    cluster.net.heal();
+    assert!(matches!(open(&cluster, 9).await, Err(RecoveryError::NoLog(_))));
+    let seen = open(&cluster, 1).await.unwrap().survivor().clone();
+    assert_eq!((seen.founders.len(), seen.nodes, seen.receivers), (3, 4, 1));
+    let survivor = recover(&cluster, 1).await;
+    assert_eq!(survivor.view().cluster, watcher.view().cluster);
+    assert_follow(&[&watcher], &survivor).await;
+    assert_eq!(receiver_count(&watcher.view()), 2);
+    for port in [2, 3] {
+        drop(open_when_free(&cluster.path(port)).await);
+        cluster.wipe(port);
+    }
+    let _new = [cluster.start(2).await, cluster.start(3).await];
+    for port in [2, 3] {
+        change(&watcher, FounderChange::add(addr(port))).await.unwrap();
+    }
+    survivor.kill();
+    add_receiver(&watcher, 1001).await;
+}
+
+/// They have a longer log and a majority of the old cluster, and would overwrite the recovered log.
+#[tokio::test(start_paused = true)]
+async fn former_founders_that_have_a_leader_give_up_their_votes() {
+    let cluster = Cluster::new(config(3));
+    let mut former = cluster.start_founders().await;
+    let survivor = former.remove(0);
+    cluster.net.isolate(&survivor);
+    let id = survivor.id();
+    survivor.kill();
+    leader(&former, Some(id)).await;
+    add_receiver(&former[0], 1).await;
+    let survivor = recover(&cluster, 1).await;
+    add_receiver(&survivor, 1).await;
+    let term = survivor.raft.status().term;
+    cluster.net.heal();
+    assert_follow(&[&former[0], &former[1]], &survivor).await;
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(survivor.raft.status().term, term, "its leadership is not disturbed");
+    assert_eq!(survivor.view().receivers_on(id).count(), 1);
+    assert_eq!(founders(&former[0]).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_two_recovered_survivors_one_yields() {
+    let cluster = Cluster::new(config(5));
+    cluster.start_founders().await.into_iter().for_each(Node::kill);
+    let both = [recover(&cluster, 1).await, recover(&cluster, 2).await];
+    let leading = leader(&both, None).await;
+    assert_follow(&[&both[1 - leading]], &both[leading]).await;
+}

@@ -1,0 +1,92 @@
+//! Looks for the parts of a cluster that have lost track of each other: new founders that this node does not know,
+//! former founders that have missed a recovery, and a second cluster at the address of a founder.
+
+use std::{ops::Bound, sync::Arc};
+
+use dchan_core::{Addr, NodeId, RequestError, internal::ADDRESS_CLAIM};
+use futures::future::join_all;
+
+use crate::{
+    network::{Request, Response},
+    state::Shared,
+    telemetry::targets,
+};
+
+/// How many other nodes a node without a leader asks for one. Each costs a connection.
+const MAX_NEIGHBOURS: usize = 8;
+
+/// Runs until the membership stops. In a healthy cluster it sends nothing.
+pub(super) async fn run(shared: Arc<Shared>) {
+    let times = &shared.config.times;
+    loop {
+        shared.timers.sleep(times.lease * 2).await;
+        let is_lost = !shared.telemetry().leader_responded_within(times.removal_after);
+        let leads = shared.view().leader == Some(shared.me.id);
+        if shared.votes() && (leads || is_lost) {
+            claim_addresses(&shared).await;
+        }
+        if leads && shared.peers.epoch().is_recovered() {
+            notify_former_founders(&shared).await;
+        }
+        if is_lost {
+            ask_neighbours(&shared).await;
+        }
+    }
+}
+
+/// Tells a node that refuses this one at the address of a voter that the address is taken. That node may be the first
+/// founder, which has lost its directory, and has founded a second cluster with its old settings.
+async fn claim_addresses(shared: &Shared) {
+    let (requests, within) = (&shared.peers.requests, shared.config.times.request);
+    let voters = shared.voters().into_iter();
+    let silent = voters.filter(|(id, _)| *id != shared.me.id && !shared.is_linked(*id));
+    let claim = async |addr: Addr| {
+        let found = requests.identify(&addr, within).await;
+        if matches!(found, Err(RequestError::Unreachable { kind, .. }) if !kind.is_transient()) {
+            // A claim has no answer.
+            let _ = requests.ask(ADDRESS_CLAIM, &addr, Default::default(), within).await;
+        }
+    };
+    join_all(silent.filter_map(|(_, addr)| addr).map(claim)).await;
+}
+
+/// Exchanges epochs with the former founders that run outside of this cluster's view. One that was recovered as well
+/// would never contact this node by itself.
+async fn notify_former_founders(shared: &Shared) {
+    let (view, within) = (shared.view(), shared.config.times.request);
+    let mut former = [shared.store.recorded_voters(), shared.config.founders.clone()].concat();
+    former.sort();
+    former.dedup();
+    former.retain(|addr| view.nodes.values().all(|node| node.addr != *addr));
+    let notify = async |addr: Addr| {
+        let found = shared.peers.requests.identify(&addr, within).await.ok()?;
+        let notice = Request::Recovered(shared.recovery_notice());
+        shared.peers.call(found.id, &addr, notice, within).await.ok()
+    };
+    // Most of them are gone for good, and the others are asked again in the next round.
+    join_all(former.into_iter().map(notify)).await;
+}
+
+/// Asks some nodes of the view for the leader, because all founders that this node knows may have been replaced.
+async fn ask_neighbours(shared: &Shared) {
+    let (view, me, known) = (shared.view(), shared.me.id, shared.known_founders());
+    let ring =
+        view.nodes.range((Bound::Excluded(me), Bound::Unbounded)).chain(view.nodes.range(..me));
+    let neighbours = ring.filter(|(_, node)| !known.contains(&node.addr)).take(MAX_NEIGHBOURS);
+    let ask = async |id: NodeId, addr: Addr| {
+        let request = Request::RenewLease(shared.instance());
+        match shared.peers.call(id, &addr, request, shared.config.times.request).await.ok()? {
+            Response::NotLeader(leader) => leader,
+            Response::Lease(_) => Some((id, addr)),
+            _ => None,
+        }
+    };
+    let asked: Vec<_> = neighbours.map(|(id, node)| ask(*id, node.addr.clone())).collect();
+    let mut named: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    named.retain(|(_, addr)| !known.contains(addr));
+    // Some answers may be outdated, so each round tries another one.
+    if let Some(leader) = shared.state.rng.lock().choice(named) {
+        tracing::debug!(target: targets::LEASE, addr = %leader.1, "another node names a leader that this node did not know");
+        *shared.peers.referral.lock() = Some(leader);
+    }
+}

@@ -1,0 +1,35 @@
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// How long a claim counts. Voters repeat it every few seconds, until they no longer expect a founder at the address.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The claim of another cluster that one of its founders belongs at this node's address.
+#[derive(Debug, Default)]
+pub(crate) struct AddressClaim(Mutex<Option<(Instant, String)>>);
+
+impl AddressClaim {
+    /// Records the claim of the voter at `claimant`, and returns the fault if there was none before.
+    pub(crate) fn record(&self, claimant: &str) -> Option<String> {
+        let is_new = self.fault().is_none();
+        let fault = format!(
+            "this node has founded a second cluster: the founder {claimant} of another cluster with the same name \
+             expects a founder at its address. It accepts no more nodes. Stop it, move everything out of its data \
+             directory except `queues` and `queue-copies`, and start it with all founders of that cluster in its list \
+             (`founders`, `--peers`)"
+        );
+        *self.0.lock() = Some((Instant::now(), fault.clone()));
+        is_new.then_some(fault)
+    }
+
+    /// Describes the fault while there is a claim.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let claim = self.0.lock();
+        claim
+            .as_ref()
+            .filter(|(at, _)| at.elapsed() < CLAIM_TIMEOUT)
+            .map(|(_, fault)| fault.clone())
+    }
+}

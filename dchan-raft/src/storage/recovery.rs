@@ -1,0 +1,179 @@
+//! Disaster recovery: rewrites the data directory of a survivor so that it is the only voter of its cluster.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use dchan_core::{Addr, ClusterId, NodeId, Version, internal::fs};
+use openraft::{
+    BasicNode, EntryPayload, Membership, storage::RaftLogStorage,
+    vote::leader_id_std::CommittedLeaderId,
+};
+
+use super::{DataDir, DataDirError, ReplicatedState, Store, files};
+use crate::{
+    Writes,
+    telemetry::Telemetry,
+    types::{Epoch, LogId, SnapshotMeta, StoredMembership, Vote, decode, encode},
+};
+
+/// The recovery of a cluster that has lost a majority of its founders for good.
+///
+/// It makes one stopped founder, the *survivor*, the only founder of the same cluster. The survivor keeps its identity,
+/// its queues and all changes of the membership view that reached its disk. Once it is started, running nodes follow
+/// it, and add their missing receivers to the view again. Add new founders afterwards.
+///
+/// A former founder that meets a node of the recovered cluster gives up its vote and joins. But former founders that
+/// meet only each other are still a majority of the old cluster, and run it beside the recovered one. Make sure that
+/// they stay down.
+///
+/// The directory is locked while this value exists. The methods block their thread while they use the disk.
+#[derive(Debug)]
+pub struct Recovery {
+    store: Store,
+    state: ReplicatedState,
+    survivor: Survivor,
+    epoch: Epoch,
+}
+
+/// What the data directory of a survivor contains. Among several survivors, recover the one with the highest
+/// `last_term`, and among those the one with the highest `last_index`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Survivor {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The address at which the node last ran.
+    pub addr: Addr,
+    /// The id of the cluster.
+    pub cluster: ClusterId,
+    /// The founders according to the node's log, sorted by address. A former founder is not among them itself.
+    pub founders: Vec<Addr>,
+    /// The Raft term of the last log entry.
+    pub last_term: u64,
+    /// The index of the last log entry.
+    pub last_index: u64,
+    /// The number of nodes in the membership view.
+    pub nodes: usize,
+    /// The number of receivers, workers and servers in the membership view.
+    pub receivers: usize,
+    /// The epoch that the recovery gives to the cluster.
+    pub next_epoch: u32,
+}
+
+/// The reason why a data directory was not recovered.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The path is not the data directory of a node.
+    #[error("{0} is not the data directory of a node")]
+    NotADataDir(PathBuf),
+    /// The node has never been a founder, so it has no copy of the cluster's log.
+    #[error("{0} has no Raft log: use the data directory of a founder")]
+    NoLog(PathBuf),
+    /// The directory is in use or damaged, or cannot be read or written. If writing has failed, repeat the recovery.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+}
+
+impl Recovery {
+    /// Locks and reads the data directory of a stopped founder. Its log and its vote do not change yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory is in use or damaged, or has no Raft log.
+    pub async fn open(path: impl AsRef<Path>) -> Result<Self, RecoveryError> {
+        let path = path.as_ref();
+        if !fs::try_exists(&path.join(files::IDENTITY)).map_err(DataDirError::io(path))? {
+            return Err(RecoveryError::NotADataDir(path.into()));
+        }
+        let store = Store::on_disk(Arc::new(DataDir::open(path)?), Writes::Inline)?;
+        let no_log = || RecoveryError::NoLog(path.into());
+        let (cluster, addr) = store.cluster().id.zip(store.recorded_addr()).ok_or_else(no_log)?;
+        let (state, meta) = replay(&store, cluster).await.map_err(DataDirError::io(path))?;
+        let last = meta.last_log_id.ok_or_else(no_log)?;
+        let (node, members) = (store.dir().node_id(), meta.last_membership.membership());
+        let term = store.inner.contents.lock().vote.map_or(0, |vote| vote.leader_id.term);
+        let known = Epoch::of(term.max(last.index).max(state.view.version.0));
+        let rank = members.voter_ids().position(|voter| voter == node.0);
+        let epoch =
+            known.max(store.recorded_epoch()).next(rank.map_or(Epoch::RANKS, |at| at as u32));
+        let addr_of = |voter| members.get_node(&voter)?.addr.parse().ok();
+        let mut founders: Vec<Addr> = members.voter_ids().filter_map(addr_of).collect();
+        founders.sort();
+        let survivor = Survivor {
+            node,
+            addr,
+            cluster,
+            founders,
+            last_term: last.leader_id.term,
+            last_index: last.index,
+            nodes: state.view.nodes.len(),
+            receivers: state.view.receivers.len(),
+            next_epoch: epoch.number(),
+        };
+        Ok(Self { store, state, survivor, epoch })
+    }
+
+    /// Returns what the directory contains.
+    pub fn survivor(&self) -> &Survivor {
+        &self.survivor
+    }
+
+    /// Makes the survivor the only founder, and fsyncs that. This cannot be undone.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be written. It is safe to repeat the recovery then, and after a crash.
+    pub async fn run(mut self) -> Result<(), RecoveryError> {
+        let path = self.store.dir().path().to_owned();
+        Ok(self.write().await.map_err(DataDirError::io(&path))?)
+    }
+
+    /// Replaces the log with a snapshot at the beginning of the new epoch. Every node with an older log gets this
+    /// snapshot from the leader, and so loses its old entries.
+    async fn write(&mut self) -> io::Result<()> {
+        let (first, Survivor { node, addr, founders, .. }) =
+            (self.epoch.first_number(), &self.survivor);
+        let last = LogId { leader_id: CommittedLeaderId { term: first }, index: first };
+        let voters = Membership::from(BTreeMap::from([(node.0, BasicNode::new(addr))]));
+        let last_membership = StoredMembership::new(Some(last), voters);
+        self.state.view.version = Version(first);
+        let data = encode(&self.state).map_err(io::Error::other)?;
+        // The leader tells the former founders of the recovery if they return.
+        self.store.record_voters(founders.clone()).await?;
+        // The vote must not be older than the snapshot, whose atomic write is the commit point.
+        self.store.save_vote(&Vote::new(first, node.0)).await?;
+        let meta = SnapshotMeta { last_log_id: Some(last), last_membership };
+        self.store.snapshots().save(meta, data).await?;
+        self.store.purge(last).await
+    }
+}
+
+/// Builds the replicated state from the snapshot and the whole log. That includes the entries that this node does not
+/// know to be committed, because a lost leader may have acknowledged them.
+async fn replay(store: &Store, cluster: ClusterId) -> io::Result<(ReplicatedState, SnapshotMeta)> {
+    let (mut state, mut meta) = match store.snapshots().load().await? {
+        Some(found) => (decode(&found.snapshot).map_err(io::Error::other)?, found.meta),
+        None => {
+            let last_membership = StoredMembership::default();
+            (ReplicatedState::new(cluster), SnapshotMeta { last_log_id: None, last_membership })
+        }
+    };
+    let (contents, telemetry) = (store.inner.contents.lock(), Telemetry::default());
+    let next = meta.last_log_id.map_or(0, |last| last.index + 1);
+    for entry in contents.log.range(next..).map(|(_, sized)| &sized.entry) {
+        meta.last_log_id = Some(entry.log_id);
+        match &entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Normal(command) => state.apply(command, &telemetry),
+            EntryPayload::Membership(members) => {
+                meta.last_membership = StoredMembership::new(Some(entry.log_id), members.clone());
+            }
+        }
+    }
+    Ok((state, meta))
+}

@@ -1,0 +1,140 @@
+//! `dchan recover`: makes a stopped founder the only founder of its cluster.
+
+use std::{
+    io::{self, IsTerminal},
+    path::{Path, PathBuf},
+};
+
+use anyhow::anyhow;
+use dchan::raft::{DataDirError, Recovery, RecoveryError, Survivor};
+
+use crate::{
+    exit::{Exit, Failure},
+    output::write_to_stdout,
+    stderr,
+    stop::Stop,
+    table::table,
+};
+
+/// The text that `--help` prints below the options.
+pub(crate) const HELP: &str = "\
+Use this only if most founders and their disks are gone for good. If their disks still exist, start them instead.
+
+Examples:
+  dchan recover --data /var/lib/dchan --dry-run
+      shows how far this survivor's log goes; of several survivors, recover only the one whose log goes furthest
+  dchan recover --data /var/lib/dchan
+      asks, and then recovers; start the node as before, and add new founders with `dchan founders add`
+
+Exit codes:
+  0    the node is the only founder now, or the dry run is complete
+  1    the question was not answered with yes; nothing has changed
+  2    usage error: DIR is not the data directory of a founder, is damaged, or belongs to another user
+  3    the node is still running
+  4    I/O error; run the command again
+  130  interrupted; nothing has changed";
+
+/// What the operator must know before a recovery.
+const CONSEQUENCES: &str = "
+A recovery makes this node the only founder of its cluster, and cannot be undone.
+- This node keeps its jobs. Jobs on the disks of lost nodes are lost, unless they have copies.
+- Changes of the view after the last log entry are lost. Running nodes register their receivers again.
+- A former founder that meets a node of the recovered cluster gives up its vote and joins.
+- Former founders that meet only each other are still a majority of the old cluster, and would run it beside this one.
+  Nothing can prevent that, so make sure that they stay down.
+";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverArgs {
+    /// The data directory of the stopped founder
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Show what the directory contains, and do not recover
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Runs `dchan recover`.
+pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> {
+    check_owner(&args.data)?;
+    let recovery = Recovery::open(&args.data).await.map_err(failure)?;
+    write_to_stdout(describe(recovery.survivor()) + CONSEQUENCES, &stop).await?;
+    if args.dry_run {
+        return Ok(Exit::Done);
+    }
+    if !args.yes {
+        confirm(&stop).await?;
+    }
+    let Survivor { addr, next_epoch, .. } = recovery.survivor().clone();
+    recovery.run().await.map_err(failure)?;
+    let text = format!(
+        "\nRecovered: {addr} is the only founder, in epoch {next_epoch}. Start it as before, and then add new founders \
+         with `dchan founders add`.\n"
+    );
+    write_to_stdout(text, &stop).await?;
+    Ok(Exit::Done)
+}
+
+/// Refuses to run as root in the directory of another user, whose node could not open the new files.
+#[cfg(unix)]
+fn check_owner(dir: &Path) -> Result<(), Failure> {
+    // A directory that cannot be read is reported when it is opened.
+    let owner =
+        std::fs::metadata(dir).map_or(0, |found| std::os::unix::fs::MetadataExt::uid(&found));
+    if owner != 0 && rustix::process::geteuid().is_root() {
+        let error = anyhow!("{} belongs to user {owner}: run this as that user", dir.display());
+        return Err(Failure::new(Exit::Usage, error));
+    }
+    Ok(())
+}
+
+#[cfg(not(unix))]
+fn check_owner(_: &Path) -> Result<(), Failure> {
+    Ok(())
+}
+
+fn describe(survivor: &Survivor) -> String {
+    let Survivor { node, addr, cluster, last_term, last_index, nodes, receivers, .. } = survivor;
+    let founders: Vec<_> = survivor.founders.iter().map(|addr| addr.as_str()).collect();
+    let rows = [
+        ("node", format!("{addr} ({node})")),
+        ("cluster", cluster.to_string()),
+        ("founders", founders.join(", ")),
+        ("last log entry", format!("term {last_term}, index {last_index}")),
+        ("view", format!("nodes: {nodes}, receivers: {receivers}")),
+    ];
+    table(&rows.map(|(name, value)| [name.to_owned(), value]))
+}
+
+/// Asks on the terminal, and fails unless the answer is yes.
+async fn confirm(stop: &Stop) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        let error = anyhow!("nothing has changed: stdin is not a terminal, so confirm with --yes");
+        return Err(Failure::new(Exit::Usage, error));
+    }
+    stderr::print("\nType yes to recover:\n");
+    let reading = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
+    let answer = stop.unless_requested(reading).await?.map_err(io::Error::other);
+    match answer.and_then(|line| line).map_err(|error| Failure::new(Exit::Broken, error))? {
+        Some(line) if line.trim().eq_ignore_ascii_case("yes") => Ok(()),
+        _ => Err(Failure::new(
+            Exit::NotAllTaken,
+            anyhow!("nothing has changed: the answer was not yes"),
+        )),
+    }
+}
+
+fn failure(error: RecoveryError) -> Failure {
+    match error {
+        RecoveryError::DataDir(DataDirError::InUse { path, holder }) => {
+            let error =
+                anyhow!("{} is in use by process {holder}: stop that node first", path.display());
+            Failure::new(Exit::Start, error)
+        }
+        RecoveryError::DataDir(DataDirError::Io { .. }) => Failure::new(Exit::Broken, error),
+        error => Failure::new(Exit::Usage, error),
+    }
+}
