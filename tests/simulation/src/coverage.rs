@@ -82,6 +82,10 @@ goals! {
     "overview: holds-up": Event::TroubleShown("holds-up"),
     "overview: unreadable": Event::TroubleShown("unreadable"),
     "overview: field-names": Event::TroubleShown("field-names"),
+    "founders: changed": Event::Operated("changed", _),
+    "founders: refused for the quorum": Event::Operated("refused", why) if why.contains("would lose its quorum"),
+    "founders: refused without a disk": Event::Operated("refused", why) if why.contains("no data directory"),
+    "founders: recovered": Event::Operated("recovered", _),
     "types: converted": Event::Converted(..),
     "types: refused": Event::ConversionRefused(_),
 }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::{
     history::{Ending, Event, Fault},
+    operator::{Outcome, draw_change},
     plan::{FaultKind, Focus},
     random::{chance, pick},
     world::{Machine, Process, World},
@@ -63,6 +64,7 @@ impl Nemesis {
                     .await
             }
             FaultKind::DiskStall => self.stall_disk(machine).await,
+            FaultKind::FounderChange => self.change_founders(at).await,
             FaultKind::ClockJump => {
                 let fault = self.begin(kind, at, Vec::new());
                 let millis = pick(&[300, 5000, 3_600_000]) * pick(&[-1, 1]);
@@ -113,6 +115,8 @@ impl Nemesis {
         let plan = &self.world.plan;
         match kind {
             FaultKind::Damage => plan.machines[at].has_disk,
+            // Any machine with a disk may be the last founder. The operator's scenario combines the two.
+            FaultKind::DiskLost if plan.faults.contains(&FaultKind::FounderChange) => false,
             FaultKind::DiskLost if at < plan.founders => {
                 plan.founders > 1 && !self.has_lost_founder.swap(true, Relaxed)
             }
@@ -193,6 +197,24 @@ impl Nemesis {
         let end = end.max(*machine.stalled_until.lock());
         *machine.stalled_until.lock() = end;
         sleep_until(end).await;
+        self.end(fault);
+    }
+
+    /// Asks for a random change of the founders, through the node of a machine.
+    async fn change_founders(&self, at: usize) {
+        let Some(process) = self.world.process(at) else { return };
+        let Some(node) = process.node.lock().clone() else { return };
+        let fault = self.begin(FaultKind::FounderChange, at, Vec::new());
+        let machines: Vec<_> =
+            self.world.machines.iter().map(|machine| machine.addr.clone()).collect();
+        let recording = process.clone();
+        let command = async move {
+            let founders = node.founders().await.unwrap_or_default();
+            let change =
+                draw_change(&founders.into_iter().map(|founder| founder.addr).collect(), &machines);
+            Outcome::of(&recording, &node, change).await
+        };
+        process.run(command).await;
         self.end(fault);
     }
 

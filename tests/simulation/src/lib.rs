@@ -6,6 +6,7 @@ mod faults;
 mod history;
 mod log;
 mod model;
+mod operator;
 mod plan;
 mod program;
 mod random;
@@ -16,5 +17,5 @@ mod world;
 
 pub use coverage::Coverage;
 pub use log::record_log;
-pub use run::{Report, simulate, stress};
+pub use run::{Report, operate, simulate, stress};
 pub use sweep::sweep;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use clap::Parser;
-use dchan_simulation::{record_log, simulate, stress, sweep};
+use dchan_simulation::{Report, operate, record_log, simulate, stress, sweep};
 use tokio::time::Instant;
 use tracing::Level;
 
@@ -44,23 +44,36 @@ struct Args {
     /// Run in real time on several threads. A failure prints its history, because it does not repeat
     #[arg(long)]
     stress: bool,
+    /// Run only the scenario of an operator who changes the founders and recovers the cluster
+    #[arg(long, conflicts_with = "stress")]
+    operator: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
 }
 
+impl Args {
+    fn scenario(&self) -> fn(u64) -> Report {
+        match self {
+            Self { stress: true, .. } => stress,
+            Self { operator: true, .. } => operate,
+            _ => simulate,
+        }
+    }
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
     let has_passed = match args.replay {
-        Some(seed) => replay(seed, args.log),
+        Some(seed) => replay(&args, seed),
         None => run_many(&args),
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn replay(seed: u64, level: Level) -> bool {
-    record_log(level).expect("the only subscriber");
-    let report = simulate(seed);
+fn replay(args: &Args, seed: u64) -> bool {
+    record_log(args.log).expect("the only subscriber");
+    let report = args.scenario()(seed);
     // A reader such as `head` may close the pipe early.
     match write!(io::stdout(), "{report}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => panic!("cannot print: {error}"),
@@ -77,20 +90,20 @@ fn run_many(args: &Args) -> bool {
     let progress = |count: u64| {
         println!("{count} seeds in {:.1?}, {} failed", began.elapsed(), failed.load(Relaxed));
     };
-    let run = if args.stress { stress } else { simulate };
-    let coverage = sweep(seeds, args.threads.unwrap_or_else(cores), run, |seed, report| {
-        if let Some(first) = report.failures.first() {
-            failed.fetch_add(1, Relaxed);
-            if args.stress {
-                print!("{report}");
+    let coverage =
+        sweep(seeds, args.threads.unwrap_or_else(cores), args.scenario(), |seed, report| {
+            if let Some(first) = report.failures.first() {
+                failed.fetch_add(1, Relaxed);
+                if args.stress {
+                    print!("{report}");
+                }
+                println!("seed {seed}: {first}");
             }
-            println!("seed {seed}: {first}");
-        }
-        count += 1;
-        if count % PROGRESS_SEEDS == 0 {
-            progress(count);
-        }
-    });
+            count += 1;
+            if count % PROGRESS_SEEDS == 0 {
+                progress(count);
+            }
+        });
     if args.coverage {
         print!("{coverage}");
     }

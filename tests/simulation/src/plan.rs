@@ -85,6 +85,8 @@ switches! {
         DiskLost,
         Damage,
         ClockJump,
+        /// An operator adds, removes or replaces a random founder.
+        FounderChange,
     }
 }
 
@@ -93,6 +95,10 @@ pub(crate) const MAX_MESSAGE_BYTES: usize = 150_000;
 /// The first and the longest delay before a failed job is retried.
 pub(crate) const BACKOFF: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_millis(800));
+
+/// The number of machines with nodes in a plan for the operator, and of the further machines for commands.
+pub(crate) const NODES: usize = 6;
+pub(crate) const CLIENTS: usize = 2;
 
 /// The fixed choices of one run.
 #[derive(Debug)]
@@ -134,6 +140,9 @@ pub(crate) enum Focus {
     Contention,
     /// A slow disk makes no push fail.
     SlowDisk,
+    /// No command and no old setting destroys or splits the cluster. The [`operator`](crate::operator) replaces the
+    /// program and the faults.
+    Operator,
 }
 
 #[derive(Debug)]
@@ -205,6 +214,7 @@ impl Plan {
             (_, 16..19) => plan.focus_on(Focus::Churn),
             (_, 19..24) => plan.focus_on(Focus::SlowDisk),
             (_, 24..28) => plan.focus_on(Focus::Contention),
+            (_, 28..34) => plan.focus_on(Focus::Operator),
             _ => {}
         }
         plan
@@ -216,7 +226,7 @@ impl Plan {
         (self.active, self.fault_gap, self.latency) = (Duration::from_secs(2), 20_000, 0);
     }
 
-    fn focus_on(&mut self, focus: Focus) {
+    pub(crate) fn focus_on(&mut self, focus: Focus) {
         self.focus = Some(focus);
         self.features.remove(&Feature::PoisonJobs);
         // The last machine has no disk, so it pushes to keepers, and has a new node id after each start.
@@ -256,6 +266,16 @@ impl Plan {
                 (self.faults, self.fault_gap) = (vec![FaultKind::DiskStall], 4000);
                 self.active = Duration::from_secs(18);
                 (first.has_queue, first.has_workers) = (true, true);
+            }
+            Focus::Operator => {
+                let machine = |at| MachinePlan {
+                    has_disk: at < NODES,
+                    is_keeper: false,
+                    has_strict_names: false,
+                };
+                self.machines = (0..NODES + CLIENTS).map(machine).collect();
+                self.channels.clear();
+                self.faults.clear();
             }
         }
     }

@@ -13,13 +13,13 @@ use std::{
 
 use dchan_core::internal::environment;
 use parking_lot::Mutex;
-use tokio::{runtime::Builder, sync::oneshot};
+use tokio::runtime::Builder;
 
 use crate::{
     coverage::Coverage,
     history::{Entry, Event},
-    model,
-    plan::{Clock, Plan},
+    model, operator,
+    plan::{Clock, Focus, Plan},
     scenario,
     world::{Scheduler, World},
 };
@@ -50,11 +50,24 @@ pub struct Report {
 
 /// Runs a seed in virtual time. The same seed always gives the same report for the same code.
 pub fn simulate(seed: u64) -> Report {
-    supervised(seed, |_| {
+    in_virtual_time(seed, None)
+}
+
+/// Like [`simulate`], but the run is always that of an operator who changes the founders and recovers the cluster.
+pub fn operate(seed: u64) -> Report {
+    in_virtual_time(seed, Some(Focus::Operator))
+}
+
+fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
+    supervised(seed, move |_| {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let (runtime, scheduler) = (runtime.expect("a runtime"), Scheduler::new());
         let world = runtime.block_on(async {
-            World::new(Plan::draw(Clock::Virtual), Some(scheduler.clone()), Path::new("/"))
+            let mut plan = Plan::draw(Clock::Virtual);
+            if let Some(focus) = focus.filter(|focus| plan.focus != Some(*focus)) {
+                plan.focus_on(focus);
+            }
+            World::new(plan, Some(scheduler.clone()), Path::new("/"))
         });
         // Whatever runs outside of a task must not reach the real disk either.
         environment::enter(world.simulator.clone(), || {
@@ -92,9 +105,11 @@ pub fn stress(seed: u64) -> Report {
 }
 
 async fn play(world: &Arc<World>) -> Result<(), String> {
-    let ((finished, result), playing) = (oneshot::channel(), scenario::play(world.clone()));
-    world.simulator.spawn(async move { drop(finished.send(playing.await)) });
-    result.await.unwrap_or_else(|_| Err("the simulator has panicked".into()))
+    let result = match world.plan.focus {
+        Some(Focus::Operator) => world.simulator.run(operator::play(world.clone())).await,
+        _ => world.simulator.run(scenario::play(world.clone())).await,
+    };
+    result.unwrap_or_else(|| Err("the simulator has panicked".into()))
 }
 
 /// Calls `run` on a new thread, which has no thread-local state of earlier runs.
@@ -136,7 +151,10 @@ impl Report {
         (0..world.machines.len()).filter_map(|at| world.process(at)).for_each(|left| left.stop());
         let history = world.history.take();
         let mut failures = model::check(&world.plan, &history, result.is_ok());
-        failures.extend(result.err().map(|left| format!("all work ends: {left}")));
+        let is_operator = world.plan.focus == Some(Focus::Operator);
+        let promise =
+            if is_operator { "the cluster forgives its operator" } else { "all work ends" };
+        failures.extend(result.err().map(|left| format!("{promise}: {left}")));
         let coverage = Coverage::of(&history);
         Self { failures, coverage, plan: Some(world.plan.clone()), history, turns: 0 }
     }

@@ -2,30 +2,33 @@
 
 use std::ops::Range;
 
-use dchan_simulation::{Coverage, Report, simulate, stress, sweep};
+use dchan_simulation::{Coverage, Report, operate, simulate, stress, sweep};
 
 /// These seeds always run.
 const SEEDS: Range<u64> = 0..60;
 /// A change of the code changes what each seed does, so a rare goal of the coverage can take some of these as well.
 const SPARE_SEEDS: Range<u64> = 60..300;
+/// These seeds always run with the operator's scenario.
+const OPERATOR_SEEDS: Range<u64> = 10_000..10_020;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
-    let mut coverage = run(SEEDS);
+    let mut coverage = run(SEEDS, simulate);
+    coverage.add(&run(OPERATOR_SEEDS, operate));
     for first in SPARE_SEEDS.step_by(10) {
         if !coverage.unreached().is_empty() {
-            coverage.add(&run(first..first + 10));
+            coverage.add(&run(first..first + 10, simulate));
         }
     }
     assert_eq!(coverage.unreached(), [""; 0], "extend the program:\n{coverage}");
 }
 
-fn run(seeds: Range<u64>) -> Coverage {
+fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
     let mut failures = Vec::new();
-    let coverage = sweep(seeds, 2, simulate, |seed, report| {
+    let coverage = sweep(seeds, 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
-    let replay = "cargo run --profile simulation -p dchan-simulation -- --replay SEED";
+    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator] --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
     coverage
 }

@@ -23,6 +23,8 @@ pub(crate) enum Event {
     Measured(Measurement),
     /// The node's tag is about to be set (`true`), or has been removed (`false`).
     Tagged(bool),
+    /// A step of the operator, or its outcome, with details.
+    Operated(&'static str, String),
 
     // Ends of channels.
     Opened(EndId, &'static str, End),

@@ -11,7 +11,10 @@ use dchan::Node;
 use dchan_core::internal::environment::{Environment, FileSystem};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
 use super::{
     Machine,
@@ -80,6 +83,16 @@ impl Process {
     /// Starts a task that may run for as long as the process lives.
     pub(crate) fn spawn(self: &Arc<Self>, task: impl Future<Output = ()> + Send + 'static) {
         tokio::spawn(self.clone().adopt(Box::pin(task)));
+    }
+
+    /// Runs a task in this process, and returns its result. Returns `None` if the process ends first.
+    pub(crate) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (finished, result) = oneshot::channel();
+        self.spawn(async move { drop(finished.send(task.await)) });
+        result.await.ok()
     }
 
     /// Starts a task that must end once the faults have ended. `what` names it if it does not.
