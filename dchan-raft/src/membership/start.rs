@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dchan_core::{ClusterId, MembershipError, View, internal::environment};
+use tokio::time::sleep;
 
 use crate::{
     bootstrap::elect_first_leader,
@@ -103,12 +104,13 @@ pub(super) async fn wait_until_registered(shared: &Shared) -> Result<(), Members
 /// Waits until a node that may [start without a quorum](crate::RaftConfig::start_without_quorum_after) has waited long
 /// enough for a leader, and has the view of a founder. Never returns on other nodes.
 pub(super) async fn wait_for_view_without_quorum(shared: &Shared) {
-    if let Some(delay) = shared.config.start_without_quorum_after.filter(|_| shared.watches()) {
-        tokio::time::sleep(delay).await;
-        // A leader that has answered will register this node.
-        if !shared.telemetry().leader_responded_within(delay) {
-            return views::fetch_view(shared).await;
-        }
+    let Some(delay) = shared.config.start_without_quorum_after.filter(|_| shared.watches()) else {
+        return std::future::pending().await;
+    };
+    sleep(delay).await;
+    // A leader that has answered will register this node, unless it has just lost its quorum.
+    while shared.telemetry().leader_responded_within(delay) {
+        sleep(shared.config.times.heartbeat).await;
     }
-    std::future::pending().await
+    views::fetch_view(shared).await;
 }

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::anyhow;
 use dchan::{
-    Addr, Builder, Node, NotReady, ShutdownError, StartError,
+    Addr, Builder, Node, ShutdownError, StartError,
     core::ErrorKind,
     overview::SHOWS_TAG,
     raft::{
@@ -86,9 +86,9 @@ pub(crate) async fn wait_until_broken(node: &Node) -> Failure {
     }
 }
 
-/// Whether a leader with a quorum has answered the node recently.
+/// Whether a leader with a quorum has registered the node, and has answered it recently.
 pub(crate) fn has_quorum(node: &Node) -> bool {
-    !node.health().reasons.contains(&NotReady::NoQuorum)
+    node.health().ready
 }
 
 /// Adds the reasons from the node's health to `what`, a text that says what cannot be done yet.
