@@ -193,8 +193,15 @@ async fn prepare_voter(
 ) -> Result<(), Obstacle> {
     let within = answer_timeout(shared);
     // The node may have joined the cluster after its handshake, so ask for its current status.
-    let (status, serves_views) =
-        shared.peers.status_of(id, addr, within).await.map_err(|_| Obstacle::Passing)?;
+    let (status, serves_views) = match shared.peers.status_of(id, addr, within * 2).await {
+        Ok(answer) => answer,
+        Err(CallError::Request(
+            error @ (RequestError::TimedOut | RequestError::Unreachable { .. }),
+        )) => {
+            return Err(Obstacle::Lasting(format!("the node at {addr} does not answer: {error}")));
+        }
+        Err(_) => return Err(Obstacle::Passing),
+    };
     if !matches!(status, ClusterStatus::Joined { cluster, .. } if Some(cluster) == shared.peers.cluster())
     {
         return Err(Obstacle::Lasting(format!(

@@ -95,6 +95,10 @@ impl Operator {
         };
         let (commands, ()) = tokio::join!(commands, crash);
         let commands = commands.into_iter().collect::<Verdict<Vec<_>>>()?;
+        if commands.iter().any(|(_, outcome)| *outcome == Outcome::Unknown) {
+            // The leader may still be working on the last attempt.
+            sleep(dchan::raft::Times::default().request).await;
+        }
         let after = self.settled_founders(&victims).await?;
         if !explains(&self.founders, &commands, &after) {
             return Err(format!("{commands:?} have turned {:?} into {after:?}", self.founders));
