@@ -202,8 +202,16 @@ impl Store {
     }
 
     pub(crate) fn counts(&self) -> Counts {
-        let mut log = self.shared.log.lock();
-        self.promote_due(&mut log, Instant::now());
+        self.counts_of(&mut self.shared.log.lock())
+    }
+
+    /// Like [`counts`](Self::counts), but returns `None` instead of waiting for a write, which may hang.
+    pub(crate) fn try_counts(&self) -> Option<Counts> {
+        self.shared.log.try_lock().map(|mut log| self.counts_of(&mut log))
+    }
+
+    fn counts_of(&self, log: &mut log::Log) -> Counts {
+        self.promote_due(log, Instant::now());
         let count = |status| log.index.count(status);
         Counts {
             waiting: count(Status::Waiting),

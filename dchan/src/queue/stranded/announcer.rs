@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dchan_core::{
-    Boot, Node, NodeId, View,
+    Boot, JobCounts, Node, NodeId, View,
     internal::{environment, queue::Farewell, retry::ExponentialBackoff},
 };
 use futures::{FutureExt, future::join_all};
@@ -17,7 +17,7 @@ use super::{
     total,
     witnesses::{self, Answer, INVENTORIES, Request},
 };
-use crate::queue::Queues;
+use crate::queue::{Queues, home::Home};
 
 /// How often a node checks whether it has news for the witnesses.
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
@@ -83,7 +83,9 @@ impl Announcer {
     pub(crate) fn farewell(self: &Arc<Self>) -> Farewell {
         let this = self.clone();
         let calls = async move {
-            if this.queues.all().iter().any(|home| home.counts().running > 0) {
+            let is_busy =
+                |home: &Arc<Home>| home.store.try_counts().is_none_or(|it| it.running > 0);
+            if this.queues.all().iter().any(is_busy) {
                 sleep(LAST_OUTCOMES_DELAY).await;
             }
             let mut others = witnesses::choose(this.node()).await;
@@ -96,7 +98,7 @@ impl Announcer {
 
     /// Logs how many jobs stay on the disk. Call it after the queues are closed.
     pub(crate) fn log_remaining_jobs(&self) {
-        let stocks = self.stocks();
+        let stocks = self.stocks(|home| Some(home.counts()));
         let jobs: usize = stocks.iter().map(|stock| total(&stock.jobs)).sum();
         if let Some(largest) = stocks.iter().max_by_key(|stock| total(&stock.jobs)) {
             let (queues, largest) = (stocks.len(), &largest.queue);
@@ -184,11 +186,18 @@ impl Announcer {
         if own.is_none() && stores.is_empty() {
             return;
         }
-        let (stocks, last) = (self.stocks(), own.as_ref().map_or(0, |(own, _)| own.version.1));
+        let last = own.as_ref().map(|(own, _)| own);
+        // A disk that hangs must not block a thread of the runtime, so a busy queue keeps its last count.
+        let stocks = self.stocks(|home| {
+            home.store.try_counts().map(JobCounts::from).or_else(|| {
+                let mut stocks = last?.stocks.iter();
+                stocks.find(|stock| stock.store == home.seen.store).map(|stock| stock.jobs)
+            })
+        });
         let inventory = Inventory {
             node,
             addr: entry.addr.clone(),
-            version: (entry.incarnation, last),
+            version: (entry.incarnation, last.map_or(0, |last| last.version.1)),
             // Without jobs, a shutdown is no news, and need not wait for the witnesses.
             is_stopping: self.queues.is_stopping() && !stocks.is_empty(),
             stocks,
@@ -200,14 +209,13 @@ impl Announcer {
         }
     }
 
-    fn stocks(&self) -> Vec<Stock> {
-        let stocks = self.queues.all().into_iter().map(|home| Stock {
-            queue: home.name.clone(),
-            store: home.seen.store,
-            jobs: home.counts(),
-            is_written_off: false,
+    fn stocks(&self, count: impl Fn(&Home) -> Option<JobCounts>) -> Vec<Stock> {
+        let stocks = self.queues.all().into_iter().filter_map(|home| {
+            let jobs = count(&home).filter(|jobs| total(jobs) > 0)?;
+            let (queue, store) = (home.name.clone(), home.seen.store);
+            Some(Stock { queue, store, jobs, is_written_off: false })
         });
-        stocks.filter(|stock| total(&stock.jobs) > 0).collect()
+        stocks.collect()
     }
 
     /// Handles a request as a witness.
