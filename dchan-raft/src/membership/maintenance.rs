@@ -69,7 +69,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 fn report_failure(shared: &Shared, last: &Metrics) {
     let error = last.running_state.as_ref().err().unwrap_or(&Fatal::Stopped);
     let fault = format!(
-        "{error}: this node has no vote and opens no channels until it is restarted. Check its disk first"
+        "Raft has failed, so this node has no vote and opens no channels until it is restarted. Check its disk first: {error}"
     );
     if !shared.tasks.stop.is_cancelled() && shared.state.raft_fault.set(fault).is_ok() {
         tracing::error!(target: targets::MAINTENANCE, %error, "Raft has failed: this node has no vote, and opens no channels, until it is restarted. Channels that are open flow on");
