@@ -81,6 +81,7 @@ async fn a_node_whose_disk_has_failed_can_leave() {
 async fn a_node_whose_disk_hangs_can_stop() {
     let mut config = config(1);
     config.writes = Writes::Thread;
+    config.times.removal_after = config.times.lease * 4;
     let (cluster, disk) = (Cluster::new(config.clone()), SimulatedDisk::default());
     let made = |dir| RaftMembership::with_backend(dir, config, disk.open());
     let mut node = Node::spawn_with(&cluster.net, 1, &cluster.path(1), made).await.unwrap();
@@ -88,6 +89,10 @@ async fn a_node_whose_disk_hangs_can_stop() {
     let hanging = disk.hang();
     let change = node.raft.apply(vec![node.receiver(1)]);
     assert!(tokio::time::timeout(Duration::from_millis(100), change).await.is_err());
+    WAIT.until("it reports the disk", || {
+        node.raft.status().fault.is_some_and(|fault| fault.contains("disk"))
+    })
+    .await;
     let stopped = node.raft.leave(Duration::from_secs(2));
     let stopped = tokio::time::timeout(Duration::from_secs(8), stopped).await;
     assert!(stopped.expect("it waits no longer").is_err(), "it is still in the view");

@@ -180,7 +180,19 @@ impl Shared {
     pub(crate) fn fault(&self) -> Option<String> {
         let lasting = self.state.raft_fault.get().cloned();
         let passing = || self.telemetry().registration_fault();
-        lasting.or_else(passing).or_else(|| self.state.address_claim.fault())
+        lasting
+            .or_else(passing)
+            .or_else(|| self.state.address_claim.fault())
+            .or_else(|| self.disk_fault())
+    }
+
+    /// Describes a disk that has not completed a write for the duration of a lease.
+    fn disk_fault(&self) -> Option<String> {
+        let limit = self.config.times.removal_after;
+        self.store.busy_for().filter(|time| *time >= limit)?;
+        Some(format!(
+            "the disk of the data directory has not completed a write for {limit:?}: check it"
+        ))
     }
 
     /// Returns the error for a call that fails because openraft has stopped on this node: `Refused` if another process

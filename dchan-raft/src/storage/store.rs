@@ -1,4 +1,4 @@
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use dchan_core::{Addr, ClusterId, NodeId, internal::environment};
 use openraft::{EntryPayload, vote::leader_id_std::CommittedLeaderId};
@@ -121,6 +121,11 @@ impl Store {
         Ok(snapshot.is_some_and(|snapshot| {
             snapshot.meta.last_membership.voter_ids().any(|voter| voter == id.0)
         }))
+    }
+
+    /// For how long the current write has been waiting for the disk.
+    pub(crate) fn busy_for(&self) -> Option<Duration> {
+        self.inner.writer.busy_for()
     }
 
     /// The size of the log, in bytes.

@@ -14,7 +14,10 @@ use std::{
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 use redb::{Database, Durability, WriteTransaction};
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
 
 use super::{
     DataDir,
@@ -56,6 +59,8 @@ enum Target {
         thread: Option<thread::JoinHandle<()>>,
         /// Disconnected when the thread has closed the database.
         ended: Mutex<Receiver<()>>,
+        /// When the thread began its current transaction.
+        busy_since: Arc<Mutex<Option<Instant>>>,
     },
     Inline(Box<Mutex<DatabaseWriter>>),
 }
@@ -111,13 +116,15 @@ impl Writer {
                 let (queue, queued) = mpsc::channel(MAX_BATCH_WRITES);
                 let builder = thread::Builder::new().name("dchan-raft-store".into());
                 let (ending, ended) = sync_channel(0);
+                let busy_since = Arc::<Mutex<_>>::default();
+                let busy = busy_since.clone();
                 let thread = builder.spawn(move || {
                     // Dropped in the reverse order.
                     let (_ending, _dir, mut writer) = (ending, dir, writer);
-                    writer.run(queued);
+                    writer.run(queued, &busy);
                 })?;
                 let ended = Mutex::new(ended);
-                Target::Thread { queue: Some(queue), thread: Some(thread), ended }
+                Target::Thread { queue: Some(queue), thread: Some(thread), ended, busy_since }
             }
         };
         Ok(Self(target))
@@ -126,6 +133,12 @@ impl Writer {
     /// A writer that accepts all writes, and writes nothing.
     pub(super) fn in_memory() -> Self {
         Self(Target::Memory)
+    }
+
+    /// For how long the current transaction has been waiting for the disk.
+    pub(super) fn busy_for(&self) -> Option<Duration> {
+        let Target::Thread { busy_since, .. } = &self.0 else { return None };
+        busy_since.lock().map(|since| since.elapsed())
     }
 
     /// Performs a write, and returns once it is fsynced.
@@ -173,7 +186,7 @@ impl Drop for Writer {
     /// Waits until the thread has closed the file and exited, which takes at most one fsync. If the disk hangs, this
     /// stops waiting, and the thread keeps the data directory locked until the disk responds or the process exits.
     fn drop(&mut self) {
-        if let Target::Thread { queue, thread, ended } = &mut self.0 {
+        if let Target::Thread { queue, thread, ended, .. } = &mut self.0 {
             queue.take();
             if ended.get_mut().recv_timeout(DROP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                 tracing::error!(target: targets::WRITER, "the disk of the data directory does not answer: the directory stays locked until it does, or the process ends");
@@ -196,7 +209,11 @@ impl fmt::Debug for Writer {
 
 impl DatabaseWriter {
     /// Commits queued writes until the queue is closed.
-    fn run(&mut self, mut queued: mpsc::Receiver<QueuedWrite>) {
+    fn run(
+        &mut self,
+        mut queued: mpsc::Receiver<QueuedWrite>,
+        busy_since: &Mutex<Option<Instant>>,
+    ) {
         while let Some(first) = queued.blocking_recv() {
             let mut writes = vec![first];
             while writes.len() < MAX_BATCH_WRITES
@@ -204,7 +221,9 @@ impl DatabaseWriter {
             {
                 writes.push(next);
             }
+            *busy_since.lock() = Some(Instant::now());
             self.commit(writes);
+            *busy_since.lock() = None;
         }
     }
 

@@ -6,6 +6,7 @@
 mod act;
 mod channels;
 mod gather;
+mod jitter;
 mod losses;
 mod nodes;
 mod parts;

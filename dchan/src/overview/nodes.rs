@@ -14,6 +14,8 @@ use super::{
 
 /// A connection that drops this many times within an hour is reported.
 pub(super) const MANY_CUTS: u64 = 5;
+/// The status of a connection with [jitter](LinkReport::has_jitter).
+pub(super) const JITTER: &str = "many round trips take longer than 250 ms";
 /// A connection to a node that answers is reported after it has been silent for this many seconds.
 const BROKEN_LINK_SECONDS: f64 = 3.0;
 
@@ -66,6 +68,7 @@ fn trouble(from: &str, link: &LinkReport) -> Option<LinkRow> {
         Some(silent) if !link.is_up => format!("silent {}", time(silent)),
         _ if link.cuts >= MANY_CUTS => format!("{} drops in the last hour", link.cuts),
         _ if link.is_detoured => "relayed by another node".into(),
+        _ if link.has_jitter => JITTER.into(),
         _ => return None,
     };
     Some(LinkRow { node: from.into(), what, cuts: link.cuts })

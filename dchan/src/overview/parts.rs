@@ -17,6 +17,8 @@ pub(super) struct Parts<'a> {
     pub(super) nodes: Vec<(&'a str, &'a Report)>,
     /// All founders, also those that do not answer or have left the view.
     pub(super) founders: &'a [Founder],
+    /// The observer's wall clock, in seconds since 1970.
+    pub(super) wall_clock: Option<f64>,
     /// The connections of all others to a node.
     pub(super) links_to: BTreeMap<NodeId, Vec<(&'a str, &'a LinkReport)>>,
     pub(super) channels: BTreeMap<&'a str, ChannelParts<'a>>,
@@ -43,7 +45,8 @@ pub(super) struct ServiceParts<'a> {
 
 impl<'a> Parts<'a> {
     pub(super) fn new(known: &'a Known, view: &'a View, founders: &'a [Founder]) -> Self {
-        let mut parts = Self { founders, ..Self::default() };
+        let mut parts =
+            Self { founders, wall_clock: super::report::wall_clock(), ..Self::default() };
         for node in known.nodes.values().filter(|node| !node.is_silent) {
             if let Some(report) = &node.report {
                 parts.add(&node.addr, report);

@@ -9,6 +9,7 @@ use dchan_core::{
 use tokio::time::Instant;
 
 use super::{
+    jitter::Jitter,
     report::{
         FailureReport, LinkReport, QueueReport, ReceiverReport, Report, SeenQueue, SendersReport,
         ServerReport, WorkerReport,
@@ -32,6 +33,7 @@ pub(super) struct Recorder {
     /// A minute ends with this call.
     ends_minute: bool,
     cuts: BTreeMap<NodeId, Hour>,
+    jitter: BTreeMap<NodeId, Jitter>,
     senders: BTreeMap<(bool, String), SendersSeries>,
     receivers: BTreeMap<ReceiverId, ReceiverSeries>,
     queues: BTreeMap<String, QueueSeries>,
@@ -71,6 +73,7 @@ impl Recorder {
             last: now,
             ends_minute: false,
             cuts: BTreeMap::new(),
+            jitter: BTreeMap::new(),
             senders: BTreeMap::new(),
             receivers: BTreeMap::new(),
             queues: BTreeMap::new(),
@@ -92,7 +95,7 @@ impl Recorder {
             uptime: metrics.uptime.as_secs_f64(),
             has_leader: metrics.list.status.quorum,
             fault: metrics.list.status.fault.clone(),
-            links: self.links(&metrics, &outages, &detours),
+            links: self.links(now, &metrics, &outages, &detours),
             senders: self.senders(now, &metrics),
             queues: self.queues(now, queues),
             queue_faults: (metrics.queue_faults.iter())
@@ -109,11 +112,13 @@ impl Recorder {
 
     fn links(
         &mut self,
+        now: Instant,
         metrics: &Metrics,
         outages: &BTreeMap<NodeId, Outage>,
         detours: &BTreeSet<NodeId>,
     ) -> Vec<LinkReport> {
         self.cuts.retain(|id, _| metrics.peers.contains_key(id));
+        self.jitter.retain(|id, _| metrics.peers.contains_key(id));
         let links = metrics.peers.iter().map(|(id, peer)| {
             let total = peer.cuts.iter().filter(|(why, _)| is_fault(why)).map(|(_, cuts)| cuts);
             let (total, hour) = (total.sum(), self.cuts.entry(*id).or_default());
@@ -126,6 +131,8 @@ impl Recorder {
             let is_awaited = outage.map(|outage| outage.is_awaited);
             let round_trip = peer.round_trips.smoothed.map(|time| time.as_secs_f64() * 1000.0);
             let is_up = peer.up && !peer.suspect;
+            let jitter = self.jitter.entry(*id).or_insert_with(|| Jitter::new(self.last));
+            jitter.record(now, &peer.round_trips.histogram);
             LinkReport {
                 node: *id,
                 is_up,
@@ -134,6 +141,7 @@ impl Recorder {
                 cuts: hour.grown_to(total),
                 is_awaited,
                 is_detoured: detours.contains(id),
+                has_jitter: jitter.is_high(peer.round_trips.min),
             }
         });
         links.collect()

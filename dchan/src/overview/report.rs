@@ -1,6 +1,8 @@
 //! The status report that a node sends when another node queries it. These types are part of the wire format.
 
-use dchan_core::{JobCounts, JobId, NodeId};
+use std::time::UNIX_EPOCH;
+
+use dchan_core::{JobCounts, JobId, NodeId, internal::environment};
 use serde::{Deserialize, Serialize};
 
 /// What a node knows. Fields may be added: nodes of all versions ask each other.
@@ -25,6 +27,8 @@ pub(crate) struct Report {
     pub(super) stalls: Vec<StallReport>,
     pub(super) positional: Vec<PositionalReport>,
     pub(super) losses: Vec<LossReport>,
+    /// The node's wall clock, in seconds since 1970. Release 0.3 does not tell.
+    pub(super) wall_clock: Option<f64>,
 }
 
 /// A node that was removed from the view because it fell silent.
@@ -77,6 +81,8 @@ pub(super) struct LinkReport {
     pub(super) is_awaited: Option<bool>,
     /// A direct connection has broken, and another node relays the new one.
     pub(super) is_detoured: bool,
+    /// Many recent round trips took far longer than the fastest one, as they do on a network that keeps failing briefly.
+    pub(super) has_jitter: bool,
 }
 
 /// All senders of a channel, or all clients of a service, on one node.
@@ -202,4 +208,9 @@ pub(crate) struct FailedJob {
     pub(crate) attempts: u32,
     /// The time since it was pushed, in seconds.
     pub(crate) age: f64,
+}
+
+/// Returns the time of this machine in the form of [`Report::wall_clock`].
+pub(super) fn wall_clock() -> Option<f64> {
+    Some(environment::wall_clock().duration_since(UNIX_EPOCH).ok()?.as_secs_f64())
 }

@@ -51,12 +51,22 @@ impl Counter {
         self.rate(MINUTE) * 60.0
     }
 
+    /// How much the counter has grown within about this time.
+    pub(super) fn growth(&self, over: Duration) -> u64 {
+        self.change(over).0
+    }
+
     fn rate(&self, over: Duration) -> f64 {
+        let (growth, seconds) = self.change(over);
+        if seconds > 0.0 { growth as f64 / seconds } else { 0.0 }
+    }
+
+    /// The growth since the newest sample that is at least this old, or else the oldest one, and its age in seconds.
+    fn change(&self, over: Duration) -> (u64, f64) {
         let (now, total) = self.newest();
         let is_before = |(at, _): &&(Instant, u64)| now.duration_since(*at) >= over;
         let (then, before) = self.totals.iter().rev().find(is_before).unwrap_or(&self.totals[0]);
-        let seconds = now.duration_since(*then).as_secs_f64();
-        if seconds > 0.0 { (total - before) as f64 / seconds } else { 0.0 }
+        (total - before, now.duration_since(*then).as_secs_f64())
     }
 
     fn newest(&self) -> (Instant, u64) {

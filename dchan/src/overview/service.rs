@@ -76,8 +76,14 @@ impl Observer {
     fn report(&self) -> Report {
         let seen = self.see(true);
         let report = self.recorder.lock().report(Instant::now(), seen);
-        let losses = self.losses.report();
-        Report { stalls: self.stalls(), positional: self.positional(), losses, ..report }
+        let (losses, wall_clock) = (self.losses.report(), super::report::wall_clock());
+        Report {
+            stalls: self.stalls(),
+            positional: self.positional(),
+            losses,
+            wall_clock,
+            ..report
+        }
     }
 
     fn stalls(&self) -> Vec<StallReport> {

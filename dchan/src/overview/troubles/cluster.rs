@@ -3,7 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::{CRITICAL, Trouble, WARNING, list, quoted};
-use crate::overview::{NodeRow, Snapshot, nodes::MANY_CUTS, parts::Parts, units::time};
+use crate::overview::{
+    NodeRow, Snapshot,
+    nodes::{JITTER, MANY_CUTS},
+    parts::Parts,
+    units::time,
+};
 
 /// A node is reported after it has not responded for this many seconds.
 pub(super) const SILENT_SECONDS: f64 = 5.0;
@@ -34,14 +39,11 @@ fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
         founders.filter(|node| node.silent > 0.0).map(|node| &*node.name).collect();
     let down = [&silent[..], &founders_without_row(snapshot, parts)].concat();
     let what = "the cluster has no leader with a quorum of founders".into();
-    let why = "Open channels keep working. New receivers, workers and nodes must wait.";
+    let why = "Open channels keep working. New receivers, workers and nodes must wait. If most founders are lost for good, see `dchan recover --help`.";
     let todo = if down.is_empty() {
         "Check that a majority of the founders are running and can reach each other.".into()
     } else {
-        format!(
-            "Start the founders that are down: {}. If they are permanently lost, see `dchan recover --help`.",
-            list(&down)
-        )
+        format!("Start the founders that are down: {}.", list(&down))
     };
     let trouble = Trouble::new(CRITICAL, "no-leader", what).cells(&["silent"]).why(why).todo(todo);
     Some(silent.into_iter().fold(trouble, |trouble, node| trouble.on("node", node)))
@@ -135,6 +137,8 @@ fn links(snapshot: &Snapshot) -> Vec<Trouble> {
     let trouble = |((a, b), link): ((&str, &str), &crate::overview::LinkRow)| {
         let what = if link.cuts >= MANY_CUTS {
             format!("the connection between {a} and {b} keeps dropping")
+        } else if link.what == JITTER {
+            format!("the connection between {a} and {b} is unstable")
         } else {
             format!("{a} and {b} cannot reach each other")
         };

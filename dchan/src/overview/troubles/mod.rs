@@ -2,6 +2,7 @@
 
 mod absent;
 mod channels;
+mod clocks;
 mod cluster;
 mod failures;
 mod lasting;
@@ -38,6 +39,7 @@ const KINDS: &[&str] = &[
     "later",
     "stuck",
     "link",
+    "clock",
     "paused",
 ];
 
@@ -50,6 +52,7 @@ const WARNING: u8 = 1;
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = cluster::find(snapshot, parts);
     troubles.extend(absent::lost(snapshot, parts));
+    troubles.extend(clocks::find(parts));
     troubles.extend(receivers::find(parts));
     for row in &snapshot.channels {
         troubles.extend(channels::find(row, parts.channels.get(&*row.name)));

@@ -243,3 +243,28 @@ fn texts_stay_short() {
     assert_eq!(list(&["a", "b", "c", "d"]), "a, b, c and d");
     assert_eq!(list(&["a", "b", "c", "d", "e"]), "a, b, c and 2 more");
 }
+
+#[test]
+fn a_clock_that_differs_from_most_is_named() {
+    let of = |clocks: &[f64]| {
+        let report = |clock: &f64| Report {
+            wall_clock: Some(*clock),
+            has_leader: true,
+            ..Report::default()
+        };
+        let reports: Vec<_> = clocks.iter().map(report).collect();
+        let nodes = ["a:1", "b:1", "c:1"].into_iter().zip(&reports).collect();
+        let parts = Parts { nodes, wall_clock: Some(5000.0), ..Parts::default() };
+        found(&Snapshot::default(), &parts)
+            .into_iter()
+            .map(|[_, what, ..]| what)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(of(&[1.0, 4.0, 2.0]), [""; 0], "only the observer's clock differs");
+    assert!(
+        matches!(&of(&[1.0, 3601.0, 2.0])[..], [one] if one.contains("b:1") && one.ends_with("ahead"))
+    );
+    assert!(
+        matches!(&of(&[1400.0, 5000.0])[..], [one] if one.contains("a:1") && one.ends_with("behind"))
+    );
+}

@@ -56,6 +56,9 @@ async fn expect_none(app: &App) {
         troubles.retain(|trouble| !PAST_TROUBLES.contains(&&*trouble.kind));
         // A connection that has dropped often within the last hour is a problem of the past, too.
         troubles.retain(|trouble| !trouble.what.ends_with("keeps dropping"));
+        // Nobody sets a clock right again.
+        let has_jumps = app.plan().faults.contains(&FaultKind::ClockJump);
+        troubles.retain(|trouble| trouble.kind != "clock" || !has_jumps);
         // A relay is replaced only by a dial, which backs off for up to a minute.
         troubles.retain(|trouble| !trouble.why.ends_with("relayed by another node."));
         let Some(Trouble { kind, what, why, .. }) = troubles.first() else { return };
