@@ -100,8 +100,14 @@ async fn former_founders_that_have_a_leader_give_up_their_votes() {
 #[tokio::test(start_paused = true)]
 async fn of_two_recovered_survivors_one_yields() {
     let cluster = Cluster::new(config(5));
-    cluster.start_founders().await.into_iter().for_each(Node::kill);
-    let both = [recover(&cluster, 1).await, recover(&cluster, 2).await];
+    let mut all = cluster.start_founders().await;
+    all.sort_by_key(Node::id);
+    // Each survivor is then the first founder in its own log.
+    let ports = [0, 1].map(|at| all[at].addr.port());
+    all.remove(0).kill();
+    change(&all[0], FounderChange::remove(addr(ports[0]))).await.unwrap();
+    all.into_iter().for_each(Node::kill);
+    let both = [recover(&cluster, ports[0]).await, recover(&cluster, ports[1]).await];
     let leading = leader(&both, None).await;
     assert_follow(&[&both[1 - leading]], &both[leading]).await;
 }

@@ -88,7 +88,7 @@ fn requests() -> [Request; 14] {
         Request::ViewChanged(update()),
         Request::ChangeVoters(VoterChange { added: Some(addr()), removed: None, forced: true }),
         Request::Recovered(RecoveryNotice {
-            epoch: Epoch::default().next(1),
+            epoch: Epoch::default().next(NodeId(1)),
             leader: Some((NodeId(1), addr())),
         }),
     ]

@@ -60,8 +60,6 @@ pub struct Survivor {
     pub nodes: usize,
     /// The number of receivers, workers and servers in the membership view.
     pub receivers: usize,
-    /// The epoch that the recovery gives to the cluster.
-    pub next_epoch: u32,
 }
 
 /// The reason why a data directory was not recovered.
@@ -87,7 +85,11 @@ impl Recovery {
     /// Fails if the directory is in use or damaged, or has no Raft log.
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, RecoveryError> {
         let path = path.as_ref();
-        if !fs::try_exists(&path.join(files::IDENTITY)).map_err(DataDirError::io(path))? {
+        let has_identity = match fs::try_exists(&path.join(files::IDENTITY)) {
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => false,
+            found => found.map_err(DataDirError::io(path))?,
+        };
+        if !has_identity {
             return Err(RecoveryError::NotADataDir(path.into()));
         }
         let store = Store::on_disk(Arc::new(DataDir::open(path)?), Writes::Inline)?;
@@ -98,9 +100,7 @@ impl Recovery {
         let (node, members) = (store.dir().node_id(), meta.last_membership.membership());
         let term = store.inner.contents.lock().vote.map_or(0, |vote| vote.leader_id.term);
         let known = Epoch::of(term.max(last.index).max(state.view.version.0));
-        let rank = members.voter_ids().position(|voter| voter == node.0);
-        let epoch =
-            known.max(store.recorded_epoch()).next(rank.map_or(Epoch::RANKS, |at| at as u32));
+        let epoch = known.max(store.recorded_epoch()).next(node);
         let addr_of = |voter| members.get_node(&voter)?.addr.parse().ok();
         let mut founders: Vec<Addr> = members.voter_ids().filter_map(addr_of).collect();
         founders.sort();
@@ -113,7 +113,6 @@ impl Recovery {
             last_index: last.index,
             nodes: state.view.nodes.len(),
             receivers: state.view.receivers.len(),
-            next_epoch: epoch.number(),
         };
         Ok(Self { store, state, survivor, epoch })
     }

@@ -1,5 +1,6 @@
 use std::fmt;
 
+use dchan_core::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The generation of a cluster's history, which each [recovery](crate::Recovery) raises. It works as a fencing token.
@@ -11,10 +12,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Epoch(u32);
 
 impl Epoch {
-    /// The number of epochs that one recovery can choose from, so that each survivor has its own.
-    pub(crate) const RANKS: u32 = 16;
+    /// The number of epochs that one recovery can choose from, so that two survivors are unlikely to choose the same.
+    const CHOICES: u32 = 1 << 16;
 
-    /// The highest epoch that is accepted from another node. It leaves room for millions of further recoveries.
+    /// The highest epoch that is accepted from another node. It leaves room for thousands of further recoveries.
     pub(crate) const MAX_ANNOUNCED: Self = Self(1 << 29);
 
     /// Returns the epoch of a log index, term or view version.
@@ -27,19 +28,15 @@ impl Epoch {
         u64::from(self.0) << 32
     }
 
-    /// Returns the epoch of a recovery by the survivor with this rank. If two survivors are recovered by mistake, their
-    /// epochs differ, and the lower one yields to the higher one.
-    pub(crate) fn next(self, rank: u32) -> Self {
-        Self((self.0 / Self::RANKS + 1) * Self::RANKS + rank.min(Self::RANKS - 1))
+    /// Returns the epoch of a recovery by this survivor. If two survivors are recovered by mistake, the one with the
+    /// lower epoch yields. The choice depends on the random id alone, because their logs may differ in everything else.
+    pub(crate) fn next(self, survivor: NodeId) -> Self {
+        Self((self.0 / Self::CHOICES + 1) * Self::CHOICES + survivor.0 as u32 % Self::CHOICES)
     }
 
     /// Whether the cluster has ever been recovered.
     pub(crate) fn is_recovered(self) -> bool {
         self.0 > 0
-    }
-
-    pub(crate) fn number(self) -> u32 {
-        self.0
     }
 }
 
@@ -55,8 +52,9 @@ mod tests {
 
     #[test]
     fn a_recovery_exceeds_those_of_all_survivors_before_it() {
-        let (first, other) = (Epoch::default().next(0), Epoch::default().next(99));
-        assert!(Epoch::default() < first && first < other && other < first.next(0));
+        let (first, other) =
+            (Epoch::default().next(NodeId(1)), Epoch::default().next(NodeId(u64::MAX)));
+        assert!(Epoch::default() < first && first < other && other < first.next(NodeId(1)));
         assert_eq!(Epoch::of(other.first_number() + 1000), other);
         assert!(Epoch::of(other.first_number() - 1) < other);
     }

@@ -91,6 +91,8 @@ fn a_cluster_without_a_majority_is_shown_and_recovered() {
     survivor.wait();
     let (code, text) = recover(&cluster, 9, Some("--yes"));
     assert!(code == 2 && !cluster.data(9).exists(), "{text}");
+    fs::write(cluster.data(8), "").unwrap();
+    assert_eq!(recover(&cluster, 8, Some("--yes")).0, 2, "it is a file");
     let (code, text) = recover(&cluster, 0, None);
     assert!(code == 2 && text.contains("confirm with --yes"), "{text}");
     let (code, text) = recover(&cluster, 0, Some("--dry-run"));

@@ -15,7 +15,7 @@ use crate::{
     args::ListArgs,
     escape::Escaped,
     exit::{Exit, Failure},
-    node::{shut_down, start_viewer},
+    node::{has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
     service::service_of,
     stop::Stop,
@@ -32,6 +32,9 @@ pub(crate) async fn run(args: ListArgs, stop: Stop) -> Result<Exit, Failure> {
     let founders = node.founders().await.unwrap_or_default();
     let votes = founders.iter().map(|founder| founder.id).collect();
     let mut cluster = Cluster::new(&node.view().borrow(), node.id(), &args.with, &votes);
+    // A leader that has lost its quorum stays in the view as the leader.
+    let has_leader = has_quorum(&node);
+    cluster.nodes.iter_mut().for_each(|listed| listed.leader &= has_leader);
     if args.with.is_empty() {
         let mut overview = node.overview();
         cluster.seen = Some(stop.unless_requested(overview.next()).await?.into());

@@ -42,6 +42,7 @@ A recovery makes this node the only founder of its cluster, and cannot be undone
 - A former founder that meets a node of the recovered cluster gives up its vote and joins.
 - Former founders that meet only each other are still a majority of the old cluster, and would run it beside this one.
   Nothing can prevent that, so make sure that they stay down.
+- Recover only one survivor, and only once. This recovery may depose the founders of an earlier one.
 ";
 
 #[derive(Debug, clap::Args)]
@@ -68,10 +69,10 @@ pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> 
     if !args.yes {
         confirm(&stop).await?;
     }
-    let Survivor { addr, next_epoch, .. } = recovery.survivor().clone();
+    let addr = recovery.survivor().addr.clone();
     recovery.run().await.map_err(failure)?;
     let text = format!(
-        "\nRecovered: {addr} is the only founder, in epoch {next_epoch}. Start it as before, and then add new founders \
+        "\nRecovered: {addr} is the only founder. Start it as before, and then add new founders \
          with `dchan founders add`.\n"
     );
     write_to_stdout(text, &stop).await?;

@@ -57,7 +57,7 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
         [] => return None,
         [one] => (
             format!("the founder {one} is down"),
-            "Start it. If it is permanently lost, run `dchan founders replace`.",
+            "Start it, or read its log. If it is lost, run `dchan founders replace`.",
         ),
         _ => (
             format!("the founders {} are down", list(&down)),
