@@ -30,12 +30,10 @@ impl PeerClient {
         if !request.is_raft_rpc() || !epoch.is_recovered() {
             return false;
         }
-        let is_voter =
-            || self.raft.get().is_some_and(|raft| raft.voter_ids().any(|id| id == from.0));
         match request.last_index() {
             Some(index) => Epoch::of(index) < epoch,
             // A heartbeat need not name any entry.
-            None => self.is_fenced() || !is_voter(),
+            None => self.is_fenced() || !self.is_voter(from),
         }
     }
 
@@ -48,8 +46,8 @@ impl PeerClient {
         if notice.epoch <= known {
             return;
         }
-        let (epoch, had_log) = (notice.epoch, self.raft.get().is_some());
-        if had_log {
+        let epoch = notice.epoch;
+        if self.is_voter(self.store.dir().node_id()) {
             tracing::warn!(
                 target: targets::MEMBERSHIP,
                 %epoch,
@@ -62,6 +60,11 @@ impl PeerClient {
         if let Err(error) = self.store.record_epoch(epoch).await {
             tracing::warn!(target: targets::MEMBERSHIP, %error, "cannot record the epoch: after a restart this node has to learn it again");
         }
+    }
+
+    /// Whether a node is a voter according to this node's log.
+    fn is_voter(&self, node: NodeId) -> bool {
+        self.raft.get().is_some_and(|raft| raft.voter_ids().any(|id| id == node.0))
     }
 }
 
