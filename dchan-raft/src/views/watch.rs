@@ -7,6 +7,7 @@ use std::{
 };
 
 use dchan_core::{Addr, NodeId, Version};
+use futures::{StreamExt, stream::FuturesUnordered};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::{sync::watch::Receiver, time::timeout};
 
@@ -64,16 +65,16 @@ pub(crate) async fn fetch_voters(shared: &Shared) {
 /// Fetches the view from any founder that has one, whether or not there is a leader. Retries until that succeeds.
 pub(crate) async fn fetch_view(shared: &Shared) {
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
-    let mut failed = Failures::default();
+    let fetch_from = async |addr: Addr| {
+        let found = shared.peers.requests.identify(&addr, shared.config.times.request).await?;
+        fetch(shared, &(found.id, addr), Version(1), false).await
+    };
     while shared.view().version == Version(0) {
-        let source = choose_source(shared, &failed);
-        if let Some(source) = &source
-            && fetch(shared, source, Version(1), false).await.is_ok()
-        {
-            return;
+        // All are asked, because those that have lost their directories answer too, and have no view.
+        let asked: FuturesUnordered<_> = shared.contacts().into_iter().map(fetch_from).collect();
+        if !asked.any(|fetched| std::future::ready(fetched.is_ok())).await {
+            tokio::time::sleep(backoff.next_wait()).await;
         }
-        source.iter().for_each(|(id, _)| *failed.entry(*id).or_default() += 1);
-        tokio::time::sleep(backoff.next_wait()).await;
     }
 }
 

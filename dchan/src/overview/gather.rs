@@ -27,7 +27,7 @@ pub(super) struct Known {
 #[derive(Debug)]
 pub(super) struct KnownNode {
     pub(super) addr: String,
-    /// What it has said last. `None` if it has never answered, or is of a version that cannot.
+    /// What it has said last. `None` if it has never answered, or runs but cannot.
     pub(super) report: Option<Report>,
     /// When it was heard last or, if it never was, when it was asked first.
     heard: Instant,
@@ -77,11 +77,11 @@ impl Known {
                         known.on_heard();
                     }
                 }
-                Err(CallError::NoServer { .. }) => without_service.push(id),
+                Err(CallError::NoServer { .. } | CallError::ServerLost) => without_service.push(id),
                 Err(_) => {}
             }
         }
-        self.find_earlier_versions(node, &without_service);
+        self.find_running(node, &without_service);
         self.find_missed(node, view);
     }
 
@@ -94,15 +94,19 @@ impl Known {
         }
     }
 
-    /// Nodes of earlier versions do not have the service, and neither does one that is gone: it has no connection.
-    fn find_earlier_versions(&mut self, node: &Node, without_service: &[NodeId]) {
+    /// Finds the nodes that run but do not have the service: those of earlier versions, and those that have restarted
+    /// and wait for a leader. Unlike a node that is gone, they have a connection.
+    fn find_running(&mut self, node: &Node, without_service: &[NodeId]) {
         if without_service.is_empty() {
             return;
         }
         let peers = node.metrics().peers;
         let is_heard = |id: &&NodeId| peers.get(id).is_some_and(|peer| peer.up && !peer.suspect);
         for id in without_service.iter().filter(is_heard) {
-            self.nodes.get_mut(id).into_iter().for_each(KnownNode::on_heard);
+            if let Some(known) = self.nodes.get_mut(id) {
+                known.report = None;
+                known.on_heard();
+            }
         }
     }
 

@@ -24,7 +24,7 @@ pub mod units;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use dchan_core::{Node, NodeEntry, NodeId, View};
+use dchan_core::{Node, NodeEntry, NodeId, NotReady, View};
 use tokio::time::{Instant, sleep_until};
 
 pub(crate) use self::service::offer;
@@ -93,7 +93,8 @@ impl Overview {
         self.gather(&view).await;
         // A membership without votes has none.
         let founders = self.node.founders().await.unwrap_or_default();
-        let parts = Parts::new(&self.known, &view, &founders);
+        let has_no_quorum = self.node.health().reasons.contains(&NotReady::NoQuorum);
+        let parts = Parts { has_no_quorum, ..Parts::new(&self.known, &view, &founders) };
         let mut snapshot = Snapshot {
             cluster: self.node.cluster_name().into(),
             from: self.node.addr().to_string(),

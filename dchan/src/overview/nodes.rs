@@ -40,7 +40,8 @@ pub(super) fn rows(
             version: said.map_or_else(String::new, |said| said.version.clone()),
             votes: parts.founders.iter().any(|founder| founder.id == *id),
             // A leader that has lost its quorum stays in the view as the leader.
-            leads: view.leader == Some(*id) && said.is_none_or(|said| said.has_leader),
+            leads: view.leader == Some(*id)
+                && said.map_or(!parts.has_no_quorum, |said| said.has_leader),
             trip: trips.get(id).copied().filter(|_| !node.is_silent),
             hears: links.iter().filter(|(_, link)| link.is_up).count(),
             of: links.len(),

@@ -17,6 +17,8 @@ pub(super) struct Parts<'a> {
     pub(super) nodes: Vec<(&'a str, &'a Report)>,
     /// All founders, also those that do not answer or have left the view.
     pub(super) founders: &'a [Founder],
+    /// No leader with a quorum answers the observer itself.
+    pub(super) has_no_quorum: bool,
     /// The observer's wall clock, in seconds since 1970.
     pub(super) wall_clock: Option<f64>,
     /// The connections of all others to a node.

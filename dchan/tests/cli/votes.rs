@@ -104,6 +104,22 @@ fn a_cluster_without_a_majority_is_shown_and_recovered() {
     assert_eq!(fs::read_to_string(&received).unwrap(), "a\nb\nc\n");
 }
 
+/// It cannot register, so the view still has its previous process. The other founders have no view at all.
+#[test]
+fn a_founder_that_restarts_without_a_majority_is_shown_as_running() {
+    let cluster = Cluster::of::<3>();
+    let all = [0, 1, 2].map(|at| cluster.node(at)).map(Process::ready);
+    // The next fsynced entry also stores that the earlier ones are committed.
+    drop(cluster.recv(&cluster.path("received"), &[]));
+    drop(all);
+    (1..3).for_each(|at| fs::remove_dir_all(cluster.data(at)).unwrap());
+    let _all = [0, 1, 2].map(|at| cluster.node(at));
+    let (code, text) = run(&cluster, &["top", "--once"]);
+    assert!(code == 1 && text.contains("no leader with a quorum"), "{text}");
+    let (code, text) = run(&cluster, &["founders"]);
+    assert!(code == 1 && text.matches("down\n").count() == 2, "{text}");
+}
+
 #[test]
 fn a_first_founder_that_returns_empty_with_its_old_list_reports_a_second_cluster() {
     let cluster = Cluster::of::<3>();

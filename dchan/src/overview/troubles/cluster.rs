@@ -31,7 +31,9 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
 
 fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let without = parts.nodes.iter().filter(|(_, said)| !said.has_leader).count();
-    if without * 2 <= parts.nodes.len() {
+    // Nodes that have restarted without a quorum answer, but send no report.
+    let all_wait = parts.nodes.is_empty() && snapshot.nodes.iter().any(|node| node.silent == 0.0);
+    if without * 2 <= parts.nodes.len() && !(all_wait && parts.has_no_quorum) {
         return None;
     }
     let founders = snapshot.nodes.iter().filter(|node| node.votes);
