@@ -59,6 +59,14 @@ impl Operator {
         self.emptied = chance(0.5).then_some(lost[0]);
         self.emptied.iter().for_each(|at| fleet.wipe(*at));
         drop(held);
+        if chance(0.5) {
+            // They meet only each other at first, and elect a leader of the old cluster.
+            lost.iter().for_each(|at| {
+                fleet.cut_off(*at, (0..NODES).filter(|other| !lost.contains(other)))
+            });
+            sleep(Duration::from_secs(6)).await;
+            fleet.heal();
+        }
         Ok(())
     }
 

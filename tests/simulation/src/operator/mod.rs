@@ -108,12 +108,17 @@ impl Operator {
         fleet.heal();
         self.emptied = wiped;
         let Some(wiped) = wiped else { return Ok(()) };
+        if chance(0.5) {
+            // No founder can then tell it of its mistake.
+            fleet.cut_off(wiped, 0..NODES);
+        }
         self.look_for_second_cluster(wiped).await
     }
 
     fn draw_victims(&self) -> Vec<usize> {
         let mut machines: Vec<usize> = (0..NODES).collect();
-        fastrand::shuffle(&mut machines);
+        // The first machine is a likely victim, because only it can found a cluster alone.
+        fastrand::shuffle(&mut machines[usize::from(chance(0.5))..]);
         let (founders, others): (Vec<_>, Vec<_>) =
             machines.into_iter().partition(|at| self.is_founder(*at));
         let minority = (founders.len() - 1) / 2;
