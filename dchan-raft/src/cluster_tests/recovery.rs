@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dchan_core::{FounderChange, Membership};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     founders::{change, founders},
@@ -31,9 +31,9 @@ async fn assert_follow(nodes: &[&Node], leading: &Node) {
         let follows = |view: &dchan_core::View| {
             Epoch::of(view.version.0) == Epoch::of(leading.view().version.0)
                 && view.leader == Some(leading.id())
-                && view.nodes.get(&node.id()).is_some_and(|entry| entry.boot == node.me.boot)
         };
         node.wait_for_view("it follows", follows).await;
+        leading.wait_for_view("it is listed", |view| view.nodes.contains_key(&node.id())).await;
         add_receiver(node, 1000).await;
         leading
             .wait_for_view("its receiver", |view| {
@@ -89,6 +89,17 @@ async fn former_founders_that_have_a_leader_give_up_their_votes() {
     let survivor = recover(&cluster, 1).await;
     add_receiver(&survivor, 1).await;
     let term = survivor.raft.status().term;
+    cluster.net.set_round_trip(Duration::from_millis(10));
+    cluster.net.heal();
+    let has_met = |node: &Node| {
+        let shared = node.raft.shared().unwrap();
+        shared.peers.epoch().max(Epoch::of(shared.term())).is_recovered()
+    };
+    WAIT.every(Duration::from_millis(1)).until("they meet", || former.iter().any(has_met)).await;
+    cluster.net.isolate(&survivor);
+    let changed =
+        timeout(Duration::from_secs(30), former[0].raft.apply(vec![former[0].receiver(2)]));
+    assert!(changed.await.is_err(), "they have elected another leader");
     cluster.net.heal();
     assert_follow(&[&former[0], &former[1]], &survivor).await;
     sleep(Duration::from_secs(30)).await;

@@ -59,13 +59,14 @@ impl Operator {
         self.emptied = chance(0.5).then_some(lost[0]);
         self.emptied.iter().for_each(|at| fleet.wipe(*at));
         drop(held);
-        if chance(0.5) {
-            // They meet only each other at first, and elect a leader of the old cluster.
-            lost.iter().for_each(|at| {
-                fleet.cut_off(*at, (0..NODES).filter(|other| !lost.contains(other)))
-            });
-            sleep(Duration::from_secs(6)).await;
+        for _ in 0..pick(&[0, 1, 3]) {
+            // They meet only each other, and elect a leader of the old cluster. In between, they briefly meet all.
+            for at in lost {
+                fleet.cut_off(*at, (0..NODES).filter(|other| !lost.contains(other)));
+            }
+            sleep(Duration::from_secs(4)).await;
             fleet.heal();
+            sleep(fleet.world.plan.up_to(500)).await;
         }
         Ok(())
     }
