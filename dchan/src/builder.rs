@@ -70,8 +70,8 @@ impl Node {
         Builder::new(listen.to_string())
     }
 
-    /// Returns a [`Builder`] for a node that joins these founders, and listens at the IP address from which this machine
-    /// reaches them.
+    /// Returns a [`Builder`] for a node that joins these founders, and listens at the IP address from which this
+    /// machine reaches them.
     ///
     /// The port is a free one, or that of [`advertise`](Builder::advertise). Since the address is not known beforehand,
     /// the node needs a certificate for any host.

@@ -339,8 +339,8 @@ impl SlotLane {
         *self = Self { lane, version, is_leaving: false };
     }
 
-    /// Whether the slot may get another lane. Then no message of it gets into this one any more. Jobs have no order that
-    /// a move could break: one of each key is at a worker at a time.
+    /// Whether the slot may get another lane. Then no message of it gets into this one any more. Jobs have no order
+    /// that a move could break: one of each key is at a worker at a time.
     fn may_leave(&mut self, slot: &Slot) -> bool {
         let Some(lane) = self.lane.as_ref().filter(|lane| !lane.leads_to_worker()) else {
             return true;

@@ -455,8 +455,8 @@ impl LocalLane {
         })
     }
 
-    /// Puts a copy into the inbox, and counts it. Returns it if the receiver accepts no more messages. For the lock, see
-    /// [`admit_copy_or_ask`](Self::admit_copy_or_ask).
+    /// Puts a copy into the inbox, and counts it. Returns it if the receiver accepts no more messages. For the lock,
+    /// see [`admit_copy_or_ask`](Self::admit_copy_or_ask).
     pub(super) fn put_copy(
         &self,
         value: &mut dyn Payload,
@@ -487,7 +487,8 @@ impl LocalLane {
             .read(|core| self.copied.lock().end_of_others(core.local_received(self.slot).messages))
     }
 
-    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`. Returns
+    /// Tells the receiver that it has missed the broadcasts of `stream` between its last one and the number `next`.
+    /// Returns
     /// `false`, and does nothing, while messages are unsettled: the receiver must have counted its last one.
     pub(super) fn tell_missed(&self, stream: Stream, next: u64) -> bool {
         let is_settled = self.ledger().in_flight == 0;

@@ -4,7 +4,8 @@ use tracing::Span;
 
 use crate::trace_context;
 
-/// Propagates trace context between processes, by translating between `tracing` spans and the W3C headers `traceparent` and
+/// Propagates trace context between processes, by translating between `tracing` spans and the W3C headers `traceparent`
+/// and
 /// `tracestate`.
 ///
 /// The `opentelemetry` feature of the `dchan` crate provides an implementation. Implement this trait to use a different

@@ -206,9 +206,9 @@ impl Tls {
 
     /// Returns the rustls configuration for an outgoing connection, with `protocol` as the ALPN name.
     ///
-    /// The peer's certificate must be valid for the dialled host, or for any host of some cluster. The core checks which
-    /// cluster that is, so report the peer's [identity](super::identity_of). Call this method for each connection, so
-    /// that renewed certificates take effect.
+    /// The peer's certificate must be valid for the dialled host, or for any host of some cluster. The core checks
+    /// which cluster that is, so report the peer's [identity](super::identity_of). Call this method for each
+    /// connection, so that renewed certificates take effect.
     pub fn client(&self, protocol: &[u8]) -> ClientConfig {
         let mut client = self.material().client.clone();
         client.alpn_protocols = vec![protocol.to_vec()];

@@ -77,9 +77,9 @@ pub(super) fn decide(
     }
 }
 
-/// Decides which cluster to join, if any founder is in one. That is the cluster of a majority of `founders`, or else the
-/// only one that was found. A [doubtful](FounderStatus::is_doubtful) cluster is good enough only for a node that is in
-/// the list itself, as that is how a cluster grows.
+/// Decides which cluster to join, if any founder is in one. That is the cluster of a majority of `founders`, or else
+/// the only one that was found. A [doubtful](FounderStatus::is_doubtful) cluster is good enough only for a node that is
+/// in the list itself, as that is how a cluster grows.
 fn choose_cluster(founders: &[Addr], is_founder: bool, probes: &ProbeResults) -> Option<Decision> {
     let answered = probes.iter().filter_map(|(addr, probe)| Some((addr, probe.as_ref().ok()?)));
     let members = answered.filter_map(|(addr, founder)| Some((addr, founder, founder.cluster()?)));

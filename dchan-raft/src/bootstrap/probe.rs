@@ -155,8 +155,8 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
     results
 }
 
-/// Whether a node without a cluster need not ask further founders: a member of a cluster serves the view, and a majority
-/// of the node's list has founded that cluster or is in it.
+/// Whether a node without a cluster need not ask further founders: a member of a cluster serves the view, and a
+/// majority of the node's list has founded that cluster or is in it.
 fn is_conclusive(shared: &Shared, probes: &ProbeResults) -> bool {
     let founders = &shared.config.founders;
     let is_enough = |one: &FounderStatus| {

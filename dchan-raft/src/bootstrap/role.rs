@@ -16,9 +16,9 @@ use crate::{
     telemetry::{LogBackoff, targets},
 };
 
-/// Returns whether this node runs Raft. Founders, voters and nodes that were about to become voters always do.
-/// Other nodes do only if no founder can serve them
-/// the view, as with founders of release 0.2 or earlier. Waits until a founder of the cluster `stored` has responded.
+/// Returns whether this node runs Raft. Founders, voters and nodes that were about to become voters always do. Other
+/// nodes do only if no founder can serve them the view, as with founders of release 0.2 or earlier. Waits until a
+/// founder of the cluster `stored` has responded.
 pub(crate) async fn runs_raft(
     shared: &Shared,
     stored: &StoredCluster,

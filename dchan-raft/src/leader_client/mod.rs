@@ -48,8 +48,8 @@ pub(crate) async fn call_leader(shared: &Shared, request: Request) -> Result<Res
     response
 }
 
-/// Compares the epoch of a leader's response with that of this node. A leader of an earlier epoch does not count, and is
-/// told of the recovery.
+/// Compares the epoch of a leader's response with that of this node. A leader of an earlier epoch does not count, and
+/// is told of the recovery.
 async fn check_epoch(shared: &Shared, id: NodeId, addr: &Addr, response: Response) -> Response {
     let (Response::Committed(version) | Response::Lease(LeaseStatus { version, .. })) = &response
     else {

@@ -74,8 +74,8 @@ async fn next_move(shared: &Shared, metrics: &Metrics) -> Option<VoteMove> {
     is_ready.then_some(next)
 }
 
-/// Makes a learner of a watcher at the address of a voter whose process has exited, so that a later round moves the vote.
-/// A founder that was added later returns as a watcher, because its settings do not name it as a founder.
+/// Makes a learner of a watcher at the address of a voter whose process has exited, so that a later round moves the
+/// vote. A founder that was added later returns as a watcher, because its settings do not name it as a founder.
 async fn recruit_successor(shared: &Shared, raft: &Raft, metrics: &Metrics) {
     let (members, view) = (metrics.membership_config.membership(), shared.view());
     let voters: Vec<_> =

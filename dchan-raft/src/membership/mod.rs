@@ -42,7 +42,8 @@ pub use error::NewError;
 /// A [`Membership`] that replicates the membership view with Raft.
 ///
 /// A majority of the founders (the Raft voters) must keep their data directories, or the cluster needs a
-/// [`Recovery`](crate::Recovery). A founder that has lost its directory returns as a new node at the same address, and takes over the old node's vote.
+/// [`Recovery`](crate::Recovery). A founder that has lost its directory returns as a new node at the same address, and
+/// takes over the old node's vote.
 ///
 /// A founder that leaves remains a voter so that it can return, and counts as down until then. Any other node that
 /// leaves is removed completely.

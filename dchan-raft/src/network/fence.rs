@@ -2,8 +2,8 @@
 //!
 //! Former founders may return with their old logs. If Raft saw their messages, they could elect a leader with a higher
 //! term, and overwrite the recovered history. Their messages are therefore answered with a [`RecoveryNotice`]. A node
-//! whose log is older than the epoch that it knows takes no part in Raft until the new leader has replaced that log with
-//! a snapshot.
+//! whose log is older than the epoch that it knows takes no part in Raft until the new leader has replaced that log
+//! with a snapshot.
 
 use dchan_core::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;

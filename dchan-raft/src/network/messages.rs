@@ -189,8 +189,8 @@ impl Envelope {
     /// [`Response::Status`].
     pub(crate) const NEWER: ClusterId = ClusterId(u128::MAX);
 
-    /// The cluster id that a sender puts into [`Request::Status`] to ask for a [`Response::Profile`]. Releases up to 0.3
-    /// respond with [`Response::Status`].
+    /// The cluster id that a sender puts into [`Request::Status`] to ask for a [`Response::Profile`]. Releases up to
+    /// 0.3 respond with [`Response::Status`].
     pub(crate) const PROFILE: ClusterId = ClusterId(u128::MAX - 1);
 
     /// Encodes the request for [`Requests::ask`](dchan_core::Requests::ask), which carries it as opaque bytes.

@@ -104,7 +104,8 @@ fn is_local(at: SocketAddr) -> bool {
     route(at.ip(), at).is_ok()
 }
 
-/// Asks the routing table for the source address of packets to `to`, by connecting a UDP socket that is bound to `from`.
+/// Asks the routing table for the source address of packets to `to`, by connecting a UDP socket that is bound to
+/// `from`.
 fn route(from: IpAddr, to: SocketAddr) -> io::Result<IpAddr> {
     let socket = UdpSocket::bind((from, 0))?;
     socket.connect(to)?;

@@ -81,7 +81,8 @@ pub(super) struct LinkReport {
     pub(super) is_awaited: Option<bool>,
     /// A direct connection has broken, and another node relays the new one.
     pub(super) is_detoured: bool,
-    /// Many recent round trips took far longer than the fastest one, as they do on a network that keeps failing briefly.
+    /// Many recent round trips took far longer than the fastest one, as they do on a network that keeps failing
+    /// briefly.
     pub(super) has_jitter: bool,
 }
 

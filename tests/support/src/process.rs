@@ -14,8 +14,8 @@ use crate::{PATIENCE, until_blocking};
 /// What a node logs when it ends a connection because of a protocol violation.
 pub const VIOLATION: &str = "the peer violated the protocol";
 
-/// A child process. Dropping it kills and reaps the process, and fails the test if it has logged a protocol violation. If
-/// the test is failing already, the log is printed.
+/// A child process. Dropping it kills and reaps the process, and fails the test if it has logged a protocol violation.
+/// If the test is failing already, the log is printed.
 #[derive(Debug)]
 pub struct Process {
     /// The process, for access to its id and its pipes.

@@ -111,8 +111,8 @@ impl<V: Payload + ?Sized> Outgoing<V> {
 }
 
 impl Router {
-    /// The fast path of a sender: [`assign`](Self::assign) or [`assign_by_key`](Self::assign_by_key), with the most common
-    /// case inlined, where the compiler knows the type of the value. That is a single lane, which has credit.
+    /// The fast path of a sender: [`assign`](Self::assign) or [`assign_by_key`](Self::assign_by_key), with the most
+    /// common case inlined, where the compiler knows the type of the value. That is a single lane, which has credit.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn assign_inlined(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         if !is_encoding() && self.gate.check().is_ok() && self.put_in_only_lane(message).is_some() {
@@ -142,8 +142,8 @@ impl Router {
         )
     }
 
-    /// Puts a message without a key into the lane `route`. Returns `None` if the lane has no credit for it. If no lane can
-    /// accept the message, returns `Some`, and the message has a [fault](Outgoing::fault).
+    /// Puts a message without a key into the lane `route`. Returns `None` if the lane has no credit for it. If no lane
+    /// can accept the message, returns `Some`, and the message has a [fault](Outgoing::fault).
     #[inline]
     pub(in crate::router) fn put(
         &self,
@@ -154,7 +154,8 @@ impl Router {
         self.put_in_slot(route, message, claim, None)
     }
 
-    /// As [`put`](Self::put), for a message whose key has this `slot`. Also returns `None` if the slot has another lane.
+    /// As [`put`](Self::put), for a message whose key has this `slot`. Also returns `None` if the slot has another
+    /// lane.
     #[inline]
     pub(in crate::router) fn put_in_slot(
         &self,

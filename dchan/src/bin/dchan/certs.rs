@@ -74,8 +74,8 @@ fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
     ))
 }
 
-/// Makes the identity file of a cluster, with a certificate for any host. The authority must be in `dir`, where the file
-/// is written, too. Returns a text that says what to do next.
+/// Makes the identity file of a cluster, with a certificate for any host. The authority must be in `dir`, where the
+/// file is written, too. Returns a text that says what to do next.
 fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
     let authority = read_authority(&KeyPairFiles::new(dir, AUTHORITY_NAME))?;
     let identity = authority.identity_pem(&authority.issue_for_any_host(cluster)?);

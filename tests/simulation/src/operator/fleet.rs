@@ -50,7 +50,8 @@ impl Fleet {
         }
     }
 
-    /// Starts a client with this list of founders on a machine without a disk. Returns `None` if it does not join in time.
+    /// Starts a client with this list of founders on a machine without a disk. Returns `None` if it does not join in
+    /// time.
     pub(super) async fn client(
         &self,
         number: usize,
