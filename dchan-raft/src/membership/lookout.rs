@@ -7,7 +7,7 @@ use dchan_core::{Addr, NodeId, RequestError, internal::ADDRESS_CLAIM};
 use futures::future::join_all;
 
 use crate::{
-    network::{Request, Response},
+    network::{CallError, ClusterStatus, Request, Response},
     state::Shared,
     telemetry::targets,
 };
@@ -34,20 +34,36 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Tells a node that refuses this one at the address of a voter that the address is taken. That node may be the first
+/// Tells a node of another cluster at the address of a voter that the address is taken. That node may be the first
 /// founder, which has lost its directory, and has founded a second cluster with its old settings.
 async fn claim_addresses(shared: &Shared) {
     let (requests, within) = (&shared.peers.requests, shared.config.times.request);
     let voters = shared.voters().into_iter();
     let silent = voters.filter(|(id, _)| *id != shared.me.id && !shared.is_linked(*id));
     let claim = async |addr: Addr| {
-        let found = requests.identify(&addr, within).await;
-        if matches!(found, Err(RequestError::Unreachable { kind, .. }) if !kind.is_transient()) {
+        if is_foreign(shared, &addr).await {
             // A claim has no answer.
             let _ = requests.ask(ADDRESS_CLAIM, &addr, Default::default(), within).await;
         }
     };
     join_all(silent.filter_map(|(_, addr)| addr).map(claim)).await;
+}
+
+/// Whether the node at an address seems to belong to another cluster.
+async fn is_foreign(shared: &Shared, addr: &Addr) -> bool {
+    let within = shared.config.times.request;
+    let id = match shared.peers.requests.identify(addr, within).await {
+        Ok(found) => found.id,
+        Err(RequestError::Unreachable { kind, .. }) => return !kind.is_transient(),
+        Err(_) => return false,
+    };
+    // A connection stays open if it was made before that node founded its cluster.
+    match shared.peers.status_of(id, addr, within).await {
+        Ok((ClusterStatus::Joined { cluster, .. }, _)) => Some(cluster) != shared.peers.cluster(),
+        // It has accepted an earlier claim, which has to be renewed.
+        Err(CallError::Refused(_)) => true,
+        _ => false,
+    }
 }
 
 /// Exchanges epochs with the former founders that run outside of this cluster's view. One that was recovered as well
