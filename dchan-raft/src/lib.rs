@@ -18,6 +18,7 @@
 // bootstrap, views, membership.
 mod bootstrap;
 mod config;
+mod group;
 mod leader_client;
 mod leadership;
 mod membership;
@@ -27,6 +28,12 @@ mod storage;
 mod telemetry;
 mod types;
 mod views;
+
+/// What the other dchan crates need of this one. It is not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::group::*;
+}
 
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

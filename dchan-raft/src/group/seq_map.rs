@@ -1,0 +1,131 @@
+//! A compact, copy-on-write map for keys that are sequence numbers.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+/// A map from mostly consecutive numbers to values.
+///
+/// It costs little more memory than its values. A clone shares all chunks of 256 numbers until one side changes them,
+/// so a checkpoint can take a copy of millions of values while it holds a lock.
+#[derive(Debug)]
+pub struct SeqMap<T> {
+    chunks: BTreeMap<u64, Arc<Chunk<T>>>,
+    len: usize,
+}
+
+/// The entries whose keys differ only in their lowest byte, in ascending order.
+#[derive(Clone, Debug)]
+struct Chunk<T> {
+    keys: Vec<u8>,
+    values: Vec<T>,
+}
+
+impl<T: Clone> SeqMap<T> {
+    /// Returns the number of entries.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns whether there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the value of a key.
+    pub fn get(&self, key: u64) -> Option<&T> {
+        let chunk = self.chunks.get(&(key >> 8))?;
+        Some(&chunk.values[chunk.keys.binary_search(&(key as u8)).ok()?])
+    }
+
+    /// Returns the value of a key for changing it.
+    pub fn get_mut(&mut self, key: u64) -> Option<&mut T> {
+        let chunk = self.chunks.get_mut(&(key >> 8))?;
+        let at = chunk.keys.binary_search(&(key as u8)).ok()?;
+        Some(&mut Arc::make_mut(chunk).values[at])
+    }
+
+    /// Sets the value of a key, and returns its previous value.
+    pub fn insert(&mut self, key: u64, value: T) -> Option<T> {
+        let empty = || Arc::new(Chunk { keys: Vec::new(), values: Vec::new() });
+        let chunk = Arc::make_mut(self.chunks.entry(key >> 8).or_insert_with(empty));
+        match chunk.keys.binary_search(&(key as u8)) {
+            Ok(at) => return Some(std::mem::replace(&mut chunk.values[at], value)),
+            Err(at) => {
+                chunk.keys.insert(at, key as u8);
+                chunk.values.insert(at, value);
+            }
+        }
+        self.len += 1;
+        None
+    }
+
+    /// Removes a key, and returns its value.
+    pub fn remove(&mut self, key: u64) -> Option<T> {
+        let shared = self.chunks.get_mut(&(key >> 8))?;
+        let at = shared.keys.binary_search(&(key as u8)).ok()?;
+        let chunk = Arc::make_mut(shared);
+        chunk.keys.remove(at);
+        let value = chunk.values.remove(at);
+        if chunk.keys.is_empty() {
+            self.chunks.remove(&(key >> 8));
+        } else if chunk.keys.len() * 4 <= chunk.keys.capacity() {
+            chunk.keys.shrink_to_fit();
+            chunk.values.shrink_to_fit();
+        }
+        self.len -= 1;
+        Some(value)
+    }
+
+    /// Iterates over all entries, in ascending order of their keys.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
+        self.iter_from(0)
+    }
+
+    /// Iterates over the entries whose key is at least `first`, in ascending order.
+    pub fn iter_from(&self, first: u64) -> impl Iterator<Item = (u64, &T)> {
+        let entries = self.chunks.range(first >> 8..).flat_map(|(high, chunk)| {
+            chunk.keys.iter().map(move |low| high << 8 | u64::from(*low)).zip(&chunk.values)
+        });
+        entries.skip_while(move |(key, _)| *key < first)
+    }
+}
+
+impl<T> Clone for SeqMap<T> {
+    fn clone(&self) -> Self {
+        Self { chunks: self.chunks.clone(), len: self.len }
+    }
+}
+
+impl<T> Default for SeqMap<T> {
+    fn default() -> Self {
+        Self { chunks: BTreeMap::new(), len: 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_behaves_like_a_btree_map_and_clones_do_not_change() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let (mut map, mut model, mut clones) = (SeqMap::default(), BTreeMap::new(), Vec::new());
+        for step in 0..20_000 {
+            let key = rng.u64(..1500);
+            match rng.u8(..3) {
+                0 => assert_eq!(map.insert(key, step), model.insert(key, step)),
+                1 => assert_eq!(map.remove(key), model.remove(&key)),
+                _ => {
+                    map.get_mut(key).into_iter().chain(model.get_mut(&key)).for_each(|n| *n += 1);
+                    assert_eq!(map.get(key), model.get(&key));
+                }
+            }
+            if step % 2000 == 0 {
+                clones.push((map.clone(), model.clone(), key));
+            }
+        }
+        for (map, model, first) in clones {
+            assert_eq!(map.len(), model.len());
+            assert!(map.iter_from(first).eq(model.range(first..).map(|(key, value)| (*key, value))));
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! What a group needs of the state that it replicates.
+
+use std::{io, time::Duration};
+
+/// The state of a [`Group`](super::Group). It is deterministic: it reads no clock, no file and no random number.
+///
+/// An entry of the log is a *command* with any number of *payloads*. The state never holds a payload. It keeps a
+/// payload as a *blob*, which stays in the group's files, and refers to it by number.
+pub trait StateMachine: Default + Send + 'static {
+    /// The highest version of commands and checkpoints that this program understands. Members announce it, so that a
+    /// leader can wait with a new version until all of them know it.
+    const VERSION: u32;
+
+    /// What the leader learns from applying an entry.
+    type Output: Send + 'static;
+
+    /// Applies a committed entry. `now` is the [time of the group](super::Group::now) at which it was proposed, and
+    /// never decreases.
+    ///
+    /// # Errors
+    ///
+    /// An error means that the command cannot be understood. The member then stops, as it must not skip an entry.
+    fn apply(
+        &mut self,
+        command: &[u8],
+        now: Duration,
+        blobs: &mut dyn Blobs,
+    ) -> io::Result<Self::Output>;
+
+    /// Returns a copy of the state for a checkpoint. This runs under the state's lock, so it must be quick.
+    fn freeze(&self) -> Frozen;
+
+    /// Reads exactly the bytes that a [`Frozen`] state has written. They may come from another node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they cannot be read or are not valid.
+    fn load(from: &mut dyn io::Read) -> io::Result<Self>;
+}
+
+/// Writes a copy of the state. It runs on a thread that may block.
+pub type Frozen = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
+
+/// The blobs of a group, while an entry is applied.
+pub trait Blobs {
+    /// Keeps the payload with this index in the entry, and returns the number of its blob. The numbers ascend, are the
+    /// same on all members and are never reused. Returns `None` if the entry has no such payload.
+    fn keep(&mut self, payload: usize) -> Option<u64>;
+
+    /// Releases a blob, so that compaction frees its space. Unknown numbers are ignored.
+    fn release(&mut self, blob: u64);
+}
