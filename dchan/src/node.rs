@@ -232,7 +232,8 @@ impl Node {
         #[cfg(feature = "queue")]
         let result = {
             self.queues.stop();
-            let result = QueueHost(&self.core).shutdown(time, self.announcer.farewell()).await;
+            let farewells = vec![self.announcer.farewell()];
+            let result = QueueHost(&self.core).shutdown(time, farewells).await;
             self.queues.closed().await;
             self.announcer.log_remaining_jobs();
             result

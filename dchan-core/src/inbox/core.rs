@@ -19,10 +19,7 @@ use litemap::LiteMap;
 
 pub use self::activity::FailedAttempt;
 pub(crate) use self::work::{Arrived, InboxJobId, JobBody, NextJob, Verdict};
-use super::{
-    Batch, Body, Inbox, LocalSender, QueueOutcomes, Source, Upstream,
-    announced_type::AnnouncedTypes,
-};
+use super::{Batch, Body, Inbox, LocalSender, Source, Upstream, announced_type::AnnouncedTypes};
 use crate::{
     LaneId, NodeId,
     headers::HeaderBlock,
@@ -80,7 +77,7 @@ pub(crate) struct Core {
     uncounted: work::Uncounted,
     activity: activity::Activity,
     /// Remembers the outcomes of jobs that queues keep.
-    finished: Option<QueueOutcomes>,
+    memory: Option<work::Memory>,
 }
 
 /// The receiving end of a lane.
@@ -210,7 +207,7 @@ impl Core {
             stopping_jobs: 0,
             uncounted: work::Uncounted::default(),
             activity: activity::Activity::default(),
-            finished: None,
+            memory: None,
         }
     }
 

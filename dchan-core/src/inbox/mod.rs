@@ -5,6 +5,7 @@
 
 mod announced_type;
 mod core;
+mod fence;
 mod finished;
 mod in_place;
 mod missed;
@@ -37,6 +38,7 @@ pub use self::core::FailedAttempt;
 pub(crate) use self::{
     announced_type::{AnnouncedType, log_difference, report_renamed},
     core::{Arrived, Core, InboxJobId, JobBody, Next, NextJob, State, Verdict},
+    fence::{Ended, Fence, FencedJob},
     finished::{AskedJobs, FinishedJobs, QueueOutcomes, StampedJob},
     in_place::InPlace,
     missed::{MAX_STREAMS, MissedNotices, Stream},

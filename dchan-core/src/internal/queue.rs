@@ -2,5 +2,5 @@
 
 pub use crate::{
     lane::JobOutcome,
-    node::{Farewell, JobState, LentJob, QueueHost, QueueSender, QueuedJob},
+    node::{Farewell, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob},
 };

@@ -52,7 +52,7 @@ pub use activity::{ActivityKind, ReceiverActivity, WorkerActivity, detours, outa
 pub use call::{OpenClient, OpenServer};
 pub use health::{Health, NotReady};
 pub use open::{OpenReceiver, OpenSender};
-pub use queue::{JobState, LentJob, QueueHost, QueueSender, QueuedJob};
+pub use queue::{FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob};
 pub use shutdown::{Farewell, ShutdownError};
 pub use tags::TagError;
 pub use work::OpenWorker;
@@ -141,11 +141,14 @@ pub(crate) struct Inner {
     /// Receivers whose registration has completed. If the membership view loses them, they are added again.
     registered: Mutex<BTreeSet<ReceiverId>>,
     next_receiver: AtomicU64,
+    next_fenced_lender: AtomicU64,
     pending_reconcile: PendingReconcile,
     tags: ChangedTags,
     pub(crate) calls: Arc<Calls>,
     /// The servers of this node's internal services. They answer calls until they are dropped.
     node_services: Mutex<Vec<Server>>,
+    /// Those of these services that stay open while a shutdown waits for running jobs.
+    lasting_services: Mutex<BTreeSet<ReceiverId>>,
     /// Cached clients for the internal services of other nodes, kept until this node stops.
     node_clients: Mutex<BTreeMap<ReceiverId, NodeClient>>,
     job_counts: JobCounters,
@@ -216,6 +219,7 @@ impl Node {
             Arc::new(Shared::new(me.clone(), options.config, transport, &membership, asked));
         let links = shared.links.subscribe();
         let inner = Inner::new(shared.clone(), membership.clone());
+        inner.serve_fence_on_demand();
         // From here on, returning early stops all tasks.
         let node = Self { guard: Arc::new(NodeGuard::new(inner.clone())) };
         shared.spawn_critical("listener", serve_listener(inner.peers.clone(), listener));
@@ -305,6 +309,7 @@ impl Inner {
         Arc::new(Self {
             calls: Calls::new(peers.clone()),
             node_services: Mutex::default(),
+            lasting_services: Mutex::default(),
             node_clients: Mutex::default(),
             job_counts: JobCounters::default(),
             field_matching: FieldMatching::new(shared.config.strict_field_names),
@@ -316,6 +321,7 @@ impl Inner {
             retired: Mutex::default(),
             registered: Mutex::default(),
             next_receiver: AtomicU64::new(0),
+            next_fenced_lender: AtomicU64::new(0),
             pending_reconcile: PendingReconcile::default(),
             tags: ChangedTags::default(),
             is_stopping: AtomicBool::new(false),

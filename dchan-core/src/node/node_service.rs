@@ -22,6 +22,8 @@ use crate::{
 pub(super) const JOBS: u8 = 0;
 /// Like [`JOBS`], but for the jobs of one queue. Nodes of release 0.3 do not offer it.
 pub(super) const JOBS_OF_QUEUE: u8 = 1;
+/// Raises the fence of a process, and reports its jobs of replicated queues. Nodes of release 0.3 do not offer it.
+pub(super) const FENCE: u8 = 2;
 
 /// The number of calls that each of these services processes concurrently.
 const SERVICE_CONCURRENCY: u64 = 64;
@@ -37,6 +39,22 @@ impl Node {
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
         self.inner().serve_nodes(number, handler)
+    }
+
+    /// Like [`serve_nodes`](Self::serve_nodes), but a graceful shutdown closes the service only after the workers have
+    /// finished and the [farewells](crate::internal::queue::Farewell) are over. It does not wait for the handlers.
+    #[doc(hidden)]
+    pub fn serve_nodes_to_the_end<Req, F, Fut>(
+        &self,
+        number: u8,
+        handler: F,
+    ) -> Result<(), OpenError>
+    where
+        Req: DeserializeOwned + Send + 'static,
+        F: Fn(Req) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
+    {
+        self.inner().serve_nodes_to_the_end(number, handler)
     }
 
     /// Calls an internal service that the node `to` [offers](Self::serve_nodes). `to` can be this node.
@@ -149,6 +167,21 @@ impl Inner {
         Ok(())
     }
 
+    /// See [`Node::serve_nodes_to_the_end`].
+    pub(super) fn serve_nodes_to_the_end<Req, F, Fut>(
+        self: &Arc<Self>,
+        number: u8,
+        handler: F,
+    ) -> Result<(), OpenError>
+    where
+        Req: DeserializeOwned + Send + 'static,
+        F: Fn(Req) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
+    {
+        self.lasting_services.lock().insert(receiver_of(number, self.shared.me.boot));
+        self.serve_nodes(number, handler)
+    }
+
     /// See [`Node::ask_node`].
     pub(super) async fn ask_node<Req, Resp>(
         self: &Arc<Self>,
@@ -163,13 +196,6 @@ impl Inner {
     {
         let (process, client) = self.client_of(to, number)?;
         self.call_node(to, process, &client, request, within).await
-    }
-
-    /// Returns the routers through which this node calls the service `number` of any process.
-    pub(super) fn routers_of_service(&self, number: u8) -> Vec<Arc<Router>> {
-        let clients = self.node_clients.lock();
-        let of_service = clients.iter().filter(|(id, _)| id.counter == counter_of(number));
-        of_service.map(|(_, client)| client.router.clone()).collect()
     }
 
     /// Returns the boot id of a node in the view, and a client for one of its services.
@@ -266,10 +292,10 @@ fn no_server(node: NodeId) -> CallError {
 /// Returns the channel and the receiver id of a service of the given process.
 fn address_of(number: u8, process: Boot) -> Result<(Namespace, ReceiverId), OpenError> {
     let name = service(&format!("{}{number}/{process}", Namespace::INTERNAL))?;
-    Ok((name, ReceiverId { boot: process, counter: counter_of(number) }))
+    Ok((name, receiver_of(number, process)))
 }
 
-/// Returns the counter in the receiver id of a service. The highest value is reserved for the receiver of replies.
-fn counter_of(number: u8) -> u64 {
-    u64::MAX - 1 - u64::from(number)
+/// Returns the receiver id of a service. The highest counter is reserved for the receiver of replies.
+pub(super) fn receiver_of(number: u8, process: Boot) -> ReceiverId {
+    ReceiverId { boot: process, counter: u64::MAX - 1 - u64::from(number) }
 }

@@ -1,18 +1,20 @@
 //! The services of a node for durable queues. Other crates reach them through [`internal::queue`](crate::internal::queue).
 
+mod fence;
 mod find;
 mod forwards;
 #[cfg(test)]
 mod recorded_tests;
 mod sender;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
 pub use self::{
+    fence::FencedOutcome,
     find::JobState,
-    sender::{LentJob, QueueSender, QueuedJob},
+    sender::{LentJob, Loan, QueueSender, QueuedJob},
 };
 use super::Node;
 use crate::{Held, JobCounts, Namespace, QueueActivity, channel::OpenError, router::Choice};
@@ -44,6 +46,21 @@ impl QueueHost<'_> {
     /// Returns an [`OpenError`] if the sender cannot be opened.
     pub fn lender(self, name: &str) -> Result<QueueSender, OpenError> {
         QueueSender::open(self.0, name, Choice::for_lender())
+    }
+
+    /// Like [`lender`](Self::lender), for one term of the leader of replicated queues, which [fences its
+    /// jobs](QueueSender::lend_fenced). Each of these senders is independent of all others of the same name.
+    ///
+    /// Once the sender is dropped, it sends nothing more. Workers go on with the jobs that they have begun, remember
+    /// their outcomes, and begin no others. If the node stops, the jobs that workers may have end as `Unknown`, never as
+    /// `Lost`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`OpenError`] if the sender cannot be opened.
+    pub fn fenced_lender(self, name: &str) -> Result<QueueSender, OpenError> {
+        let number = self.0.inner().next_fenced_lender.fetch_add(1, Relaxed);
+        QueueSender::open(self.0, name, Choice::for_fenced_lender(number))
     }
 
     /// Returns the maximum size of a job that this node can send, in bytes.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::{Inner, Node, QueueHost};
@@ -37,23 +37,31 @@ pub enum ShutdownError {
     Membership(#[source] MembershipError),
 }
 
-/// The last calls of a node to an internal service of other nodes. They are made after its workers have finished, and
-/// may take 5% of the shutdown's time.
+/// The last calls of a node to an internal service of other nodes. They are made after its workers have finished.
 pub struct Farewell {
-    /// The number of the service.
-    pub service: u8,
-    /// Makes the calls, and returns whether all were answered.
-    pub calls: BoxFuture<'static, bool>,
+    /// The share of the shutdown's time that the calls may take, from 0 to 1. They end at the latest when 85% of that time
+    /// have passed.
+    pub share: f64,
+    /// Makes the calls.
+    pub calls: BoxFuture<'static, ()>,
+}
+
+impl Farewell {
+    async fn bid(self, shutdown_time: Duration) {
+        let share = if self.share > 0.0 { self.share.min(1.0) } else { 0.0 };
+        let _late = timeout(shutdown_time.mul_f64(share), self.calls).await;
+    }
 }
 
 impl QueueHost<'_> {
-    /// Like [`Node::shutdown_within`], with a farewell. Without a `time`, it takes that of [`Node::shutdown`].
+    /// Like [`Node::shutdown_within`], with farewells, which run concurrently. Without a `time`, it takes that of
+    /// [`Node::shutdown`].
     pub fn shutdown(
         self,
         time: Option<Duration>,
-        farewell: Farewell,
+        farewells: Vec<Farewell>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
-        self.0.clone().shutdown_boxed(time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT), Some(farewell))
+        self.0.clone().shutdown_boxed(time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT), farewells)
     }
 }
 
@@ -94,7 +102,7 @@ impl Node {
     ///
     /// Dropping the future stops the node abruptly.
     pub async fn shutdown_within(self, time: Duration) -> Result<(), ShutdownError> {
-        self.shutdown_boxed(time, None).await
+        self.shutdown_boxed(time, Vec::new()).await
     }
 
     /// Boxes the future of [`shutdown_within`](Self::shutdown_within), so that it is compiled only in this crate. See
@@ -102,17 +110,17 @@ impl Node {
     fn shutdown_boxed(
         self,
         time: Duration,
-        farewell: Option<Farewell>,
+        farewells: Vec<Farewell>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
         let runtime = self.inner().shared.runtime.clone();
-        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_here(time, farewell))))
+        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_here(time, farewells))))
     }
 
     /// Implements [`shutdown_within`](Self::shutdown_within). Only [`shutdown_boxed`](Self::shutdown_boxed) calls it.
     async fn shutdown_here(
         self,
         time: Duration,
-        farewell: Option<Farewell>,
+        farewells: Vec<Farewell>,
     ) -> Result<(), ShutdownError> {
         let inner = self.inner().clone();
         // The caller may be one of this node's handlers. Waiting for it to finish would use up the whole timeout.
@@ -132,10 +140,10 @@ impl Node {
         let [finished_by, settled_by, left_by] =
             [16, 17, 18].map(|twentieths| now + time / 20 * twentieths);
         let _late = timeout_at(finished_by, inner.finish_work()).await;
-        let unanswered = inner.bid_farewell(farewell, time / 20).await;
+        let farewells = join_all(farewells.into_iter().map(|farewell| farewell.bid(time)));
+        let _late = timeout_at(settled_by, farewells).await;
         let before = inner.close_channels();
-        unanswered.iter().for_each(|router| router.leave_jobs());
-        inner.leave_queued_jobs();
+        inner.leave_jobs_and_requests();
         let mut missable = 0;
         let _late = timeout_at(settled_by, inner.settle_all(&mut missable)).await;
         inner.give_up_rest();
@@ -190,16 +198,6 @@ impl Drop for LeaveWhenDropped {
 }
 
 impl Inner {
-    /// Makes the calls of a farewell. If one is not answered, returns the routers of the service: the shutdown must not
-    /// wait for their requests.
-    async fn bid_farewell(&self, farewell: Option<Farewell>, within: Duration) -> Vec<Arc<Router>> {
-        let Some(Farewell { service, calls }) = farewell else { return Vec::new() };
-        match timeout_at(Instant::now() + within, calls).await {
-            Ok(true) => Vec::new(),
-            Ok(false) | Err(_) => self.routers_of_service(service),
-        }
-    }
-
     /// Closes all senders, and makes all receivers return their untaken messages. Returns the node's ledger from before
     /// the messages were returned.
     fn close_channels(&self) -> Ledger {
@@ -212,10 +210,13 @@ impl Inner {
     }
 
     /// Stops waiting for the outcomes of jobs from durable queues. The jobs are on disk, and stay with the workers that
-    /// hold them.
-    fn leave_queued_jobs(&self) {
-        let queues = self.all_routers().into_iter().filter(|router| router.choice.for_queue);
-        queues.for_each(|router| router.leave_jobs());
+    /// hold them. Also stops waiting for requests to the services of single nodes, whose calls have ended.
+    fn leave_jobs_and_requests(&self) {
+        let is_left = |router: &Arc<Router>| {
+            let name = &router.namespace;
+            router.choice.for_queue || name.is_service() && name.is_unlisted()
+        };
+        self.all_routers().into_iter().filter(is_left).for_each(|router| router.leave_jobs());
     }
 
     /// Closes all senders, and ends the calls that are waiting for a reply. No channel can be opened afterwards.

@@ -86,7 +86,8 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
             let inbox = inner.add_inbox(self.name?, self.capacity, false)?;
             inbox.with(|core| {
                 core.work(self.capacity);
-                core.remember_in(inner.shared.finished_jobs.of_queue(&inbox.namespace));
+                let finished = inner.shared.finished_jobs.of_queue(&inbox.namespace);
+                core.remember_in(finished, inner.shared.fence.clone());
             });
             let worker = Worker::new(inbox.clone(), self.guard, self.capacity.messages);
             // A shutdown waits only for the jobs of the workers that it has found.
@@ -130,11 +131,13 @@ impl Inner {
     /// Closes all workers on this node, and requests their removal from the membership view. The workers return the
     /// jobs that are still in their inboxes. Waits until the running jobs are settled, and then up to `times.silence`
     /// for the sending nodes to confirm. Senders and plain receivers keep working, so that jobs can send their results.
+    /// So do the services that are offered [to the end](Node::serve_nodes_to_the_end).
     pub(super) async fn finish_work(&self) {
         let workers: Vec<_> = self
             .inboxes()
             .into_iter()
             .filter(|inbox| inbox.with(|core| core.is_worker()))
+            .filter(|inbox| !self.lasting_services.lock().contains(&inbox.id))
             .collect();
         for inbox in &workers {
             inbox.return_jobs();

@@ -223,7 +223,7 @@ impl Peer {
     /// Opens a new lane in the inbox of its receiver. If there is no such receiver, or it is closing, the peer is told
     /// that the lane has ended.
     fn open_incoming(self: &Arc<Self>, epoch: Epoch, id: LaneId, attach: &Attach) {
-        let inbox = self.shared.inbox(&attach.receiver);
+        let inbox = self.shared.demand_inbox(&attach.receiver);
         let inbox = inbox.filter(|inbox| inbox.namespace == attach.namespace);
         let is_watched = inbox.as_ref().is_some_and(|inbox| inbox.tracks_senders());
         let upstream: Arc<dyn Upstream> = self.clone();

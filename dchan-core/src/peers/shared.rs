@@ -4,6 +4,7 @@ mod view_sync;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -26,7 +27,7 @@ use crate::{
     Addr, Config, Incarnation, LaneId, LinkState, Links, LogLimit, Me, Membership, NodeId,
     Question, ReceiverId, Timers, Transport, View,
     budget::Budget,
-    inbox::{FinishedJobs, InPlace, Inbox, UndecodableIndex},
+    inbox::{Fence, FinishedJobs, InPlace, Inbox, UndecodableIndex},
     internal::environment,
     metrics::{NodeCounters, Tally},
     wire::{Features, Hello, VERSION},
@@ -77,6 +78,8 @@ pub(crate) struct Shared {
     pub(crate) undecodable: Mutex<UndecodableIndex>,
     /// The outcomes of jobs from queues in other processes.
     pub(crate) finished_jobs: Arc<FinishedJobs>,
+    pub(crate) fence: Arc<Fence>,
+    on_demand: OnceLock<OnDemand>,
     /// The features that this node announces. Tests set those of older nodes.
     pub(crate) features: OnceLock<Features>,
     next_lane: AtomicU64,
@@ -84,6 +87,15 @@ pub(crate) struct Shared {
     pub(crate) was_dialled: AtomicBool,
     /// The transport has verified the certificate of a peer, so this cluster uses certificates.
     pub(super) has_certificates: AtomicBool,
+}
+
+/// A receiver that is opened when another node first asks for it, and the function that opens it.
+struct OnDemand(ReceiverId, Box<dyn Fn() + Send + Sync>);
+
+impl fmt::Debug for OnDemand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("OnDemand").field(&self.0).finish_non_exhaustive()
+    }
 }
 
 impl Shared {
@@ -125,6 +137,8 @@ impl Shared {
             inboxes: Mutex::new(BTreeMap::new()),
             undecodable: Mutex::default(),
             finished_jobs: Arc::default(),
+            fence: Arc::default(),
+            on_demand: OnceLock::new(),
             features: OnceLock::new(),
             next_lane: AtomicU64::new(LaneId::FIRST.0),
             was_dialled: AtomicBool::new(false),
@@ -140,6 +154,21 @@ impl Shared {
         // Boxing gives all tasks one type, so that tokio's task code is compiled only once.
         let task: BoxFuture<'static, T> = Box::pin(task);
         self.spawn_in(&self.span, task)
+    }
+
+    /// Arranges that `open` is called when another node asks for the receiver `id`, and there is none. Only the first
+    /// call has an effect.
+    pub(crate) fn start_on_demand(&self, id: ReceiverId, open: impl Fn() + Send + Sync + 'static) {
+        self.on_demand.get_or_init(|| OnDemand(id, Box::new(open)));
+    }
+
+    /// Returns the inbox of a receiver that another node asks for.
+    pub(super) fn demand_inbox(&self, id: &ReceiverId) -> Option<Arc<Inbox>> {
+        self.inbox(id).or_else(|| {
+            let OnDemand(_, open) = self.on_demand.get().filter(|it| it.0 == *id)?;
+            open();
+            self.inbox(id)
+        })
     }
 
     /// Runs a task for which no shutdown waits.

@@ -35,6 +35,8 @@ pub(crate) struct Choice {
     pub(crate) for_queue: bool,
     /// Each job that leaves a lane returns to the queue, which decides what happens to it.
     pub(crate) takes_back: bool,
+    /// The jobs are those of a replicated queue. Each such sender has its own number, and so its own router.
+    fenced: Option<u64>,
 }
 
 impl Choice {
@@ -46,6 +48,16 @@ impl Choice {
     /// Returns the options for a queue that [takes its jobs back](Self::takes_back).
     pub(crate) fn for_lender() -> Self {
         Self { takes_back: true, ..Self::for_queue() }
+    }
+
+    /// Returns the options for the sender `number` of a replicated queue.
+    pub(crate) fn for_fenced_lender(number: u64) -> Self {
+        Self { fenced: Some(number), ..Self::for_lender() }
+    }
+
+    /// Whether the router carries the jobs of a replicated queue.
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.fenced.is_some()
     }
 
     /// Leaves out receivers on nodes without this tag.

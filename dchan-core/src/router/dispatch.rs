@@ -177,7 +177,8 @@ impl Dispatch<'_> {
         for mut returned in returned {
             self.state.flushes.on_left(&mut returned.message, from);
             let meta = &returned.message.meta;
-            if returned.failure == Some(Failure::Lost) && !meta.is_taken() {
+            let is_lost = returned.failure == Some(Failure::Lost) && !circumstances.has_resigned();
+            if is_lost && !meta.is_taken() {
                 meta.receipt.iter().for_each(|receipt| receipt.on_worker_lost());
             }
             let jitter = self.state.random.f64();

@@ -90,6 +90,12 @@ impl Circumstances<'_> {
         }
     }
 
+    /// Whether the router has stopped lending the jobs of a replicated queue. It gives up its lanes then, but their
+    /// workers are not lost: the next leader asks them.
+    pub(super) fn has_resigned(&self) -> bool {
+        self.is_closed && self.choice.is_fenced()
+    }
+
     /// Returns why the message cannot have another receiver, however many attempts it has left.
     fn reason_to_end(&self, message: &Message, failure: Option<&Failure>) -> Option<Reason> {
         let Message { flags, meta, .. } = message;
@@ -108,6 +114,7 @@ impl Circumstances<'_> {
             }
             Some(Failure::Unreadable) if is_bound => Reason::Unreadable,
             _ if is_bound => Reason::NoReceiver,
+            None | Some(Failure::Lost) if self.has_resigned() => Reason::NoReceiver,
             None if goes_back => Reason::Recalled,
             Some(Failure::Lost) if goes_back => Reason::WorkerLost,
             _ => return None,

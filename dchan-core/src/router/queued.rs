@@ -15,11 +15,19 @@ use crate::{
 
 impl Router {
     /// Accepts a job from a queue. It waits in the backlog if no worker has a free slot. `message` begins with its
-    /// schema, and `earlier` is the number of previous attempts.
-    pub(crate) fn send_queued(&self, message: Vec<u8>, earlier: u32, meta: Meta) {
+    /// schema, and `earlier` is the number of previous attempts. If the job `may_have_run`, it counts as redelivered even
+    /// without any.
+    pub(crate) fn send_queued(
+        &self,
+        message: Vec<u8>,
+        earlier: u32,
+        may_have_run: bool,
+        meta: Meta,
+    ) {
         let after_attempt = |flags: Flags, _| flags.with(Flags::REDELIVERED).after_attempt();
         let attempts = 0..earlier.min(RetryPolicy::MAX_ATTEMPTS);
         let flags = attempts.fold(Flags::AT_LEAST_ONCE, after_attempt);
+        let flags = if may_have_run { flags.with(Flags::REDELIVERED) } else { flags };
         let pieces = vec![Bytes::from(message)];
         let copy = self.is_tapped().then(|| TapCopy::new(pieces.clone(), Some(&meta)));
         let job = Message::encoded(flags, pieces, Encoding::SelfDescribing, meta);
@@ -65,6 +73,14 @@ impl Router {
             }
         }
         self.abandon_backlog();
+    }
+
+    /// Closes the router and gives up all lanes, also those within this process, while the node goes on.
+    pub(crate) fn resign(&self) {
+        self.close();
+        self.end_lanes();
+        self.leave_jobs();
+        self.give_up_local();
     }
 }
 

@@ -125,7 +125,9 @@ mod tests {
         }
         for (map, model, first) in clones {
             assert_eq!(map.len(), model.len());
-            assert!(map.iter_from(first).eq(model.range(first..).map(|(key, value)| (*key, value))));
+            assert!(
+                map.iter_from(first).eq(model.range(first..).map(|(key, value)| (*key, value)))
+            );
         }
     }
 }

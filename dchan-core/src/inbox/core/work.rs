@@ -13,8 +13,8 @@ use std::{collections::VecDeque, sync::Arc, task::Waker};
 
 use rangemap::RangeSet;
 
-pub(super) use self::counted::Uncounted;
 pub(crate) use self::{body::JobBody, counted::Verdict};
+pub(super) use self::{counted::Uncounted, queued::Memory};
 use super::{Core, Effect, InLane, State};
 use crate::{
     LaneId, NodeId,
@@ -147,9 +147,13 @@ impl Core {
         while into.len() < most
             && self.may_begin()
             && (into.is_empty() || !self.is_next_taken_at_once())
-            && let Some(job) = self.pop_job()
+            && let Some(job) = self.take_out_job()
         {
-            into.push_back(job);
+            if self.is_fenced_off(job.id, &job.body) {
+                self.return_job(job);
+            } else {
+                into.push_back(self.begin_job(job));
+            }
         }
         if !into.is_empty() {
             if self.window.has_credit_waiters() {
@@ -190,10 +194,9 @@ impl Core {
         })
     }
 
-    /// Removes the next job, which is about to begin. If its sending node does not settle by number, the job counts as
-    /// taken now, unless it may be delivered twice.
-    fn pop_job(&mut self) -> Option<Arrived> {
-        let mut job = self.take_out_job()?;
+    /// Records that a job is about to begin. If its sending node does not settle by number, the job counts as taken now,
+    /// unless it may be delivered twice.
+    fn begin_job(&mut self, mut job: Arrived) -> Arrived {
         let slot = job.id.slot;
         if let Some(lane) = self.lanes.get_mut(&slot)
             && lane.work.settling == Settling::InOrder
@@ -204,7 +207,7 @@ impl Core {
             self.send_credit(slot);
         }
         self.activity.on_begun(&job);
-        Some(job)
+        job
     }
 
     /// Removes the next job, and frees its bytes of buffer capacity.
@@ -255,7 +258,7 @@ impl Core {
         self.activity.on_settled(InboxJobId { slot, number }, nack.as_ref());
         let lane = self.lanes.get_mut(&slot)?;
         lane.work.open = lane.work.open.saturating_sub(1);
-        lane.work.remember(number, nack.as_ref(), self.finished.as_ref());
+        lane.work.remember(number, nack.as_ref(), self.memory.as_ref());
         let report = lane.work.report_of_next();
         let is_urgent = nack.is_some() || flags.has(Flags::TRACKED);
         match &lane.source {
@@ -358,20 +361,22 @@ impl Core {
 
     /// Returns jobs to their senders, for other workers, that the worker has removed from the inbox and not begun.
     pub(crate) fn return_ready(&mut self, jobs: VecDeque<Arrived>) {
-        for Arrived { id, flags, body, .. } in jobs {
-            self.settle_job(id, flags, Some(NackReason::Returned), body.into_value(flags));
-        }
+        jobs.into_iter().for_each(|job| self.return_job(job));
+    }
+
+    fn return_job(&mut self, Arrived { id, flags, body, .. }: Arrived) {
+        self.settle_job(id, flags, Some(NackReason::Returned), body.into_value(flags));
     }
 
     /// Returns all jobs in the inbox to their senders, for other workers.
     pub(super) fn return_unbegun(&mut self) {
-        while let Some(Arrived { id, flags, body, .. }) = self.take_out_job() {
-            if self.lanes.get(&id.slot).is_some_and(|lane| lane.work.settling == Settling::InOrder)
-            {
+        while let Some(job) = self.take_out_job() {
+            let slot = job.id.slot;
+            if self.lanes.get(&slot).is_some_and(|lane| lane.work.settling == Settling::InOrder) {
                 // The lane has no other job. When it closes, its sending node gives the job to another receiver.
-                self.give_back_to_old_sender(id.slot);
+                self.give_back_to_old_sender(slot);
             } else {
-                self.settle_job(id, flags, Some(NackReason::Returned), body.into_value(flags));
+                self.return_job(job);
             }
         }
     }

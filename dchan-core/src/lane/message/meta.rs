@@ -1,6 +1,6 @@
 //! The metadata of a message, and its encoding in the [block](HeaderBlock) that precedes the message on the wire.
 
-use std::sync::Arc;
+use std::{num::NonZeroU64, sync::Arc};
 
 use bytes::{Buf, Bytes};
 
@@ -15,11 +15,12 @@ use crate::{
 /// The keys of the entries that the sending node adds to the block: see `docs/wire.md`.
 const JOB_KEY: &str = "dchan.job";
 const QUEUED_KEY: &str = "dchan.queued";
+const FENCE_KEY: &str = "dchan.fence";
 const COPY_KEY: &str = "dchan.copy";
 
 /// Everything that accompanies the content of a message. Most messages have none of it.
 ///
-/// The first four fields are sent to the receiver. The others stay in the sending process.
+/// The first five fields are sent to the receiver. The others stay in the sending process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Meta {
     pub(crate) headers: Headers,
@@ -28,6 +29,8 @@ pub(crate) struct Meta {
     /// `Some` if a queue stores the job until it is done. Workers remember the outcomes of such jobs. The inner value is
     /// the stamp that distinguishes the job from others with the same id, if its queue has assigned one.
     pub(crate) queued: Option<Option<u64>>,
+    /// The fence of the leader that has lent the job, if its queue is replicated. Only such a job has one.
+    pub(crate) fence: Option<NonZeroU64>,
     /// Identifies a copy of a broadcast, unless it follows the previous copy in its lane.
     pub(crate) copy: Option<CopyMark>,
     pub(crate) key: Option<Key>,
@@ -69,6 +72,8 @@ impl Meta {
         self.headers = headers;
         self.job = node.get(JOB_KEY).and_then(|id| id.parse().ok());
         self.queued = node.get(QUEUED_KEY).map(|stamp| u64::from_str_radix(stamp, 16).ok());
+        let fence = node.get(FENCE_KEY).and_then(|fence| u64::from_str_radix(fence, 16).ok());
+        self.fence = fence.and_then(NonZeroU64::new);
         self.copy = node.get(COPY_KEY).and_then(CopyMark::parse);
     }
 
@@ -107,6 +112,7 @@ impl Meta {
         let entries = [
             self.job.map(|id| (JOB_KEY, id.to_string())),
             self.queued.map(|queued| (QUEUED_KEY, stamp(queued))),
+            self.fence.map(|fence| (FENCE_KEY, format!("{fence:x}"))),
             self.copy.map(|mark| (COPY_KEY, mark.to_string())),
         ];
         entries.into_iter().flatten().collect()
@@ -192,5 +198,13 @@ mod tests {
             );
             assert_eq!((flags, &message[..]), (Flags::default(), &b"value"[..]));
         }
+    }
+
+    /// If this fails, nodes of different versions disagree. Fix the code, not the texts.
+    #[test]
+    fn the_entry_of_the_fence_stays() {
+        let meta = Meta { queued: Some(Some(1)), fence: NonZeroU64::new(26), ..Meta::default() };
+        let expected = [("dchan.queued", "1"), ("dchan.fence", "1a")];
+        assert_eq!(meta.node_entries().iter().collect::<Vec<_>>(), expected);
     }
 }

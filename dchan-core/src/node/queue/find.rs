@@ -45,10 +45,10 @@ pub(super) struct JobsHere {
 }
 
 /// The maximum number of jobs in one request.
-const MAX_JOBS_PER_REQUEST: usize = 10_000;
+pub(super) const MAX_JOBS_PER_REQUEST: usize = 10_000;
 
 /// The timeout for a node's reply.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl QueueHost<'_> {
     /// Returns the boot id of each node in the membership view, which identifies the node's current process.
@@ -95,13 +95,13 @@ impl QueueHost<'_> {
         have_all
     }
 
-    /// Whether a process has ended, or has left the membership view.
-    fn has_ended(self, node: NodeId, process: Boot) -> bool {
+    /// Returns whether a process has ended, or has left the membership view.
+    pub fn has_ended(self, node: NodeId, process: Boot) -> bool {
         let listed = self.0.inner().shared.view.borrow().nodes.get(&node).map(|entry| entry.boot);
         listed != Some(process) || self.0.inner().peers.has_lost(node, process)
     }
 
-    async fn ask_for_jobs(
+    pub(super) async fn ask_for_jobs(
         self,
         node: NodeId,
         queue: Option<&Namespace>,
@@ -148,10 +148,10 @@ impl Inner {
             )
         };
         let of_queue = answer.clone();
-        self.serve_nodes(JOBS_OF_QUEUE, move |JobsOfQueue { queue, jobs }| {
+        self.serve_nodes_to_the_end(JOBS_OF_QUEUE, move |JobsOfQueue { queue, jobs }| {
             of_queue(AskedJobs::new(Some(&queue), jobs.into_iter().collect()))
         })?;
-        self.serve_nodes(JOBS, move |jobs: Vec<JobId>| {
+        self.serve_nodes_to_the_end(JOBS, move |jobs: Vec<JobId>| {
             answer(AskedJobs::new(None, jobs.into_iter().map(|job| (job, None)).collect()))
         })
     }

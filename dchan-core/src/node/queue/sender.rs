@@ -1,6 +1,6 @@
 //! Sends the jobs of durable queues to workers, and reports their outcomes.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, num::NonZeroU64, sync::Arc};
 
 use crate::{
     Headers, JobId, Namespace, StoredMessage,
@@ -43,6 +43,17 @@ pub struct QueuedJob {
     pub headers: Headers,
     /// The payload of the job.
     pub message: StoredMessage,
+}
+
+/// How the leader of replicated queues lends a job.
+#[derive(Clone, Copy, Debug)]
+pub struct Loan {
+    /// The fencing token of the leader. It is at least 1, and higher than those of all earlier leaders in the cluster.
+    pub fence: u64,
+    /// Distinguishes this loan from all others of jobs with the same id, in any queue.
+    pub stamp: u64,
+    /// Marks the job as redelivered, even if it has had no attempt.
+    pub may_have_run: bool,
 }
 
 impl QueueSender {
@@ -92,12 +103,31 @@ impl QueueSender {
     /// `stamp` distinguishes the job from earlier and later jobs with the same id. `lost` is the handle from an earlier
     /// attempt whose worker was lost; passing it ensures that only the first `done` counts.
     pub fn lend(&self, job: QueuedJob, stamp: Option<u64>, lost: Option<LentJob>) -> LentJob {
+        self.lend_with(job, Meta { queued: Some(stamp), ..Meta::default() }, false, lost)
+    }
+
+    /// Like [`lend`](Self::lend), for a [`fenced_lender`](super::QueueHost::fenced_lender). If the process of the worker
+    /// has seen a higher fence, the job does not begin, and its outcome is `Returned`.
+    ///
+    /// `lost` must be a handle from this sender.
+    pub fn lend_fenced(&self, job: QueuedJob, loan: Loan, lost: Option<LentJob>) -> LentJob {
+        let fence = NonZeroU64::new(loan.fence).or(Some(NonZeroU64::MIN));
+        let meta = Meta { queued: Some(Some(loan.stamp)), fence, ..Meta::default() };
+        self.lend_with(job, meta, loan.may_have_run, lost)
+    }
+
+    fn lend_with(
+        &self,
+        job: QueuedJob,
+        meta: Meta,
+        may_have_run: bool,
+        lost: Option<LentJob>,
+    ) -> LentJob {
         let QueuedJob { id, attempts, headers, message } = job;
         let new = || LentJob(ReceiptCell::of_queued_job(id, self.outcomes.clone()).into());
         let lent = lost.unwrap_or_else(new);
-        let (job, queued) = (Some(id), Some(stamp));
-        let meta = Meta { headers, job, queued, ..Meta::with_receipt(lent.0.clone()) };
-        self.router.send_queued(message.to_bytes(), attempts, meta);
+        let meta = Meta { headers, job: Some(id), receipt: Some(lent.0.clone()), ..meta };
+        self.router.send_queued(message.to_bytes(), attempts, may_have_run, meta);
         lent
     }
 
@@ -134,6 +164,9 @@ impl QueueSender {
 
 impl Drop for QueueSender {
     fn drop(&mut self) {
+        if self.router.choice.is_fenced() {
+            self.router.resign();
+        }
         self.host.release_router(&self.router);
     }
 }

@@ -16,6 +16,7 @@ mod choice_of_servers;
 mod cluster;
 mod connections;
 mod failing_receivers;
+mod fenced_jobs;
 mod first_burst;
 mod full_connections;
 mod headers;

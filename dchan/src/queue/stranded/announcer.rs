@@ -91,9 +91,9 @@ impl Announcer {
             let mut others = witnesses::choose(this.node()).await;
             others.retain(|witness| *witness != this.node().id());
             this.deliveries.lock().values_mut().for_each(|delivery| delivery.not_before = None);
-            this.announce(&others).await
+            this.announce(&others).await;
         };
-        Farewell { service: INVENTORIES, calls: calls.boxed() }
+        Farewell { share: 0.05, calls: calls.boxed() }
     }
 
     /// Logs how many jobs stay on the disk. Call it after the queues are closed.
@@ -134,24 +134,23 @@ impl Announcer {
         }
     }
 
-    /// Tells each witness what it has not confirmed yet. Returns whether all have confirmed everything.
-    async fn announce(&self, witnesses: &[NodeId]) -> bool {
+    /// Tells each witness what it has not confirmed yet.
+    async fn announce(&self, witnesses: &[NodeId]) {
         let view = self.view();
         self.take_stock(&view);
         self.records.lock().follow(|node| view.nodes.contains_key(&node));
         let process = |node: &NodeId| Some((*node, view.nodes.get(node)?.boot));
         let processes: Vec<_> = witnesses.iter().filter_map(process).collect();
         self.deliveries.lock().retain(|process, _| processes.contains(process));
-        let told = join_all(processes.into_iter().map(|process| self.tell(process))).await;
-        !told.contains(&false)
+        join_all(processes.into_iter().map(|process| self.tell(process))).await;
     }
 
-    async fn tell(&self, witness: (NodeId, Boot)) -> bool {
+    async fn tell(&self, witness: (NodeId, Boot)) {
         let before = self.deliveries.lock().get(&witness).copied().unwrap_or_default();
         if before.not_before.is_some_and(|time| Instant::now() < time) {
-            return false;
+            return;
         }
-        let Some((news, request)) = self.news_since(before.confirmed) else { return true };
+        let Some((news, request)) = self.news_since(before.confirmed) else { return };
         let delivery = match witnesses::ask(self.node(), witness.0, request).await {
             Ok(_) => Delivery { confirmed: news, ..Delivery::default() },
             Err(error) => {
@@ -162,7 +161,6 @@ impl Announcer {
             }
         };
         self.deliveries.lock().insert(witness, delivery);
-        delivery.failures == 0
     }
 
     fn news_since(&self, confirmed: News) -> Option<(News, Request)> {

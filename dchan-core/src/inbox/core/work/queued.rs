@@ -1,37 +1,79 @@
-//! Tracks a worker's jobs that are stored in a durable queue of another process.
+//! Tracks a worker's jobs that are stored in a durable queue, whose next process or next leader asks for them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Core, InboxJobId, JobBody, Work};
 use crate::{
-    inbox::{Batch, Body, QueueOutcomes, Source, StampedJob},
+    inbox::{Batch, Body, Fence, FencedJob, QueueOutcomes, Source, StampedJob},
     lane::Meta,
     wire::NackReason,
 };
 
 /// The jobs of queues that have left the inbox and are not settled, by their numbers in the lane.
-pub(super) type QueuedJobs = BTreeMap<u64, StampedJob>;
+pub(super) type QueuedJobs = BTreeMap<u64, StoredJob>;
+
+/// A job of a durable queue. A node's own queue and a replicated one may have the same name, ids and stamps, so neither
+/// must find the jobs of the other.
+#[derive(Clone, Copy)]
+pub(super) enum StoredJob {
+    Own(StampedJob),
+    Fenced(FencedJob),
+}
+
+/// Where a worker records the outcomes of stored jobs.
+pub(in crate::inbox::core) struct Memory {
+    own: QueueOutcomes,
+    fence: Arc<Fence>,
+}
 
 impl Core {
     /// Sets where the outcomes of these jobs are recorded. Call this before any lane is opened.
-    pub(crate) fn remember_in(&mut self, finished: QueueOutcomes) {
-        self.finished = Some(finished);
+    pub(crate) fn remember_in(&mut self, own: QueueOutcomes, fence: Arc<Fence>) {
+        self.memory = Some(Memory { own, fence });
     }
 
-    /// The ids of all such jobs that wait here or are being processed.
+    /// The jobs of nodes' own queues that wait here or are being processed.
     pub(crate) fn queued_jobs(&self) -> Vec<StampedJob> {
-        let begun = self.lanes.values().flat_map(|lane| lane.work.queued.values().copied());
-        begun.chain(self.queue.iter().flat_map(Batch::queued_jobs)).collect()
+        self.begun_stored().chain(self.waiting_stored()).filter_map(StoredJob::own).collect()
+    }
+
+    /// The fenced jobs that are being processed, or that wait here and can pass `fence`.
+    pub(crate) fn fenced_jobs(&self, fence: u64) -> Vec<FencedJob> {
+        if self.memory.is_none() {
+            return Vec::new();
+        }
+        let waiting = self.waiting_stored().filter_map(StoredJob::fenced);
+        let waiting = waiting.filter(|job| job.fence.get() >= fence);
+        self.begun_stored().filter_map(StoredJob::fenced).chain(waiting).collect()
     }
 
     /// Records that a job has left the inbox.
     pub(super) fn on_begun(&mut self, job: InboxJobId, body: &JobBody) {
-        let Some(id) = body.meta().and_then(queued_id) else { return };
+        let Some(stored) = body.meta().and_then(StoredJob::of) else { return };
+        // A node's own queue ends together with its workers in the same process, but a leader does not.
         if let Some(lane) = self.lanes.get_mut(&job.slot)
-            && matches!(lane.source, Source::Remote { .. })
+            && (matches!(lane.source, Source::Remote { .. }) || stored.fenced().is_some())
         {
-            lane.work.queued.insert(job.number, id);
+            lane.work.queued.insert(job.number, stored);
         }
+    }
+
+    /// Whether a job that leaves the inbox must not begin, because a later leader is known, or because its lane has
+    /// ended and so its leader may have lent it to another worker.
+    #[inline]
+    pub(super) fn is_fenced_off(&self, job: InboxJobId, body: &JobBody) -> bool {
+        let fenced = body.meta().and_then(StoredJob::of).and_then(StoredJob::fenced);
+        let (Some(fenced), Some(memory)) = (fenced, &self.memory) else { return false };
+        !memory.fence.pass(fenced)
+            || self.lanes.get(&job.slot).is_none_or(|lane| lane.ended || lane.work.lost)
+    }
+
+    fn begun_stored(&self) -> impl Iterator<Item = StoredJob> {
+        self.lanes.values().flat_map(|lane| lane.work.queued.values().copied())
+    }
+
+    fn waiting_stored(&self) -> impl Iterator<Item = StoredJob> {
+        self.queue.iter().flat_map(Batch::stored_jobs)
     }
 }
 
@@ -41,34 +83,52 @@ impl Work {
         &mut self,
         number: u64,
         nack: Option<&NackReason>,
-        finished: Option<&QueueOutcomes>,
+        memory: Option<&Memory>,
     ) {
-        if let Some(id) = self.queued.remove(&number)
-            && let Some(finished) = finished
+        if let Some(job) = self.queued.remove(&number)
+            && let Some(memory) = memory
             && !matches!(nack, Some(NackReason::Returned | NackReason::Undecodable))
         {
-            finished.add(id, nack.cloned());
+            match job {
+                StoredJob::Own(job) => memory.own.add(job, nack.cloned()),
+                StoredJob::Fenced(job) => memory.fence.remember(job, nack),
+            }
         }
     }
 }
 
 impl Batch {
-    /// The ids of its jobs that a queue of another process keeps.
-    fn queued_jobs(&self) -> Vec<StampedJob> {
-        let read = |mut flags, mut body| queued_id(&*Meta::detach(&mut flags, &mut body)?);
+    /// Its jobs that a queue keeps.
+    fn stored_jobs(&self) -> Vec<StoredJob> {
+        let read = |mut flags, mut body| StoredJob::of(&*Meta::detach(&mut flags, &mut body)?);
         match &self.body {
             Body::Records(records) => {
                 records.clone().filter_map(|record| read(record.flags, record.body)).collect()
             }
-            Body::Single { meta: Some(meta), .. } => queued_id(meta).into_iter().collect(),
+            Body::Single { meta: Some(meta), .. } => StoredJob::of(meta).into_iter().collect(),
             Body::Single { flags, pieces, meta: None } => {
                 pieces.first().and_then(|first| read(*flags, first.clone())).into_iter().collect()
             }
+            // Queues send their jobs encoded, also within a process.
             Body::Values(_) => Vec::new(),
         }
     }
 }
 
-fn queued_id(meta: &Meta) -> Option<StampedJob> {
-    Some(StampedJob { id: meta.job?, stamp: meta.queued? })
+impl StoredJob {
+    fn of(meta: &Meta) -> Option<Self> {
+        let (id, stamp) = (meta.job?, meta.queued?);
+        Some(match stamp.zip(meta.fence) {
+            Some((stamp, fence)) => Self::Fenced(FencedJob { id, stamp, fence }),
+            None => Self::Own(StampedJob { id, stamp }),
+        })
+    }
+
+    fn own(self) -> Option<StampedJob> {
+        if let Self::Own(job) = self { Some(job) } else { None }
+    }
+
+    fn fenced(self) -> Option<FencedJob> {
+        if let Self::Fenced(job) = self { Some(job) } else { None }
+    }
 }

@@ -1,0 +1,176 @@
+//! The fence of a process, which keeps its workers from beginning the jobs of a deposed leader (fencing tokens, protocol
+//! rule 59).
+//!
+//! A job passes the fence while it leaves its inbox, under the lock of that inbox. A new leader first raises the fence,
+//! and then looks into the inboxes. So it finds each job that has passed, and no other job of an earlier leader passes.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    num::NonZeroU64,
+};
+
+use parking_lot::Mutex;
+
+use crate::{JobId, wire::NackReason};
+
+/// The number of outcomes that are remembered for the present leader, and as many for all earlier ones.
+const MAX_OUTCOMES: usize = 64 * 1024;
+/// The number of the newest of these whose reasons are kept whole.
+const MAX_WHOLE_REASONS: usize = 4096;
+/// The number of bytes that is kept of an older reason.
+const SHORT_REASON_BYTES: usize = 64;
+
+/// The highest fence that this process has seen, and the outcomes of its fenced jobs. Locked after an inbox.
+#[derive(Debug, Default)]
+pub(crate) struct Fence(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    highest: u64,
+    next_number: u64,
+    present: Outcomes,
+    /// No lane reports these any more, so the jobs of the present leader must not displace them.
+    earlier: Outcomes,
+}
+
+/// Oldest first.
+#[derive(Debug, Default)]
+struct Outcomes(VecDeque<Remembered>);
+
+#[derive(Debug)]
+struct Remembered {
+    id: JobId,
+    stamp: u64,
+    /// Orders the outcomes of all leaders by their time.
+    number: u64,
+    nack: Option<Box<NackReason>>,
+}
+
+/// A job that the leader of replicated queues has lent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FencedJob {
+    pub(crate) id: JobId,
+    pub(crate) stamp: u64,
+    pub(crate) fence: NonZeroU64,
+}
+
+/// The id and the stamp of a job that is over, and why it was not done.
+pub(crate) type Ended = (JobId, u64, Option<NackReason>);
+
+impl Fence {
+    /// Raises the fence, unless it is as high already. Returns its height afterwards.
+    pub(crate) fn raise(&self, to: u64) -> u64 {
+        let mut state = self.0.lock();
+        if to > state.highest {
+            state.highest = to;
+            for outcome in std::mem::take(&mut state.present).0 {
+                state.earlier.push(outcome);
+            }
+        }
+        state.highest
+    }
+
+    /// Raises the fence to that of a job, and returns whether the job may begin.
+    pub(crate) fn pass(&self, job: FencedJob) -> bool {
+        self.raise(job.fence.get()) == job.fence.get()
+    }
+
+    /// Remembers the outcome of a job: done or, with `nack`, why not.
+    pub(crate) fn remember(&self, job: FencedJob, nack: Option<&NackReason>) {
+        let (FencedJob { id, stamp, fence }, nack) = (job, nack.cloned().map(Box::new));
+        let mut state = self.0.lock();
+        state.next_number += 1;
+        let outcome = Remembered { id, stamp, number: state.next_number, nack };
+        if fence.get() < state.highest {
+            state.earlier.push(outcome);
+        } else {
+            state.present.push(outcome);
+        }
+    }
+
+    /// Returns the outcomes of those of these jobs that have ended here.
+    pub(crate) fn find(&self, asked: &BTreeSet<(JobId, u64)>) -> Vec<Ended> {
+        let state = self.0.lock();
+        state.all().filter(|it| asked.contains(&(it.id, it.stamp))).map(Remembered::ended).collect()
+    }
+
+    /// Returns the newest outcomes, oldest first.
+    pub(crate) fn newest(&self, most: usize) -> Vec<Ended> {
+        let state = self.0.lock();
+        let mut all: Vec<_> = state.all().collect();
+        all.sort_by_key(|outcome| outcome.number);
+        all[all.len().saturating_sub(most)..].iter().map(|outcome| outcome.ended()).collect()
+    }
+}
+
+impl State {
+    fn all(&self) -> impl Iterator<Item = &Remembered> {
+        self.earlier.0.iter().chain(&self.present.0)
+    }
+}
+
+impl Outcomes {
+    fn push(&mut self, outcome: Remembered) {
+        if self.0.len() == MAX_OUTCOMES {
+            self.0.pop_front();
+        }
+        if let Some(aged) = self.0.len().checked_sub(MAX_WHOLE_REASONS) {
+            self.0[aged].shorten_reason();
+        }
+        self.0.push_back(outcome);
+    }
+}
+
+impl Remembered {
+    fn ended(&self) -> Ended {
+        (self.id, self.stamp, self.nack.as_deref().cloned())
+    }
+
+    fn shorten_reason(&mut self) {
+        use NackReason::{Failed, Later, Refused};
+        if let Some(Failed(reason) | Refused(reason) | Later(reason, _)) = self.nack.as_deref_mut()
+        {
+            let end = (0..=SHORT_REASON_BYTES).rev().find(|end| reason.is_char_boundary(*end));
+            reason.truncate(end.unwrap_or_default());
+            reason.shrink_to_fit();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job(number: usize, fence: u64) -> FencedJob {
+        let (id, fence) = (JobId(number as u128), NonZeroU64::new(fence).unwrap());
+        FencedJob { id, stamp: 1, fence }
+    }
+
+    fn find(fence: &Fence, number: usize) -> Option<Option<NackReason>> {
+        let found = fence.find(&BTreeSet::from([(JobId(number as u128), 1)]));
+        found.into_iter().next().map(|(_, _, nack)| nack)
+    }
+
+    #[test]
+    fn old_failures_lose_only_the_end_of_their_reasons() {
+        let (fence, long) = (Fence::default(), NackReason::Failed("€".repeat(333)));
+        (0..=MAX_OUTCOMES).for_each(|number| fence.remember(job(number, 1), Some(&long)));
+        let short = Some(Some(NackReason::Failed("€".repeat(21))));
+        let last_short = MAX_OUTCOMES - MAX_WHOLE_REASONS;
+        let found = [0, 1, last_short, last_short + 1].map(|number| find(&fence, number));
+        assert_eq!(found, [None, short.clone(), short, Some(Some(long))]);
+    }
+
+    #[test]
+    fn the_jobs_of_a_new_leader_do_not_displace_those_of_its_predecessor() {
+        let fence = Fence::default();
+        assert!(fence.pass(job(0, 1)) && fence.pass(job(1, 1)));
+        fence.remember(job(0, 1), None);
+        assert!(fence.pass(job(2, 2)) && !fence.pass(job(3, 1)));
+        (10..10 + 2 * MAX_OUTCOMES).for_each(|number| fence.remember(job(number, 2), None));
+        fence.remember(job(1, 1), None);
+        fence.remember(job(2, 2), None);
+        assert_eq!([0, 1, 10].map(|number| find(&fence, number)), [Some(None), Some(None), None]);
+        assert_eq!(fence.newest(2), [(JobId(1), 1, None), (JobId(2), 1, None)]);
+    }
+}
