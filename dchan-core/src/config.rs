@@ -243,6 +243,26 @@ impl Times {
     }
 }
 
+/// Which size limit applies to a message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SizeLimit {
+    /// [`Limits::message`].
+    #[default]
+    Configured,
+    /// At least 4 MiB. The node services that replicate queues need this, whatever limit the application has set.
+    Large,
+}
+
+impl SizeLimit {
+    /// Returns the limit in bytes, given [`Limits::message`].
+    pub(crate) fn bytes(self, configured: u64) -> u64 {
+        match self {
+            Self::Configured => configured,
+            Self::Large => configured.max(4 << 20),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

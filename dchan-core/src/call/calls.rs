@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Once,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -16,17 +16,18 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     answers::AnswerReceiver,
-    envelope::{EncodedResponse, Response, Status, answers_of},
+    envelope::{EncodedResponse, Response, Status, answer_receiver},
     running::Running,
     waiting::{RejectsType, UnverifiedType, Waiting, WaitingCalls},
 };
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
     channel::{self, HostNode, Keeper},
+    config::SizeLimit,
     inbox::{AnnouncedType, Inbox, log_difference},
     lane::{Encodable, Volume},
     peers::Peers,
-    router::{Outgoing, Router, Unassigned},
+    router::{Choice, Outgoing, Router, Unassigned},
     wire::Flags,
 };
 
@@ -41,9 +42,13 @@ pub(crate) struct Calls {
     pub(super) waiting: Arc<WaitingCalls>,
     pub(super) running: Arc<Running>,
     /// The routers to the answer receivers of other processes.
-    routers: Mutex<BTreeMap<Boot, Arc<Router>>>,
+    routers: Mutex<BTreeMap<(Boot, SizeLimit), Arc<Router>>>,
+    /// The node is stopping, so no more routers are created. Changed while `routers` is locked.
+    is_closed: AtomicBool,
     /// Completed once the receiver for answers is open.
     listening: Once,
+    /// The same for the receiver of [large](SizeLimit::Large) answers.
+    listening_for_large: Once,
     /// One kept sender for each sender in transit in a message, until the latter has arrived (protocol rule 38).
     kept: Mutex<BTreeMap<u64, KeptSender>>,
 }
@@ -92,7 +97,9 @@ impl Calls {
             waiting: Arc::default(),
             running: Arc::default(),
             routers: Mutex::default(),
+            is_closed: AtomicBool::new(false),
             listening: Once::new(),
+            listening_for_large: Once::new(),
             kept: Mutex::default(),
         })
     }
@@ -101,25 +108,31 @@ impl Calls {
     /// senders in messages need both. Only the first call has an effect.
     pub(crate) fn listen(self: &Arc<Self>) {
         let shared = &self.peers.shared;
-        let Some((name, id)) = answers_of(shared.me.boot) else { return };
         // Other threads must wait here, because an answer can arrive as soon as they have sent a request.
         self.listening.call_once(|| {
-            let inbox = Inbox::new(
-                id,
-                name,
-                ANSWER_CAPACITY,
-                shared.config.limits.message,
-                false,
-                Arc::default(),
-            );
-            shared.inboxes.lock().insert(id, inbox.clone());
-            AnswerReceiver::start(&inbox, self);
+            self.open_receiver(SizeLimit::Configured);
             let (waiting, timers) = (self.waiting.clone(), shared.timers.clone());
             let (running, peers) = (self.running.clone(), self.peers.clone());
             shared.spawn_until_stopped(async move {
                 tokio::join!(waiting.watch(&timers), running.watch_callers(&peers));
             });
         });
+    }
+
+    /// Opens the receiver for the answers of services with this limit. Call it in addition to [`listen`](Self::listen).
+    pub(crate) fn listen_for(self: &Arc<Self>, limit: SizeLimit) {
+        if limit == SizeLimit::Large {
+            self.listening_for_large.call_once(|| self.open_receiver(limit));
+        }
+    }
+
+    fn open_receiver(self: &Arc<Self>, limit: SizeLimit) {
+        let shared = &self.peers.shared;
+        let Some((name, id)) = answer_receiver(shared.me.boot, limit) else { return };
+        let max_message = limit.bytes(shared.config.limits.message);
+        let inbox = Inbox::new(id, name, ANSWER_CAPACITY, max_message, false, Arc::default());
+        shared.inboxes.lock().insert(id, inbox.clone());
+        AnswerReceiver::start(&inbox, self);
     }
 
     /// The routers to the answer receivers of other processes.
@@ -134,7 +147,10 @@ impl Calls {
     pub(crate) fn close(&self) -> impl Drop + use<> {
         self.waiting.clear();
         let kept = std::mem::take(&mut *self.kept.lock());
-        self.routers().iter().for_each(|router| router.close());
+        let routers = self.routers.lock();
+        self.is_closed.store(true, Ordering::Relaxed);
+        routers.values().for_each(|router| router.close());
+        drop(routers);
         kept.into_values().map(|kept| kept.sender).collect::<Vec<_>>()
     }
 
@@ -187,7 +203,7 @@ impl Calls {
         if process == self.peers.shared.me.boot {
             return self.running.cancel((server, id));
         }
-        let Some(router) = self.router_to(server, process) else { return };
+        let Some(router) = self.router_to(server, process, SizeLimit::Configured) else { return };
         let response = Response::<()> { id, status: Status::Cancelled, body: None };
         let mut message = Outgoing::new(response, Flags::default(), None);
         // A call can be dropped anywhere, even while its runtime shuts down, so any waiting is left to a task of the
@@ -255,7 +271,7 @@ impl Calls {
         } else {
             let response = Response::<()> { id, status: Status::SenderArrived, body: None };
             // An error means that the process is gone, and keeps nothing.
-            let _gone = self.tell(node, process, response, None).await;
+            let _gone = self.tell(node, process, SizeLimit::Configured, response, None).await;
         }
     }
 
@@ -268,8 +284,8 @@ impl Calls {
         }
         let response =
             Response::<()> { id: receiver.counter, status: Status::SenderLost, body: None };
-        if self.tell(node, process, response, None).await.is_ok()
-            && let Some(router) = self.router_to(node, process)
+        if self.tell(node, process, SizeLimit::Configured, response, None).await.is_ok()
+            && let Some(router) = self.router_to(node, process, SizeLimit::Configured)
         {
             tokio::select! {
                 biased;
@@ -296,6 +312,7 @@ impl Calls {
         &self,
         caller: NodeId,
         process: Boot,
+        limit: SizeLimit,
         response: Response<T>,
         deadline: Option<Instant>,
     ) {
@@ -306,10 +323,10 @@ impl Calls {
             return self.waiting.answer(id, answer, None);
         }
         let response = Response { id, status, body: response_body };
-        let told = self.tell(caller, process, response, deadline).await;
+        let told = self.tell(caller, process, limit, response, deadline).await;
         if told == Err(Unassigned::Faulty) {
             let response = Response::<()> { id, status: Status::Unencodable, body: None };
-            let _gone = self.tell(caller, process, response, deadline).await;
+            let _gone = self.tell(caller, process, limit, response, deadline).await;
         }
     }
 
@@ -320,10 +337,11 @@ impl Calls {
         &self,
         node: NodeId,
         process: Boot,
+        limit: SizeLimit,
         response: Response<T>,
         deadline: Option<Instant>,
     ) -> Result<(), Unassigned> {
-        let router = self.router_to(node, process).ok_or(Unassigned::Closed)?;
+        let router = self.router_to(node, process, limit).ok_or(Unassigned::Closed)?;
         let mut message = Outgoing::new(response, Flags::default(), None);
         match router.assign(&mut message) {
             // Boxed, because few answers have to wait, and this future would enlarge that of every call being handled.
@@ -366,20 +384,23 @@ impl Calls {
     }
 
     /// Returns the router to the answer receiver of a process. If there is no such router with a lane, creates one and
-    /// removes all routers without a lane, whose processes are considered gone. Never returns `None`: see
-    /// [`answers_of`].
-    fn router_to(&self, node: NodeId, process: Boot) -> Option<Arc<Router>> {
+    /// removes all routers without a lane, whose processes are considered gone. Returns `None` instead of creating
+    /// one if the node is stopping, because the shutdown would wait for its lane in vain.
+    fn router_to(&self, node: NodeId, process: Boot, limit: SizeLimit) -> Option<Arc<Router>> {
         let mut routers = self.routers.lock();
-        if let Some(router) = routers.get(&process).filter(|router| router.has_lanes()) {
+        if let Some(router) = routers.get(&(process, limit)).filter(|router| router.has_lanes()) {
             return Some(router.clone());
+        }
+        if self.is_closed.load(Ordering::Relaxed) {
+            return None;
         }
         let (kept, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
             std::mem::take(&mut *routers).into_iter().partition(|(_, router)| router.has_lanes());
         *routers = kept;
-        let (name, receiver) = answers_of(process)?;
-        let router = Router::new(name, self.peers.clone());
+        let (name, receiver) = answer_receiver(process, limit)?;
+        let router = Router::with_choice(name, Choice::for_service(limit), self.peers.clone());
         router.connect(receiver, node);
-        routers.insert(process, router.clone());
+        routers.insert((process, limit), router.clone());
         drop(routers);
         for (_, router) in gone {
             router.close();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::IgnoredAny};
 use tokio::time::Instant;
 
-use crate::{Boot, Namespace, NamespaceError, ReceiverId, inbox::AnnouncedType};
+use crate::{Boot, Namespace, NamespaceError, ReceiverId, config::SizeLimit, inbox::AnnouncedType};
 
 /// A request on its way to a server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -133,6 +133,20 @@ pub(crate) fn service(name: &str) -> Result<Namespace, NamespaceError> {
 pub(super) fn answers_of(process: Boot) -> Option<(Namespace, ReceiverId)> {
     let name = Namespace::new(&format!("{}answers/{process}", Namespace::INTERNAL)).ok()?;
     Some((name, ReceiverId { boot: process, counter: u64::MAX }))
+}
+
+/// Like [`answers_of`], for the answers with this limit. Large ones have a receiver of their own, so that
+/// `limits.message` still holds for the others.
+pub(super) fn answer_receiver(process: Boot, limit: SizeLimit) -> Option<(Namespace, ReceiverId)> {
+    let (name, id) = answers_of(process)?;
+    let counter = if limit == SizeLimit::Large { u64::MAX - 257 } else { id.counter };
+    Some((name, ReceiverId { counter, ..id }))
+}
+
+/// Returns the limit for the requests to a server, and for its answers. It is large for the node services 32 to 255.
+pub(crate) fn size_limit_of(server: ReceiverId) -> SizeLimit {
+    let is_large = (u64::MAX - 256..=u64::MAX - 33).contains(&server.counter);
+    if is_large { SizeLimit::Large } else { SizeLimit::Configured }
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ mod waiting;
 
 pub(crate) use self::{
     calls::Calls,
-    envelope::{Request, service},
+    envelope::{Request, service, size_limit_of},
     server::Serving,
 };
 pub use self::{

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     CallContext, Calls, Request,
-    envelope::Response,
+    envelope::{Response, size_limit_of},
     handling::{Handling, SpawnPolicy},
 };
 use crate::{
@@ -163,7 +163,7 @@ impl<F> Dispatcher<F> {
             .map(|handler| Box::pin(context.run(span, AssertUnwindSafe(handler).catch_unwind())));
         let runs_apart = self.pace.runs_apart(began);
         let pace = (!runs_apart).then(|| self.pace.clone());
-        let times = self.times.clone();
+        let (times, limit) = (self.times.clone(), size_limit_of(self.server));
         let handling =
             Handling { calls: calls.clone(), call, caller, began, deadline, pace, times };
         let answering = async move {
@@ -173,7 +173,7 @@ impl<F> Dispatcher<F> {
             };
             if let Some((status, body)) = handled {
                 // Give up at the deadline: the caller no longer waits then, and the job would occupy a slot.
-                calls.answer(from, caller, Response { id, status, body }, deadline).await;
+                calls.answer(from, caller, limit, Response { id, status, body }, deadline).await;
             }
             job.done();
         };

@@ -10,11 +10,11 @@ use tokio::time::sleep;
 use super::{Inner, Node, guard::NodeGuard, open::CAPACITY};
 use crate::{
     Boot, CallError, Client, Namespace, NodeId, ReceiverId,
-    call::{Request, Serving, service},
+    call::{Request, Serving, service, size_limit_of},
     channel::{OpenError, Sender, Worker},
     inbox::Inbox,
     lane::Volume,
-    router::Router,
+    router::{Choice, Router},
 };
 
 /// The service that reports which queued jobs a node holds. Service numbers from 16 up are available to the crates
@@ -31,6 +31,8 @@ const SERVICE_CONCURRENCY: u64 = 64;
 impl Node {
     /// Offers the internal service `number` (16 to 255) to other nodes until this node stops. The service does not keep
     /// the node running. Does nothing if the node already offers it.
+    ///
+    /// From number 32 on, requests and answers may have 4 MiB even if `limits.message` is lower.
     #[doc(hidden)]
     pub fn serve_nodes<Req, F, Fut>(&self, number: u8, handler: F) -> Result<(), OpenError>
     where
@@ -148,7 +150,7 @@ impl Inner {
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
         let (name, id) = address_of(number, self.shared.me.boot)?;
-        let max_message = self.shared.config.limits.message;
+        let max_message = size_limit_of(id).bytes(self.shared.config.limits.message);
         let mut inboxes = self.shared.inboxes.lock();
         if self.is_closing() {
             return Err(OpenError::NodeStopped);
@@ -266,7 +268,9 @@ impl Inner {
         *clients = used;
         // The process may offer the service now.
         gone.values().for_each(|client| self.forget_router(&client.router));
-        let router = self.acquire_router(name).map_err(stopped)?;
+        let limit = size_limit_of(id);
+        let router = self.acquire_router_with(name, Choice::for_service(limit)).map_err(stopped)?;
+        self.calls.listen_for(limit);
         self.connect(&router, id, node);
         let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
         let sender = Sender::<Request<Req>>::new(router.clone(), host, false);

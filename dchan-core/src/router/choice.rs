@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{NodeEntry, NodeId, View};
+use crate::{NodeEntry, NodeId, View, config::SizeLimit};
 
 /// The load balancing strategy, which chooses the receiver, worker or server for the next message among those with free
 /// capacity.
@@ -37,9 +37,15 @@ pub(crate) struct Choice {
     pub(crate) takes_back: bool,
     /// The jobs are those of a replicated queue. Each such sender has its own number, and so its own router.
     fenced: Option<u64>,
+    pub(super) size_limit: SizeLimit,
 }
 
 impl Choice {
+    /// Returns the options for the requests or the answers of a node service.
+    pub(crate) fn for_service(limit: SizeLimit) -> Self {
+        Self { size_limit: limit, ..Self::default() }
+    }
+
     /// Returns the options for the jobs of a queue.
     pub(crate) fn for_queue() -> Self {
         Self { for_queue: true, ..Self::default() }

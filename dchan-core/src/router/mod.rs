@@ -210,7 +210,7 @@ impl Router {
     ) -> Arc<Self> {
         let mut random = peers.shared.random();
         let (start, stream) = (random.usize(..), random.u64(..));
-        let max_message = peers.shared.config.limits.message;
+        let max_message = choice.size_limit.bytes(peers.shared.config.limits.message);
         let state = State {
             lanes: Dispatched::default(),
             slots: SlotLanes::default(),

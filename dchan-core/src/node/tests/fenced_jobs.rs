@@ -235,3 +235,16 @@ async fn a_shutdown_waits_for_no_request_to_a_service_of_a_node() {
     assert!(before.elapsed() < SECOND, "{:?}", before.elapsed());
     assert!(call.await.unwrap().is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_services_from_32_on_are_not_bound_by_a_low_message_limit() {
+    let Cluster { a, b, .. } = Cluster::start_with([|config| config.limits.message = 100; 3]).await;
+    let text = "x".repeat((4 << 20) - 100);
+    for (number, fits) in [(31, false), (32, true), (255, true)] {
+        b.serve_nodes(number, ready::<String>).unwrap();
+        for asking in [&a, &b] {
+            let answer = asking.ask_node::<_, String>(b.id(), number, text.clone(), 60 * SECOND);
+            assert_eq!(answer.await.is_ok_and(|answer| answer == text), fits, "service {number}");
+        }
+    }
+}
