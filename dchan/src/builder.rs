@@ -45,6 +45,8 @@ pub struct Builder {
     tags: Vec<(String, String)>,
     #[cfg(feature = "queue")]
     keeps_queues: bool,
+    #[cfg(feature = "queue")]
+    replica_segment: Option<u64>,
     #[cfg(feature = "http")]
     http: Option<String>,
     config: Config,
@@ -108,6 +110,8 @@ impl Builder {
             tags: Vec::new(),
             #[cfg(feature = "queue")]
             keeps_queues: false,
+            #[cfg(feature = "queue")]
+            replica_segment: None,
             #[cfg(feature = "http")]
             http: None,
             config: Config::default(),
@@ -188,6 +192,14 @@ impl Builder {
     #[cfg(feature = "queue")]
     pub fn keep_queues(mut self) -> Self {
         self.keeps_queues = true;
+        self
+    }
+
+    /// Sets the size of the log files of replicated queues, in bytes, so that tests reach compaction with few jobs.
+    #[cfg(feature = "queue")]
+    #[doc(hidden)]
+    pub fn replica_segment(mut self, bytes: u64) -> Self {
+        self.replica_segment = Some(bytes);
         self
     }
 
@@ -376,14 +388,30 @@ impl Builder {
         options.advertise = Some(me);
         options.tags = std::mem::take(&mut self.tags).into_iter().collect();
         let lane = self.config.times.lane;
+        #[cfg(feature = "queue")]
+        let replica = self.replica_config();
         options.config = self.config;
         let node = dchan_core::Node::start(options, transport, membership).await?;
         let node = Node::new(node, self.data_dir.as_deref(), lane, identity.map(|(id, _)| id));
         #[cfg(feature = "queue")]
-        if self.keeps_queues {
-            node.queues().keep_all().await;
+        {
+            replica.into_iter().for_each(|config| node.queues().replicated().keep(config));
+            if self.keeps_queues {
+                node.queues().keep_all().await;
+            }
         }
         Ok(node)
+    }
+
+    /// Returns the settings for this node's copy of the replicated queues, unless it has no data directory.
+    #[cfg(feature = "queue")]
+    fn replica_config(&self) -> Option<dchan_raft::internal::GroupConfig> {
+        let mut config =
+            dchan_raft::internal::GroupConfig::new(self.data_dir.as_ref()?.join("replicated"));
+        config.segment = self.replica_segment.unwrap_or(config.segment);
+        #[cfg(feature = "raft")]
+        config.times.clone_from(&self.raft.times);
+        Some(config)
     }
 
     /// Returns the custom transport, or builds a built-in one with the builder's certificates. Fails if there is no

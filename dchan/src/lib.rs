@@ -48,7 +48,7 @@
 //! | Start a node, and bootstrap or join a cluster | [`Node::builder`], [`Builder`] |
 //! | Stream messages | [`Sender`], [`Receiver`] |
 //! | Process jobs with acknowledgements and retries | [`Worker`], [`Job`] |
-//! | Store jobs on disk until they are done | [`Queue`] |
+//! | Store jobs on disk until they are done | [`ReplicatedQueue`], [`Queue`] |
 //! | Publish to all receivers | [`Sender::broadcast`] |
 //! | Make request/reply calls | [`Client`], [`Server`] |
 //! | Monitor nodes and channels | [`Health`], [`Metrics`], [`overview`] |
@@ -108,8 +108,9 @@ pub use error::StartError;
 pub use node::Node;
 #[cfg(feature = "queue")]
 pub use queue::{
-    JobState, OpenQueue, OpenQueueError, Push, PushError, PushOutcome, Queue, QueueAt, QueueChange,
-    QueueError, QueueJob, QueueStatus, StrandedJobs, salvage,
+    JobState, JobStatus, OpenQueue, OpenQueueError, OpenReplicatedQueue, Push, PushError,
+    PushOutcome, Queue, QueueAt, QueueChange, QueueError, QueueJob, QueueStatus, ReplicatedPush,
+    ReplicatedQueue, StrandedJobs, salvage,
 };
 
 /// The core crate, with the interfaces for implementing a transport or a membership.

@@ -232,7 +232,8 @@ impl Node {
         #[cfg(feature = "queue")]
         let result = {
             self.queues.stop();
-            let farewells = vec![self.announcer.farewell()];
+            let farewells =
+                vec![self.announcer.farewell(), self.queues.replicated().begin_shutdown()];
             let result = QueueHost(&self.core).shutdown(time, farewells).await;
             self.queues.closed().await;
             self.announcer.log_remaining_jobs();

@@ -47,6 +47,8 @@
 mod cluster;
 mod membership;
 mod process;
+#[cfg(feature = "queue")]
+mod replicas;
 mod start;
 
 pub use cluster::Cluster;

@@ -47,6 +47,16 @@ pub enum QueueError {
     /// it has missed the change.
     #[error("it is a founder that is down: if it keeps queues, repeat this when it is back")]
     FounderDown,
+    /// No leader of the [replicated queues](super::ReplicatedQueue) has answered. Nothing was
+    /// changed.
+    #[error("{0}")]
+    NoQuorum(String),
+    /// The leader of the replicated queues has not confirmed a change, which may have been applied.
+    #[error("{0}; the change may have been applied")]
+    Unconfirmed(String),
+    /// A job cannot be decoded as the requested type.
+    #[error("the job cannot be read: {0}")]
+    Unreadable(String),
 }
 
 /// Returns the nodes that may have queues on their disk.

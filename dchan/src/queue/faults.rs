@@ -90,6 +90,7 @@ impl Faults {
             attempts: None,
             fault: Some(closed.reason.clone()),
             is_closed: true,
+            is_replicated: false,
             is_paused_everywhere: false,
         })
     }

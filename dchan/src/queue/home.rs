@@ -208,6 +208,7 @@ impl Home {
             attempts: Some(self.settings().retry_policy().attempts),
             fault: self.store.fault().map(|fault| fault.to_string()),
             is_closed: false,
+            is_replicated: false,
             is_paused_everywhere: *self.pause.lock() == Some(Pause::Everywhere),
         }
     }

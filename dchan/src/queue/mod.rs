@@ -5,6 +5,8 @@
 //! workers. A node without a disk pushes its jobs to a [`keeper`], using the requests in
 //! [`service`]. A home can also store [`copies`] of its jobs on other keepers, which perform a
 //! [`takeover`] if the home is lost.
+//!
+//! [`ReplicatedQueue`] is the handle of a queue that the founders keep by Raft: see [`replicated`].
 
 mod activity;
 mod answer;
@@ -26,6 +28,7 @@ mod recent;
 mod reconcile;
 #[cfg(test)]
 mod recorded_tests;
+mod replicated;
 mod seen;
 mod service;
 mod setbacks;
@@ -46,6 +49,7 @@ pub use self::{
     info::{JobState, QueueJob},
     open::{OpenQueue, OpenQueueError},
     push::{Push, PushError, PushOutcome},
+    replicated::{JobStatus, OpenReplicatedQueue, ReplicatedPush, ReplicatedQueue},
     service::{QueueChange, QueueStatus},
     store::salvage,
     stranded::StrandedJobs,
@@ -68,7 +72,7 @@ use self::{
 /// channel with the same name get the jobs as they have free slots, with at-least-once delivery.
 /// Plain receivers get no jobs.
 ///
-/// A queue is not replicated: each node with a data directory has its own queue of a given name. A
+/// This queue is not [replicated](OpenQueue::replicated): each node with a data directory has its own queue of a given name. A
 /// node without one pushes to a *keeper*, a node that [stores queues for
 /// others](crate::Builder::keep_queues).
 ///

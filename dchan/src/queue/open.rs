@@ -26,9 +26,9 @@ const DEFAULT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration:
 /// The settings of a queue. A field is `None` if no program has set it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Settings {
-    most: Option<u32>,
+    pub(super) most: Option<u32>,
     /// The first and the longest backoff delay.
-    pauses: Option<(Duration, Duration)>,
+    pub(super) pauses: Option<(Duration, Duration)>,
     /// How many other nodes store each job.
     copies: Option<usize>,
 }
@@ -52,12 +52,20 @@ impl Settings {
 
     /// Returns the policy for failed jobs.
     pub(super) fn retry_policy(&self) -> RetryPolicy {
-        let (first, longest) = self.pauses.unwrap_or(DEFAULT_BACKOFF);
-        RetryPolicy {
-            attempts: self.most.unwrap_or(RetryPolicy::MAX_ATTEMPTS),
-            backoff: ExponentialBackoff { first, longest },
-            max_delay: MAX_RETRY_DELAY,
-        }
+        retry_policy(self.most, self.pauses)
+    }
+}
+
+/// Returns the policy for the failed jobs of a queue with these settings.
+pub(super) fn retry_policy(
+    attempts: Option<u32>,
+    backoff: Option<(Duration, Duration)>,
+) -> RetryPolicy {
+    let (first, longest) = backoff.unwrap_or(DEFAULT_BACKOFF);
+    RetryPolicy {
+        attempts: attempts.unwrap_or(RetryPolicy::MAX_ATTEMPTS),
+        backoff: ExponentialBackoff { first, longest },
+        max_delay: MAX_RETRY_DELAY,
     }
 }
 
@@ -69,10 +77,10 @@ impl Settings {
 /// that pushes to the queue.
 #[must_use = "a queue is opened when this is awaited"]
 pub struct OpenQueue<T> {
-    node: Node,
-    queues: Arc<Queues>,
-    name: String,
-    settings: Settings,
+    pub(super) node: Node,
+    pub(super) queues: Arc<Queues>,
+    pub(super) name: String,
+    pub(super) settings: Settings,
     message: PhantomData<fn(T)>,
 }
 
@@ -99,6 +107,14 @@ pub enum OpenQueueError {
     /// The node has stopped, or cannot open the channel.
     #[error(transparent)]
     Node(#[from] OpenError),
+    /// The founders cannot keep a [replicated](OpenQueue::replicated) queue, for example because one
+    /// of them has no data directory. The message names that founder.
+    #[error("the queue cannot be replicated: {0}")]
+    NotReplicable(String),
+    /// Too few founders have answered to open a [replicated](OpenQueue::replicated) queue. The
+    /// message says what each one has answered. It is safe to try again.
+    #[error("{0}")]
+    NoQuorum(String),
 }
 
 impl OpenQueueError {

@@ -96,13 +96,31 @@ pub enum PushError<T> {
     },
     /// The job may or may not have been added, because a node that received it has not answered.
     ///
-    /// Only [`Push::with_outcome`] returns this variant. Awaiting a [`Push`] directly returns
-    /// [`NoKeeper`](Self::NoKeeper) instead.
+    /// Replicated queues and [`Push::with_outcome`] return this variant. Awaiting a [`Push`] directly
+    /// returns [`NoKeeper`](Self::NoKeeper) instead.
     #[error("{reason}")]
     Unconfirmed {
         /// The job that was pushed.
         job: T,
         /// A description of the last failure.
+        reason: String,
+    },
+    /// The job was not added, because no majority of the founders keeps the
+    /// [replicated queue](super::ReplicatedQueue) at the moment. It is safe to push it again.
+    #[error("{reason}")]
+    NoQuorum {
+        /// The job that was pushed.
+        job: T,
+        /// What each founder has answered.
+        reason: String,
+    },
+    /// The job was not added to a [replicated queue](super::ReplicatedQueue), and another attempt
+    /// would fail in the same way. For example, its unique key is too long.
+    #[error("{reason}")]
+    Refused {
+        /// The job that was pushed.
+        job: T,
+        /// The cause of the error.
         reason: String,
     },
 }

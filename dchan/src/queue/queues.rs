@@ -36,6 +36,7 @@ use super::{
     kept_copies::KeptCopies,
     open::{OpenQueueError, Settings, dir_of, name_of},
     recent::RecentPushes,
+    replicated::Replicated,
     service::{Answer, BETWEEN_KEEPERS, QueueStatus, Request, Timeouts, ask_only},
     store::Store,
 };
@@ -66,6 +67,7 @@ pub(crate) struct Queues {
     opening: tokio::sync::Mutex<()>,
     /// The copies of other nodes' jobs.
     copies: Option<KeptCopies>,
+    replicated: Arc<Replicated>,
     /// The recent pushes of other nodes.
     pub(super) recent: Arc<RecentPushes>,
     /// Wakes the [`Announcer`](super::Announcer) when a queue is opened or gets a job.
@@ -95,6 +97,7 @@ impl Queues {
             faults: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
             copies: data_dir.map(|dir| KeptCopies::new(dir, takeover_delay)),
+            replicated: Replicated::new(node),
             recent: Arc::default(),
             news: Arc::default(),
             is_starting: watch::Sender::new(false),
@@ -407,6 +410,10 @@ impl Queues {
         &self.runtime
     }
 
+    pub(crate) fn replicated(&self) -> &Arc<Replicated> {
+        &self.replicated
+    }
+
     pub(super) fn copies(&self) -> Option<&KeptCopies> {
         self.copies.as_ref()
     }
@@ -473,6 +480,7 @@ impl Queues {
     /// Waits until all queues are closed. Call it after the node has stopped.
     pub(crate) async fn closed(&self) {
         self.opened().await;
+        self.replicated.closed().await;
         for home in self.all() {
             home.closed().await;
         }

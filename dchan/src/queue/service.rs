@@ -181,6 +181,9 @@ pub struct QueueStatus {
     /// too.
     #[serde(default)]
     pub(super) is_paused_everywhere: bool,
+    /// Whether this is the cluster's [replicated queue](super::ReplicatedQueue) with this name.
+    #[serde(default)]
+    pub is_replicated: bool,
 }
 
 /// An administrative change to a queue, for [`Node::change_queue`](crate::Node::change_queue) and

@@ -35,6 +35,9 @@ pub struct Cluster {
     network: MemoryNetwork,
     view: Arc<SharedView>,
     state: Mutex<State>,
+    /// Dropped after the processes.
+    #[cfg(feature = "queue")]
+    replicas: super::replicas::Replicas,
 }
 
 #[derive(Default)]
@@ -65,12 +68,22 @@ impl Cluster {
 
     pub(super) async fn start_nodes(
         nodes: usize,
+        founders: usize,
         seed: u64,
         config: Config,
         data_dir: Option<PathBuf>,
     ) -> Self {
-        let (network, view) = (MemoryNetwork::new(seed), SharedView::new());
-        let cluster = Self { seed, config, data_dir, network, view, state: Mutex::default() };
+        let view = SharedView::new((0..founders).map(identity).collect());
+        let cluster = Self {
+            #[cfg(feature = "queue")]
+            replicas: super::replicas::Replicas::new(founders, data_dir.clone()),
+            seed,
+            config,
+            data_dir,
+            network: MemoryNetwork::new(seed),
+            view,
+            state: Mutex::default(),
+        };
         for at in 0..nodes {
             let process = cluster.start_process(at).await;
             cluster.state.lock().processes.insert(at, process);
@@ -81,15 +94,18 @@ impl Cluster {
     async fn start_process(&self, at: usize) -> Process {
         let storage =
             Storage { dir: self.dir_of(at), is_keeper: true, lane: self.config.times.lane };
-        Process::start(self.prepare(at), storage).await
+        let process = Process::start(self.prepare(at), storage).await;
+        #[cfg(feature = "queue")]
+        self.replicas.keep(at, &process.node);
+        process
     }
 
     /// Returns what a new process of a node is started with.
     fn prepare(&self, at: usize) -> (NodeOptions, Arc<dyn Transport>, Arc<Member>) {
-        let addr: Addr = format!("node-{at}:7001").parse().expect("an address");
+        let (id, addr) = identity(at);
         let (member, incarnation) = self.view.member();
         let mut options = NodeOptions::new(addr.clone());
-        options.id = NodeId(at as u64 + 1);
+        options.id = id;
         options.incarnation = incarnation;
         options.config = self.config.clone();
         options.config.seed = self.seed.wrapping_add(incarnation.0);
@@ -257,6 +273,22 @@ impl Cluster {
         node
     }
 
+    /// Restarts a node like [`restart`](Self::restart), but with an empty disk.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the node's files cannot be removed.
+    #[cfg(feature = "queue")]
+    pub async fn replace_disk(&self, at: usize) -> Node {
+        self.kill(at).await;
+        let dir = self.dir_of(at).or_else(|| self.replicas.dir_of(at));
+        if let Some(dir) = dir.filter(|dir| dir.exists()) {
+            std::fs::remove_dir_all(&dir)
+                .unwrap_or_else(|error| panic!("cannot remove {}: {error}", dir.display()));
+        }
+        self.restart(at).await
+    }
+
     /// Calls `use_it` with the process of a node. The state is locked meanwhile, so `use_it` must not call the cluster.
     #[track_caller]
     fn with_process<R>(&self, at: usize, use_it: impl FnOnce(&mut Process) -> R) -> R {
@@ -336,6 +368,11 @@ impl fmt::Debug for Cluster {
         let nodes: Vec<&Node> = state.processes.values().map(|process| &process.node).collect();
         f.debug_struct("Cluster").field("seed", &self.seed).field("nodes", &nodes).finish()
     }
+}
+
+/// Returns the id and the address of the node with this number.
+fn identity(at: usize) -> (NodeId, Addr) {
+    (NodeId(at as u64 + 1), format!("node-{at}:7001").parse().expect("an address"))
 }
 
 /// Returns the two node numbers in ascending order.

@@ -8,8 +8,8 @@ use std::{
 
 use async_trait::async_trait;
 use dchan_core::{
-    Change, ClusterId, Context, Incarnation, Membership, MembershipError, MembershipStatus,
-    NodeEntry, NodeId, Version, View,
+    Addr, Change, ClusterId, Context, Founder, Incarnation, Membership, MembershipError,
+    MembershipStatus, NodeEntry, NodeId, Version, View,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -21,6 +21,8 @@ pub(super) const REMOVAL_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct SharedView {
     state: Mutex<State>,
+    /// The founders have no part in this membership, but keep the replicated queues.
+    founders: Vec<(NodeId, Addr)>,
 }
 
 #[derive(Debug)]
@@ -52,10 +54,10 @@ pub(super) struct Member {
 }
 
 impl SharedView {
-    pub(super) fn new() -> Arc<Self> {
+    pub(super) fn new(founders: Vec<(NodeId, Addr)>) -> Arc<Self> {
         let view = View::of_cluster(ClusterId(1));
         let state = State { view, members: Vec::new(), incarnation: Incarnation(0) };
-        Arc::new(Self { state: Mutex::new(state) })
+        Arc::new(Self { state: Mutex::new(state), founders })
     }
 
     /// Returns the membership for a new process, and the incarnation of its node.
@@ -197,6 +199,15 @@ impl Membership for Member {
         let mut status = MembershipStatus::default();
         status.quorum = self.reach() == Reach::Connected;
         status
+    }
+
+    async fn founders(&self) -> Result<Vec<Founder>, MembershipError> {
+        let view = self.known.borrow().clone();
+        let describe = |(id, addr): &(NodeId, Addr)| {
+            Founder::new(*id, addr.clone(), false, view.nodes.contains_key(id))
+        };
+        let founders: Vec<_> = self.shared.founders.iter().map(describe).collect();
+        if founders.is_empty() { Err(MembershipError::NoFounders) } else { Ok(founders) }
     }
 
     async fn leave(&self, within: Duration) -> Result<(), MembershipError> {

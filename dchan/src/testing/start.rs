@@ -17,6 +17,7 @@ pub(super) const SEED_VARIABLE: &str = "DCHAN_SEED";
 #[must_use = "a cluster starts when this is awaited"]
 pub struct StartCluster {
     nodes: usize,
+    founders: usize,
     seed: Option<u64>,
     config: Config,
     data_dir: Option<PathBuf>,
@@ -24,7 +25,7 @@ pub struct StartCluster {
 
 impl StartCluster {
     pub(super) fn new(nodes: usize) -> Self {
-        Self { nodes, seed: None, config: Config::default(), data_dir: None }
+        Self { nodes, founders: 0, seed: None, config: Config::default(), data_dir: None }
     }
 
     /// Sets the seed of the run. See [Repeating a run](crate::testing#repeating-a-run).
@@ -50,6 +51,23 @@ impl StartCluster {
         self.data_dir = Some(path.into());
         self
     }
+
+    /// Makes the first `count` nodes the founders, which keep [replicated queues](crate::ReplicatedQueue). By default,
+    /// a test cluster has no founders.
+    ///
+    /// The founders run the real Raft code for these queues. Its files are in a temporary directory unless there is a
+    /// [`data_dir`](Self::data_dir), and are not fsynced. They survive a [`restart`](Cluster::restart).
+    ///
+    /// # Panics
+    ///
+    /// Panics if the cluster has fewer nodes.
+    #[cfg(feature = "queue")]
+    #[track_caller]
+    pub fn founders(mut self, count: usize) -> Self {
+        assert!(count <= self.nodes, "{count} founders: expected at most {}", self.nodes);
+        self.founders = count;
+        self
+    }
 }
 
 impl IntoFuture for StartCluster {
@@ -64,7 +82,7 @@ impl IntoFuture for StartCluster {
     fn into_future(self) -> Self::IntoFuture {
         // The default configuration has a random seed.
         let seed = self.seed.or_else(seed_of_environment).unwrap_or(self.config.seed);
-        Box::pin(Cluster::start_nodes(self.nodes, seed, self.config, self.data_dir))
+        Box::pin(Cluster::start_nodes(self.nodes, self.founders, seed, self.config, self.data_dir))
     }
 }
 

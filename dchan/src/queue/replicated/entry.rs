@@ -1,0 +1,250 @@
+//! The entries of the replicated log. They hold the leader's decisions, so applying one involves no choice.
+//!
+//! Entries and checkpoints are encoded by position. No type here may change, unless the format version does.
+
+use std::{io, time::Duration};
+
+use bytes::Bytes;
+use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
+use serde::{Deserialize, Serialize};
+
+use crate::queue::{JobState, open::retry_policy};
+
+/// The version of entries and checkpoints.
+pub(super) const FORMAT: u32 = 1;
+
+/// How long the outcome of a job can be asked for, unless the queue has another setting.
+const DEFAULT_KEEP_OUTCOMES: Duration = Duration::from_secs(3600);
+
+/// Identifies a job within the group, in push order. It is also the number of the blob with the job's content.
+pub(crate) type JobNumber = u64;
+/// A duration or a time of the group, in milliseconds.
+pub(crate) type Millis = u64;
+
+/// All that the leader has decided since its last entry.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    /// The leader's wall clock, in seconds since 1970. It is only shown, and decides nothing.
+    pub(super) wall: u32,
+    pub(super) ops: Vec<Op>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Op {
+    /// The commands of a client, which take effect once.
+    Batch(BatchId, Vec<Step>),
+    /// One part of a large job, whose push follows.
+    Part { upload: u64, index: u32, payload: u32 },
+    /// Drops the parts of a job whose push was refused.
+    Abandon { upload: u64 },
+    /// A worker may have this job from now on. With `is_counted`, that is an attempt even if no worker admits to it.
+    Lend { job: JobNumber, is_counted: bool },
+    /// A worker has completed the job.
+    Done(JobNumber),
+    /// A lent job is back, and not done.
+    Back(JobNumber, Return),
+}
+
+/// Why a lent job is back, and what becomes of it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Return {
+    /// No worker has begun the job.
+    Unbegun,
+    /// A new leader has found the job at no worker. It may have begun in a process that is gone.
+    Missing,
+    /// No worker can decode the job. That uses no attempt.
+    Unreadable { delay: Millis },
+    /// An attempt has failed, and another one follows.
+    Retry { delay: Millis, reason: Box<str> },
+    /// An attempt has failed, and was the last.
+    Fail { reason: Box<str> },
+}
+
+/// Identifies a batch of commands, so that a repeat is recognised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BatchId {
+    /// The random id of the client's session.
+    pub(super) session: u64,
+    /// Counts the batches of the session.
+    pub(super) sequence: u64,
+    /// A number of entries that had been applied before the batch was first sent.
+    pub(super) seen: u64,
+}
+
+/// One command of a client, as the leader has resolved it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// Creates a queue unless it exists, and changes the settings that are set.
+    Open(Namespace, Settings),
+    /// Adds a job, whose content is the entry's payload with this index. With `lend`, the job is lent at once.
+    Push {
+        queue: Namespace,
+        job: NewJob,
+        payload: u32,
+        lend: bool,
+    },
+    SetPaused(Namespace, bool),
+    /// Makes those of these jobs ready that are failed or delayed, and resets their attempts.
+    Retry(Vec<JobNumber>, Option<Cursor>),
+    /// Removes these jobs, none of which is at a worker.
+    Discard(Vec<JobNumber>, Option<Cursor>),
+    /// Removes a queue, unless it has jobs.
+    Delete(Namespace),
+    /// Changes nothing. The outcome is logged so that a repeat of the batch gets the same one.
+    Answer(Outcome),
+}
+
+/// A job without its content.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NewJob {
+    pub(crate) id: JobId,
+    pub(crate) delay: Millis,
+    pub(crate) unique: Option<Box<str>>,
+    /// How long the id stays taken after the job is over.
+    pub(crate) remember: Millis,
+    /// The parts that precede the payload, if the job is large.
+    pub(crate) upload: Option<Upload>,
+    pub(crate) past: Option<Past>,
+    pub(crate) origin: Option<Origin>,
+}
+
+/// Names the parts of a large job.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Upload {
+    pub(super) id: u64,
+    pub(super) parts: u32,
+}
+
+/// What has happened to a job in another queue, before it was moved or imported.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Past {
+    /// The time of its push, in seconds since 1970.
+    pub(crate) pushed_at: u32,
+    pub(crate) attempts: u8,
+    pub(crate) reason: Option<Box<str>>,
+    pub(crate) is_failed: bool,
+}
+
+/// The place of a job in the store from which it is moved. The jobs of one store move in the order of their numbers,
+/// and the group remembers the last one. So no job moves twice, however long its node was down in between.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub(crate) store: u64,
+    pub(crate) number: u64,
+    /// The previous job of the store, unless it is known to have moved. This job does not overtake it.
+    pub(crate) after: Option<u64>,
+}
+
+/// The settings of a replicated queue. A field is `None` if no program has set it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) attempts: Option<u32>,
+    /// The first and the longest backoff delay.
+    pub(crate) backoff: Option<(Duration, Duration)>,
+    pub(crate) keep_outcomes: Option<Duration>,
+}
+
+/// The jobs that a change of many jobs has yet to look at. Such a change takes several entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    pub(super) first: JobNumber,
+    pub(super) end: JobNumber,
+    /// For a change by reason, the time after which a job must not have failed.
+    pub(super) failed_until: Millis,
+}
+
+/// The result of one command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Added,
+    /// The queue has a job with this id or key. Its state is `None` if it is over, and its id is remembered.
+    Known {
+        id: JobId,
+        state: Option<JobState>,
+    },
+    /// So many jobs have changed. The command must be repeated for the `rest`.
+    Changed {
+        jobs: u32,
+        rest: Option<Cursor>,
+    },
+    /// The job has moved before.
+    Moved,
+    /// The job that must move before this one has not.
+    OutOfTurn,
+    NoQueue,
+    /// The queue is not deleted, because it has jobs.
+    HasJobs,
+    TooManyQueues,
+    TooLarge {
+        limit: u64,
+    },
+    /// The parts of a large job have expired before its push.
+    PartsMissing,
+    /// The disks of the founders are too full.
+    Full,
+}
+
+impl Entry {
+    pub(super) fn encode(&self) -> Bytes {
+        // Encoding into memory cannot fail.
+        postcard::to_stdvec(&(FORMAT, self)).unwrap_or_default().into()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let (format, rest) = postcard::take_from_bytes(bytes).map_err(io::Error::other)?;
+        check_format(format)?;
+        dchan_core::decode(rest).ok_or_else(|| io::Error::other("an entry is malformed"))
+    }
+}
+
+impl NewJob {
+    /// Returns a job that is ready at once, and has no options.
+    pub(crate) fn new(id: JobId) -> Self {
+        Self { id, delay: 0, unique: None, remember: 0, upload: None, past: None, origin: None }
+    }
+
+    /// Returns the length of its texts, in bytes.
+    pub(super) fn text_len(&self) -> usize {
+        let reason = self.past.as_ref().and_then(|past| past.reason.as_deref());
+        self.unique.as_deref().into_iter().chain(reason).map(str::len).sum()
+    }
+}
+
+impl Settings {
+    /// Overwrites the fields that are set in `other`.
+    pub(super) fn set(&mut self, other: &Self) {
+        self.attempts = other.attempts.or(self.attempts);
+        self.backoff = other.backoff.or(self.backoff);
+        self.keep_outcomes = other.keep_outcomes.or(self.keep_outcomes);
+    }
+
+    pub(super) fn retry_policy(&self) -> RetryPolicy {
+        let attempts = self.attempts.map(|most| most.clamp(1, RetryPolicy::MAX_ATTEMPTS));
+        retry_policy(attempts, self.backoff)
+    }
+
+    pub(super) fn keep_outcomes(&self) -> Millis {
+        millis(self.keep_outcomes.unwrap_or(DEFAULT_KEEP_OUTCOMES))
+    }
+}
+
+impl Outcome {
+    /// The outcome of a command that has succeeded, and concerns no jobs.
+    pub(super) const OK: Self = Self::Changed { jobs: 0, rest: None };
+}
+
+/// Fails unless this program can read entries and checkpoints of this format.
+pub(super) fn check_format(format: u32) -> io::Result<()> {
+    match format {
+        FORMAT => Ok(()),
+        _ => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!("the replicated queues have format {format}: expected {FORMAT}. Upgrade dchan"),
+        )),
+    }
+}
+
+/// Converts a duration, and rounds it up.
+pub(crate) fn millis(time: Duration) -> Millis {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,177 @@
+use std::{fmt, marker::PhantomData, sync::Arc};
+
+use dchan_core::{JobCounts, JobId, Namespace, Node};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{JobStatus, ReplicatedPush, client::Client, entry::Settings};
+use crate::queue::{JobState, QueueChange, QueueError, QueueJob, Queues};
+
+/// One job queue for the whole cluster, which the founders (Raft voters) replicate on their disks.
+///
+/// Any node can open it, with or without a data directory. [`push`](Self::push) returns once a majority of the
+/// founders has fsynced the job. Ids, unique keys, settings, pauses and failed jobs hold for the whole cluster. With
+/// three founders, any one of them may be killed, lose its disk or be replaced: no job is lost, and the queue goes on
+/// after a failover of about 2 s.
+///
+/// The [workers](dchan_core::Node::worker) of the channel with the same name get the jobs, with at-least-once
+/// delivery. A job runs again if its worker fails it, is killed or is cut off, but not because it is slow or because
+/// the leader changes.
+///
+/// Cloning the handle is cheap. Dropping it does not affect the queue.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = dchan::testing::Cluster::start(3).founders(3).await;
+/// # let node = cluster.node(0);
+/// use dchan::JobStatus;
+///
+/// let mails = node.queue::<String>("mails").replicated().await?;
+/// let pushed = mails.push("ann@example.org".into()).unique("invoice 17").await?;
+/// assert_eq!(mails.state(pushed.id()).await?, JobStatus::Waiting);
+/// # Ok(()) }
+/// ```
+///
+/// # Errors
+///
+/// Each method asks the leader of the founders, and waits for a failover if necessary. It fails once no leader has
+/// answered for 10 s, and its error says whether a change may have been applied.
+///
+/// # Cancel safety
+///
+/// If the future of a change is dropped, the change may or may not be applied.
+pub struct ReplicatedQueue<T> {
+    name: Namespace,
+    /// Keeps the node running.
+    node: Node,
+    queues: Arc<Queues>,
+    message: PhantomData<fn(T)>,
+}
+
+impl<T> ReplicatedQueue<T> {
+    pub(super) fn new(name: Namespace, node: Node, queues: Arc<Queues>) -> Self {
+        Self { name, node, queues, message: PhantomData }
+    }
+
+    /// Returns the name of the queue, which is also the name of the channel whose workers get its jobs.
+    pub fn name(&self) -> &Namespace {
+        &self.name
+    }
+
+    /// Adds a job to the queue.
+    ///
+    /// Set options on the returned [`ReplicatedPush`], and await it. It resolves once the job is fsynced on a majority
+    /// of the founders, and says whether the job was added or known. Concurrent pushes share one commit. The node
+    /// repeats a push after a failover, but that never adds the job twice.
+    ///
+    /// # Errors
+    ///
+    /// See [`PushError`](crate::PushError), which gives the job back. The job may be in the queue only after
+    /// [`Unconfirmed`](crate::PushError::Unconfirmed).
+    #[doc(alias = "enqueue")]
+    pub fn push(&self, job: T) -> ReplicatedPush<T>
+    where
+        T: Serialize + Send + 'static,
+    {
+        ReplicatedPush::new(self.clone(), job)
+    }
+
+    /// Returns what has become of the job with this id.
+    pub async fn state(&self, job: JobId) -> Result<JobStatus, QueueError> {
+        Ok(self.client().job_status(&self.name, job).await?)
+    }
+
+    /// Returns the number of unfinished jobs in each state.
+    pub async fn counts(&self) -> Result<JobCounts, QueueError> {
+        Ok(self.client().status(&self.name).await?.map(|status| status.jobs).unwrap_or_default())
+    }
+
+    /// Lists up to `most` jobs that are in `state`, in push order.
+    ///
+    /// To get the next page, pass the last job of the previous page as `after`. Use [`read`](Self::read) to get the
+    /// content of a job.
+    pub async fn jobs(
+        &self,
+        state: JobState,
+        after: Option<&QueueJob>,
+        most: usize,
+    ) -> Result<Vec<QueueJob>, QueueError> {
+        Ok(self.client().jobs(&self.name, state, after.map(|job| job.number), most).await?)
+    }
+
+    /// Reads the content of an unfinished job. Returns `None` if the queue has no such job.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`QueueError::Unreadable`] if the job cannot be decoded as `T`.
+    pub async fn read(&self, job: JobId) -> Result<Option<T>, QueueError>
+    where
+        T: DeserializeOwned,
+    {
+        let Some((_, message)) = self.client().read(&self.name, job).await? else {
+            return Ok(None);
+        };
+        let read = self.node.read_stored(&self.name, &message);
+        read.map(Some).map_err(|misfit| QueueError::Unreadable(misfit.to_string()))
+    }
+
+    /// Makes a failed or delayed job ready immediately, and resets its attempt count.
+    ///
+    /// Returns `false` if the queue has no failed or delayed job with this id.
+    pub async fn retry(&self, job: JobId) -> Result<bool, QueueError> {
+        Ok(self.change(QueueChange::Retry(Some(job))).await? > 0)
+    }
+
+    /// Removes a job that is not running. Its [state](Self::state) is then [`Cancelled`](JobStatus::Cancelled).
+    ///
+    /// Returns `false` if the queue has no job with this id, or if a worker has the job.
+    #[doc(alias = "cancel")]
+    pub async fn discard(&self, job: JobId) -> Result<bool, QueueError> {
+        Ok(self.change(QueueChange::Discard(Some(job))).await? > 0)
+    }
+
+    /// Stops handing jobs to workers, in the whole cluster, until [`resume`](Self::resume) is called. Workers finish
+    /// the jobs that they have, and jobs can still be pushed.
+    pub async fn pause(&self) -> Result<(), QueueError> {
+        self.change(QueueChange::Pause).await.map(drop)
+    }
+
+    /// Resumes the delivery of jobs after a [`pause`](Self::pause).
+    pub async fn resume(&self) -> Result<(), QueueError> {
+        self.change(QueueChange::Resume).await.map(drop)
+    }
+
+    /// Returns whether the queue is [paused](Self::pause).
+    pub async fn is_paused(&self) -> Result<bool, QueueError> {
+        Ok(self.client().status(&self.name).await?.is_some_and(|status| status.is_paused))
+    }
+
+    /// Applies a change, which may concern many jobs, and returns their number.
+    pub async fn change(&self, change: QueueChange) -> Result<usize, QueueError> {
+        loop {
+            match self.client().change(&self.name, change.clone()).await? {
+                // The queue was deleted, and a push would create it again without the pause.
+                None if change == QueueChange::Pause => {
+                    self.client().open(&self.name, Settings::default()).await?
+                }
+                jobs => return Ok(jobs.unwrap_or(0)),
+            }
+        }
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        self.queues.replicated().client()
+    }
+}
+
+impl<T> Clone for ReplicatedQueue<T> {
+    fn clone(&self) -> Self {
+        Self::new(self.name.clone(), self.node.clone(), self.queues.clone())
+    }
+}
+
+impl<T> fmt::Debug for ReplicatedQueue<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplicatedQueue").field("name", &self.name).finish_non_exhaustive()
+    }
+}

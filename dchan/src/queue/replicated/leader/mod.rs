@@ -1,0 +1,121 @@
+//! What the leader does during one term.
+//!
+//! Clients' requests and workers' outcomes gather in the [`Agenda`]. The [`proposer`] turns all of them into one entry
+//! at a time, and lends the next jobs in the same entry. A [`feeder`] for each queue hands lent jobs to workers.
+//! Meanwhile, the [`search`] looks for the jobs that earlier leaders have lent.
+//!
+//! The agenda's lock is taken before that of the state.
+
+mod agenda;
+mod feeder;
+mod lending;
+mod proposal;
+mod proposer;
+mod queries;
+mod search;
+
+use std::{sync::Arc, time::Duration};
+
+use dchan_core::{LogLimit, Node, internal::queue::FencedOutcome};
+use dchan_raft::internal::{Group, Term};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, oneshot},
+    task::JoinSet,
+    time::sleep,
+};
+
+use self::agenda::Agenda;
+use super::{
+    protocol::{Answer, Request},
+    state::State,
+};
+
+/// How often a leader that waits looks at its lease.
+const LEASE_CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+/// This node as the leader of the replicated queues, for one term.
+pub(crate) struct Leader {
+    node: Node,
+    group: Group<State>,
+    term: Term<State>,
+    agenda: Mutex<Agenda>,
+    /// Wakes the proposer.
+    has_news: Notify,
+    log: LogLimit,
+}
+
+impl Leader {
+    pub(super) fn new(node: Node, group: Group<State>, term: Term<State>) -> Arc<Self> {
+        let agenda = Mutex::new(group.read(Agenda::new));
+        Arc::new(Self {
+            node,
+            group,
+            term,
+            agenda,
+            has_news: Notify::new(),
+            log: LogLimit::default(),
+        })
+    }
+
+    /// Leads until the term ends or the node closes.
+    pub(super) async fn run(self: &Arc<Self>) {
+        let mut feeders = JoinSet::new();
+        let searching = async {
+            search::run(self).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = self.node.closing() => {}
+            () = self.term.ended() => {}
+            () = proposer::run(self, &mut feeders) => {}
+            () = searching => {}
+        }
+        self.agenda.lock().close();
+        feeders.shutdown().await;
+    }
+
+    /// Handles a request. Returns `None`, and has changed nothing, unless a majority follows this leader.
+    pub(super) async fn answer(self: &Arc<Self>, request: Request) -> Option<Answer> {
+        if let Request::Query(query) = request {
+            self.term.confirm().await.ok()?;
+            return queries::answer(self, query).await;
+        }
+        if !self.term.has_lease() {
+            return None;
+        }
+        if let Request::Outcomes(outcomes) = &request {
+            self.on_last_outcomes(outcomes);
+        }
+        let (answer, answered) = oneshot::channel();
+        self.agenda.lock().add_request(request, answer)?;
+        self.has_news.notify_one();
+        let lapsed = async {
+            sleep(LEASE_CHECK_PERIOD).await;
+            while self.term.has_lease() {
+                sleep(LEASE_CHECK_PERIOD).await;
+            }
+        };
+        Some(tokio::select! {
+            biased;
+            answer = answered => answer.unwrap_or(Answer::Unconfirmed),
+            () = lapsed => Answer::Unconfirmed,
+        })
+    }
+
+    /// Hands out no more jobs, because the node is shutting down. Outcomes are still committed.
+    pub(super) fn stop_feeding(&self) {
+        self.agenda.lock().stop_feeding();
+    }
+
+    fn on_last_outcomes(&self, outcomes: &[FencedOutcome]) {
+        self.with(|agenda, state| search::on_last_outcomes(self, agenda, state, outcomes));
+    }
+
+    /// Runs `work` under the locks of the agenda and of the state.
+    fn with<R>(&self, work: impl FnOnce(&mut Agenda, &State) -> R) -> R {
+        let mut agenda = self.agenda.lock();
+        self.group.read(|state| work(&mut agenda, state))
+    }
+}

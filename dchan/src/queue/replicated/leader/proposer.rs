@@ -1,0 +1,178 @@
+//! Commits one entry at a time, with all that has gathered since the last one (group commit).
+
+use std::{sync::Arc, time::Duration};
+
+use dchan_core::internal::{environment, queue::QueueHost};
+use tokio::{
+    sync::Notify,
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+
+use super::{
+    Leader,
+    agenda::Agenda,
+    feeder,
+    proposal::{Limits, Proposal, Waiter},
+};
+use crate::queue::replicated::{
+    entry::Outcome,
+    protocol::Answer,
+    state::{Applied, Phase, QueueNumber, State, Verdict, group_time},
+};
+
+/// How long the outcome of a job waits for an entry that is needed anyway.
+const OUTCOME_LINGER: Duration = Duration::from_millis(5);
+/// The longest wait for a delayed job, after which the group's clock is read again.
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
+
+/// What the proposer does next.
+enum Next {
+    Commit(Proposal),
+    /// Waits for news, at most until this time.
+    Wait(Option<Instant>),
+}
+
+/// Commits entries until the term ends, and starts the feeders of queues that have jobs.
+pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
+    leader.with(|agenda, state| {
+        state
+            .queues_after(None)
+            .for_each(|queue| on_changed(leader, agenda, state, queue, feeders));
+    });
+    loop {
+        let limits = Limits {
+            message: QueueHost(&leader.node).max_message(),
+            full: leader.term.lack_of_room(),
+        };
+        let now = leader.group.now();
+        let mut proposal = match leader.with(|agenda, state| next(agenda, state, &limits, now)) {
+            Next::Commit(proposal) => proposal,
+            Next::Wait(None) => {
+                leader.has_news.notified().await;
+                continue;
+            }
+            Next::Wait(Some(until)) => {
+                let _is_due = timeout_at(until, leader.has_news.notified()).await;
+                continue;
+            }
+        };
+        let payloads = std::mem::take(&mut proposal.payloads);
+        let Ok(applied) = leader.term.commit(proposal.entry.encode(), payloads).await else {
+            return;
+        };
+        leader.with(|agenda, state| {
+            account(agenda, &proposal, &applied);
+            let queues = applied.changed.keys().chain(&proposal.suspended);
+            queues.for_each(|queue| on_changed(leader, agenda, state, *queue, feeders));
+            answer(agenda, state, proposal, applied, &limits);
+        });
+        while feeders.try_join_next().is_some() {}
+    }
+}
+
+/// `now` is the time of the group.
+fn next(agenda: &mut Agenda, state: &State, limits: &Limits, now: Duration) -> Next {
+    let until_due =
+        state.next_due().map(|due| Duration::from_millis(due.saturating_sub(group_time(now))));
+    let due = until_due.map(|time| Instant::now() + time.min(MAX_SLEEP));
+    let deadline = agenda
+        .outcomes
+        .front()
+        .map(|first| first.since + OUTCOME_LINGER)
+        .into_iter()
+        .chain(due)
+        .min();
+    let is_due = deadline.is_some_and(|deadline| deadline <= Instant::now());
+    // An entry only for loans is worth its fsync once a queue runs low.
+    let is_low = |queue: &QueueNumber| {
+        let lending = agenda.queues.get(queue).filter(|lending| lending.is_running_low());
+        lending.is_some() && state.jobs().count(*queue, Phase::Waiting) > 0
+    };
+    if !is_due && agenda.requests.is_empty() && !agenda.hungry.iter().any(is_low) {
+        agenda.hungry.clear();
+        return Next::Wait(deadline);
+    }
+    match Proposal::build(agenda, state, limits) {
+        proposal if proposal.is_empty() && !is_due => Next::Wait(deadline),
+        proposal => Next::Commit(proposal),
+    }
+}
+
+/// Updates the agenda after a commit.
+fn account(agenda: &mut Agenda, proposal: &Proposal, applied: &Applied) {
+    for (queue, tally) in &applied.changed {
+        agenda.queues.entry(*queue).or_default().on_changed(*tally);
+    }
+    for (queue, job) in &proposal.settled {
+        agenda.queues.get_mut(queue).map(|lending| lending.running.remove(job));
+    }
+    for (queue, job) in &applied.lent {
+        // A lost worker may have completed the job meanwhile.
+        let lending = agenda.queues.get_mut(queue).filter(|lending| !lending.running.contains(job));
+        lending.map(|lending| lending.held.insert(*job));
+    }
+    for queue in &proposal.suspended {
+        agenda.queues.entry(*queue).or_default().is_suspended = false;
+    }
+}
+
+/// Wakes the feeder of a queue that has changed, or starts one if the queue has its first job.
+fn on_changed(
+    leader: &Arc<Leader>,
+    agenda: &mut Agenda,
+    state: &State,
+    number: QueueNumber,
+    feeders: &mut JoinSet<()>,
+) {
+    let Some(queue) = state.queue(number) else {
+        return agenda.queues.remove(&number).iter().for_each(|lending| lending.wake_feeder());
+    };
+    agenda.hungry.insert(number);
+    let lending = agenda.queues.entry(number).or_default();
+    lending.wake_feeder();
+    let has_jobs = !lending.held.is_empty() || state.jobs().count(number, Phase::Waiting) > 0;
+    if lending.feeder.is_none() && has_jobs {
+        let wake = lending.feeder.insert(Arc::new(Notify::new())).clone();
+        feeders.spawn(environment::task(feeder::run(
+            leader.clone(),
+            number,
+            queue.name.clone(),
+            wake,
+        )));
+    }
+}
+
+fn answer(agenda: &Agenda, state: &State, proposal: Proposal, applied: Applied, limits: &Limits) {
+    let (mut verdicts, seen) = (applied.verdicts.into_iter(), applied.entries);
+    for (waiter, client) in proposal.waiters {
+        let answer = match waiter {
+            Waiter::Fixed(answer) => answer,
+            Waiter::Batch(queues) => match verdicts.next() {
+                Some(Verdict::Applied(mut outcomes)) => {
+                    outcomes
+                        .iter_mut()
+                        .zip(queues)
+                        .for_each(|(known, queue)| _ = refine(agenda, state, queue, known));
+                    Answer::Applied { outcomes, seen, full: limits.full.clone() }
+                }
+                Some(Verdict::Forgotten) | None => Answer::Forgotten { seen },
+            },
+        };
+        // An error means that the client has stopped waiting.
+        let _ = client.send(answer);
+    }
+}
+
+/// Corrects the state of a known job, as the log does not say whether it is running.
+fn refine(
+    agenda: &Agenda,
+    state: &State,
+    queue: Option<QueueNumber>,
+    outcome: &mut Outcome,
+) -> Option<()> {
+    let Outcome::Known { id, state: Some(shown) } = outcome else { return None };
+    let (number, job) = state.jobs().by_id(queue?, *id)?;
+    *shown = agenda.queues.get(&job.queue)?.state_of(number, job);
+    Some(())
+}

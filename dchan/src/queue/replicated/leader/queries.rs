@@ -1,0 +1,122 @@
+//! Answers questions about queues and jobs, from the state and from what the leader knows of running jobs.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use dchan_core::{JobId, Namespace, internal::environment};
+
+use super::{Leader, agenda::Agenda};
+use crate::queue::{
+    JobState, QueueJob, QueueStatus,
+    replicated::{
+        entry::{JobNumber, Millis},
+        protocol::{Answer, ContentPart, Query},
+        state::{End, Job, Phase, QueueNumber, State, group_time},
+        status::JobStatus,
+    },
+};
+
+/// The maximum number of queues or jobs in one answer. A job has up to 8 KiB of text.
+const MAX_LISTED: usize = 250;
+
+/// Returns `None` if this member cannot read its files.
+pub(super) async fn answer(leader: &Leader, query: Query) -> Option<Answer> {
+    let now = group_time(leader.group.now());
+    Some(match query {
+        Query::Queues { after } => Answer::Queues(leader.with(|agenda, state| {
+            let queues = state.queues_after(after.as_ref()).take(MAX_LISTED);
+            queues.filter_map(|queue| queue_status(agenda, state, queue)).collect()
+        })),
+        Query::Queue(name) => Answer::Queues(leader.with(|agenda, state| {
+            state
+                .number_of(&name)
+                .and_then(|queue| queue_status(agenda, state, queue))
+                .into_iter()
+                .collect()
+        })),
+        Query::Jobs { queue, state: shown, after, most } => {
+            Answer::Jobs(leader.with(|agenda, state| {
+                let Some(queue) = state.number_of(&queue) else { return Vec::new() };
+                let first = after.map_or(0, |after| after.saturating_add(1));
+                let numbers = agenda.queues.entry(queue).or_default().list(
+                    state,
+                    queue,
+                    &[shown],
+                    first,
+                    most.min(MAX_LISTED),
+                );
+                numbers
+                    .into_iter()
+                    .filter_map(|number| {
+                        Some(describe(number, state.jobs().get(number)?, shown, now))
+                    })
+                    .collect()
+            }))
+        }
+        Query::Status { queue, job } => {
+            Answer::Status(leader.with(|agenda, state| job_status(agenda, state, &queue, job, now)))
+        }
+        Query::Read { queue, job, part } => return read(leader, &queue, job, part).await,
+    })
+}
+
+pub(super) fn queue_status(
+    agenda: &mut Agenda,
+    state: &State,
+    number: QueueNumber,
+) -> Option<QueueStatus> {
+    let queue = state.queue(number)?;
+    Some(QueueStatus {
+        name: queue.name.clone(),
+        jobs: agenda.queues.entry(number).or_default().counts(state, number),
+        is_paused: queue.is_paused,
+        attempts: Some(queue.settings.retry_policy().attempts),
+        fault: None,
+        is_closed: false,
+        is_paused_everywhere: queue.is_paused,
+        is_replicated: true,
+    })
+}
+
+/// Describes a job that is in the state `shown`, at the time `now` of the group.
+pub(super) fn describe(number: JobNumber, job: &Job, shown: JobState, now: Millis) -> QueueJob {
+    let due_in = if job.phase == Phase::Delayed { job.time.saturating_sub(now) } else { 0 };
+    QueueJob {
+        id: job.id(),
+        state: shown,
+        attempts: u32::from(job.attempts) + u32::from(shown == JobState::Running),
+        pushed_at: UNIX_EPOCH + Duration::from_secs(job.pushed_at.into()),
+        due_in: Duration::from_millis(due_in),
+        reason: job.reason().map(String::from),
+        unique: job.unique().map(String::from),
+        number,
+    }
+}
+
+fn job_status(
+    agenda: &mut Agenda,
+    state: &State,
+    queue: &Namespace,
+    id: JobId,
+    now: Millis,
+) -> JobStatus {
+    let Some(queue) = state.number_of(queue) else { return JobStatus::Unknown };
+    match (state.jobs().by_id(queue, id), state.end_of(queue, id, now)) {
+        (Some((number, job)), _) => {
+            agenda.queues.entry(queue).or_default().state_of(number, job).into()
+        }
+        (None, Some(End::Done)) => JobStatus::Done,
+        (None, Some(End::Cancelled)) => JobStatus::Cancelled,
+        (None, None) => JobStatus::Unknown,
+    }
+}
+
+async fn read(leader: &Leader, queue: &Namespace, id: JobId, part: usize) -> Option<Answer> {
+    let found = leader.group.read(|state| {
+        let (number, job) = state.jobs().by_id(state.number_of(queue)?, id)?;
+        Some((number, job.blobs(number).count(), job.blobs(number).nth(part)?))
+    });
+    let Some((job, parts, blob)) = found else { return Some(Answer::Read(None)) };
+    let group = leader.group.clone();
+    let content = environment::spawn_blocking(move || group.read_blob(blob)).await.ok()?.ok()?;
+    Some(Answer::Read(content.map(|content| ContentPart { job, parts, content })))
+}

@@ -1,0 +1,153 @@
+//! This node's copy of the replicated queues: answers clients, and leads when it is elected.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use dchan_core::{
+    Node, OpenError,
+    internal::{environment, queue::QueueHost},
+};
+use dchan_raft::internal::{FoundError, Group, GroupConfig};
+use tokio::{sync::watch, time::timeout};
+
+use super::{
+    content::PART_LEN,
+    leader::Leader,
+    protocol::{
+        Action, Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, MAX_TEXT_LEN, Request,
+        SERVICES,
+    },
+    state::State,
+};
+
+/// How long a node that shuts down waits for its successor as the leader.
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The part of a node with a data directory. It is idle unless the node is or was a founder.
+pub(crate) struct Member {
+    node: Node,
+    group: Group<State>,
+    /// Set while this node leads.
+    leader: watch::Sender<Option<Arc<Leader>>>,
+    /// The node is shutting down, so it hands out no jobs even if it is elected.
+    is_stopping: AtomicBool,
+}
+
+impl Member {
+    /// Call it in the node's runtime.
+    pub(super) fn start(node: &Node, config: GroupConfig) -> Result<Arc<Self>, OpenError> {
+        let (group, (leader, is_stopping)) = (Group::start(node, config), Default::default());
+        let member = Arc::new(Self { node: node.that_lets_stop(), group, leader, is_stopping });
+        tokio::spawn(environment::task(member.clone().lead()));
+        for service in SERVICES {
+            let member = Arc::downgrade(&member);
+            node.serve_nodes_to_the_end(service, move |request| {
+                let member = member.upgrade();
+                async move {
+                    match member {
+                        Some(member) => member.answer(request).await,
+                        None => Answer::NotLeader { leader: None, reason: "it has stopped".into() },
+                    }
+                }
+            })?;
+        }
+        Ok(member)
+    }
+
+    pub(crate) fn group(&self) -> &Group<State> {
+        &self.group
+    }
+
+    /// Returns this node as the leader, if it leads.
+    pub(crate) fn leader(&self) -> Option<Arc<Leader>> {
+        self.leader.borrow().clone()
+    }
+
+    /// Prepares a graceful shutdown: commits the outcomes that have arrived, and hands the leadership over.
+    pub(super) async fn step_down(self: Arc<Self>) {
+        self.is_stopping.store(true, SeqCst);
+        if let Some(leader) = self.leader() {
+            leader.stop_feeding();
+            // The next leader asks the workers for any outcomes that this does not commit.
+            let _is_late =
+                timeout(STEP_DOWN_TIMEOUT / 2, leader.answer(Request::Outcomes(Vec::new()))).await;
+        }
+        self.group.step_down(STEP_DOWN_TIMEOUT).await;
+    }
+
+    /// Leads in each term for which this node is elected, until it closes.
+    async fn lead(self: Arc<Self>) {
+        while let Some(term) = self.group.lead().await {
+            let leader = Leader::new(self.node.clone(), self.group.clone(), term);
+            self.leader.send_replace(Some(leader.clone()));
+            if self.is_stopping.load(SeqCst) {
+                leader.stop_feeding();
+            }
+            leader.run().await;
+            self.leader.send_replace(None);
+        }
+    }
+
+    async fn answer(&self, request: Request) -> Answer {
+        if let Err(reason) = self.check(&request) {
+            return Answer::Refused(reason);
+        }
+        let Some(leader) = self.leader() else { return self.redirect(request.needs_group()).await };
+        let reason = "no majority of the founders follows it".into();
+        leader.answer(request).await.unwrap_or(Answer::NotLeader { leader: None, reason })
+    }
+
+    /// Tells a client where to ask, and founds the group if the client needs one.
+    async fn redirect(&self, needs_group: bool) -> Answer {
+        let status = self.group.status().borrow().clone();
+        let reason = match status.fault {
+            Some(fault) => fault,
+            None if status.is_known => {
+                "it knows no leader, which a majority of the founders must elect".into()
+            }
+            None if !needs_group => "it knows no replicated queues".into(),
+            None => match self.group.found().await {
+                Ok(()) => "the founders have not elected a leader yet".into(),
+                Err(FoundError::Unanswered(reason)) => reason,
+                Err(FoundError::Unable(reason)) => return Answer::Unable(reason),
+            },
+        };
+        Answer::NotLeader {
+            leader: status.leader.filter(|leader| *leader != self.node.id()),
+            reason,
+        }
+    }
+
+    /// Checks the limits that keep entries and the state small. Clients of this version stay within them.
+    fn check(&self, request: &Request) -> Result<(), String> {
+        let limit = QueueHost(&self.node).max_message();
+        let is_valid = match request {
+            Request::Batch(_, commands) => {
+                let weight: usize = commands.iter().map(Command::weight).sum();
+                commands.len() <= MAX_BATCH_COMMANDS
+                    && weight <= MAX_BATCH_WEIGHT
+                    && commands.iter().all(has_short_texts)
+            }
+            // Headers do not count towards the limit, and may need one more part.
+            Request::Part { index, .. } if u64::from(*index) > limit / PART_LEN as u64 => {
+                return Err(format!(
+                    "the job exceeds `limits.message` of the leader, which is {limit} bytes"
+                ));
+            }
+            Request::Part { content, .. } => content.len() == PART_LEN,
+            Request::Outcomes(_) | Request::Query(_) => true,
+        };
+        is_valid
+            .then_some(())
+            .ok_or_else(|| "the request exceeds the limits of the protocol".into())
+    }
+}
+
+fn has_short_texts(command: &Command) -> bool {
+    !matches!(&command.action, Action::Push { job, .. } if job.text_len() > 2 * MAX_TEXT_LEN)
+}

@@ -1,0 +1,170 @@
+//! The requests of clients to the leader of the replicated queues. Fields and variants may be added.
+
+use bytes::Bytes;
+use dchan_core::{JobId, Namespace, NodeId, internal::queue::FencedOutcome};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    entry::{BatchId, Cursor, JobNumber, NewJob, Outcome, Settings},
+    status::JobStatus,
+};
+use crate::queue::{JobState, QueueChange, QueueJob, QueueStatus};
+
+/// The service for batches of commands, and for the last outcomes of workers.
+const COMMANDS: u8 = 40;
+/// The service for the parts of large jobs, which must not hold up other commands.
+const PARTS: u8 = 41;
+const QUERIES: u8 = 42;
+pub(super) const SERVICES: [u8; 3] = [COMMANDS, PARTS, QUERIES];
+
+/// The maximum number of commands in a batch.
+pub(super) const MAX_BATCH_COMMANDS: usize = 1024;
+/// The limit for the [weights](Command::weight) of the commands in a batch.
+pub(super) const MAX_BATCH_WEIGHT: usize = 512 << 10;
+/// The maximum length of a unique key, and of the reason of a failure, in bytes.
+pub(crate) const MAX_TEXT_LEN: usize = 4096;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Request {
+    Batch(BatchId, Vec<Command>),
+    Part {
+        upload: u64,
+        index: u32,
+        content: Bytes,
+    },
+    /// The last outcomes of the workers of a process that is about to exit. The answer follows their commit.
+    Outcomes(Vec<FencedOutcome>),
+    Query(Query),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Command {
+    pub(crate) queue: Namespace,
+    pub(crate) action: Action,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Action {
+    /// Creates the queue unless it exists, and changes the settings that are set.
+    Open(Settings),
+    /// Adds a job, and creates the queue if necessary. `size` is that of the whole message, with its schema.
+    Push {
+        job: NewJob,
+        size: u64,
+        content: Bytes,
+    },
+    Change(QueueChange, Option<Cursor>),
+    /// Removes the queue, unless it has jobs.
+    Delete,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Query {
+    /// The status of the queues whose names follow `after`, one page at a time.
+    Queues {
+        after: Option<Namespace>,
+    },
+    Queue(Namespace),
+    Jobs {
+        queue: Namespace,
+        state: JobState,
+        after: Option<JobNumber>,
+        most: usize,
+    },
+    Status {
+        queue: Namespace,
+        job: JobId,
+    },
+    /// One part of the content of a job.
+    Read {
+        queue: Namespace,
+        job: JobId,
+        part: usize,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Answer {
+    /// The outcome of each command. `seen` is for the next [`BatchId`], and `full` explains [`Outcome::Full`].
+    Applied {
+        outcomes: Vec<Outcome>,
+        seen: u64,
+        full: Option<String>,
+    },
+    /// Nothing was applied now, but the group cannot tell whether an earlier copy of the batch was.
+    Forgotten {
+        seen: u64,
+    },
+    /// The part or the outcomes are committed.
+    Committed,
+    Queues(Vec<QueueStatus>),
+    Jobs(Vec<QueueJob>),
+    Status(JobStatus),
+    Read(Option<ContentPart>),
+    /// The disks are too full for the part, for this reason.
+    Full(String),
+    /// The request can never succeed, for this reason. It has changed nothing.
+    Refused(String),
+    /// The founders cannot keep replicated queues, for this reason.
+    Unable(String),
+    /// This node cannot handle the request now, and has changed nothing.
+    NotLeader {
+        leader: Option<NodeId>,
+        reason: String,
+    },
+    /// This node has lost its majority while it handled the request, which may still take effect.
+    Unconfirmed,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ContentPart {
+    /// Shows whether two parts belong to the same job, as an id can be used again.
+    pub(super) job: JobNumber,
+    pub(super) parts: usize,
+    pub(super) content: Bytes,
+}
+
+impl Request {
+    pub(super) fn service(&self) -> u8 {
+        match self {
+            Self::Batch(..) | Self::Outcomes(_) => COMMANDS,
+            Self::Part { .. } => PARTS,
+            Self::Query(_) => QUERIES,
+        }
+    }
+
+    /// Returns an upper bound for the bytes that the request adds to an entry.
+    pub(super) fn weight(&self) -> usize {
+        match self {
+            Self::Batch(_, commands) => 64 + commands.iter().map(Command::weight).sum::<usize>(),
+            Self::Part { content, .. } => 64 + content.len(),
+            Self::Outcomes(_) | Self::Query(_) => 0,
+        }
+    }
+
+    /// Returns whether the request is a reason to found the group if the cluster has none.
+    pub(super) fn needs_group(&self) -> bool {
+        let creates =
+            |command: &Command| matches!(command.action, Action::Open(_) | Action::Push { .. });
+        match self {
+            Self::Batch(_, commands) => commands.iter().any(creates),
+            Self::Part { .. } => true,
+            Self::Outcomes(_) | Self::Query(_) => false,
+        }
+    }
+}
+
+impl Command {
+    /// Returns an upper bound for the bytes that the command adds to an entry, without the lists of changed jobs.
+    pub(super) fn weight(&self) -> usize {
+        let variable = match &self.action {
+            Action::Push { job, content, .. } => job.text_len() + content.len(),
+            Action::Change(
+                QueueChange::RetryReason(reason, _) | QueueChange::DiscardReason(reason, _),
+                _,
+            ) => reason.len(),
+            Action::Open(_) | Action::Change(..) | Action::Delete => 0,
+        };
+        160 + self.queue.as_str().len() + variable
+    }
+}

@@ -1,0 +1,137 @@
+use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
+
+use dchan_core::{Headers, JobId, StoredMessage, begin_pushing};
+use serde::Serialize;
+
+use super::{
+    ReplicatedQueue,
+    client::ClientError,
+    entry::{NewJob, Outcome, millis},
+};
+use crate::queue::{PushError, PushOutcome};
+
+/// A builder for one push, returned by [`ReplicatedQueue::push`]. Await it to add the job.
+#[must_use = "a job is added when this is awaited"]
+pub struct ReplicatedPush<T> {
+    queue: ReplicatedQueue<T>,
+    job: T,
+    options: NewJob,
+    headers: Headers,
+}
+
+impl<T> ReplicatedPush<T> {
+    pub(super) fn new(queue: ReplicatedQueue<T>, job: T) -> Self {
+        Self {
+            queue,
+            job,
+            options: NewJob::new(JobId(fastrand::u128(..))),
+            headers: Headers::default(),
+        }
+    }
+
+    /// Delays the job: no worker gets it before `delay` has passed.
+    ///
+    /// The founders measure the delay with a monotonic clock, so it does not matter what their wall clocks say. A wall
+    /// clock only measures the time during which all of them were down.
+    #[doc(alias = "delay")]
+    pub fn after(mut self, delay: Duration) -> Self {
+        self.options.delay = millis(delay);
+        self
+    }
+
+    /// Deduplicates the job: it is only added if no other job in the queue has this key, which may have up to 4 KiB.
+    ///
+    /// A key is free again once its job is done or [discarded](ReplicatedQueue::discard). A failed job keeps its key.
+    #[doc(alias = "deduplicate")]
+    pub fn unique(mut self, key: impl Into<String>) -> Self {
+        self.options.unique = Some(key.into().into());
+        self
+    }
+
+    /// Sets the id of the job. The default is a random id.
+    ///
+    /// The push adds nothing while the queue has a job with this id. The id is free again once that job is done or
+    /// discarded, unless its push has asked to [`remember`](Self::remember) it.
+    pub fn id(mut self, id: JobId) -> Self {
+        self.options.id = id;
+        self
+    }
+
+    /// Keeps the [id](Self::id) taken for this long after the job is done or discarded. The id then serves as an
+    /// idempotency key, for example in a transactional outbox.
+    ///
+    /// Each remembered id takes about 120 bytes of memory on each founder.
+    #[doc(alias = "idempotency")]
+    pub fn remember(mut self, time: Duration) -> Self {
+        self.options.remember = millis(time);
+        self
+    }
+
+    /// Sets the headers of the job. Workers read them with [`Job::headers`](dchan_core::Job::headers).
+    pub fn headers(mut self, headers: Headers) -> Self {
+        self.headers = headers;
+        self
+    }
+}
+
+impl<T: Serialize + Send + 'static> ReplicatedPush<T> {
+    async fn run(self) -> Result<PushOutcome, PushError<T>> {
+        let Self { queue, job, options, mut headers } = self;
+        headers.check().map_err(PushError::Headers)?;
+        let message = match StoredMessage::new(&job) {
+            Ok(message) => message,
+            Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
+        };
+        let (id, span) = (options.id, begin_pushing(queue.name(), options.id, &mut headers));
+        let pushed = queue.client().push(queue.name(), options, &headers, message).await;
+        span.end(pushed.as_ref().err().map(kind_of));
+        match pushed {
+            Ok(Outcome::Added) => Ok(PushOutcome::Added(id)),
+            Ok(Outcome::Known { id, state }) => Ok(PushOutcome::Known { id, state }),
+            Ok(other) => Err(PushError::Unconfirmed {
+                job,
+                reason: format!("the leader has answered {other:?}"),
+            }),
+            Err(ClientError::NoQuorum(reason)) => {
+                Err(PushError::NoQuorum { job, reason: format!("{reason}; the job is not stored") })
+            }
+            Err(ClientError::Unconfirmed(reason)) => Err(PushError::Unconfirmed {
+                job,
+                reason: format!("{reason}; the job may be stored"),
+            }),
+            Err(ClientError::Full(reason)) => Err(PushError::Disk { job, reason }),
+            Err(ClientError::TooLarge { size, limit }) => {
+                Err(PushError::TooLarge { job, size, limit })
+            }
+            Err(ClientError::Unable(reason) | ClientError::Refused(reason)) => {
+                Err(PushError::Refused { job, reason })
+            }
+        }
+    }
+}
+
+impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
+    type Output = Result<PushOutcome, PushError<T>>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl<T> fmt::Debug for ReplicatedPush<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplicatedPush").field("id", &self.options.id).finish_non_exhaustive()
+    }
+}
+
+/// Returns the error kind that is recorded in spans.
+fn kind_of(error: &ClientError) -> &'static str {
+    match error {
+        ClientError::NoQuorum(_) => "NoQuorum",
+        ClientError::Unconfirmed(_) => "Unconfirmed",
+        ClientError::Full(_) => "Disk",
+        ClientError::TooLarge { .. } => "TooLarge",
+        ClientError::Unable(_) | ClientError::Refused(_) => "Refused",
+    }
+}

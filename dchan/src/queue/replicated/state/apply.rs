@@ -1,0 +1,352 @@
+//! Applies one entry to the state.
+
+use std::collections::BTreeMap;
+
+use dchan_core::Namespace;
+use dchan_raft::internal::Blobs;
+
+use super::{End, Job, Phase, Queue, QueueNumber, State, Verdict, jobs::Details};
+use crate::queue::{
+    JobState,
+    replicated::entry::{
+        BatchId, Cursor, Entry, JobNumber, Millis, NewJob, Op, Origin, Outcome, Return, Settings,
+        Step,
+    },
+};
+
+pub(crate) const MAX_QUEUES: usize = 10_000;
+/// The number of outcomes that all queues together keep.
+pub(super) const MAX_OUTCOMES: usize = 1 << 17;
+/// The number of delays and outcomes that can expire in one entry, so that none holds the state's lock for long.
+const MAX_EXPIRIES: usize = 10_000;
+/// The reason of a job that was offered to workers in vain.
+const UNREADABLE: &str = "no free worker can read it, or takes one so large";
+
+/// What an entry has changed.
+#[derive(Debug, Default)]
+pub(crate) struct Applied {
+    /// The number of entries so far.
+    pub(crate) entries: u64,
+    /// One for each batch in the entry.
+    pub(crate) verdicts: Vec<Verdict>,
+    pub(crate) lent: Vec<(QueueNumber, JobNumber)>,
+    /// The queues that have changed in any way.
+    pub(crate) changed: BTreeMap<QueueNumber, Tally>,
+}
+
+/// Counts what has happened to the jobs of a queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) pushed: u64,
+    pub(crate) done: u64,
+    pub(crate) failed: u64,
+    pub(crate) attempts_failed: u64,
+}
+
+/// An entry while it is applied.
+struct Applier<'a> {
+    state: &'a mut State,
+    blobs: &'a mut dyn Blobs,
+    wall: u32,
+    applied: Applied,
+}
+
+pub(super) fn apply(
+    state: &mut State,
+    entry: Entry,
+    now: Millis,
+    blobs: &mut dyn Blobs,
+) -> Applied {
+    (state.now, state.entries) = (state.now.max(now), state.entries.saturating_add(1));
+    let applied = Applied { entries: state.entries, ..Applied::default() };
+    let mut applier = Applier { state, blobs, wall: entry.wall, applied };
+    entry.ops.into_iter().for_each(|op| applier.apply(op));
+    applier.expire();
+    applier.applied
+}
+
+impl Applier<'_> {
+    fn apply(&mut self, op: Op) {
+        match op {
+            Op::Batch(batch, steps) => self.batch(batch, steps),
+            Op::Part { upload, index, payload } => {
+                let keep = || self.blobs.keep(payload as usize);
+                self.state.uploads.add(upload, index, self.state.now, keep);
+            }
+            Op::Abandon { upload } => self.state.uploads.abandon(upload, self.blobs),
+            Op::Lend { job, is_counted } => self.lend(job, is_counted),
+            Op::Done(job) => _ = self.finish(job, End::Done),
+            Op::Back(job, how) => self.take_back(job, how),
+        }
+    }
+
+    fn batch(&mut self, batch: BatchId, steps: Vec<Step>) {
+        let verdict = self.state.sessions.check(batch).unwrap_or_else(|| {
+            let outcomes: Vec<_> = steps.into_iter().map(|step| self.step(step)).collect();
+            self.state.sessions.record(batch, self.state.entries, outcomes.clone());
+            Verdict::Applied(outcomes)
+        });
+        self.applied.verdicts.push(verdict);
+    }
+
+    fn step(&mut self, step: Step) -> Outcome {
+        match step {
+            Step::Open(name, settings) => match self.open(name) {
+                Some(number) => self.change_queue(number, |queue| queue.settings.set(&settings)),
+                None => Outcome::TooManyQueues,
+            },
+            Step::Push { queue, job, payload, lend } => {
+                let upload = job.upload;
+                let outcome = self.push(queue, job, payload, lend);
+                upload.inspect(|upload| self.state.uploads.abandon(upload.id, self.blobs));
+                outcome
+            }
+            Step::SetPaused(name, is_paused) => match self.state.number_of(&name) {
+                Some(number) => self.change_queue(number, |queue| queue.is_paused = is_paused),
+                None => Outcome::NoQueue,
+            },
+            Step::Retry(jobs, rest) => changed(jobs, rest, |job| self.retry(job)),
+            Step::Discard(jobs, rest) => {
+                changed(jobs, rest, |job| self.finish(job, End::Cancelled))
+            }
+            Step::Delete(name) => self.delete(&name),
+            Step::Answer(outcome) => outcome,
+        }
+    }
+
+    // ---- queues ----
+
+    /// Returns the number of a queue, which is created if necessary. Returns `None` if there are too many.
+    fn open(&mut self, name: Namespace) -> Option<QueueNumber> {
+        let state = &mut *self.state;
+        if let Some(number) = state.number_of(&name) {
+            return Some(number);
+        }
+        let number = state.next_queue;
+        state.next_queue = number.checked_add(1).filter(|_| state.queues.len() < MAX_QUEUES)?;
+        state.names.insert(name.clone(), number);
+        state
+            .queues
+            .insert(number, Queue { name, settings: Settings::default(), is_paused: false });
+        self.tally(number);
+        Some(number)
+    }
+
+    fn change_queue(&mut self, number: QueueNumber, change: impl FnOnce(&mut Queue)) -> Outcome {
+        self.state.queues.get_mut(&number).map(change);
+        self.tally(number);
+        Outcome::OK
+    }
+
+    fn delete(&mut self, name: &Namespace) -> Outcome {
+        let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
+        let phases = [Phase::Waiting, Phase::Delayed, Phase::Lent, Phase::Failed];
+        if phases.into_iter().any(|phase| self.state.jobs.count(number, phase) > 0) {
+            return Outcome::HasJobs;
+        }
+        self.state.names.remove(name);
+        self.state.queues.remove(&number);
+        self.state.jobs.forget_queue(number);
+        self.tally(number);
+        Outcome::OK
+    }
+
+    // ---- jobs ----
+
+    fn push(&mut self, queue: Namespace, new: NewJob, payload: u32, lend: bool) -> Outcome {
+        let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
+        let origin = new.origin;
+        if let Some(refusal) = origin.and_then(|origin| self.check_turn(origin)) {
+            return refusal;
+        }
+        let outcome = match self.find_duplicate(queue, &new) {
+            Some(known) => known,
+            None => {
+                let Some(number) = self.add(queue, new, payload) else {
+                    return Outcome::PartsMissing;
+                };
+                if lend {
+                    self.lend(number, false);
+                }
+                Outcome::Added
+            }
+        };
+        self.state.moved.extend(origin.map(|origin| (origin.store, origin.number)));
+        outcome
+    }
+
+    /// Returns the outcome for a job that must not move now.
+    fn check_turn(&self, origin: Origin) -> Option<Outcome> {
+        let last = self.state.moved.get(&origin.store).copied();
+        if Some(origin.number) <= last {
+            return Some(Outcome::Moved);
+        }
+        (origin.after > last).then_some(Outcome::OutOfTurn)
+    }
+
+    fn find_duplicate(&self, queue: QueueNumber, new: &NewJob) -> Option<Outcome> {
+        let State { jobs, remembered, now, .. } = &*self.state;
+        let known = |(_, job): (JobNumber, &Job)| {
+            let state = match job.phase {
+                Phase::Waiting | Phase::Lent => JobState::Waiting,
+                Phase::Delayed => JobState::Delayed,
+                Phase::Failed => JobState::Failed,
+            };
+            Outcome::Known { id: job.id(), state: Some(state) }
+        };
+        let is_over = Outcome::Known { id: new.id, state: None };
+        let by_id = jobs.by_id(queue, new.id).map(known);
+        by_id
+            .or_else(|| remembered.get(queue, new.id, *now).map(|_| is_over))
+            .or_else(|| jobs.by_key(queue, new.unique.as_deref()?).map(known))
+    }
+
+    /// Returns `None` if some of the job's content is missing.
+    fn add(&mut self, queue: QueueNumber, new: NewJob, payload: u32) -> Option<JobNumber> {
+        let NewJob { id, delay, unique, remember, upload, past, .. } = new;
+        let parts = upload.map_or(Some(Vec::new()), |upload| self.state.uploads.take(upload))?;
+        let Some(number) = self.blobs.keep(payload as usize) else {
+            parts.into_iter().for_each(|part| self.blobs.release(part));
+            return None;
+        };
+        let details = Details { unique, reason: None, parts, remember };
+        let mut job = Job {
+            id: id.0.to_le_bytes(),
+            queue,
+            pushed_at: self.wall,
+            phase: Phase::Waiting,
+            time: self.state.now,
+            attempts: 0,
+            misses: 0,
+            is_counted: false,
+            loans: 0,
+            details: (details != Details::default()).then(|| Box::new(details)),
+        };
+        schedule(&mut job, self.state.now, delay);
+        if let Some(past) = past {
+            (job.pushed_at, job.attempts) = (past.pushed_at, past.attempts);
+            job.set_reason(past.reason);
+            if past.is_failed {
+                (job.phase, job.time) = (Phase::Failed, self.state.now);
+            }
+        }
+        self.state.jobs.insert(number, job);
+        self.tally(queue).pushed += 1;
+        Some(number)
+    }
+
+    fn lend(&mut self, number: JobNumber, is_counted: bool) {
+        let Some(queue) = self.queue_if(number, &[Phase::Waiting]) else { return };
+        self.state.jobs.update(number, |job| {
+            (job.phase, job.is_counted, job.loans) =
+                (Phase::Lent, is_counted, job.loans.wrapping_add(1));
+        });
+        self.applied.lent.push((queue, number));
+    }
+
+    fn take_back(&mut self, number: JobNumber, how: Return) {
+        let Some(queue) = self.queue_if(number, &[Phase::Lent]) else { return };
+        let (now, tally) = (self.state.now, self.tally(queue));
+        tally.attempts_failed +=
+            u64::from(matches!(how, Return::Retry { .. } | Return::Fail { .. }));
+        tally.failed += u64::from(matches!(how, Return::Fail { .. }));
+        let end_attempt = |job: &mut Job, reason| {
+            (job.attempts, job.misses) = (job.attempts.saturating_add(1), 0);
+            job.set_reason(Some(reason));
+        };
+        self.state.jobs.update(number, |job| match how {
+            Return::Unbegun => job.phase = Phase::Waiting,
+            Return::Missing => {
+                (job.phase, job.misses) = (Phase::Waiting, job.misses.saturating_add(1))
+            }
+            Return::Unreadable { delay } => {
+                job.set_reason(Some(UNREADABLE.into()));
+                schedule(job, now, delay);
+            }
+            Return::Retry { delay, reason } => {
+                end_attempt(job, reason);
+                schedule(job, now, delay);
+            }
+            Return::Fail { reason } => {
+                end_attempt(job, reason);
+                (job.phase, job.time) = (Phase::Failed, now);
+            }
+        });
+    }
+
+    fn retry(&mut self, number: JobNumber) -> bool {
+        let now = self.state.now;
+        let is_found = self.queue_if(number, &[Phase::Failed, Phase::Delayed]).is_some();
+        if is_found {
+            self.state.jobs.update(number, |job| {
+                (job.attempts, job.misses) = (0, 0);
+                job.set_reason(None);
+                schedule(job, now, 0);
+            });
+        }
+        is_found
+    }
+
+    /// Removes a job in any phase, as a worker that was considered lost can still complete it.
+    fn finish(&mut self, number: JobNumber, end: End) -> bool {
+        let state = &mut *self.state;
+        let Some(job) = state.jobs.remove(number) else { return false };
+        job.blobs(number).for_each(|blob| self.blobs.release(blob));
+        let keep = state.queues.get(&job.queue).map_or(0, |queue| queue.settings.keep_outcomes());
+        state.outcomes.insert((job.queue, job.id), end, state.now.saturating_add(keep));
+        if let Some(details) = job.details.filter(|details| details.remember > 0) {
+            let until = state.now.saturating_add(details.remember).saturating_add(1);
+            state.remembered.insert((job.queue, job.id), end, until);
+        }
+        self.tally(job.queue).done += u64::from(end == End::Done);
+        true
+    }
+
+    /// Makes delayed jobs ready, and forgets what is too old.
+    fn expire(&mut self) {
+        let now = self.state.now;
+        for _ in 0..MAX_EXPIRIES {
+            let Some((_, number)) = self.state.jobs.first_due().filter(|(due, _)| *due <= now)
+            else {
+                break;
+            };
+            self.queue_if(number, &[Phase::Delayed]);
+            self.state.jobs.update(number, |job| job.phase = Phase::Waiting);
+        }
+        while let Some((_, upload)) = self.state.uploads.first_due().filter(|(due, _)| *due <= now)
+        {
+            self.state.uploads.abandon(upload, self.blobs);
+        }
+        self.state.outcomes.prune(now, MAX_EXPIRIES, MAX_OUTCOMES);
+        self.state.remembered.prune(now, MAX_EXPIRIES, usize::MAX);
+    }
+
+    /// Returns the queue of a job that is in one of these phases, and notes that the queue changes.
+    fn queue_if(&mut self, number: JobNumber, phases: &[Phase]) -> Option<QueueNumber> {
+        let queue = self.state.jobs.get(number).filter(|job| phases.contains(&job.phase))?.queue;
+        self.tally(queue);
+        Some(queue)
+    }
+
+    /// Notes that a queue changes, and returns its counts for this entry.
+    fn tally(&mut self, queue: QueueNumber) -> &mut Tally {
+        self.applied.changed.entry(queue).or_default()
+    }
+}
+
+/// Makes a job ready after a delay.
+fn schedule(job: &mut Job, now: Millis, delay: Millis) {
+    (job.phase, job.time) = match delay {
+        0 => (Phase::Waiting, now),
+        // `now` is rounded down.
+        _ => (Phase::Delayed, now.saturating_add(delay).saturating_add(1)),
+    };
+}
+
+fn changed(
+    jobs: Vec<JobNumber>,
+    rest: Option<Cursor>,
+    mut change: impl FnMut(JobNumber) -> bool,
+) -> Outcome {
+    Outcome::Changed { jobs: jobs.into_iter().filter(|job| change(*job)).count() as u32, rest }
+}

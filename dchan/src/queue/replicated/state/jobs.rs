@@ -1,0 +1,231 @@
+//! The unfinished jobs of all queues, and the indexes that find them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    hash::{BuildHasher, RandomState},
+};
+
+use dchan_core::JobId;
+use dchan_raft::internal::SeqMap;
+use hashbrown::HashTable;
+use serde::{Deserialize, Serialize};
+
+use super::QueueNumber;
+use crate::queue::{
+    keeper::mix,
+    replicated::entry::{JobNumber, Millis},
+};
+
+/// The index of ids is split into so many tables, so that growing one of them does not stall the group.
+const ID_TABLES: usize = 256;
+
+/// An unfinished job, without its content.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Job {
+    /// A `u128` would add padding to each job.
+    pub(super) id: [u8; 16],
+    pub(crate) queue: QueueNumber,
+    /// The time of the push, in seconds since 1970.
+    pub(crate) pushed_at: u32,
+    pub(crate) phase: Phase,
+    /// When a delayed job is due, when a failed one has failed, and otherwise when it became ready.
+    pub(crate) time: Millis,
+    /// The number of attempts that have ended.
+    pub(crate) attempts: u8,
+    /// How often new leaders have found the job at no worker, since its last attempt.
+    pub(crate) misses: u8,
+    /// Whether the present loan counts as an attempt even if the job is missing afterwards.
+    pub(crate) is_counted: bool,
+    /// How often the job has been lent.
+    pub(super) loans: u32,
+    pub(super) details: Option<Box<Details>>,
+}
+
+/// The state of a job in the log. Only the leader knows which of the lent jobs are running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    Waiting,
+    Delayed,
+    Lent,
+    Failed,
+}
+
+/// What most jobs do not have.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Details {
+    pub(super) unique: Option<Box<str>>,
+    /// Why the last attempt failed.
+    pub(super) reason: Option<Box<str>>,
+    /// The blobs that precede the job's own.
+    pub(super) parts: Vec<u64>,
+    pub(super) remember: Millis,
+}
+
+/// The unfinished jobs. Checkpoints contain only the table, from which the indexes are rebuilt.
+pub(crate) struct Jobs {
+    table: SeqMap<Job>,
+    /// Exceeds the numbers of all jobs in the table.
+    end: JobNumber,
+    ids: Vec<HashTable<JobNumber>>,
+    hasher: RandomState,
+    keys: HashMap<(QueueNumber, Box<str>), JobNumber>,
+    phases: BTreeMap<(QueueNumber, Phase), BTreeSet<JobNumber>>,
+    due: BTreeSet<(Millis, JobNumber)>,
+}
+
+impl Job {
+    pub(crate) fn id(&self) -> JobId {
+        JobId(u128::from_le_bytes(self.id))
+    }
+
+    pub(crate) fn unique(&self) -> Option<&str> {
+        self.details.as_ref()?.unique.as_deref()
+    }
+
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.details.as_ref()?.reason.as_deref()
+    }
+
+    /// Returns the blobs with the content of the job that has this number, in order.
+    pub(crate) fn blobs(&self, number: JobNumber) -> impl Iterator<Item = u64> {
+        self.details.iter().flat_map(|details| details.parts.iter().copied()).chain([number])
+    }
+
+    /// Returns a number that identifies the present loan of the job among all loans of jobs with its id. Workers
+    /// remember outcomes under it, so it must be the same in all versions.
+    pub(crate) fn stamp(&self, number: JobNumber) -> u64 {
+        mix(mix(number) ^ (u64::from(self.pushed_at) << 32 | u64::from(self.loans)))
+    }
+
+    pub(super) fn set_reason(&mut self, reason: Option<Box<str>>) {
+        if reason.is_some() || self.details.is_some() {
+            self.details.get_or_insert_default().reason = reason;
+        }
+    }
+}
+
+impl Jobs {
+    pub(crate) fn get(&self, number: JobNumber) -> Option<&Job> {
+        self.table.get(number)
+    }
+
+    pub(crate) fn by_id(&self, queue: QueueNumber, id: JobId) -> Option<(JobNumber, &Job)> {
+        let key = (queue, id.0.to_le_bytes());
+        let hash = self.hasher.hash_one(key);
+        let has_id = |number: &u64| self.get(*number).is_some_and(|job| (job.queue, job.id) == key);
+        let number = *self.ids[table_of(hash)].find(hash, has_id)?;
+        Some((number, self.get(number)?))
+    }
+
+    pub(super) fn by_key(&self, queue: QueueNumber, key: &str) -> Option<(JobNumber, &Job)> {
+        let number = *self.keys.get(&(queue, key.into()))?;
+        Some((number, self.get(number)?))
+    }
+
+    /// Iterates over the jobs of a queue that are in this phase, from the number `first` on.
+    pub(crate) fn in_phase(
+        &self,
+        queue: QueueNumber,
+        phase: Phase,
+        first: JobNumber,
+    ) -> impl DoubleEndedIterator<Item = JobNumber> {
+        self.phases
+            .get(&(queue, phase))
+            .into_iter()
+            .flat_map(move |all| all.range(first..).copied())
+    }
+
+    pub(crate) fn count(&self, queue: QueueNumber, phase: Phase) -> usize {
+        self.phases.get(&(queue, phase)).map_or(0, BTreeSet::len)
+    }
+
+    /// Returns a number that exceeds those of all jobs.
+    pub(crate) fn end(&self) -> JobNumber {
+        self.end
+    }
+
+    /// Returns the delayed job that is due first.
+    pub(super) fn first_due(&self) -> Option<(Millis, JobNumber)> {
+        self.due.first().copied()
+    }
+
+    pub(super) fn table(&self) -> &SeqMap<Job> {
+        &self.table
+    }
+
+    /// Adds a job, whose number, id and key must be free.
+    pub(super) fn insert(&mut self, number: JobNumber, job: Job) {
+        self.enter_phase(number, job.queue, job.phase, job.time);
+        if let Some(key) = job.unique() {
+            self.keys.insert((job.queue, key.into()), number);
+        }
+        let hash = self.hasher.hash_one((job.queue, job.id));
+        self.table.insert(number, job);
+        self.end = self.end.max(number.saturating_add(1));
+        let Self { ids, table, hasher, .. } = self;
+        let rehash =
+            |other: &u64| table.get(*other).map_or(0, |job| hasher.hash_one((job.queue, job.id)));
+        ids[table_of(hash)].insert_unique(hash, number, rehash);
+    }
+
+    /// Changes a job, but not its queue, its id or its key.
+    pub(super) fn update(&mut self, number: JobNumber, change: impl FnOnce(&mut Job)) {
+        let Some(job) = self.table.get_mut(number) else { return };
+        let (queue, phase, time) = (job.queue, job.phase, job.time);
+        change(job);
+        let (new_phase, new_time) = (job.phase, job.time);
+        self.leave_phase(number, queue, phase, time);
+        self.enter_phase(number, queue, new_phase, new_time);
+    }
+
+    pub(super) fn remove(&mut self, number: JobNumber) -> Option<Job> {
+        let job = self.table.remove(number)?;
+        self.leave_phase(number, job.queue, job.phase, job.time);
+        if let Some(key) = job.unique() {
+            self.keys.remove(&(job.queue, key.into()));
+        }
+        let hash = self.hasher.hash_one((job.queue, job.id));
+        let ids = &mut self.ids[table_of(hash)];
+        if let Ok(entry) = ids.find_entry(hash, |other| *other == number) {
+            entry.remove();
+        }
+        if ids.is_empty() && ids.capacity() > 1024 {
+            *ids = HashTable::new();
+        }
+        Some(job)
+    }
+
+    /// Drops the indexes of a queue that has no jobs.
+    pub(super) fn forget_queue(&mut self, queue: QueueNumber) {
+        self.phases.retain(|(of, _), _| *of != queue);
+    }
+
+    fn enter_phase(&mut self, number: JobNumber, queue: QueueNumber, phase: Phase, time: Millis) {
+        self.phases.entry((queue, phase)).or_default().insert(number);
+        if phase == Phase::Delayed {
+            self.due.insert((time, number));
+        }
+    }
+
+    fn leave_phase(&mut self, number: JobNumber, queue: QueueNumber, phase: Phase, time: Millis) {
+        if let Some(all) = self.phases.get_mut(&(queue, phase)) {
+            all.remove(&number);
+        }
+        if phase == Phase::Delayed {
+            self.due.remove(&(time, number));
+        }
+    }
+}
+
+impl Default for Jobs {
+    fn default() -> Self {
+        let (table, hasher, keys, phases, due) = Default::default();
+        let ids = (0..ID_TABLES).map(|_| HashTable::new()).collect();
+        Self { table, end: 0, ids, hasher, keys, phases, due }
+    }
+}
+
+/// Chooses a table by bits of the hash that the table itself does not use.
+fn table_of(hash: u64) -> usize {
+    (hash >> 40) as usize % ID_TABLES
+}

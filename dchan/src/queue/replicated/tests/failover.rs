@@ -1,0 +1,136 @@
+//! Leaders that are killed, cut off or shut down, and founders that lose their disks.
+
+use std::time::Duration;
+
+use dchan_core::JobId;
+use futures::future::join;
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::{PushError, PushOutcome};
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_job_runs_once_across_failovers_and_no_push_fails() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 2).await;
+    let slow = queue.push(0).await.unwrap().id();
+    let running = next(&mut worker).await;
+    for n in 1..4 {
+        let (leader, killed) = (leader(&cluster, &queue).await, Instant::now());
+        cluster.kill(leader).await;
+        assert!(matches!(queue.push(n).await, Ok(PushOutcome::Added(_))));
+        let job = next(&mut worker).await;
+        assert!(
+            killed.elapsed() < Duration::from_secs(4),
+            "{:?} of virtual time",
+            killed.elapsed()
+        );
+        assert_eq!((*job, job.attempt()), (n, 1));
+        job.done();
+        cluster.restart(leader).await;
+        assert_idle(&mut worker).await;
+        assert_eq!(queue.state(slow).await, Ok(JobStatus::Running));
+    }
+    running.done();
+    reaches(&queue, slow, JobStatus::Done).await;
+    assert_idle(&mut worker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_cut_off_from_the_founders_hands_out_nothing_twice() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    for n in 0..6 {
+        queue.push(n).await.unwrap();
+    }
+    let (old, mut job) = (leader(&cluster, &queue).await, next(&mut worker).await);
+    FOUNDERS.into_iter().filter(|at| *at != old).for_each(|at| cluster.partition(old, at));
+    let mut seen = vec![*job];
+    for _ in 1..6 {
+        sleep(Duration::from_millis(400)).await;
+        job.done();
+        job = next(&mut worker).await;
+        seen.push(*job);
+    }
+    job.done();
+    cluster.heal_all();
+    assert_idle(&mut worker).await;
+    seen.sort_unstable();
+    assert_eq!((seen, queue.counts().await.unwrap()), ((0..6).collect(), Default::default()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_on_a_leader_that_shuts_down_runs_once() {
+    let (cluster, queue) = start().await;
+    let node = cluster.node(leader(&cluster, &queue).await);
+    let (id, mut own) = (queue.push(1).await.unwrap().id(), worker(&node, 1).await);
+    let job = next(&mut own).await;
+    let mut other = worker(&cluster.node(WORKER), 1).await;
+    let finishing = async {
+        sleep(Duration::from_millis(3050)).await;
+        job.done();
+    };
+    join(node.shutdown(), finishing).await.0.unwrap();
+    assert_idle(&mut other).await;
+    assert_eq!(queue.state(id).await, Ok(JobStatus::Done));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_kills_each_leader_fails_in_the_end() {
+    let (cluster, queue) = start().await;
+    cluster.node(CLIENT).queue::<u32>("q").replicated().attempts(2).await.unwrap();
+    let id = queue.push(1).await.unwrap().id();
+    for attempt in [1, 1, 1, 2] {
+        let leader = leader(&cluster, &queue).await;
+        let mut worker = worker(&cluster.node(leader), 1).await;
+        let job = next(&mut worker).await;
+        assert_eq!(job.attempt(), attempt);
+        cluster.restart(leader).await;
+        sleep(LONG).await;
+    }
+    assert_eq!(queue.state(id).await, Ok(JobStatus::Failed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_disks_are_replaced_in_turn_and_jobs_keep_their_states() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    queue.push(0).id(JobId(0)).await.unwrap();
+    next(&mut worker).await.refuse("never");
+    queue.push(1).id(JobId(1)).await.unwrap();
+    let running = next(&mut worker).await;
+    queue.push(2).id(JobId(2)).unique("k").await.unwrap();
+    queue.push(3).id(JobId(3)).after(LONG * 60).await.unwrap();
+    queue.pause().await.unwrap();
+    for at in FOUNDERS {
+        cluster.replace_disk(at).await;
+        sleep(Duration::from_secs(20)).await;
+    }
+    for (id, status) in
+        (0..).zip([JobStatus::Failed, JobStatus::Running, JobStatus::Waiting, JobStatus::Delayed])
+    {
+        assert_eq!(
+            (queue.state(JobId(id)).await, queue.read(JobId(id)).await),
+            (Ok(status), Ok(Some(id as u32)))
+        );
+    }
+    assert_eq!(queue.push(9).unique("k").await.unwrap().id(), JobId(2));
+    running.done();
+    assert_idle(&mut worker).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_majority_a_push_says_whether_the_job_may_be_stored() {
+    let (cluster, queue) = start().await;
+    let leader = leader(&cluster, &queue).await;
+    let others = || FOUNDERS.into_iter().filter(|at| *at != leader);
+    others().for_each(|at| cluster.isolate(at));
+    let (first, second) =
+        (queue.push(1).await.unwrap_err(), queue.push(2).id(JobId(2)).await.unwrap_err());
+    assert!(matches!(first, PushError::Unconfirmed { job: 1, .. }), "{first}");
+    assert!(matches!(second, PushError::NoQuorum { job: 2, .. }), "{second}");
+    assert!(queue.counts().await.is_err());
+    cluster.heal_all();
+    queue.push(3).await.unwrap();
+    assert_eq!(queue.state(JobId(2)).await, Ok(JobStatus::Unknown));
+}
