@@ -1,5 +1,5 @@
-//! A web server that pushes emails to a durable queue and responds immediately. Each email stays on
-//! disk until a worker has sent it:
+//! A web server that pushes emails to a replicated queue and responds immediately. Each email stays
+//! on disk until a worker has sent it:
 //!
 //! ```sh
 //! cargo run --release --example mails
@@ -7,13 +7,14 @@
 //! ```
 //!
 //! You can kill the server at any time and restart it: every email that it accepted is still sent.
-//! Here the worker runs in the same process, but it could run on any node of the cluster.
+//! Here one process is the only founder and has the worker. In a cluster with three founders, the
+//! same code survives the loss of a machine, and workers can run on any node.
 
 #![allow(clippy::print_stdout, reason = "this is what it is for")]
 
 use std::{convert::Infallible, error::Error, time::Duration};
 
-use dchan::{Node, Queue};
+use dchan::{Node, ReplicatedQueue};
 use http_body_util::{BodyExt, Limited};
 use hyper::{
     Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn,
@@ -34,7 +35,7 @@ const LONGEST: usize = 254;
 async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let data = std::env::args().nth(1).unwrap_or_else(|| "target/mails".into());
     let node = Node::builder("127.0.0.1:0").data_dir(data).start().await?;
-    let mails = node.queue::<Mail>("mails").await?;
+    let mails = node.queue::<Mail>("mails").replicated().await?;
     let sending = tokio::spawn(send_mails(node.clone()));
 
     let listener = TcpListener::bind("127.0.0.1:8080").await?;
@@ -59,7 +60,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
 /// Pushes an email to the queue. Status 202 means that the job is fsynced and will be sent.
 async fn accept(
     request: Request<Incoming>,
-    mails: Queue<Mail>,
+    mails: ReplicatedQueue<Mail>,
 ) -> Result<Response<String>, Infallible> {
     let body = Limited::new(request.into_body(), LONGEST).collect().await;
     let to = body.ok().and_then(|body| String::from_utf8(body.to_bytes().into()).ok());
@@ -68,7 +69,7 @@ async fn accept(
         // `unique` deduplicates: while an email to this address is in the queue, another push adds
         // nothing and returns the id of the existing job.
         Some(to) => match mails.push(Mail { to: to.clone() }).unique(to).await {
-            Ok(id) => (StatusCode::ACCEPTED, format!("{id}\n")),
+            Ok(pushed) => (StatusCode::ACCEPTED, format!("{}\n", pushed.id())),
             Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
         },
     };

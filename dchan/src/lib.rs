@@ -3,8 +3,8 @@
 //! dchan works like `tokio::sync::mpsc`, except that the sender and the receiver can be in different processes on
 //! different machines. Each process runs a [`Node`], and any node can open a [`Sender`], a [`Receiver`] or a [`Worker`]
 //! on a channel by its name. Messages travel directly from the sending process to one receiving process, in order and
-//! with backpressure, and the sending node tracks whether each message was delivered. Raft only stores the list of
-//! nodes and receivers; messages never pass through it.
+//! with backpressure, and the sending node tracks whether each message was delivered. Raft stores the list of nodes
+//! and receivers, and the jobs of [replicated queues](ReplicatedQueue); other messages never pass through it.
 //!
 //! # Example
 //!
