@@ -12,7 +12,7 @@ use super::{
     net::{Cluster, Node, TIMEOUT, WAIT, addr, config, leader, receiver_count},
 };
 use crate::{
-    Times,
+    RaftConfig, Times,
     network::{Request, Response},
 };
 
@@ -240,7 +240,19 @@ async fn a_watcher_that_has_missed_all_replacements_finds_the_new_founders() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_cut_off_from_the_leader_alone_keeps_its_lease() {
-    let cluster = Cluster::new(config(3));
+    assert_lease_is_forwarded(config(3)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_is_shorter_than_a_request_is_forwarded_in_time() {
+    let mut config = config(3);
+    config.times.lease = Duration::from_millis(250);
+    config.times.removal_after = Duration::from_secs(1);
+    assert_lease_is_forwarded(config).await;
+}
+
+async fn assert_lease_is_forwarded(config: RaftConfig) {
+    let cluster = Cluster::new(config);
     let all = cluster.start_founders().await;
     let watcher = cluster.start(4).await;
     let leading = &all[leader(&all, None).await];

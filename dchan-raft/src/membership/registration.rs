@@ -133,7 +133,9 @@ async fn request_renewal(
     let is_listed =
         shared.view().nodes.get(&shared.me.id).is_some_and(|entry| entry.boot == instance.boot);
     let hedge = async {
-        sleep(shared.config.times.request / 2).await;
+        // Almost half of a watcher's lease may have passed already, and the detour must fit into the rest.
+        let times = &shared.config.times;
+        sleep((times.request / 2).min(times.removal_after / 4)).await;
         renew_through_founder(shared).await
     };
     let response = tokio::select! {

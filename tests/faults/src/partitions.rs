@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Form, Over, Score, Stage, Tempo};
 
+const FOUNDERS: std::ops::Range<usize> = 0..3;
 const SENDER: usize = 3;
 const RECEIVER: usize = 4;
 const OTHER: usize = 5;
@@ -167,12 +168,13 @@ pub async fn long_black_hole(over: Over, form: Form) -> Score {
     score
 }
 
-/// The leader misses a receiver and takes it off the list, though its senders have links to it.
+/// The leader misses a receiver and takes it off the list, though a sender has a link to it. The receiver is parted
+/// from all founders, because any of them would pass its lease on.
 pub async fn removed(over: Over, form: Form) -> Score {
     let play = Play::begin(over, tempo(), &form).await;
     let mut heal = Vec::new();
     for _ in 0..form.repeats {
-        play.part_pair(play.leader, RECEIVER);
+        FOUNDERS.for_each(|founder| play.part_pair(founder, RECEIVER));
         play.stage.not_listed(play.follower, RECEIVER).await;
         heal.push(play.heal().await);
     }
