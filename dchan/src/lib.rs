@@ -80,6 +80,9 @@ mod error;
 mod http;
 #[cfg(feature = "queue")]
 #[doc(hidden)]
+pub mod internal;
+#[cfg(feature = "queue")]
+#[doc(hidden)]
 pub mod json;
 mod node;
 pub mod overview;

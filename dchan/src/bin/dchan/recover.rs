@@ -80,21 +80,11 @@ pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> 
 }
 
 /// Refuses to run as root in the directory of another user, whose node could not open the new files.
-#[cfg(unix)]
 fn check_owner(dir: &Path) -> Result<(), Failure> {
     // A directory that cannot be read is reported when it is opened.
-    let owner =
-        std::fs::metadata(dir).map_or(0, |found| std::os::unix::fs::MetadataExt::uid(&found));
-    if owner != 0 && rustix::process::geteuid().is_root() {
-        let error = anyhow!("{} belongs to user {owner}: run this as that user", dir.display());
-        return Err(Failure::new(Exit::Usage, error));
-    }
-    Ok(())
-}
-
-#[cfg(not(unix))]
-fn check_owner(_: &Path) -> Result<(), Failure> {
-    Ok(())
+    let Ok(Some(owner)) = dchan::internal::other_owner(dir) else { return Ok(()) };
+    let error = anyhow!("{} belongs to user {owner}: run this as that user", dir.display());
+    Err(Failure::new(Exit::Usage, error))
 }
 
 fn describe(survivor: &Survivor) -> String {

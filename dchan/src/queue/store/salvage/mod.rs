@@ -25,6 +25,7 @@ use dchan_core::internal::files::{DirLock, LOCK, create_dir, sync_dir};
 
 use self::rebuild::{Rebuild, Tally};
 use super::{StoreError, dir, error::is_device_error, segments, watermark};
+use crate::internal::other_owner;
 
 /// The subdirectories of a data directory: for queues, for copies (by home), and for the original
 /// files of salvaged queues.
@@ -131,7 +132,9 @@ pub fn queue(dir: impl AsRef<Path>) -> Result<Option<Salvaged>, SalvageError> {
     if !has_store(dir)? {
         return Ok(None);
     }
-    check_owner(dir)?;
+    if let Some(owner) = other_owner(dir).map_err(StoreError::io(dir))? {
+        return Err(SalvageError::OtherOwner { path: dir.into(), owner });
+    }
     let lock = lock_patiently(dir)?;
     let damage = match dir::load(dir, &lock) {
         Ok(_) => return Ok(None),
@@ -244,21 +247,6 @@ fn has_store(dir: &Path) -> Result<bool, StoreError> {
     Ok(names.any(|name| {
         [dir::FORMAT_FILE, watermark::FILE].contains(&name) || segments::number(name).is_some()
     }))
-}
-
-#[cfg(unix)]
-fn check_owner(dir: &Path) -> Result<(), SalvageError> {
-    let owner =
-        std::os::unix::fs::MetadataExt::uid(&fs::metadata(dir).map_err(StoreError::io(dir))?);
-    if owner != 0 && rustix::process::geteuid().is_root() {
-        return Err(SalvageError::OtherOwner { path: dir.into(), owner });
-    }
-    Ok(())
-}
-
-#[cfg(not(unix))]
-fn check_owner(_: &Path) -> Result<(), SalvageError> {
-    Ok(())
 }
 
 /// Hard-links the files of a store into another directory, or copies them if the file system has no
