@@ -2,6 +2,6 @@
 
 pub use crate::{
     inbox::FailedAttempt,
-    node::{detours, outages},
+    node::{detours, outages, refused_copies},
     peers::Outage,
 };

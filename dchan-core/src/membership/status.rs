@@ -14,6 +14,8 @@ pub struct MembershipStatus {
     pub fault: Option<String>,
     /// Whether the membership has stopped. Only a restart of the node recovers from this.
     pub stopped: bool,
+    /// Whether the node has no vote, although its settings name it among more founders than the cluster has.
+    pub lacks_vote: bool,
     /// Additional metrics.
     pub samples: Vec<Sample>,
 }
@@ -42,6 +44,7 @@ impl Default for MembershipStatus {
             leader_changes: 0,
             fault: None,
             stopped: false,
+            lacks_vote: false,
             samples: Vec::new(),
         }
     }

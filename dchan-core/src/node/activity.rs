@@ -86,6 +86,12 @@ pub fn detours(node: &Node) -> BTreeSet<NodeId> {
     node.inner().peers.all().iter().filter(|peer| peer.is_detoured()).map(|peer| peer.id).collect()
 }
 
+/// Returns the ids and addresses of the processes that a node has recently refused, because another process with the
+/// same id is connected.
+pub fn refused_copies(node: &Node) -> Vec<(NodeId, crate::Addr)> {
+    node.inner().peers.refused_copies()
+}
+
 impl Node {
     /// Returns the activity of this node's receivers, workers and servers, excluding private channels and taps. Briefly
     /// locks each of them.

@@ -48,7 +48,9 @@ use crate::{
     router::{Choice, Router},
 };
 
-pub use activity::{ActivityKind, ReceiverActivity, WorkerActivity, detours, outages};
+pub use activity::{
+    ActivityKind, ReceiverActivity, WorkerActivity, detours, outages, refused_copies,
+};
 pub use call::{OpenClient, OpenServer};
 pub use health::{Health, NotReady};
 pub use open::{OpenReceiver, OpenSender};

@@ -167,6 +167,9 @@ impl Peers {
             let _busy =
                 self.shared.questions.try_send(Question { from: ADDRESS_CLAIM, body, reply });
         }
+        if matches!(refusal, Refusal::Outdated { .. } | Refusal::Duplicate { .. }) {
+            self.on_copy_refused(theirs.node, &theirs.addr);
+        }
         self.send_refusal(connection, &refusal, mine).await;
         if refusal.breach().is_some() {
             return Err(HandshakeError::Refused(refusal, Some(Box::new(theirs))));

@@ -3,13 +3,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{Peer, Shared, call_back::OtherPeers, relay::Circuits};
 use crate::{Addr, Boot, Connection, NodeId};
+
+/// How long a refused copy of a peer counts as running. It dials again within a few seconds.
+const COPY_RETENTION: Duration = Duration::from_secs(10);
 
 /// All peers that this node knows, by node id.
 #[derive(Debug)]
@@ -20,6 +24,8 @@ pub(crate) struct Peers {
     circuits: Circuits,
     /// The addresses that are still being dialled for the membership, although it has stopped waiting.
     pub(super) late_dials: Mutex<BTreeSet<Addr>>,
+    /// For each peer, the address of the last process that was refused because another one has its identity, and when.
+    refused_copies: Mutex<BTreeMap<NodeId, (Addr, Instant)>>,
 }
 
 impl Peers {
@@ -31,7 +37,22 @@ impl Peers {
             map: Mutex::default(),
             circuits: Circuits::default(),
             late_dials: Mutex::default(),
+            refused_copies: Mutex::default(),
         })
+    }
+
+    /// Notes that a process at `addr` was refused, because another process of the node `id` is connected.
+    pub(super) fn on_copy_refused(&self, id: NodeId, addr: &Addr) {
+        let mut refused = self.refused_copies.lock();
+        refused.retain(|_, (_, at)| at.elapsed() < COPY_RETENTION);
+        refused.insert(id, (addr.clone(), Instant::now()));
+    }
+
+    /// Returns the ids and addresses of the processes that were [refused](Self::on_copy_refused) recently.
+    pub(crate) fn refused_copies(&self) -> Vec<(NodeId, Addr)> {
+        let refused = self.refused_copies.lock();
+        let recent = refused.iter().filter(|(_, (_, at))| at.elapsed() < COPY_RETENTION);
+        recent.map(|(id, (addr, _))| (*id, addr.clone())).collect()
     }
 
     /// Returns the peer with this id, which is created if it is new. `addr`: its current address, if the caller knows

@@ -6,7 +6,10 @@ use dchan_core::{Addr, ClusterId, NodeId};
 
 use super::{
     identity::duplicate_identity,
-    probe::{FounderStatus, ProbeError, ProbeResults, found, majority_refusal, missing_founders},
+    probe::{
+        FounderStatus, ProbeError, ProbeResults, Standing, found, majority_refusal,
+        missing_founders,
+    },
 };
 use crate::{StartStatus, network::ClusterStatus, types::InitialCluster};
 
@@ -78,8 +81,8 @@ pub(super) fn decide(
 }
 
 /// Decides which cluster to join, if any founder is in one. That is the cluster of a majority of `founders`, or else
-/// the only one that was found. A [doubtful](FounderStatus::is_doubtful) cluster is good enough only for a node that is
-/// in the list itself, as that is how a cluster grows.
+/// the only one that was found. A [doubtful](Standing::Doubtful) cluster is good enough only for a node that is in the
+/// list itself, as that is how a cluster grows, and only if no other cluster can have a majority of the list.
 fn choose_cluster(founders: &[Addr], is_founder: bool, probes: &ProbeResults) -> Option<Decision> {
     let answered = probes.iter().filter_map(|(addr, probe)| Some((addr, probe.as_ref().ok()?)));
     let members = answered.filter_map(|(addr, founder)| Some((addr, founder, founder.cluster()?)));
@@ -103,15 +106,18 @@ fn choose_cluster(founders: &[Addr], is_founder: bool, probes: &ProbeResults) ->
             ),
         );
     }
-    match members.iter().find(|(_, founder, _)| founder.is_doubtful && !is_founder) {
-        Some((doubtful, ..)) => wait(
+    let with = |standing| members.iter().find(|(_, founder, _)| founder.standing == standing);
+    // This node and all that have answered are in this cluster or in none, so they vote in no other one.
+    let is_growing = is_founder && found(probes).count() + 1 > founders.len() / 2;
+    match with(Standing::Doubtful) {
+        Some((doubtful, ..)) if !is_growing && with(Standing::Established).is_none() => wait(
             doubtful,
             String::from(
-                "it has founded a cluster without most of this node's list of founders, which may be a second cluster: \
-             start the others, or name only its founders",
+                "its cluster was founded without most of this node's list of founders, and may be a second cluster: \
+                 start the other nodes of the list, or check the network to them",
             ),
         ),
-        None => Some(Decision::Join(largest)),
+        _ => Some(Decision::Join(largest)),
     }
 }
 
@@ -185,12 +191,22 @@ mod tests {
 
     fn not_joined(id: u64) -> Result<FounderStatus, ProbeError> {
         let status = ClusterStatus::NotJoined { founders: founders() };
-        Ok(FounderStatus { id: NodeId(id), status, serves_views: true, is_doubtful: false })
+        Ok(FounderStatus {
+            id: NodeId(id),
+            status,
+            serves_views: true,
+            standing: Standing::Unknown,
+        })
     }
 
     fn joined(id: u64, initial: Option<InitialCluster>) -> Result<FounderStatus, ProbeError> {
         let status = ClusterStatus::Joined { cluster: ClusterId(9), initial };
-        Ok(FounderStatus { id: NodeId(id), status, serves_views: true, is_doubtful: false })
+        Ok(FounderStatus {
+            id: NodeId(id),
+            status,
+            serves_views: true,
+            standing: Standing::Unknown,
+        })
     }
 
     fn initial_cluster(ids: [u64; 3]) -> InitialCluster {
@@ -236,7 +252,12 @@ mod tests {
     fn of_two_clusters_a_node_joins_only_that_of_a_majority() {
         let second = || {
             let status = ClusterStatus::Joined { cluster: ClusterId(8), initial: None };
-            Ok(FounderStatus { id: NodeId(1), status, serves_views: true, is_doubtful: true })
+            Ok(FounderStatus {
+                id: NodeId(1),
+                status,
+                serves_views: true,
+                standing: Standing::Doubtful,
+            })
         };
         let at = |port, probes: [_; 3]| {
             decide(

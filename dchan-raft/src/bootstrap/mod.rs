@@ -5,7 +5,7 @@
 //!
 //! A node that finds a member of an existing cluster joins that cluster. If the node is one of that cluster's initial
 //! founders, it accepts the same proposal as the member. If there are signs of two clusters, the node joins only one
-//! that a majority of its list of founders is in.
+//! that a majority of its list of founders is in. It also waits at a cluster that may be a second one.
 
 mod decide;
 mod identity;
@@ -95,7 +95,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
 
 /// Warns if the settings name more founders than the cluster has voters: the others have no vote.
 pub(crate) fn warn_if_fewer_voters(shared: &Shared) {
-    let voters: Vec<_> = shared.voters().into_iter().filter_map(|(_, addr)| addr).collect();
+    let voters = shared.voter_addrs();
     let founders = &shared.config.founders;
     if (1..founders.len()).contains(&voters.len()) {
         tracing::warn!(target: targets::BOOTSTRAP, ?voters, ?founders, "fewer nodes have a vote than are named as founders");

@@ -24,9 +24,19 @@ pub(super) struct FounderStatus {
     pub(super) id: NodeId,
     pub(super) status: ClusterStatus,
     pub(super) serves_views: bool,
-    /// Its cluster has never had other founders than its first ones, which are a minority of this node's list. Either
-    /// the list is ahead of the cluster, or these founders have lost their directories and founded a second cluster.
-    pub(super) is_doubtful: bool,
+    pub(super) standing: Standing,
+}
+
+/// Whether a founder's cluster can be the one that this node's list of founders means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// A majority of the list has founded the cluster or votes in it, or its voters have changed.
+    Established,
+    /// The voters of the cluster are a minority of the list, and the node does not know that they ever changed. Either
+    /// the list is ahead of the cluster, or these voters have lost their directories and founded a second cluster.
+    Doubtful,
+    /// The node has no cluster, is of release 0.3 or earlier, or knows only voters outside of the list.
+    Unknown,
 }
 
 impl FounderStatus {
@@ -35,6 +45,11 @@ impl FounderStatus {
             ClusterStatus::Joined { cluster, .. } => Some(*cluster),
             ClusterStatus::NotJoined { .. } => None,
         }
+    }
+
+    /// Whether it has a cluster, and that is this one.
+    pub(super) fn is_in(&self, cluster: Option<ClusterId>) -> bool {
+        cluster.is_some() && self.cluster() == cluster
     }
 
     /// The first founders of its cluster, if it is one of them.
@@ -174,9 +189,7 @@ pub(super) fn found(probes: &ProbeResults) -> impl Iterator<Item = &FounderStatu
 
 /// Notes a founder as the first source of the view, if it is in this node's cluster and serves views.
 pub(super) fn note_offer(shared: &Shared, addr: &Addr, founder: &FounderStatus) {
-    if founder.serves_views
-        && founder.cluster().is_some_and(|its| Some(its) == shared.peers.cluster())
-    {
+    if founder.serves_views && founder.is_in(shared.peers.cluster()) {
         shared.state.watching.on_offer(founder.id, addr.clone());
     }
 }
@@ -185,15 +198,36 @@ pub(super) fn note_offer(shared: &Shared, addr: &Addr, founder: &FounderStatus) 
 async fn probe(shared: &Shared, addr: &Addr) -> Result<FounderStatus, ProbeError> {
     let id = identify(shared, addr).await?;
     let (status, serves_views) = shared.peers.status_of(id, addr, timeout(shared)).await?;
-    let mut founder = FounderStatus { id, status, serves_views, is_doubtful: false };
-    let founders = &shared.config.founders;
-    let is_minority = (1..=founders.len() / 2).contains(&founder.first_founders_among(founders));
-    if is_minority && shared.peers.cluster().is_none() {
-        let profile = shared.peers.profile_of(id, addr, timeout(shared)).await?;
-        founder.is_doubtful = profile.is_some_and(|its| !its.has_changed_members);
+    let mut founder = FounderStatus { id, status, serves_views, standing: Standing::Unknown };
+    if founder.cluster().is_some() && shared.peers.cluster().is_none() {
+        founder.standing = standing(shared, addr, &founder).await?;
     }
     note_offer(shared, addr, &founder);
     Ok(founder)
+}
+
+/// Judges the cluster of a founder. Asks for its profile unless its status is enough.
+async fn standing(
+    shared: &Shared,
+    addr: &Addr,
+    founder: &FounderStatus,
+) -> Result<Standing, CallError> {
+    let founders = &shared.config.founders;
+    let is_majority = |count| count > founders.len() / 2;
+    if founders.len() == 1 || is_majority(founder.first_founders_among(founders)) {
+        return Ok(Standing::Established);
+    }
+    let Some(profile) = shared.peers.profile_of(founder.id, addr, timeout(shared)).await? else {
+        return Ok(Standing::Unknown);
+    };
+    let listed = founders.iter().filter(|addr| profile.voters.contains(addr)).count();
+    Ok(if profile.has_changed_voters || is_majority(listed) {
+        Standing::Established
+    } else if listed == 0 && !profile.voters.is_empty() {
+        Standing::Unknown
+    } else {
+        Standing::Doubtful
+    })
 }
 
 /// Returns the id of the node at an address, or an error if it is the id of this node.
@@ -232,7 +266,7 @@ pub(crate) async fn wait_for_refusal(shared: &Shared) -> MembershipError {
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
         tokio::time::sleep(MAX_PAUSE + backoff.next_wait()).await;
-        let voters = voter_addrs(shared);
+        let voters = shared.expected_voter_addrs();
         let others = voters.iter().filter(|addr| **addr != shared.me.addr);
         let found = others.map(|addr| async move { (addr, identify(shared, addr).await) });
         let found = join_all(found).await;
@@ -244,12 +278,6 @@ pub(crate) async fn wait_for_refusal(shared: &Shared) -> MembershipError {
             return MembershipError::Refused(reason);
         }
     }
-}
-
-/// Returns the addresses of the voters, or of the configured founders until openraft knows the voters.
-fn voter_addrs(shared: &Shared) -> Vec<Addr> {
-    let known: Vec<Addr> = shared.voters().into_iter().filter_map(|(_, addr)| addr).collect();
-    if known.is_empty() { shared.config.founders.clone() } else { known }
 }
 
 #[cfg(test)]

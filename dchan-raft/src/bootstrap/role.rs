@@ -6,11 +6,10 @@ use dchan_core::MembershipError;
 
 use super::{
     SLOW_START_WARNING_DELAY,
-    probe::{MAX_PAUSE, ProbeError, majority_refusal, missing_founders, probe_founders},
+    probe::{MAX_PAUSE, ProbeError, found, majority_refusal, missing_founders, probe_founders},
 };
 use crate::{
     StartStatus,
-    network::ClusterStatus,
     state::Shared,
     storage::{StoredCluster, storage_error},
     telemetry::{LogBackoff, targets},
@@ -33,12 +32,7 @@ pub(crate) async fn runs_raft(
     let mut waiting = LogBackoff::new(Duration::ZERO);
     while shared.state.watching.offer().is_none() {
         let probes = probe_founders(shared).await;
-        let is_ours = |status: &ClusterStatus| match status {
-            ClusterStatus::Joined { cluster, .. } => Some(*cluster) == stored.id,
-            ClusterStatus::NotJoined { .. } => false,
-        };
-        let mut found = probes.iter().filter_map(|(_, probe)| probe.as_ref().ok());
-        if found.any(|founder| is_ours(&founder.status)) {
+        if found(&probes).any(|founder| founder.is_in(stored.id)) {
             return Ok(shared.state.watching.offer().is_none());
         }
         let founders = &shared.config.founders;

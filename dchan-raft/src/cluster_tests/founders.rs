@@ -302,3 +302,18 @@ async fn a_watcher_tells_whether_founders_without_a_leader_answer() {
     all.into_iter().for_each(Node::kill);
     until_logged("until a majority of the founders runs again").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_old_leader_causes_a_warning_although_its_first_answer_is_lost() {
+    let cluster = Cluster::new(config(1));
+    cluster.net.set_old([1]);
+    let (_leader, node) = (cluster.start(1).await, cluster.start(2).await);
+    let (log, _guard) = LogCapture::start(Level::WARN);
+    cluster.net.isolate(&node);
+    let heal = async {
+        sleep(Duration::from_millis(100)).await;
+        cluster.net.heal();
+    };
+    tokio::join!(change(&node, FounderChange::add(addr(9))), heal).0.unwrap_err();
+    assert_eq!(log.lines_with("the leader runs dchan 0.3").len(), 1);
+}

@@ -12,6 +12,7 @@ mod founders;
 mod leases;
 mod leaving;
 mod recovery;
+mod second_cluster;
 mod seeds;
 mod start_status;
 mod watching;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dchan_core::{
     Addr, Ask, Boot, Call, Change, Context, ErrorKind, Identify, Links, Me, Membership,
     MembershipError, Namespace, NodeId, PeerInfo, Question, ReceiverId, RequestError, Requests,
-    Timers, View,
+    Timers, View, internal::ADDRESS_CLAIM,
 };
 use dchan_test_support::Wait;
 use imbl::OrdMap;
@@ -51,6 +51,8 @@ struct State {
     round_trip: Duration,
     /// How many requests each node has sent.
     sent: HashMap<Addr, u64>,
+    /// How often each address was asked for its node.
+    identified: HashMap<Addr, u64>,
     /// Ports of nodes that answer as those of the first releases.
     old: HashSet<u16>,
 }
@@ -83,9 +85,7 @@ impl Net {
 
     /// Disconnects two nodes from each other.
     pub(crate) fn disconnect(&self, one: &Node, other: &Node) {
-        let (one, other) = (one.addr.clone(), other.addr.clone());
-        let both = [(one.clone(), other.clone()), (other, one)];
-        self.state.lock().unwrap().disconnected.extend(both);
+        self.part(one.addr.port(), [other.addr.port()]);
     }
 
     /// Reconnects all nodes.
@@ -108,6 +108,17 @@ impl Net {
     /// How many requests a node has sent.
     pub(crate) fn sent_by(&self, node: &Node) -> u64 {
         self.state.lock().unwrap().sent.get(&node.addr).copied().unwrap_or(0)
+    }
+
+    /// How often the nodes have asked who is at this port.
+    pub(crate) fn dials_to(&self, port: u16) -> u64 {
+        self.state.lock().unwrap().identified.get(&addr(port)).copied().unwrap_or(0)
+    }
+
+    /// Disconnects the node at a port, which need not run yet, from those at other ports.
+    pub(crate) fn part(&self, port: u16, others: impl IntoIterator<Item = u16>) {
+        let both = |other| [(addr(port), addr(other)), (addr(other), addr(port))];
+        self.state.lock().unwrap().disconnected.extend(others.into_iter().flat_map(both));
     }
 
     /// Sends any bytes to a node as a request. `None` if there is no response.
@@ -138,6 +149,7 @@ impl Net {
     }
 
     fn identify(&self, from: &Addr, call: Identify) {
+        *self.state.lock().unwrap().identified.entry(call.at.clone()).or_default() += 1;
         let listening = self.listening_addr(from, &call.at, None);
         if !self.is_connected(from, &listening) {
             return time_out(call.deadline, call.reply);
@@ -158,6 +170,9 @@ impl Net {
         let at = self.listening_addr(from, &at, Some(to));
         if !self.is_connected(from, &at) {
             return time_out(deadline, reply);
+        }
+        if to == ADDRESS_CLAIM {
+            return self.claim(from, &at);
         }
         let (respond, response) = oneshot::channel();
         let is_old = {
@@ -198,6 +213,14 @@ impl Net {
             };
             let _ = reply.send(response);
         });
+    }
+
+    /// Delivers an address claim. As in core, it is dropped if the node is busy.
+    fn claim(&self, from: &Addr, at: &Addr) {
+        let (body, reply) = (from.to_string().into(), oneshot::channel().0);
+        if let Some(endpoint) = self.state.lock().unwrap().nodes.get(at) {
+            let _busy = endpoint.questions.try_send(Question { from: ADDRESS_CLAIM, body, reply });
+        }
     }
 
     /// Delivers the requests of the node `id`, which listens at `from`.

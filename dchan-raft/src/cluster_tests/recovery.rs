@@ -122,3 +122,15 @@ async fn of_two_recovered_survivors_one_yields() {
     let leading = leader(&both, None).await;
     assert_follow(&[&both[1 - leading]], &both[leading]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_founders_are_dialled_ever_less_often() {
+    let cluster = Cluster::new(config(3));
+    cluster.start_founders().await.into_iter().for_each(Node::kill);
+    let _survivor = recover(&cluster, 1).await;
+    sleep(Duration::from_secs(100)).await;
+    let before = cluster.net.dials_to(2);
+    sleep(Duration::from_secs(300)).await;
+    let dials = cluster.net.dials_to(2) - before;
+    assert!((9..=11).contains(&dials), "{dials}");
+}

@@ -68,8 +68,7 @@ fn longest_round_trip(shared: &Shared) -> Duration {
 
 /// Whether nodes answer at the addresses of most founders: those of the settings, if this node does not know the voters.
 async fn most_founders_answer(shared: &Shared) -> bool {
-    let voters: Vec<_> = shared.voters().into_iter().filter_map(|(_, addr)| addr).collect();
-    let founders = if voters.is_empty() { &shared.config.founders } else { &voters };
+    let founders = shared.expected_voter_addrs();
     let others = founders.iter().filter(|addr| **addr != shared.me.addr);
     let asked =
         others.map(|addr| shared.peers.requests.identify(addr, shared.config.times.request));

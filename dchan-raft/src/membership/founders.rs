@@ -1,6 +1,8 @@
-//! Lists the founders (Raft voters), and asks the leader to change them.
+//! Lists the founders (Raft voters), asks the leader to change them, and records that they have changed.
 
-use dchan_core::{Addr, Founder, FounderChange, MembershipError, RequestError};
+use std::sync::Arc;
+
+use dchan_core::{Addr, Founder, FounderChange, MembershipError, NodeId, RequestError};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 
@@ -41,15 +43,20 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
         }
     }
     let change = VoterChange { added, removed, forced };
-    let request = match is_leader_current(shared).await && allows_no_data_dir {
-        true => Request::ChangeVotersWithoutDataDir(change.clone()),
-        false => Request::ChangeVoters(change.clone()),
-    };
+    let mut checked = None;
     let mut may_be_in_flight = false;
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     let mut log_backoff = shared.log_backoff();
     loop {
-        match call_leader(shared, request.clone()).await {
+        let response = match is_leader_current(shared, &mut checked).await {
+            Ok(true) if allows_no_data_dir => {
+                call_leader(shared, Request::ChangeVotersWithoutDataDir(change.clone())).await
+            }
+            Ok(_) => call_leader(shared, Request::ChangeVoters(change.clone())).await,
+            // The change was not sent.
+            Err(_) => Err(CallError::NoLeader),
+        };
+        match response {
             Ok(Response::Done) => {
                 // The change is committed, even if this node does not learn of it within the timeout.
                 let _is_known = timeout(shared.config.times.request, learn(shared, &change)).await;
@@ -77,17 +84,25 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
     }
 }
 
-/// Returns `false`, and logs a warning, if the leader is known to be of release 0.3 or earlier.
-async fn is_leader_current(shared: &Shared) -> bool {
+/// Returns `false`, and logs a warning, if the known leader is of release 0.3 or earlier. Fails if it does not answer.
+/// `checked` keeps the result for the last leader that has answered.
+async fn is_leader_current(
+    shared: &Shared,
+    checked: &mut Option<(NodeId, bool)>,
+) -> Result<bool, CallError> {
     let Some((id, addr)) = shared.leader().filter(|(id, _)| *id != shared.me.id) else {
-        return true;
+        return Ok(true);
     };
-    let is_old =
-        matches!(shared.peers.profile_of(id, &addr, shared.config.times.request).await, Ok(None));
-    if is_old {
+    if let Some((_, is_current)) = checked.filter(|(leader, _)| *leader == id) {
+        return Ok(is_current);
+    }
+    let is_current =
+        shared.peers.profile_of(id, &addr, shared.config.times.request).await?.is_some();
+    if !is_current {
         tracing::warn!(target: targets::MEMBERS, leader = %addr, "the leader runs dchan 0.3 or earlier, which does not check that a change of the founders is safe");
     }
-    !is_old
+    *checked = Some((id, is_current));
+    Ok(is_current)
 }
 
 /// Waits until this node's [`list`] reflects a change that the leader has committed.
@@ -97,4 +112,23 @@ async fn learn(shared: &Shared, VoterChange { added, removed, .. }: &VoterChange
     let is_known = || added.iter().all(votes) && (removed == added || !removed.iter().any(votes));
     let mut metrics = raft.metrics();
     while !is_known() && metrics.changed().await.is_ok() {}
+}
+
+/// Records the first change of the voters, so that a cluster that shrinks again is not taken for a second one.
+pub(super) async fn record_first_change(shared: Arc<Shared>) {
+    let mut metrics = shared.raft.wait().await.metrics();
+    loop {
+        let seen = *metrics.borrow_watched().membership_config.log_id();
+        if shared.has_changed_voters() {
+            break;
+        }
+        while *metrics.borrow_watched().membership_config.log_id() == seen {
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+    if let Err(error) = shared.store.record_changed_voters().await {
+        tracing::warn!(target: targets::MEMBERSHIP, %error, "cannot record that the founders have changed");
+    }
 }

@@ -1,7 +1,7 @@
 //! Looks for the parts of a cluster that have lost track of each other: new founders that this node does not know,
 //! former founders that have missed a recovery, and a second cluster at the address of a founder.
 
-use std::{ops::Bound, sync::Arc};
+use std::{ops::Bound, sync::Arc, time::Duration};
 
 use dchan_core::{Addr, NodeId, RequestError, internal::ADDRESS_CLAIM};
 use futures::future::join_all;
@@ -15,21 +15,42 @@ use crate::{
 /// How many other nodes a node without a leader asks for one. Each costs a connection.
 const MAX_NEIGHBOURS: usize = 8;
 
-/// Runs until the membership stops. In a healthy cluster it sends nothing.
+/// The longest pause between two attempts to reach former founders.
+const MAX_NOTICE_PAUSE: Duration = Duration::from_secs(30);
+
+/// Runs until the membership stops. In a healthy cluster it sends nothing, except that the leader of a recovered one
+/// keeps looking for the former founders.
 pub(super) async fn run(shared: Arc<Shared>) {
+    tokio::join!(look_around(&shared), look_for_former_founders(&shared));
+}
+
+/// Looks for a second cluster, and for a leader while this node has none.
+async fn look_around(shared: &Shared) {
     let times = &shared.config.times;
     loop {
         shared.timers.sleep(times.lease * 2).await;
         let is_lost = !shared.telemetry().leader_responded_within(times.removal_after);
         let leads = shared.view().leader == Some(shared.me.id);
         if shared.votes() && (leads || is_lost) {
-            claim_addresses(&shared).await;
-        }
-        if leads && shared.peers.epoch().is_recovered() {
-            notify_former_founders(&shared).await;
+            claim_addresses(shared).await;
         }
         if is_lost {
-            ask_neighbours(&shared).await;
+            ask_neighbours(shared).await;
+        }
+    }
+}
+
+/// Notifies the former founders while this node leads a recovered cluster, with exponential backoff.
+async fn look_for_former_founders(shared: &Shared) {
+    let first = shared.config.times.lease * 2;
+    let mut pause = first;
+    loop {
+        shared.timers.sleep(pause).await;
+        if shared.view().leader == Some(shared.me.id) && shared.peers.epoch().is_recovered() {
+            notify_former_founders(shared).await;
+            pause = (pause * 2).min(MAX_NOTICE_PAUSE.max(first));
+        } else {
+            pause = first;
         }
     }
 }

@@ -195,6 +195,7 @@ impl Membership for RaftMembership {
         shared.spawn(Box::pin(leadership::run(shared.clone())));
         shared.spawn(Box::pin(maintenance::run(shared.clone())));
         shared.spawn(Box::pin(lookout::run(shared.clone())));
+        shared.spawn(Box::pin(founders::record_first_change(shared.clone())));
         tokio::select! {
             biased;
             registered = start::wait_until_registered(&shared) => registered?,
@@ -236,6 +237,7 @@ impl Membership for RaftMembership {
         status.samples = telemetry.samples();
         let shared = self.shared();
         status.fault = shared.as_ref().and_then(|shared| shared.fault());
+        status.lacks_vote = shared.as_ref().is_some_and(|shared| shared.lacks_vote());
         let raft = shared.as_ref().and_then(|shared| shared.metrics());
         status.term = shared.as_ref().map_or(0, |shared| shared.term());
         let last = raft.and_then(|raft| raft.last_log_index).unwrap_or(0);

@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use dchan_core::{Change, NodeEntry, RequestError};
+use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -22,6 +23,9 @@ const WATCHER_RENEWAL_FACTOR: f64 = 1.9;
 /// How long a founder may lack a vote before a warning is logged. A founder that has lost its directory gets its vote
 /// back automatically.
 const NO_VOTE_WARNING_DELAY: Duration = Duration::from_secs(8);
+
+/// How often a process that has yielded to another one with its identity dials the founders.
+const COPY_DIAL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The next step, given the leader's response to a lease renewal.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,7 +50,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
     tokio::select! {
         biased;
         () = shared.tasks.leaving.cancelled() => {}
-        () = keep_registered(&shared) => {}
+        () = async {
+            keep_registered(&shared).await;
+            keep_dialling(&shared).await;
+        } => {}
     }
 }
 
@@ -103,8 +110,7 @@ async fn keep_registered(shared: &Shared) {
 /// Warns that this node has no vote, though its settings name it as a founder.
 fn warn_if_due(shared: &Shared, no_vote: &mut LogBackoff) {
     if no_vote.due().is_some() {
-        let (addr, voters) = (&shared.me.addr, shared.voters());
-        let voters: Vec<_> = voters.into_iter().filter_map(|(_, addr)| addr).collect();
+        let (addr, voters) = (&shared.me.addr, shared.voter_addrs());
         tracing::warn!(
             target: targets::LEASE,
             ?voters,
@@ -252,6 +258,18 @@ async fn give_up(shared: &Shared) {
         && raft.shutdown().await.is_err()
     {
         tracing::error!(target: targets::LEASE, "Raft did not stop in good order");
+    }
+}
+
+/// Keeps dialling the founders after this process has given up. They refuse it in favour of the other process, and so
+/// can report that it still runs.
+async fn keep_dialling(shared: &Shared) {
+    let times = &shared.config.times;
+    loop {
+        let founders = shared.known_founders();
+        let dial = |addr| shared.peers.requests.identify(addr, times.request);
+        let _refused = join_all(founders.iter().map(dial)).await;
+        shared.timers.sleep(COPY_DIAL_INTERVAL).await;
     }
 }
 

@@ -68,14 +68,16 @@ pub(crate) struct RecoveryNotice {
 }
 
 /// What others need to know about a node before they rely on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Profile {
     /// Whether the node keeps its data when it restarts.
     pub(crate) is_durable: bool,
     /// Whether Raft runs on the node, with a log of the current epoch.
     pub(crate) can_vote: bool,
-    /// Whether the Raft membership in the node's log has changed since the cluster was founded.
-    pub(crate) has_changed_members: bool,
+    /// Whether the node knows that the voters have changed since the cluster was founded.
+    pub(crate) has_changed_voters: bool,
+    /// The addresses of the voters; empty until the node knows them.
+    pub(crate) voters: Vec<Addr>,
 }
 
 /// A change of the voters, by their addresses.

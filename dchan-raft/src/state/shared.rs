@@ -1,4 +1,5 @@
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -223,11 +224,11 @@ impl Shared {
 
     /// What this node tells others about itself.
     pub(crate) fn profile(&self) -> Profile {
-        let changed_at = self.metrics().and_then(|metrics| *metrics.membership_config.log_id());
         Profile {
             is_durable: self.store.dir().is_durable(),
             can_vote: self.current_raft().is_some(),
-            has_changed_members: changed_at.is_some_and(|entry| entry.index > 0),
+            has_changed_voters: self.has_changed_voters(),
+            voters: self.voter_addrs(),
         }
     }
 
@@ -283,6 +284,35 @@ impl Shared {
         members.voter_ids().map(|id| (NodeId(id), addr(id))).collect()
     }
 
+    /// The addresses of the [voters](Self::voters).
+    pub(crate) fn voter_addrs(&self) -> Vec<Addr> {
+        self.voters().into_iter().filter_map(|(_, addr)| addr).collect()
+    }
+
+    /// The addresses of the voters, or of the configured founders until this node knows the voters.
+    pub(crate) fn expected_voter_addrs(&self) -> Vec<Addr> {
+        let known = self.voter_addrs();
+        if known.is_empty() { self.config.founders.clone() } else { known }
+    }
+
+    /// Whether this node knows that the cluster has had other voters than its first ones. Learners do not count.
+    pub(crate) fn has_changed_voters(&self) -> bool {
+        let voters: BTreeSet<NodeId> = self.voters().into_iter().map(|(id, _)| id).collect();
+        let differ = match self.store.cluster().initial {
+            Some(initial) => {
+                !voters.is_empty() && voters != initial.founders.into_values().collect()
+            }
+            None => voters.contains(&self.me.id),
+        };
+        differ || self.store.has_changed_voters() || self.peers.epoch().is_recovered()
+    }
+
+    /// Whether this node has no vote, although its settings name it among more founders than the cluster has.
+    pub(crate) fn lacks_vote(&self) -> bool {
+        let are_fewer = (1..self.config.founders.len()).contains(&self.voters().len());
+        self.is_founder() && are_fewer && !self.votes()
+    }
+
     /// Returns the other nodes that may know the leader: the [known founders](Self::known_founders), and then a leader
     /// that another node has named.
     pub(crate) fn contacts(&self) -> Vec<Addr> {
@@ -297,8 +327,7 @@ impl Shared {
     /// Returns the other founders: first the configured ones, and then the current voters, which may have changed since
     /// this node was configured.
     pub(crate) fn known_founders(&self) -> Vec<Addr> {
-        let mut voters: Vec<Addr> =
-            self.voters().into_iter().filter_map(|(_, addr)| addr).collect();
+        let mut voters = self.voter_addrs();
         if voters.is_empty() {
             voters = self.store.recorded_voters();
         }

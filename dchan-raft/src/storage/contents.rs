@@ -24,6 +24,8 @@ pub(super) struct Contents {
     pub(super) voters: Vec<Addr>,
     /// Whether a leader has asked the node to run Raft, in order to make it a voter.
     pub(super) is_promoted: bool,
+    /// Whether the node has seen other voters than the first ones.
+    pub(super) has_changed_voters: bool,
     /// The latest epoch that the node has learned of.
     pub(super) epoch: Epoch,
 }

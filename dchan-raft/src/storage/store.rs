@@ -10,7 +10,9 @@ use super::{
     contents::Contents,
     open,
     snapshot::SnapshotStore,
-    tables::{ADDR, CLUSTER, EPOCH, INITIAL_CLUSTER, PROMOTED, VOTERS, encode_value},
+    tables::{
+        ADDR, CHANGED_VOTERS, CLUSTER, EPOCH, INITIAL_CLUSTER, PROMOTED, VOTERS, encode_value,
+    },
     writer::{WriteOp, Writer},
 };
 use crate::{
@@ -174,6 +176,21 @@ impl Store {
         if !self.is_promoted() {
             self.inner.writer.write(WriteOp::Put(vec![(PROMOTED, encode_value(&true)?)])).await?;
             self.inner.contents.lock().is_promoted = true;
+        }
+        Ok(())
+    }
+
+    /// Whether [`record_changed_voters`](Self::record_changed_voters) was called, perhaps in an earlier process.
+    pub(crate) fn has_changed_voters(&self) -> bool {
+        self.inner.contents.lock().has_changed_voters
+    }
+
+    /// Records that the voters have changed, which the log no longer shows if they become the first ones again.
+    pub(crate) async fn record_changed_voters(&self) -> io::Result<()> {
+        if !self.has_changed_voters() {
+            let changed = vec![(CHANGED_VOTERS, encode_value(&true)?)];
+            self.inner.writer.write(WriteOp::Put(changed)).await?;
+            self.inner.contents.lock().has_changed_voters = true;
         }
         Ok(())
     }

@@ -90,7 +90,7 @@ impl Overview {
         sleep_until(self.next).await;
         self.next = Instant::now() + REFRESH_INTERVAL;
         let view = self.seen_view();
-        self.gather(&view).await;
+        let unanswered = self.gather(&view).await;
         // A membership without votes has none.
         let founders = self.node.founders().await.unwrap_or_default();
         let has_no_quorum = self.node.health().reasons.contains(&NotReady::NoQuorum);
@@ -103,7 +103,8 @@ impl Overview {
             channels: channels::rows(&parts),
             services: services::rows(&parts),
         };
-        let found = troubles::find(&snapshot, &parts);
+        let mut found = troubles::find(&snapshot, &parts);
+        found.extend(unanswered);
         #[cfg(feature = "queue")]
         let found = troubles::with_stranded(found, &self.stranded);
         snapshot.troubles = self.lasting.filter(Instant::now(), found);
@@ -117,19 +118,19 @@ impl Overview {
         self.lasting.is_warming_up()
     }
 
+    /// Queries the nodes. Returns a problem if the stranded jobs could not be updated.
     #[cfg(feature = "queue")]
-    async fn gather(&mut self, view: &View) {
+    async fn gather(&mut self, view: &View) -> Option<Trouble> {
         let stranded = crate::queue::stranded_jobs(&self.node);
         let ((), stranded) = futures::join!(self.known.update(&self.node, view), stranded);
-        // If no node answers, their silence is the problem that is shown.
-        if let Ok(stranded) = stranded {
-            self.stranded = stranded;
-        }
+        let updated = stranded.map(|stranded| self.stranded = stranded);
+        updated.err().map(|error| troubles::stranded_unknown(&error))
     }
 
     #[cfg(not(feature = "queue"))]
-    async fn gather(&mut self, view: &View) {
+    async fn gather(&mut self, view: &View) -> Option<Trouble> {
         self.known.update(&self.node, view).await;
+        None
     }
 
     /// Returns the view without the nodes that only monitor the cluster.

@@ -95,6 +95,7 @@ impl Recorder {
             uptime: metrics.uptime.as_secs_f64(),
             has_leader: metrics.list.status.quorum,
             fault: metrics.list.status.fault.clone(),
+            lacks_vote: metrics.list.status.lacks_vote,
             links: self.links(now, &metrics, &outages, &detours),
             senders: self.senders(now, &metrics),
             queues: self.queues(now, queues),

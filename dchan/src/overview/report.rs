@@ -29,6 +29,19 @@ pub(crate) struct Report {
     pub(super) losses: Vec<LossReport>,
     /// The node's wall clock, in seconds since 1970. Release 0.3 does not tell.
     pub(super) wall_clock: Option<f64>,
+    /// The node's settings name it as a founder, but the cluster has fewer founders, and the node is not one of them.
+    pub(super) lacks_vote: bool,
+    pub(super) copies: Vec<CopyReport>,
+}
+
+/// A process that the node refuses, because a node of the view has the same identity.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct CopyReport {
+    /// The address of the refused process.
+    pub(super) addr: String,
+    /// The address of the node in the view.
+    pub(super) of: String,
 }
 
 /// A node that was removed from the view because it fell silent.

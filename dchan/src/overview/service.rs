@@ -6,7 +6,7 @@ use dchan_core::{
     CallError, Namespace, Node, NodeId, OpenError,
     internal::{
         environment,
-        overview::{detours, outages},
+        overview::{detours, outages, refused_copies},
     },
 };
 use futures::future::join;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     losses::Losses,
     recorder::{Recorder, Seen},
-    report::{PositionalReport, Report, SeenQueue, StallReport},
+    report::{CopyReport, PositionalReport, Report, SeenQueue, StallReport},
 };
 
 /// The queues of a node, if there is the feature.
@@ -80,6 +80,7 @@ impl Observer {
         Report {
             stalls: self.stalls(),
             positional: self.positional(),
+            copies: self.copies(),
             losses,
             wall_clock,
             ..report
@@ -94,6 +95,16 @@ impl Observer {
             time: time.as_secs_f64(),
         };
         self.node.stalled_broadcasts().into_iter().map(report).collect()
+    }
+
+    fn copies(&self) -> Vec<CopyReport> {
+        let view = self.node.view().borrow().clone();
+        let reports = refused_copies(&self.node).into_iter().filter_map(|(id, addr)| {
+            // At the same address, the refused process is an earlier or a later one of the same node.
+            let listed = view.nodes.get(&id).filter(|listed| listed.addr != addr)?;
+            Some(CopyReport { addr: addr.to_string(), of: listed.addr.to_string() })
+        });
+        reports.collect()
     }
 
     fn positional(&self) -> Vec<PositionalReport> {

@@ -191,3 +191,59 @@ fn a_cluster_that_was_tried_out_alone_gets_three_founders_and_loses_the_first() 
     sender.has_ledger(3, 3, 0);
     receiver.signal("-TERM");
 }
+
+#[test]
+fn a_change_that_is_not_confirmed_in_time_may_still_happen() {
+    let cluster = Cluster::start();
+    let (new, addr) = node(&cluster, &cluster.founder);
+    // The leader waits a second for a frozen node before it refuses. On a busy machine the command may use up its time
+    // before it sends the change, and is then repeated.
+    until("the exit code is 7", || {
+        new.signal("-STOP");
+        let (code, text) = run(&cluster, &["founders", "add", &addr, "--within", "900ms"]);
+        new.signal("-CONT");
+        assert!([1, 3, 7].contains(&code), "{code}: {text}");
+        assert_eq!(code == 7, text.contains("the change may still happen"), "{text}");
+        code == 7
+    });
+}
+
+#[test]
+fn top_names_a_listed_founder_without_a_vote() {
+    let cluster = Cluster::of::<3>();
+    let mut first = cluster.program();
+    first.args(["node", "--listen", &cluster.founder, "--peers", &cluster.founder]);
+    let _first = cluster.spawn(&mut first).ready();
+    let _others = [1, 2].map(|at| cluster.node(at).ready());
+    let is_named = || run(&cluster, &["top", "--json"]).1.contains("\"no-vote\"");
+    until("both are named", || {
+        let (code, text) = run(&cluster, &["top", "--once"]);
+        code == 0 && text.contains("are named as founders, but have no vote")
+    });
+    for added in &cluster.founders[1..] {
+        let (code, text) = run(&cluster, &["founders", "add", added]);
+        assert_eq!(code, 0, "{text}");
+    }
+    until("neither is named", || !is_named());
+}
+
+#[test]
+fn top_names_a_node_that_has_yielded_to_a_copy_of_its_directory() {
+    let cluster = Cluster::of::<3>();
+    let [_first, _second, original] = [0, 1, 2].map(|at| cluster.node(at)).map(Process::ready);
+    original.signal("-STOP");
+    let copied = cluster.path("copy");
+    fs::create_dir(&copied).unwrap();
+    let files = fs::read_dir(cluster.data(2)).unwrap().map(Result::unwrap);
+    for file in files.filter(|file| file.path().is_file()) {
+        fs::copy(file.path(), copied.join(file.file_name())).unwrap();
+    }
+    let args = ["node", "--data", copied.to_str().unwrap()];
+    let _copy = cluster.run(&args, Stdio::null(), Stdio::null()).ready();
+    original.signal("-CONT");
+    let expected = format!("{} is shut out, because 127.0.0.1:", cluster.founders[2]);
+    until("it is named", || {
+        let (code, text) = run(&cluster, &["top", "--once"]);
+        code == 1 && text.contains(&expected)
+    });
+}

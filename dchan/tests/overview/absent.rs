@@ -56,6 +56,15 @@ async fn the_jobs_of_a_stopped_keeper_are_out_of_reach_until_it_is_back() {
 }
 
 #[tokio::test]
+async fn it_is_a_problem_if_nobody_tells_of_stranded_jobs() {
+    let (_dir, cluster) = keepers().await;
+    (0..3).for_each(|witness| cluster.partition(3, witness));
+    // No other node relays.
+    cluster.partition(3, 4);
+    assert_eq!(trouble(&mut cluster.node(3).overview(), "stranded-unknown").await.level, 1);
+}
+
+#[tokio::test]
 async fn a_job_that_ends_during_the_shutdown_is_not_stranded() {
     let (_dir, cluster) = keepers().await;
     let node = cluster.node(4);

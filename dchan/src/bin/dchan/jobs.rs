@@ -48,7 +48,7 @@ struct QueueQuery<'a> {
     addrs: BTreeMap<NodeId, String>,
     /// The first error of each node.
     errors: BTreeMap<NodeId, QueueError>,
-    /// The queues that are damaged or not open.
+    /// What else is missing: the queues that are damaged or not open, and the stranded jobs if they are unknown.
     faults: Vec<String>,
     /// The queues on nodes that have left the cluster.
     stranded: Vec<StrandedJobs>,
@@ -104,7 +104,20 @@ impl<'a> QueueQuery<'a> {
             return forget(node, addr, queue).await;
         }
         let (found, stranded) = join(self.find(queue), find_stranded(node, queue)).await;
-        self.stranded = stranded;
+        match stranded {
+            Ok(stranded) => self.stranded = stranded,
+            Err(error) => {
+                let text = format!(
+                    "cannot ask any founder or keeper whether jobs are out of reach: {error}"
+                );
+                // A list is then incomplete, but a change is judged by the nodes that confirm it.
+                if args.delete || change(args).is_some() {
+                    warn!(target: TARGET, "{text}");
+                } else {
+                    self.faults.push(text);
+                }
+            }
+        }
         let down = self.founders_down().await;
         if args.delete {
             self.errors.extend(down.iter().map(|founder| (*founder, QueueError::FounderDown)));
@@ -280,11 +293,11 @@ impl<'a> QueueQuery<'a> {
 }
 
 /// Finds the jobs on nodes that have left the cluster, of all queues or of one, and warns of them.
-async fn find_stranded(node: &Node, queue: Option<&Namespace>) -> Vec<StrandedJobs> {
-    let mut stranded = node.stranded_jobs().await.unwrap_or_else(|error| {
-        warn!(target: TARGET, %error, "cannot ask any founder or keeper whether jobs are out of reach");
-        Vec::new()
-    });
+async fn find_stranded(
+    node: &Node,
+    queue: Option<&Namespace>,
+) -> Result<Vec<StrandedJobs>, QueueError> {
+    let mut stranded = node.stranded_jobs().await?;
     stranded.retain(|jobs| queue.is_none_or(|name| jobs.queue == *name));
     let mut nodes = BTreeMap::<&str, usize>::new();
     for jobs in &stranded {
@@ -295,7 +308,7 @@ async fn find_stranded(node: &Node, queue: Option<&Namespace>) -> Vec<StrandedJo
         let (addr, jobs) = (Escaped(addr), count_jobs(jobs));
         warn!(target: TARGET, "the node {addr} has left the cluster, with {jobs} out of reach: start it again, or give up with `dchan jobs --forget {addr}`");
     }
-    stranded
+    Ok(stranded)
 }
 
 async fn forget(node: &Node, addr: &Addr, queue: Option<&Namespace>) -> Result<String, Failure> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 #[cfg(feature = "queue")]
-pub(in crate::overview) use self::stranded::with_stranded;
+pub(in crate::overview) use self::stranded::{stranded_unknown, with_stranded};
 use super::{Trouble, WARNING, cluster::SILENT_SECONDS, list};
 use crate::overview::{NodeRow, Snapshot, parts::Parts, units::time};
 
@@ -43,8 +43,8 @@ mod stranded {
 
     use super::*;
     use crate::{
-        overview::troubles::{CRITICAL, count},
-        queue::StrandedJobs,
+        overview::troubles::{CRITICAL, count, quoted},
+        queue::{QueueError, StrandedJobs},
     };
 
     /// Jobs are only a warning for this long after a graceful shutdown, because their node may be restarting.
@@ -59,6 +59,14 @@ mod stranded {
         stranded.iter().for_each(|jobs| nodes.entry(jobs.addr.as_str()).or_default().push(jobs));
         troubles.extend(nodes.into_iter().map(|(addr, queues)| out_of_reach(addr, &queues)));
         troubles
+    }
+
+    /// Reports that none of the nodes that remember stranded jobs has answered.
+    pub(in crate::overview) fn stranded_unknown(error: &QueueError) -> Trouble {
+        let what = "no founder or keeper tells whether jobs are out of reach".into();
+        Trouble::new(WARNING, "stranded-unknown", what)
+            .why(format!("Their last answer is shown, if any. {}", quoted(&error.to_string())))
+            .todo("Check that the founders are running and reachable from here.")
     }
 
     /// `queues` is sorted by name, and not empty.

@@ -1,8 +1,8 @@
 //! Detects problems of nodes, of the quorum, and of connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CRITICAL, Trouble, WARNING, list, quoted};
+use super::{CRITICAL, Trouble, WARNING, count, list, quoted};
 use crate::overview::{
     NodeRow, Snapshot,
     nodes::{JITTER, MANY_CUTS},
@@ -24,6 +24,8 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         .chain(parts.nodes.iter().flat_map(|(node, said)| {
             said.queue_faults.iter().map(|(queue, fault)| queue_fault(node, queue, fault))
         }))
+        .chain(copies(parts))
+        .chain(without_vote(parts))
         .chain(silent.map(silence))
         .chain(links(snapshot))
         .collect()
@@ -87,6 +89,39 @@ fn founders_without_row<'a>(snapshot: &Snapshot, parts: &Parts<'a>) -> Vec<&'a s
     // A new node at the address of a founder does not have its vote yet, or never gets it.
     let has_row = |addr| snapshot.nodes.iter().any(|node| node.name == addr && node.votes);
     addrs.filter(|addr| !has_row(*addr)).collect()
+}
+
+/// Reports the running nodes that their operator takes for founders, so that the cluster is weaker than intended.
+fn without_vote(parts: &Parts<'_>) -> Option<Trouble> {
+    let lacking = parts.nodes.iter().filter(|(_, said)| said.lacks_vote);
+    let mut nodes: Vec<&str> = lacking.map(|(node, _)| *node).collect();
+    nodes.sort_unstable();
+    let what = match nodes[..] {
+        [] => return None,
+        [one] => format!("{one} is named as a founder, but has no vote"),
+        _ => format!("{} are named as founders, but have no vote", list(&nodes)),
+    };
+    let trouble = Trouble::new(WARNING, "no-vote", what)
+        .why(format!("The cluster has only {}.", count(parts.founders.len() as u64, "founder")))
+        .todo("Run `dchan founders add ADDR`, or restart with the current founders.");
+    Some(nodes.into_iter().fold(trouble, |trouble, node| trouble.on("node", node)))
+}
+
+/// Reports the processes that run outside of the view, because a copy of their data directory has taken their place.
+fn copies(parts: &Parts<'_>) -> impl Iterator<Item = Trouble> + use<> {
+    let reported = parts.nodes.iter().flat_map(|(_, said)| &said.copies);
+    let pairs: BTreeSet<_> = reported.map(|copy| (copy.addr.clone(), copy.of.clone())).collect();
+    pairs.into_iter().map(|(addr, of)| {
+        Trouble::new(
+            CRITICAL,
+            "copied",
+            format!("{addr} is shut out, because {of} has its identity"),
+        )
+        .on("node", &addr)
+        .on("node", &of)
+        .why("One data directory is a copy of the other. Jobs that are in both run twice.")
+        .todo("Stop one of the two, and give it a new identity. Keep its queues.")
+    })
 }
 
 fn broken(node: &str, fault: &str) -> Trouble {

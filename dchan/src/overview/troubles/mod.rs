@@ -12,7 +12,7 @@ mod services;
 mod tests;
 
 #[cfg(feature = "queue")]
-pub(super) use self::absent::with_stranded;
+pub(super) use self::absent::{stranded_unknown, with_stranded};
 pub(super) use self::{absent::is_undecided, lasting::Debouncer};
 use super::{Snapshot, Trouble, parts::Parts};
 
@@ -20,6 +20,7 @@ use super::{Snapshot, Trouble, parts::Parts};
 const KINDS: &[&str] = &[
     "no-leader",
     "fault",
+    "copied",
     "queue-fault",
     "disk-full",
     "unreadable",
@@ -29,7 +30,9 @@ const KINDS: &[&str] = &[
     "holds-up",
     "silent",
     "founder-down",
+    "no-vote",
     "stranded",
+    "stranded-unknown",
     "lost",
     "field-names",
     "jobs-fail",

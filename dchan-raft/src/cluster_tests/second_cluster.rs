@@ -1,0 +1,125 @@
+//! A first founder that returns empty with its old list, and the cluster that it founds.
+
+use std::time::Duration;
+
+use dchan_core::{FounderChange, Membership};
+use tokio::time::sleep;
+
+use super::{
+    founders::change,
+    net::{Cluster, Node, WAIT, addr, config, open_when_free},
+};
+
+/// Begins to start a node whose list has the ports from 1 to `listed`.
+async fn spawn(cluster: &Cluster, port: u16, listed: u16) -> Node {
+    Node::spawn(&cluster.net, port, &cluster.path(port), config(listed)).await
+}
+
+async fn start(cluster: &Cluster, port: u16, listed: u16) -> Node {
+    let mut node = spawn(cluster, port, listed).await;
+    node.wait_until_started().await;
+    node
+}
+
+/// Returns the founders of a cluster that has grown from the first one.
+async fn grow_to(founders: u16) -> (Cluster, Vec<Node>) {
+    let cluster = Cluster::new(config(1));
+    let mut nodes = vec![cluster.start(1).await];
+    for port in 2..=founders {
+        nodes.push(cluster.start(port).await);
+        change(&nodes[0], FounderChange::add(addr(port))).await.unwrap();
+    }
+    (cluster, nodes)
+}
+
+async fn wipe(cluster: &Cluster, node: Node) {
+    let port = node.addr.port();
+    node.kill();
+    drop(open_when_free(&cluster.path(port)).await);
+    cluster.wipe(port);
+}
+
+/// Returns three of five founders, and a second cluster at port 1. Ports 1 and 2 are empty, and cut off from the three.
+async fn second_beside_five() -> (Cluster, Vec<Node>, Node) {
+    let (cluster, mut nodes) = grow_to(5).await;
+    for port in [1, 2] {
+        cluster.net.part(port, 3..=5);
+        wipe(&cluster, nodes.remove(0)).await;
+    }
+    let second = cluster.start(1).await;
+    assert_ne!(second.view().cluster, nodes[0].view().cluster);
+    (cluster, nodes, second)
+}
+
+/// Checks that a node joins no cluster while the network is parted, and that of `founder` afterwards.
+async fn assert_waits_for(cluster: &Cluster, mut node: Node, founder: &Node) {
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(node.view().cluster, None);
+    cluster.net.heal();
+    node.wait_until_started().await;
+    assert_eq!(node.view().cluster, founder.view().cluster);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_with_the_right_list_does_not_join_it() {
+    let (cluster, real, _second) = second_beside_five().await;
+    assert_waits_for(&cluster, spawn(&cluster, 2, 5).await, &real[0]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_does_not_make_it_trustworthy() {
+    let (cluster, real, _second) = second_beside_five().await;
+    let _learner = start(&cluster, 2, 2).await;
+    cluster.net.part(6, 3..=5);
+    assert_waits_for(&cluster, spawn(&cluster, 6, 5).await, &real[0]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_the_right_list_does_not_join_it_through_a_watcher() {
+    let (cluster, real, _second) = second_beside_five().await;
+    let _watcher = start(&cluster, 2, 1).await;
+    cluster.net.part(6, [1, 3, 4, 5]);
+    assert_waits_for(&cluster, spawn(&cluster, 6, 5).await, &real[0]).await;
+}
+
+/// This network refuses no node of another cluster, like a connection that was made before that cluster was founded.
+#[tokio::test(start_paused = true)]
+async fn its_founder_reports_a_fault_although_its_connections_are_open() {
+    let (cluster, mut nodes) = grow_to(3).await;
+    wipe(&cluster, nodes.remove(0)).await;
+    let second = cluster.start(1).await;
+    let is_reported = || second.raft.status().fault.is_some_and(|it| it.contains("second cluster"));
+    WAIT.until("it reports the fault", is_reported).await;
+    for _ in 0..900 {
+        sleep(Duration::from_millis(100)).await;
+        assert!(is_reported(), "the claim is renewed");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_grows_with_nodes_that_have_the_new_list() {
+    for (listed, joining) in [(3, 2..=2), (5, 2..=3)] {
+        let (cluster, first) = grow_to(1).await;
+        let mut new = Vec::new();
+        for port in joining {
+            new.push(spawn(&cluster, port, listed).await);
+        }
+        for node in &mut new {
+            node.wait_until_started().await;
+            WAIT.until("it misses its vote", || node.raft.status().lacks_vote).await;
+            change(&first[0], FounderChange::add(node.addr.clone())).await.unwrap();
+            WAIT.until("it votes", || !node.raft.status().lacks_vote).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_has_shrunk_to_its_first_founder_is_not_taken_for_it() {
+    let (cluster, mut nodes) = grow_to(3).await;
+    for port in [3, 2] {
+        change(&nodes[0], FounderChange::remove(addr(port))).await.unwrap();
+    }
+    nodes.drain(..).for_each(Node::kill);
+    let _first = cluster.start(1).await;
+    start(&cluster, 6, 3).await;
+}
