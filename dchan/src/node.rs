@@ -13,7 +13,8 @@ use crate::overview::{Overview, offer};
 #[cfg(feature = "queue")]
 use crate::queue::{
     Announcer, OpenQueue, QueueAt, QueueChange, QueueError, Queues, StrandedJobs,
-    change_everywhere, forget_stranded_jobs, nodes_with_queues, stranded_jobs,
+    change_everywhere, forget_stranded_jobs, nodes_with_queues, replicate_everywhere,
+    stranded_jobs,
 };
 
 /// A handle to a running node, which is this process's member of the cluster.
@@ -151,6 +152,26 @@ impl Node {
         change: QueueChange,
     ) -> Vec<(NodeId, Result<usize, QueueError>)> {
         change_everywhere(&self.core, name, &change).await
+    }
+
+    /// Makes a name a [replicated queue](crate::ReplicatedQueue), moves the jobs that all nodes have under this name
+    /// into it, and returns their number. `dchan jobs NAME --replicate` does the same.
+    ///
+    /// Jobs keep their ids, states, attempts, delays, keys and order. This waits for running jobs to end, for up to an
+    /// hour. From then on, [keepers](crate::Builder::keep_queues) pass pushes on to the replicated queue. What a program
+    /// pushes to the [`Queue`](crate::Queue) on its own disk stays there, until this is called again.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`QueueError::Refused`] with the nodes that may still have jobs, for example because they are down or run
+    /// release 0.3. The other nodes have moved theirs. It is safe to call this again.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the moves that have begun go on, even after a restart.
+    #[cfg(feature = "queue")]
+    pub async fn replicate_queue(&self, name: &Namespace) -> Result<usize, QueueError> {
+        replicate_everywhere(&self.queues, name).await
     }
 
     /// Returns the jobs that are out of reach, because the nodes that store them have shut down or were lost.

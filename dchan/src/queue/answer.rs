@@ -109,7 +109,16 @@ impl Queues {
         mut turn: Turn,
     ) -> Result<PushOutcome, Refusal> {
         turn.wait().await;
+        if self.replicated_names.contains(job.queue()) {
+            return self.pass_on(job, turn).await;
+        }
         let home = self.open_for_push(job.queue(), &job.settings).await.map_err(Refusal::Disk)?;
+        let under_way = home.departure.begin_push();
+        // A move that began during the opening has not waited for this push.
+        if self.replicated_names.contains(job.queue()) {
+            drop(under_way);
+            return self.pass_on(job, turn).await;
+        }
         // This lookup must follow the opening, which loads the recent pushes of the previous
         // process.
         let earlier = self.recent.find(&home.name, job.id, job.age.unwrap_or_default());
@@ -143,7 +152,10 @@ impl Queues {
         queue: Namespace,
         change: QueueChange,
     ) -> Result<usize, String> {
-        if change == QueueChange::Pause && self.is_keeper() {
+        if change == QueueChange::Pause
+            && self.is_keeper()
+            && !self.replicated_names.contains(&queue)
+        {
             let opened = self.open_here(queue.clone(), Settings::default()).await;
             opened.map_err(|error| error.to_string())?;
         }
@@ -168,6 +180,11 @@ fn answer_push(pushed: Result<PushOutcome, Refusal>, is_current: bool) -> Answer
 impl Home {
     /// Applies a change, and returns the number of affected jobs. Blocks.
     fn change(&self, change: &QueueChange) -> Result<usize, String> {
+        match change {
+            QueueChange::Pause | QueueChange::Resume => {}
+            QueueChange::Retry(job) | QueueChange::Discard(job) => self.check_unheld(*job)?,
+            _ => self.check_unheld(None)?,
+        }
         Ok(match change {
             QueueChange::Retry(Some(job)) => self.retry(*job).into(),
             QueueChange::Retry(None) => self.store.restart_all(JobState::Failed),

@@ -96,9 +96,15 @@ impl Faults {
     }
 
     /// Publishes all faults in the node's metrics, and logs new ones. `damaged` has the faults of
-    /// open queues.
-    pub(super) fn publish(&mut self, node: &Node, damaged: Vec<(Namespace, String)>) {
-        let mut faults = self.of_copies.clone();
+    /// open queues, and `stuck` the reasons why jobs do not move, which are logged elsewhere.
+    pub(super) fn publish(
+        &mut self,
+        node: &Node,
+        damaged: Vec<(Namespace, String)>,
+        stuck: BTreeMap<Namespace, String>,
+    ) {
+        let mut faults = stuck.clone();
+        faults.extend(self.of_copies.clone());
         faults.extend(damaged);
         faults
             .extend(self.closed.iter().map(|(name, closed)| (name.clone(), closed.reason.clone())));
@@ -108,7 +114,9 @@ impl Faults {
             }
         }
         for (name, fault) in faults {
-            if QueueHost(node).set_fault(&name, Some(fault.clone())) {
+            if QueueHost(node).set_fault(&name, Some(fault.clone()))
+                && stuck.get(&name) != Some(&fault)
+            {
                 let is_closed = self.closed.contains_key(&name);
                 let line = if is_closed { "cannot open a queue" } else { "a queue is damaged" };
                 error!(target: "dchan::queue::queues", queue = %name, error = fault, "{line}");

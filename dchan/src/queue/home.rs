@@ -25,6 +25,7 @@ use super::{
     history::{CopyMark, History},
     info::{JobState, QueueJob},
     keeper::mix,
+    moving::Departure,
     open::Settings,
     push::{PushOutcome, Refusal},
     recent::RecentPushes,
@@ -50,6 +51,7 @@ pub(crate) struct Home {
     /// Notified when the settings have changed.
     pub(super) changed_settings: Notify,
     pub(super) copies: Copies,
+    pub(super) departure: Departure,
     /// The maximum size of a message, in bytes.
     limit: u64,
     pub(super) seen: Seen,
@@ -60,7 +62,7 @@ pub(crate) struct Home {
     /// Distinguishes the stamps of this queue from those of the queues with the same name on other
     /// nodes.
     pub(super) stamp_mask: u64,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     /// Stays locked while the pause file is written.
     pause: Mutex<Option<Pause>>,
     is_paused: AtomicBool,
@@ -125,6 +127,7 @@ impl Home {
         recent.add_earlier(&name, pushed.map(|(id, second)| (JobId(id), time_since(second))));
         Ok(Self {
             copies: Copies::new(node, History::open(&dir, store.next_number())),
+            departure: Departure::open(&dir, &store),
             name,
             store,
             settings: Mutex::new(settings),
@@ -174,6 +177,7 @@ impl Home {
         if size > self.limit {
             return Err(Refusal::TooLarge { size, limit: self.limit });
         }
+        let _pushing = self.departure.begin_push();
         match self.settings().copies() {
             0 => self.store_job(job).await,
             count => self.push_with_copies(job, count).await,
@@ -206,15 +210,19 @@ impl Home {
             jobs: self.counts(),
             is_paused: self.is_paused(),
             attempts: Some(self.settings().retry_policy().attempts),
-            fault: self.store.fault().map(|fault| fault.to_string()),
+            fault: self.store.fault().map(|fault| fault.to_string()).or(self.departure.fault()),
             is_closed: false,
             is_replicated: false,
-            is_paused_everywhere: *self.pause.lock() == Some(Pause::Everywhere),
+            is_paused_everywhere: self.pause() == Some(Pause::Everywhere),
         }
     }
 
     pub(super) fn counts(&self) -> JobCounts {
         self.store.counts().into()
+    }
+
+    pub(super) fn has_jobs(&self) -> bool {
+        self.counts() != JobCounts::default()
     }
 
     pub(super) fn jobs(&self, state: JobState, after: Option<u64>, most: usize) -> Vec<QueueJob> {
@@ -296,6 +304,10 @@ impl Home {
             Some(Pause::Everywhere) => write_file(&self.dir, PAUSED_FILE, PAUSED_EVERYWHERE),
             None => remove(&self.dir, PAUSED_FILE),
         }
+    }
+
+    pub(super) fn pause(&self) -> Option<Pause> {
+        *self.pause.lock()
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -385,7 +397,8 @@ pub(super) fn write_settings(dir: &Path, settings: &Settings) -> io::Result<()> 
     write_file(dir, SETTINGS_FILE, &bytes)
 }
 
-fn remove(dir: &Path, name: &str) -> io::Result<()> {
+/// Removes a file for good, unless it is gone. Blocks.
+pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
     match fs::remove_file(&dir.join(name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => sync_dir(dir),

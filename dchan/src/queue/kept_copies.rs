@@ -268,6 +268,7 @@ impl Label {
 pub(super) struct Orphan {
     pub(super) job: Unstored,
     pub(super) holders: Vec<NodeId>,
+    pub(super) mark: Option<CopyMark>,
 }
 
 /// Reads a copy that the store has listed.
@@ -282,8 +283,8 @@ pub(super) fn read_copy(store: &Store, copy: &JobInfo) -> Option<Orphan> {
     let (holders, rest) = postcard::take_from_bytes::<Vec<NodeId>>(&stored.body).ok()?;
     let body: Bytes = stored.body.slice_ref(rest);
     let (headers, message) = split_headers(stored.schema, body)?;
-    let (id, delay, unique) = (JobId(copy.id), copy.due_in, Label::of(copy).unique);
-    Some(Orphan { job: Unstored { id, headers, message, delay, unique }, holders })
+    let (id, delay, Label { mark, unique }) = (JobId(copy.id), copy.due_in, Label::of(copy));
+    Some(Orphan { job: Unstored { id, headers, message, delay, unique }, holders, mark })
 }
 
 #[cfg(test)]

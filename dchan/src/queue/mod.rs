@@ -21,6 +21,7 @@ mod home;
 mod info;
 mod keeper;
 mod kept_copies;
+mod moving;
 mod open;
 mod push;
 mod queues;
@@ -57,6 +58,7 @@ pub use self::{
 pub(crate) use self::{
     at::{change_everywhere, nodes_with_queues},
     keeper::{FOR_ALL, OWN, QUEUES_TAG},
+    moving::replicate_everywhere,
     queues::Queues,
     stranded::{Announcer, forget_stranded_jobs, stranded_jobs},
 };
@@ -201,14 +203,16 @@ impl<T> Queue<T> {
 
     /// Makes a failed or delayed job ready immediately, and resets its attempt count.
     ///
-    /// Returns `false` if this node's queue has no failed or delayed job with this id.
+    /// Returns `false` if this node's queue has no failed or delayed job with this id, or if the job is
+    /// [moving](crate::Node::replicate_queue).
     pub fn retry(&self, job: JobId) -> bool {
         self.home("retry").is_some_and(|home| home.retry(job))
     }
 
     /// Removes a job that is not running.
     ///
-    /// Returns `false` if this node's queue has no job with this id, or if a worker has the job.
+    /// Returns `false` if this node's queue has no job with this id, if a worker has the job, or if the
+    /// job is [moving](crate::Node::replicate_queue).
     #[doc(alias = "cancel")]
     pub fn discard(&self, job: JobId) -> bool {
         self.home("discard").is_some_and(|home| home.discard(job))

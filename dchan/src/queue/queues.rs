@@ -34,6 +34,7 @@ use super::{
     home::{Home, Pause},
     keeper::{FOR_ALL, Keepers, QUEUES_TAG},
     kept_copies::KeptCopies,
+    moving::ReplicatedNames,
     open::{OpenQueueError, Settings, dir_of, name_of},
     recent::RecentPushes,
     replicated::Replicated,
@@ -68,6 +69,7 @@ pub(crate) struct Queues {
     /// The copies of other nodes' jobs.
     copies: Option<KeptCopies>,
     replicated: Arc<Replicated>,
+    pub(super) replicated_names: ReplicatedNames,
     /// The recent pushes of other nodes.
     pub(super) recent: Arc<RecentPushes>,
     /// Wakes the [`Announcer`](super::Announcer) when a queue is opened or gets a job.
@@ -88,7 +90,7 @@ impl Queues {
         takeover_delay: Duration,
         lasting_id: Option<NodeId>,
     ) -> Arc<Self> {
-        Arc::new(Self {
+        let this = Arc::new(Self {
             node: node.that_lets_stop(),
             dir: data_dir.map(|dir| dir.join("queues")),
             lasting_id,
@@ -98,12 +100,17 @@ impl Queues {
             opening: tokio::sync::Mutex::default(),
             copies: data_dir.map(|dir| KeptCopies::new(dir, takeover_delay)),
             replicated: Replicated::new(node),
+            replicated_names: ReplicatedNames::load(data_dir),
             recent: Arc::default(),
             news: Arc::default(),
             is_starting: watch::Sender::new(false),
             is_watching_faults: false.into(),
             is_stopping: false.into(),
-        })
+        });
+        if data_dir.is_some() {
+            this.offer_moves();
+        }
+        this
     }
 
     // ---- opening ----
@@ -127,6 +134,7 @@ impl Queues {
             // This waits for any deletion that started before the flag was set.
             self.opened().await;
             if !home.is_deleted() {
+                home.mark_as_own().await;
                 return Ok(Backend::Here(home));
             }
         }
@@ -181,6 +189,7 @@ impl Queues {
             Ok(home) => {
                 self.open.lock().insert(name.clone(), home.clone());
                 self.news.notify_one();
+                self.resume_move(home);
                 self.faults.lock().on_opened(&name)
             }
             Err(OpenQueueError::Node(_)) => false,
@@ -276,6 +285,7 @@ impl Queues {
         self.publish_faults();
         self.watch_faults();
         self.is_starting.send_replace(false);
+        self.follow_replicated_names();
     }
 
     /// Opens a queue in the background. An error is recorded as the queue's fault.
@@ -344,7 +354,9 @@ impl Queues {
     fn publish_faults(&self) {
         let fault = |home: &Arc<Home>| Some((home.name.clone(), home.store.fault()?.to_string()));
         let damaged = self.all().iter().filter_map(fault).collect();
-        self.faults.lock().publish(&self.node, damaged);
+        let stuck = |home: &Arc<Home>| Some((home.name.clone(), home.departure.fault()?));
+        let stuck = self.all().iter().filter_map(stuck).collect();
+        self.faults.lock().publish(&self.node, damaged, stuck);
     }
 
     // ---- inspecting ----
@@ -388,14 +400,14 @@ impl Queues {
         self.node.nodes_with(QUEUES_TAG, FOR_ALL).contains(&self.node.id())
     }
 
-    fn dir_of(&self, name: &Namespace) -> Result<PathBuf, OpenQueueError> {
+    pub(super) fn dir_of(&self, name: &Namespace) -> Result<PathBuf, OpenQueueError> {
         let Some(queues) = &self.dir else {
             return Err(OpenQueueError::Store("this node has no data directory".into(), None));
         };
         Ok(queues.join(dir_of(name).ok_or(OpenQueueError::TooLong)?))
     }
 
-    fn spawn<T: Send + 'static>(
+    pub(super) fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
@@ -434,36 +446,45 @@ impl Queues {
         if home.is_used_here.load(Ordering::SeqCst) {
             return Err("its program has opened the queue: discard the jobs instead".into());
         }
+        home.check_unheld(None)?;
         if home.counts().running > 0 {
             return Err(
                 "workers have jobs of the queue: pause it, and wait until they are done".into()
             );
         }
-        let dir = self.dir_of(&name).map_err(|error| error.to_string())?;
         let emptied = home.clone();
         let jobs = environment::spawn_blocking(move || emptied.discard_all(None)).await;
         let jobs = jobs.map_err(|error| error.to_string())?;
-        if home.settings().copies() > 0 {
-            // Otherwise the copies would remain until this node restarts, and would be taken over
-            // if the node is lost before that.
-            for holder in home.copies.others() {
-                home.agree_with(holder).await.map_err(|error| {
-                    format!("its {jobs} jobs are discarded, but the queue stays, as node {holder} may have copies: {error}")
-                })?;
-            }
-        }
-        self.open.lock().remove(&name);
-        home.close_for_deletion();
-        home.closed().await;
-        let deleting = environment::spawn_blocking(move || {
-            let buried = home.copies.history.bury(home.store.next_number());
-            buried
-                .map_err(|error| format!("cannot write down that the queue is deleted: {error}"))?;
-            Store::delete(&dir).map_err(|error| error.to_string())
-        });
-        deleting.await.map_err(|error| error.to_string())??;
+        let dropped = home.drop_copies().await;
+        dropped.map_err(|why| {
+            format!("its {jobs} jobs are discarded, but the queue stays, as {why}")
+        })?;
+        self.close_for_deletion(&home).await;
+        delete_files(home).await?;
         info!(queue = %name, jobs, "queue deleted");
         Ok(jobs)
+    }
+
+    /// Deletes a queue whose jobs have moved, unless it has others, or this node's program uses it.
+    pub(super) async fn delete_emptied(self: &Arc<Self>, home: &Arc<Home>) -> Result<(), String> {
+        let opening = self.opening.lock().await;
+        if home.is_deleted() || home.is_used_here.load(Ordering::SeqCst) || home.has_jobs() {
+            return Ok(());
+        }
+        self.close_for_deletion(home).await;
+        if !home.has_jobs() {
+            return delete_files(home.clone()).await;
+        }
+        // A job has come while the store was closing.
+        drop(opening);
+        self.reopen(home.name.clone()).await;
+        Ok(())
+    }
+
+    async fn close_for_deletion(&self, home: &Arc<Home>) {
+        self.open.lock().remove(&home.name);
+        home.close_for_deletion();
+        home.closed().await;
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -490,6 +511,16 @@ impl Queues {
     }
 }
 
+/// Deletes the directory of a closed queue.
+async fn delete_files(home: Arc<Home>) -> Result<(), String> {
+    let deleting = environment::spawn_blocking(move || {
+        let buried = home.copies.history.bury(home.store.next_number());
+        buried.map_err(|error| format!("cannot write down that the queue is deleted: {error}"))?;
+        Store::delete(&home.dir).map_err(|error| error.to_string())
+    });
+    deleting.await.map_err(|error| error.to_string())?
+}
+
 /// Returns a function that reads metrics from a queue until the queue is closed or deleted.
 fn while_open<T>(home: &Arc<Home>, read: fn(&Home) -> T) -> impl Fn() -> Option<T> + use<T> {
     let home = Arc::downgrade(home);
@@ -497,7 +528,7 @@ fn while_open<T>(home: &Arc<Home>, read: fn(&Home) -> T) -> impl Fn() -> Option<
 }
 
 /// Formats an error together with its cause.
-fn describe(error: &OpenQueueError) -> String {
+pub(super) fn describe(error: &OpenQueueError) -> String {
     match error {
         OpenQueueError::Store(text, Some(cause)) => format!("{text}: {cause}"),
         error => error.to_string(),

@@ -95,6 +95,16 @@ impl Home {
         }
     }
 
+    /// Has all keepers drop the copies of jobs that have left the store, before the queue is deleted. Otherwise these
+    /// would remain until this node restarts, and would be taken over if the node is lost before that.
+    pub(super) async fn drop_copies(&self) -> Result<(), String> {
+        for holder in self.copies.others().into_iter().filter(|_| self.settings().copies() > 0) {
+            let agreed = self.agree_with(holder).await;
+            agreed.map_err(|error| format!("node {holder} may have copies: {error}"))?;
+        }
+        Ok(())
+    }
+
     /// Reconciles the store with all copies on one node.
     pub(super) async fn agree_with(&self, node: NodeId) -> Result<(), CallError> {
         let (me, mut after) = (&self.copies.node, None);

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::{
     kept_copies::{Orphan, PAGE_SIZE, TAKEN_OVER, drop_deleted, mark_taken_over, read_copy},
-    open::{OpenQueueError, Settings},
+    open::Settings,
     queues::Queues,
     reconcile::COPIES_TIMEOUTS,
     service::{Answer, BETWEEN_KEEPERS, Forget, OPERATIONS, Request, ask, ask_only},
@@ -25,7 +25,7 @@ use super::{
 };
 
 /// How long a holder remembers a takeover, so that a returning home can learn of it.
-const TAKEOVER_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(super) const TAKEOVER_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl Queues {
     /// Watches the homes of this node's copies until the node stops, and takes over the jobs of
@@ -47,6 +47,8 @@ impl Queues {
             // A node that is not ready may itself be the one that is cut off.
             if !self.node().health().ready {
                 gone_since.clear();
+                // A home may delete a queue meanwhile.
+                reminded.clear();
                 continue;
             }
             let stores: Vec<_> = copies.stores.lock().await.clone().into_iter().collect();
@@ -101,7 +103,7 @@ impl Queues {
         home: NodeId,
         store: &Store,
         away: Duration,
-    ) -> Result<(), OpenQueueError> {
+    ) -> Result<(), String> {
         for state in [State::Waiting, State::Delayed] {
             let mut last = None;
             loop {
@@ -124,7 +126,7 @@ impl Queues {
         Ok(())
     }
 
-    /// Adds jobs to this node's own queue, except jobs that a worker is running or has finished, or
+    /// Adds jobs to the replicated queue or else to this node's own, except jobs that a worker is running or has finished, or
     /// that another node has taken over.
     async fn adopt(
         self: &Arc<Self>,
@@ -132,7 +134,7 @@ impl Queues {
         home: NodeId,
         store: &Store,
         orphans: Vec<Orphan>,
-    ) -> Result<(), OpenQueueError> {
+    ) -> Result<(), String> {
         if orphans.is_empty() {
             return Ok(());
         }
@@ -149,37 +151,20 @@ impl Queues {
         };
         let have_all =
             QueueHost(self.node()).find_jobs(&mut processes, Some(queue), &ids, on_found).await;
-        let copies = orphans.first().map_or(0, |orphan| orphan.holders.len());
-        let own = self.open_here(queue.clone(), Settings::with_copies(copies)).await?;
-        let (mut over, mut moved) = (Vec::new(), Vec::new());
-        for Orphan { job, .. } in orphans {
-            if taken.contains(&job.id) || done.contains(&job.id) {
-                over.push(job.id);
-            } else if have_all && !in_hand.contains(&job.id) {
-                moved.push(job);
+        let (mut over, mut idle) = (Vec::new(), Vec::new());
+        for orphan in orphans {
+            if taken.contains(&orphan.job.id) || done.contains(&orphan.job.id) {
+                over.push(orphan.job.id);
+            } else if have_all && !in_hand.contains(&orphan.job.id) {
+                idle.push(orphan);
             }
         }
-        // The last remaining keeper continues without copies.
-        let alone = own.copies.others().is_empty();
-        let pushes = moved.into_iter().map(async |job| {
-            let id = job.id;
-            let pushed = if alone { own.store_job(job).await } else { own.push(job).await };
-            pushed.map(|_| id)
-        });
-        let mut moved = 0;
-        for pushed in join_all(pushes).await {
-            match pushed {
-                Ok(id) => {
-                    moved += 1;
-                    over.push(id);
-                }
-                Err(refusal) => {
-                    if let Some(held) = own.log.pass("takeover of a job") {
-                        warn!(%queue, %home, %refusal, suppressed = held.lines(), "cannot take over a job yet");
-                    }
-                }
-            }
-        }
+        let (adopted, result) = match self.replicated_names.contains(queue) {
+            true => self.move_orphans(queue, idle).await,
+            false => (self.store_orphans(queue, home, idle).await?, Ok(())),
+        };
+        let moved = adopted.len();
+        over.extend(adopted);
         mark_taken_over(store, &over);
         if moved > 0 {
             info!(%queue, %home, jobs = moved, "took over jobs of a node that is gone");
@@ -197,7 +182,34 @@ impl Queues {
             // A holder that misses this notification asks when its own turn comes.
             let _late = ask(self.node(), holder, BETWEEN_KEEPERS, request, COPIES_TIMEOUTS).await;
         }
-        Ok(())
+        result
+    }
+
+    /// Adds jobs to this node's own queue, and returns those that it has now.
+    async fn store_orphans(
+        self: &Arc<Self>,
+        queue: &Namespace,
+        home: NodeId,
+        orphans: Vec<Orphan>,
+    ) -> Result<Vec<JobId>, String> {
+        let Some(copies) = orphans.first().map(|orphan| orphan.holders.len()) else {
+            return Ok(Vec::new());
+        };
+        let own = self.open_here(queue.clone(), Settings::with_copies(copies)).await;
+        let own = own.map_err(|error| error.to_string())?;
+        // The last remaining keeper continues without copies.
+        let alone = own.copies.others().is_empty();
+        let pushes = orphans.into_iter().map(async |Orphan { job, .. }| {
+            let id = job.id;
+            let pushed = if alone { own.store_job(job).await } else { own.push(job).await };
+            if let Err(refusal) = &pushed
+                && let Some(held) = own.log.pass("takeover of a job")
+            {
+                warn!(%queue, %home, %refusal, suppressed = held.lines(), "cannot take over a job yet");
+            }
+            pushed.ok().map(|_| id)
+        });
+        Ok(join_all(pushes).await.into_iter().flatten().collect())
     }
 
     /// Returns the jobs of a home that the other holders report as taken over.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dchan_core::{Headers, StoredMessage};
 
 /// A job with more content is stored in parts of this size, so that it does not hold up small ones.
-pub(super) const PART_LEN: usize = 256 << 10;
+pub(crate) const PART_LEN: usize = 256 << 10;
 
 pub(crate) fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
     let headers: Vec<(&str, &str)> = headers.iter().collect();

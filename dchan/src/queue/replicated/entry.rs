@@ -92,6 +92,10 @@ pub(super) enum Step {
     Delete(Namespace),
     /// Changes nothing. The outcome is logged so that a repeat of the batch gets the same one.
     Answer(Outcome),
+    /// Creates a queue unless it exists, and changes the settings that it lacks. Pauses it, unless the pause has a receipt.
+    Adopt(Namespace, Settings, Option<Origin>),
+    /// Lets the receipts of these jobs expire after this time, as the jobs have left their disk.
+    Release(Vec<Origin>, Millis),
 }
 
 /// A job without its content.
@@ -105,7 +109,7 @@ pub(crate) struct NewJob {
     /// The parts that precede the payload, if the job is large.
     pub(crate) upload: Option<Upload>,
     pub(crate) past: Option<Past>,
-    pub(crate) origin: Option<Origin>,
+    pub(crate) arrival: Option<Box<Arrival>>,
 }
 
 /// Names the parts of a large job.
@@ -125,14 +129,29 @@ pub(crate) struct Past {
     pub(crate) is_failed: bool,
 }
 
-/// The place of a job in the store from which it is moved. The jobs of one store move in the order of their numbers,
-/// and the group remembers the last one. So no job moves twice, however long its node was down in between.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+/// How a job comes from a node that may send it again, or may share it with other nodes. The group keeps a *receipt*
+/// for such a job, so that it is not added again after it is done.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Arrival {
+    /// The job moves from a disk, and does not overtake the job `after`. Its receipt stays for the time `keep`.
+    Moved { origin: Origin, after: Option<Origin>, keep: Millis },
+    /// A keeper passes a push on. It is a duplicate if a job with its id has arrived `within` this time.
+    PassedOn { origin: Origin, within: Millis, is_repeat: bool },
+}
+
+/// Recognises a job on any disk that has it. Its place in a store would not do, because places are used again after a
+/// power failure or a salvage, and differ between a job and its copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Origin {
-    pub(crate) store: u64,
-    pub(crate) number: u64,
-    /// The previous job of the store, unless it is known to have moved. This job does not overtake it.
-    pub(crate) after: Option<u64>,
+    /// The checksum of the queue's name.
+    pub(crate) queue: u32,
+    pub(crate) id: JobId,
+    /// The checksum of the job's headers and message.
+    pub(crate) content: u32,
+    /// The job's number in its store and the time of its push, which tell it from an equal job that is pushed later.
+    /// `None` matches every value.
+    pub(crate) number: Option<u64>,
+    pub(crate) pushed_at: Option<u32>,
 }
 
 /// The settings of a replicated queue. A field is `None` if no program has set it.
@@ -200,7 +219,7 @@ impl Entry {
 impl NewJob {
     /// Returns a job that is ready at once, and has no options.
     pub(crate) fn new(id: JobId) -> Self {
-        Self { id, delay: 0, unique: None, remember: 0, upload: None, past: None, origin: None }
+        Self { id, delay: 0, unique: None, remember: 0, upload: None, past: None, arrival: None }
     }
 
     /// Returns the length of its texts, in bytes.

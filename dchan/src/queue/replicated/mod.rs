@@ -4,9 +4,9 @@
 //! [`member`] builds the same [`state`]. The member that is the [`leader`] decides what goes into the log, and hands
 //! jobs to workers. Each node has a [`client`], which sends the requests of the [`protocol`] to the leader.
 
-mod client;
-mod content;
-mod entry;
+pub(crate) mod client;
+pub(crate) mod content;
+pub(crate) mod entry;
 mod handle;
 mod leader;
 mod member;

@@ -19,6 +19,9 @@ impl<T> OpenQueue<T> {
     /// Opens the one queue with this name that the whole cluster has, instead of this node's own. The founders (Raft
     /// voters) replicate it, so this node needs no disk. See [`ReplicatedQueue`].
     ///
+    /// The jobs that this node and the [keepers](crate::Builder::keep_queues) have under this name move into the
+    /// replicated queue, in the background. See [`Node::replicate_queue`](crate::Node::replicate_queue).
+    ///
     /// All founders must have a [data directory](crate::Builder::data_dir), and must be running when the cluster's
     /// first replicated queue is opened. After that, a majority of them is enough.
     #[doc(alias = "quorum")]
@@ -67,6 +70,7 @@ impl<T: 'static> IntoFuture for OpenReplicatedQueue<T> {
         Box::pin(async move {
             let name = Namespace::new(&name)?;
             queues.replicated().client().open(&name, settings).await?;
+            queues.begin_move(&name).await?;
             Ok(ReplicatedQueue::new(name, node, queues))
         })
     }

@@ -5,7 +5,7 @@ use dchan_core::{JobId, Namespace, NodeId, internal::queue::FencedOutcome};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    entry::{BatchId, Cursor, JobNumber, NewJob, Outcome, Settings},
+    entry::{BatchId, Cursor, JobNumber, Millis, NewJob, Origin, Outcome, Settings},
     status::JobStatus,
 };
 use crate::queue::{JobState, QueueChange, QueueJob, QueueStatus};
@@ -21,6 +21,8 @@ pub(super) const SERVICES: [u8; 3] = [COMMANDS, PARTS, QUERIES];
 pub(super) const MAX_BATCH_COMMANDS: usize = 1024;
 /// The limit for the [weights](Command::weight) of the commands in a batch.
 pub(super) const MAX_BATCH_WEIGHT: usize = 512 << 10;
+/// Exceeds the encoded length of an [`Origin`].
+const ORIGIN_WEIGHT: usize = 64;
 /// The maximum length of a unique key, and of the reason of a failure, in bytes.
 pub(crate) const MAX_TEXT_LEN: usize = 4096;
 
@@ -56,6 +58,10 @@ pub(crate) enum Action {
     Change(QueueChange, Option<Cursor>),
     /// Removes the queue, unless it has jobs.
     Delete,
+    /// Prepares the queue for jobs from a disk, with the settings and the pause that they had there.
+    Adopt(Settings, Option<Origin>),
+    /// Lets the receipts of these jobs expire after this time.
+    Release(Vec<Origin>, Millis),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -65,6 +71,8 @@ pub(super) enum Query {
         after: Option<Namespace>,
     },
     Queue(Namespace),
+    /// A number that changes with the names of the queues.
+    Generation,
     Jobs {
         queue: Namespace,
         state: JobState,
@@ -98,6 +106,7 @@ pub(super) enum Answer {
     /// The part or the outcomes are committed.
     Committed,
     Queues(Vec<QueueStatus>),
+    Generation(u64),
     Jobs(Vec<QueueJob>),
     Status(JobStatus),
     Read(Option<ContentPart>),
@@ -158,7 +167,12 @@ impl Command {
     /// Returns an upper bound for the bytes that the command adds to an entry, without the lists of changed jobs.
     pub(super) fn weight(&self) -> usize {
         let variable = match &self.action {
-            Action::Push { job, content, .. } => job.text_len() + content.len(),
+            Action::Push { job, content, .. } => {
+                let arrival = job.arrival.as_ref().map_or(0, |_| 2 * ORIGIN_WEIGHT);
+                job.text_len() + content.len() + arrival
+            }
+            Action::Adopt(..) => ORIGIN_WEIGHT,
+            Action::Release(jobs, _) => jobs.len() * ORIGIN_WEIGHT,
             Action::Change(
                 QueueChange::RetryReason(reason, _) | QueueChange::DiscardReason(reason, _),
                 _,

@@ -108,7 +108,10 @@ impl Store {
         loop {
             let mut log = self.shared.log.lock();
             self.promote_due(&mut log, Instant::now());
-            let jobs = log.index.after(state.into(), last).take_while(|job| job.number < end);
+            let jobs = log
+                .index
+                .after(state.into(), last.max(log.last_held()))
+                .take_while(|job| job.number < end);
             let jobs = jobs.take(BULK_BATCH_SIZE).inspect(|job| last = Some(job.number));
             let ids: Vec<u128> = jobs.map(|job| job.id()).collect();
             if ids.is_empty() {
@@ -122,8 +125,9 @@ impl Store {
 }
 
 impl Log {
+    /// Returns whether a job is in one of these states, and not held.
     fn is_in(&self, id: u128, states: &[Status]) -> bool {
-        self.index.get(id).is_some_and(|job| states.contains(&job.status))
+        self.index.get(id).is_some_and(|job| states.contains(&job.status)) && !self.is_held(id)
     }
 
     /// Returns whether a job is delayed and has had no attempt.

@@ -35,6 +35,8 @@ pub(super) struct Log {
     pub(super) segments: Segments,
     pub(super) tail: Tail,
     pub(super) next_number: u64,
+    /// The jobs with lower numbers are [held](super::hold).
+    pub(super) held_below: u64,
     /// The jobs that were pushed shortly before the store was opened. They may be done.
     pub(super) last_pushed: Vec<(u128, u32)>,
     /// The error that prevents the log from accepting more jobs.
@@ -71,7 +73,7 @@ impl Log {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        let Some(job) = self.index.after(Status::Waiting, None).next().copied() else {
+        let Some(job) = self.index.after(Status::Waiting, self.last_held()).next().copied() else {
             return Ok(None);
         };
         let reader = self.reader(job.location).inspect_err(|error| {

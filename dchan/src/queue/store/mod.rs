@@ -19,6 +19,7 @@ mod clock;
 mod dir;
 mod disk;
 mod error;
+mod hold;
 mod index;
 mod log;
 mod numbers;

@@ -94,6 +94,7 @@ pub(super) fn open(
     last_pushed.extend(index.pushed_since(since));
     index.interrupt_running();
     let log = Log {
+        held_below: 0,
         dir: dir.into(),
         disk: disk.clone(),
         index,

@@ -69,12 +69,21 @@ pub(super) struct Shared {
 #[derive(Default)]
 struct Inbox {
     pushes: Vec<Push>,
+    /// The callers that wait for an fsync of all that they have written.
+    syncs: Vec<oneshot::Sender<Result<(), StoreError>>>,
     /// The number of pushes that the writer thread is waiting for.
     wanted: usize,
     is_closing: bool,
     /// Held until the store is closed. No thread is started without it.
     lock: Option<DirLock>,
     has_thread: bool,
+}
+
+impl Inbox {
+    /// Returns whether nobody waits for the writer.
+    fn is_empty(&self) -> bool {
+        self.pushes.is_empty() && self.syncs.is_empty() && !self.is_closing
+    }
 }
 
 /// The size and duration of the last batch.
@@ -124,6 +133,20 @@ impl Shared {
         self.ensure_thread(&mut inbox)?;
         inbox.pushes.push(Push { job: (job, now), reply });
         if inbox.pushes.len() == inbox.wanted.max(1) {
+            self.wake();
+        }
+        Ok(answer)
+    }
+
+    /// Has the writer thread fsync at once. The receiver gets the result.
+    pub(super) fn request_sync(
+        self: &Arc<Self>,
+    ) -> Result<oneshot::Receiver<Result<(), StoreError>>, StoreError> {
+        let (reply, answer) = oneshot::channel();
+        let mut inbox = self.inbox.lock();
+        if !inbox.is_closing {
+            self.ensure_thread(&mut inbox)?;
+            inbox.syncs.push(reply);
             self.wake();
         }
         Ok(answer)
@@ -242,12 +265,13 @@ impl Shared {
     }
 
     fn is_idle(&self, inbox: &Inbox) -> bool {
-        inbox.pushes.is_empty() && !inbox.is_closing && !self.is_unsynced.load(Ordering::Acquire)
+        inbox.is_empty() && !self.is_unsynced.load(Ordering::Acquire)
     }
 
     /// Writes and fsyncs one batch, and does a proportional amount of compaction. With an empty
     /// batch, fsyncs the outcomes and compacts fully.
     pub(super) fn turn(&self, pushes: Vec<Push>) {
+        self.answer_syncs();
         if pushes.is_empty() {
             self.sync_all();
             if let Err(error) = self.clean_idle() {
@@ -270,12 +294,23 @@ impl Shared {
         }
     }
 
+    fn answer_syncs(&self) {
+        let syncs = std::mem::take(&mut self.inbox.lock().syncs);
+        if !syncs.is_empty() {
+            // An fsync alone succeeds even if a full disk has not taken some outcomes.
+            let written = self.log.lock().write_owed();
+            let synced = written.and_then(|()| self.sync());
+            // A caller may have stopped waiting.
+            syncs.into_iter().for_each(|reply| _ = reply.send(synced.clone()));
+        }
+    }
+
     /// Waits for the next batch. The batch is empty if it is time to fsync and compact, or if the
     /// store is closed. The flag is true for the final batch.
     pub(super) fn next_batch(&self, last: Last) -> (Vec<Push>, bool) {
         let mut inbox = self.inbox.lock();
         let expected = inbox.pushes.len() + last.pushes;
-        while inbox.pushes.is_empty() && !inbox.is_closing {
+        while inbox.is_empty() {
             if self.woken.wait_for(&mut inbox, MAX_SYNC_DELAY).timed_out() {
                 break;
             }
@@ -478,6 +513,7 @@ impl Drop for End<'_> {
         inbox.is_closing = true;
         // Dropping the pushes gives their callers an error.
         inbox.pushes.clear();
+        inbox.syncs.clear();
         // The directory is unlocked first, because a task that waits for the close may reopen it
         // immediately.
         inbox.lock = None;

@@ -22,7 +22,7 @@ use self::{
 };
 use super::{
     content::{self, PART_LEN},
-    entry::{NewJob, Outcome, Settings, Upload},
+    entry::{Millis, NewJob, Origin, Outcome, Settings, Upload},
     protocol::{Action, Answer, Command, ContentPart, MAX_TEXT_LEN, Query, Request},
     state::MAX_QUEUES,
     status::JobStatus,
@@ -151,6 +151,26 @@ impl Client {
         }
     }
 
+    /// Prepares a queue for jobs from a disk: it gets the settings that it lacks, and each pause once.
+    pub(crate) async fn adopt(
+        &self,
+        queue: &Namespace,
+        settings: Settings,
+        pause: Option<Origin>,
+    ) -> Result<(), ClientError> {
+        self.submit(queue, Action::Adopt(settings, pause)).await.map(drop)
+    }
+
+    /// Lets the receipts of moved jobs expire after the time `keep`.
+    pub(crate) async fn release(
+        &self,
+        queue: &Namespace,
+        jobs: Vec<Origin>,
+        keep: Millis,
+    ) -> Result<(), ClientError> {
+        self.submit(queue, Action::Release(jobs, keep)).await.map(drop)
+    }
+
     /// Has the leader commit the last outcomes of this process's workers.
     pub(super) async fn report(&self, outcomes: Vec<FencedOutcome>) -> Result<(), ClientError> {
         self.ask(Request::Outcomes(outcomes)).await.map(drop)
@@ -206,6 +226,14 @@ impl Client {
             }
         }
         Ok(all)
+    }
+
+    /// Returns a number that changes whenever a queue is created or deleted.
+    pub(crate) async fn generation(&self) -> Result<u64, ClientError> {
+        match self.query(Query::Generation).await? {
+            Answer::Generation(generation) => Ok(generation),
+            _ => Err(ClientError::unexpected()),
+        }
     }
 
     /// Returns `None` if there is no such replicated queue.

@@ -148,6 +148,8 @@ impl Builder<'_> {
             (Action::Open(settings), _) => Step::Open(name, settings),
             (Action::Push { job, size, content }, _) => self.push(name, job, size, content),
             (Action::Delete, _) => Step::Delete(name),
+            (Action::Adopt(settings, pause), _) => Step::Adopt(name, settings, pause),
+            (Action::Release(jobs, keep), _) => Step::Release(jobs, keep),
             (Action::Change(change, cursor), Some(queue)) => {
                 self.change(name, queue, change, cursor)
             }

@@ -26,6 +26,7 @@ pub(super) async fn answer(leader: &Leader, query: Query) -> Option<Answer> {
             let queues = state.queues_after(after.as_ref()).take(MAX_LISTED);
             queues.filter_map(|queue| queue_status(agenda, state, queue)).collect()
         })),
+        Query::Generation => Answer::Generation(leader.group.read(State::generation)),
         Query::Queue(name) => Answer::Queues(leader.with(|agenda, state| {
             state
                 .number_of(&name)

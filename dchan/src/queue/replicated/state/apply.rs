@@ -9,8 +9,8 @@ use super::{End, Job, Phase, Queue, QueueNumber, State, Verdict, jobs::Details};
 use crate::queue::{
     JobState,
     replicated::entry::{
-        BatchId, Cursor, Entry, JobNumber, Millis, NewJob, Op, Origin, Outcome, Return, Settings,
-        Step,
+        Arrival, BatchId, Cursor, Entry, JobNumber, Millis, NewJob, Op, Origin, Outcome, Return,
+        Settings, Step,
     },
 };
 
@@ -19,6 +19,8 @@ pub(crate) const MAX_QUEUES: usize = 10_000;
 pub(super) const MAX_OUTCOMES: usize = 1 << 17;
 /// The number of delays and outcomes that can expire in one entry, so that none holds the state's lock for long.
 const MAX_EXPIRIES: usize = 10_000;
+/// How long the receipt of a push stays that a keeper has passed on. The pusher has given up its retries by then.
+const KEEP_PASSED_ON: Millis = 60_000;
 /// The reason of a job that was offered to workers in vain.
 const UNREADABLE: &str = "no free worker can read it, or takes one so large";
 
@@ -111,6 +113,12 @@ impl Applier<'_> {
             }
             Step::Delete(name) => self.delete(&name),
             Step::Answer(outcome) => outcome,
+            Step::Adopt(name, settings, pause) => self.adopt(name, settings, pause),
+            Step::Release(jobs, keep) => {
+                let State { receipts, now, .. } = &mut *self.state;
+                jobs.into_iter().for_each(|job| receipts.release(job, *now, keep));
+                Outcome::OK
+            }
         }
     }
 
@@ -130,6 +138,17 @@ impl Applier<'_> {
             .insert(number, Queue { name, settings: Settings::default(), is_paused: false });
         self.tally(number);
         Some(number)
+    }
+
+    fn adopt(&mut self, name: Namespace, mut settings: Settings, pause: Option<Origin>) -> Outcome {
+        let Some(number) = self.open(name) else { return Outcome::TooManyQueues };
+        let State { receipts, now, .. } = &mut *self.state;
+        let pause = pause.filter(|pause| !receipts.has(*pause));
+        pause.inspect(|pause| receipts.add(*pause, *now, Millis::MAX));
+        self.change_queue(number, |queue| {
+            settings.set(&queue.settings);
+            (queue.settings, queue.is_paused) = (settings, queue.is_paused || pause.is_some());
+        })
     }
 
     fn change_queue(&mut self, number: QueueNumber, change: impl FnOnce(&mut Queue)) -> Outcome {
@@ -153,35 +172,51 @@ impl Applier<'_> {
 
     // ---- jobs ----
 
-    fn push(&mut self, queue: Namespace, new: NewJob, payload: u32, lend: bool) -> Outcome {
+    fn push(&mut self, queue: Namespace, mut new: NewJob, payload: u32, lend: bool) -> Outcome {
         let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
-        let origin = new.origin;
-        if let Some(refusal) = origin.and_then(|origin| self.check_turn(origin)) {
-            return refusal;
+        let arrival = new.arrival.take();
+        let refusal = arrival.as_deref().and_then(|arrival| self.check_arrival(queue, arrival));
+        if let Some(outcome) = refusal.or_else(|| self.find_duplicate(queue, &new)) {
+            return outcome;
         }
-        let outcome = match self.find_duplicate(queue, &new) {
-            Some(known) => known,
-            None => {
-                let Some(number) = self.add(queue, new, payload) else {
-                    return Outcome::PartsMissing;
-                };
-                if lend {
-                    self.lend(number, false);
-                }
-                Outcome::Added
-            }
-        };
-        self.state.moved.extend(origin.map(|origin| (origin.store, origin.number)));
-        outcome
+        let Some(number) = self.add(queue, new, payload) else { return Outcome::PartsMissing };
+        if lend {
+            self.lend(number, false);
+        }
+        let State { receipts, now, .. } = &mut *self.state;
+        match arrival.as_deref() {
+            Some(Arrival::Moved { origin, keep, .. }) => receipts.add(*origin, *now, *keep),
+            Some(Arrival::PassedOn { origin, .. }) => receipts.add(*origin, *now, KEEP_PASSED_ON),
+            None => {}
+        }
+        Outcome::Added
     }
 
-    /// Returns the outcome for a job that must not move now.
-    fn check_turn(&self, origin: Origin) -> Option<Outcome> {
-        let last = self.state.moved.get(&origin.store).copied();
-        if Some(origin.number) <= last {
-            return Some(Outcome::Moved);
+    /// Returns the outcome for a job that has arrived before, or that must not move yet.
+    fn check_arrival(&mut self, queue: QueueNumber, arrival: &Arrival) -> Option<Outcome> {
+        let state = &mut *self.state;
+        match *arrival {
+            Arrival::Moved { origin, keep, .. } if state.receipts.has(origin) => {
+                // The receipt that was found may be another disk's, and expire before this one has let go of the job.
+                state.receipts.add(origin, state.now, keep);
+                Some(Outcome::Moved)
+            }
+            Arrival::Moved { after, .. } => {
+                after.filter(|after| !state.receipts.has(*after)).map(|_| Outcome::OutOfTurn)
+            }
+            Arrival::PassedOn { origin, within, is_repeat } => {
+                if !state.receipts.has_id_since(origin, state.now.saturating_sub(within)) {
+                    return None;
+                }
+                if is_repeat {
+                    return Some(Outcome::Moved);
+                }
+                // As on a keeper's disk, the id of a discarded job is free at once.
+                let is_done = state.jobs.by_id(queue, origin.id).is_none()
+                    && state.end_of(queue, origin.id, state.now) != Some(End::Cancelled);
+                is_done.then_some(Outcome::Known { id: origin.id, state: None })
+            }
         }
-        (origin.after > last).then_some(Outcome::OutOfTurn)
     }
 
     fn find_duplicate(&self, queue: QueueNumber, new: &NewJob) -> Option<Outcome> {
@@ -319,6 +354,7 @@ impl Applier<'_> {
         }
         self.state.outcomes.prune(now, MAX_EXPIRIES, MAX_OUTCOMES);
         self.state.remembered.prune(now, MAX_EXPIRIES, usize::MAX);
+        self.state.receipts.prune(now, MAX_EXPIRIES);
     }
 
     /// Returns the queue of a job that is in one of these phases, and notes that the queue changes.

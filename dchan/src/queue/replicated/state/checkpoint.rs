@@ -30,7 +30,7 @@ pub(super) fn freeze(state: &State) -> Frozen {
     let (queues, jobs) = (state.queues.clone(), state.jobs.table().clone());
     let (outcomes, remembered) = (state.outcomes.ends().clone(), state.remembered.ends().clone());
     let (sessions, uploads) = (state.sessions.all().clone(), state.uploads.clone());
-    let moved = state.moved.clone();
+    let receipts = state.receipts.all().clone();
     Box::new(move |to| {
         write_frame(to, &FORMAT)?;
         write_frame(to, &head)?;
@@ -40,7 +40,7 @@ pub(super) fn freeze(state: &State) -> Frozen {
         write_list(to, remembered.iter())?;
         write_list(to, sessions.iter())?;
         write_list(to, uploads.0.iter())?;
-        write_list(to, moved.iter())
+        write_list(to, receipts.iter())
     })
 }
 
@@ -62,7 +62,7 @@ pub(super) fn load(from: &mut dyn Read) -> io::Result<State> {
     read_list(from, |((until, key), end)| state.remembered.insert(key, end, until))?;
     read_list(from, |(id, session)| state.sessions.insert(id, session))?;
     read_list(from, |(id, parts)| _ = state.uploads.0.insert(id, parts))?;
-    read_list(from, |(store, number)| _ = state.moved.insert(store, number))?;
+    read_list(from, |(job, receipt)| state.receipts.insert(job, receipt))?;
     is_consistent.then_some(state).ok_or_else(malformed)
 }
 

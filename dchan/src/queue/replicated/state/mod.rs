@@ -7,6 +7,7 @@ mod apply;
 mod checkpoint;
 mod history;
 mod jobs;
+mod receipts;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,6 @@ use std::{collections::BTreeMap, io, ops::Bound, time::Duration};
 
 use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::{Blobs, Frozen, StateMachine};
-use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
@@ -25,7 +25,7 @@ pub(crate) use self::{
     jobs::{Job, Jobs, Phase},
     sessions::Verdict,
 };
-use self::{history::History, sessions::Sessions, uploads::Uploads};
+use self::{history::History, receipts::Receipts, sessions::Sessions, uploads::Uploads};
 use super::entry::{BatchId, Entry, FORMAT, Millis, Settings};
 
 /// Identifies a queue within the group. The number of a deleted queue is not used again.
@@ -47,8 +47,7 @@ pub(crate) struct State {
     remembered: History,
     sessions: Sessions,
     uploads: Uploads,
-    /// For each store whose jobs were moved here, the number of the last one.
-    moved: OrdMap<u64, u64>,
+    receipts: Receipts,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -69,6 +68,11 @@ impl State {
 
     pub(crate) fn number_of(&self, name: &Namespace) -> Option<QueueNumber> {
         self.names.get(name).copied()
+    }
+
+    /// Returns a number that rises whenever a queue is created or deleted.
+    pub(crate) fn generation(&self) -> u64 {
+        (2 * u64::from(self.next_queue)).saturating_sub(self.queues.len() as u64)
     }
 
     /// Iterates over the queues whose names follow `after`, in the order of their names.

@@ -6,7 +6,7 @@ use dchan_raft::internal::{Blobs, StateMachine};
 use super::{apply::MAX_OUTCOMES, *};
 use crate::queue::{
     JobState,
-    replicated::entry::{Cursor, NewJob, Op, Origin, Outcome, Past, Return, Step, Upload},
+    replicated::entry::{Arrival, Cursor, NewJob, Op, Origin, Outcome, Past, Return, Step, Upload},
 };
 
 /// A member without files.
@@ -135,14 +135,47 @@ fn a_remembered_id_outlasts_the_limit_of_outcomes_and_then_expires() {
 #[test]
 fn the_jobs_of_a_store_move_once_and_in_order() {
     let mut replica = Replica::default();
-    let moved = |number, after| {
-        push(NewJob { origin: Some(Origin { store: 9, number, after }), ..job(number.into()) })
-    };
-    assert_eq!(replica.step(moved(5, Some(3))), Outcome::OutOfTurn);
-    assert_eq!(replica.step(moved(3, None)), Outcome::Added);
+    assert_eq!(replica.step(moved(origin(5), Some(3))), Outcome::OutOfTurn);
+    assert_eq!(replica.step(moved(origin(3), None)), Outcome::Added);
     replica.complete(3);
-    assert_eq!(replica.step(moved(3, None)), Outcome::Moved);
-    assert_eq!(replica.step(moved(5, Some(3))), Outcome::Added);
+    assert_eq!(replica.step(moved(origin(3), None)), Outcome::Moved);
+    assert_eq!(replica.step(moved(origin(5), Some(3))), Outcome::Added);
+}
+
+#[test]
+fn a_receipt_covers_the_copies_of_its_job_and_no_other_job() {
+    let mut replica = Replica::default();
+    let first = Origin { number: Some(4), pushed_at: Some(100), ..origin(3) };
+    for other in [first, Origin { content: 9, ..first }, Origin { pushed_at: Some(101), ..first }] {
+        assert_eq!(replica.step(moved(other, None)), Outcome::Added);
+        replica.complete(3);
+    }
+    for copy in [Origin { pushed_at: None, ..first }, origin(3)] {
+        assert_eq!(replica.step(moved(copy, None)), Outcome::Moved);
+    }
+}
+
+#[test]
+fn a_receipt_expires_only_after_its_release() {
+    let mut replica = Replica::default();
+    replica.step(moved(origin(3), None));
+    replica.now += 1 << 40;
+    replica.step(Step::Release(Vec::new(), 0));
+    assert!(replica.state.receipts.has(origin(3)));
+    replica.step(Step::Release(vec![origin(3)], 10));
+    assert!(replica.state.receipts.has(origin(3)));
+    replica.now += 10;
+    replica.apply(Vec::new());
+    assert!(replica.state.receipts.all().is_empty());
+}
+
+fn origin(id: u128) -> Origin {
+    Origin { queue: 1, id: JobId(id), content: 2, number: None, pushed_at: None }
+}
+
+fn moved(from: Origin, after: Option<u128>) -> Step {
+    let arrival = Arrival::Moved { origin: from, after: after.map(origin), keep: Millis::MAX };
+    push(NewJob { arrival: Some(Box::new(arrival)), ..job(from.id.0) })
 }
 
 #[test]
@@ -184,10 +217,9 @@ fn random_op(rng: &mut fastrand::Rng, sequence: u64, blobs: u64) -> Op {
             reason: None,
             is_failed: rng.bool(),
         }),
-        origin: (rng.u8(..8) == 0).then(|| Origin {
-            store: 1,
-            number: sequence + rng.u64(..9),
-            after: None,
+        arrival: (rng.u8(..8) == 0).then(|| {
+            let origin = origin((sequence + rng.u64(..9)).into());
+            Box::new(Arrival::Moved { origin, after: None, keep: rng.u64(..500) })
         }),
         ..job(rng.u128(..30))
     };

@@ -67,7 +67,7 @@ impl WriterTask {
 
     /// Waits as [`Shared::next_batch`] does.
     async fn wait_for_batch(&self, shared: &Shared) {
-        while !shared.has_pushes() && !shared.inbox.lock().is_closing {
+        while shared.inbox.lock().is_empty() {
             if timeout(MAX_SYNC_DELAY, self.woken.notified()).await.is_err() {
                 return;
             }
