@@ -5,6 +5,9 @@ use std::time::UNIX_EPOCH;
 use dchan_core::{JobCounts, JobId, NodeId, internal::environment};
 use serde::{Deserialize, Serialize};
 
+/// Begins the fault of a queue that is intact, but whose jobs stay on its disk.
+pub(crate) const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
+
 /// What a node knows. Fields may be added: nodes of all versions ask each other.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

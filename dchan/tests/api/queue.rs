@@ -285,6 +285,7 @@ async fn start_short(nodes: usize, dir: &Path) -> Cluster {
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "copies go on working")]
 async fn another_node_goes_on_with_the_jobs_of_one_that_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start_short(3, dir.path()).await;
@@ -320,6 +321,7 @@ async fn another_node_goes_on_with_the_jobs_of_one_that_is_lost() {
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "copies go on working")]
 async fn without_a_node_for_copies_a_job_is_not_added() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = start_short(1, dir.path()).await;

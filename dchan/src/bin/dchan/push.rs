@@ -90,6 +90,7 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
 }
 
 /// Opens the queue with the settings of the arguments.
+#[expect(deprecated, reason = "copies go on working")]
 async fn open(node: &Node, args: &PushArgs) -> Result<Queue<Payload>, OpenQueueError> {
     let mut opening = node.queue(args.queue.as_str());
     if let Some(copies) = args.copies {

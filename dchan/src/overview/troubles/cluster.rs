@@ -7,6 +7,7 @@ use crate::overview::{
     NodeRow, Snapshot,
     nodes::{JITTER, MANY_CUTS},
     parts::Parts,
+    report::STUCK_MOVE,
     units::time,
 };
 
@@ -132,7 +133,12 @@ fn broken(node: &str, fault: &str) -> Trouble {
 }
 
 fn queue_fault(node: &str, queue: &str, fault: &str) -> Trouble {
-    let what = format!("the queue {queue} on {node} is damaged or cannot be opened");
+    let (what, fault) = match fault.strip_prefix(STUCK_MOVE) {
+        Some(why) => {
+            (format!("jobs of {queue} on {node} cannot move into the replicated queue"), why)
+        }
+        None => (format!("the queue {queue} on {node} is damaged or cannot be opened"), fault),
+    };
     // The fault is not shortened, because it contains instructions.
     Trouble::new(CRITICAL, "queue-fault", what)
         .on("channel", queue)

@@ -21,6 +21,7 @@ use tokio::{
 };
 use tracing::warn;
 
+use crate::overview::report::STUCK_MOVE;
 use crate::queue::{
     home::{Home, remove},
     store::{Store, write_file},
@@ -103,7 +104,7 @@ impl Departure {
 
     pub(in crate::queue) fn fault(&self) -> Option<String> {
         let problem = self.problem.lock().clone()?;
-        Some(format!("its jobs cannot move into the replicated queue: {problem}"))
+        Some(format!("{STUCK_MOVE}{problem}"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Moves the jobs of queues on disks into replicated queues (protocol rule 60).
+//! Moves the jobs of queues on disks into replicated queues (protocol rules 63 and 64).
 //!
 //! Keepers follow the [`names`] of the replicated queues, and [pass on](pass_on) the pushes for these. A move begins
 //! with a plan in the queue's directory, the [`departure`]. The [`mover`] then [transfers](transfer) the jobs, and

@@ -57,7 +57,10 @@ impl ReplicatedNames {
     }
 
     /// Changes the names, and writes them. Returns whether they are on the disk.
-    pub(super) async fn change(&self, change: impl FnOnce(&mut BTreeSet<Namespace>)) -> bool {
+    pub(in crate::queue) async fn change(
+        &self,
+        change: impl FnOnce(&mut BTreeSet<Namespace>),
+    ) -> bool {
         let mut written = self.written.lock().await;
         change(&mut self.names.lock());
         let names = self.names.lock().clone();

@@ -1,7 +1,9 @@
 //! Nodes that keep queues, and are killed and started again.
+#![expect(deprecated, reason = "copies go on working")]
 
 mod copies;
 mod keepers;
+mod moving;
 mod nodes;
 mod takeover;
 
