@@ -36,6 +36,18 @@ pub(crate) fn free_port() -> std::io::Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
+/// Returns different ports.
+#[cfg(any(feature = "durable", feature = "queues"))]
+pub(crate) fn free_ports<const N: usize>() -> std::io::Result<[u16; N]> {
+    let (mut ports, mut listeners) = ([0; N], Vec::new());
+    for port in &mut ports {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        *port = listener.local_addr()?.port();
+        listeners.push(listener);
+    }
+    Ok(ports)
+}
+
 /// Tries until it works: the server may not listen yet.
 pub(crate) async fn connect<T, E, F>(mut attempt: impl FnMut() -> F) -> Result<T, E>
 where

@@ -10,14 +10,14 @@ use crate::system::{self, SIZE, WORKER_PREFETCH};
 
 /// A job as a program would have one.
 #[derive(Serialize, Deserialize)]
-struct Mail {
+pub(crate) struct Mail {
     number: u64,
     to: String,
     text: String,
 }
 
 impl Mail {
-    fn new(number: u64) -> Self {
+    pub(crate) fn new(number: u64) -> Self {
         let to = "ann@example.org".to_owned();
         let text = "x".repeat(SIZE - size_of::<u64>() - to.len());
         Self { number, to, text }
@@ -75,7 +75,7 @@ pub(crate) struct Worker {
 
 impl Worker {
     pub(crate) async fn open(at: &str, queue: &str) -> anyhow::Result<Self> {
-        let node = Node::builder("127.0.0.1:0").founders([at]).join().start().await?;
+        let node = Node::builder("127.0.0.1:0").founders(at.split(',')).join().start().await?;
         let mails = node.worker(queue).at_once(WORKER_PREFETCH.into()).await?;
         Ok(Self { node, mails })
     }

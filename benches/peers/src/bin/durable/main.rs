@@ -5,6 +5,7 @@
 
 mod dchan;
 mod disk;
+mod founders;
 mod measure;
 mod nats;
 mod rabbitmq;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-use self::{measure::Running, report::Report, system::Name, work::Work};
+use self::{founders::Found, measure::Running, report::Report, system::Name, work::Work};
 
 /// Measures queues on disk.
 #[derive(Parser)]
@@ -42,13 +43,17 @@ struct Args {
 enum Role {
     #[command(hide = true)]
     Work(Work),
+    #[command(hide = true)]
+    Found(Found),
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let Args { contenders, reps, secs, role } = Args::parse();
-    if let Some(Role::Work(work)) = role {
-        return work.run().await;
+    match role {
+        Some(Role::Work(work)) => return work.run().await,
+        Some(Role::Found(found)) => return found.run().await,
+        None => {}
     }
     let time = Duration::try_from_secs_f64(secs)?;
     let mut running = Vec::new();

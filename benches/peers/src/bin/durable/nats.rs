@@ -22,26 +22,39 @@ use crate::{
 pub(crate) const SERVER: &str = "nats-server";
 
 pub(crate) struct Server {
-    server: Child,
+    servers: Vec<Child>,
     _dir: TempDir,
     at: String,
     client: Client,
 }
 
 impl Server {
-    /// `sync_interval: always` needs version 2.10 or later.
-    pub(crate) async fn start() -> anyhow::Result<Self> {
-        let (port, dir) = (server::free_port()?, tempfile::tempdir()?);
-        let mut server = server::command(SERVER);
-        let mut server = server.args(["-c", "/dev/stdin"]).stdin(Stdio::piped()).spawn()?;
-        let config = format!(
-            "host: 127.0.0.1\nport: {port}\njetstream {{ store_dir: {:?}, sync_interval: always }}\n",
-            dir.path()
-        );
-        server.stdin.take().context("no input")?.write_all(config.as_bytes()).await?;
-        let at = format!("127.0.0.1:{port}");
+    /// Starts so many servers as one cluster. `sync_interval: always` needs version 2.10 or later.
+    pub(crate) async fn start(count: usize) -> anyhow::Result<Self> {
+        let (dir, mut servers) = (tempfile::tempdir()?, Vec::new());
+        let ports = server::free_ports::<6>()?;
+        let (for_clients, for_routes) = (&ports[..count], &ports[3..3 + count]);
+        let routes: Vec<_> =
+            for_routes.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
+        for (port, route) in for_clients.iter().zip(for_routes) {
+            let store = dir.path().join(port.to_string());
+            let mut config = format!(
+                "server_name: s{port}\nhost: 127.0.0.1\nport: {port}\n\
+                 jetstream {{ store_dir: {store:?}, sync_interval: always }}\n"
+            );
+            if count > 1 {
+                config += &format!(
+                    "cluster {{ name: bench, listen: \"127.0.0.1:{route}\", routes: {routes:?} }}\n"
+                );
+            }
+            let mut server = server::command(SERVER);
+            let mut server = server.args(["-c", "/dev/stdin"]).stdin(Stdio::piped()).spawn()?;
+            server.stdin.take().context("no input")?.write_all(config.as_bytes()).await?;
+            servers.push(server);
+        }
+        let at = format!("127.0.0.1:{}", ports[0]);
         let client = server::connect(|| async_nats::connect(&at)).await?;
-        Ok(Self { server, _dir: dir, at, client })
+        Ok(Self { servers, _dir: dir, at, client })
     }
 }
 
@@ -55,14 +68,25 @@ impl system::System for Server {
         let context = jetstream::new(self.client.clone());
         let (storage, retention) = (StorageType::File, RetentionPolicy::WorkQueue);
         let subjects = vec![name.into()];
-        let config =
-            Config { name: name.into(), subjects, storage, retention, ..Config::default() };
-        let stream = context.create_stream(config).await?;
+        let num_replicas = self.servers.len();
+        let config = Config {
+            name: name.into(),
+            subjects,
+            storage,
+            retention,
+            num_replicas,
+            ..Config::default()
+        };
+        // A new cluster elects a leader first.
+        let stream = server::connect(|| context.create_stream(config.clone())).await?;
         Ok(Arc::new(Queue { context, stream, name: name.into() }))
     }
 
     async fn stop(mut self: Box<Self>) -> anyhow::Result<()> {
-        Ok(self.server.kill().await?)
+        for server in &mut self.servers {
+            server.kill().await?;
+        }
+        Ok(())
     }
 }
 

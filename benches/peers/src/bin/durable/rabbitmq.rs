@@ -29,9 +29,14 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    pub(crate) async fn start(kind: &'static str) -> anyhow::Result<Self> {
-        let (server, at) = RabbitMqServer::start()?;
+    /// Starts so many servers as one cluster. The clients use the first, which also leads their queues.
+    pub(crate) async fn start(kind: &'static str, members: usize) -> anyhow::Result<Self> {
+        let (mut server, at) = RabbitMqServer::start()?;
         let connection = connect(&at).await?;
+        for _ in 1..members {
+            // A server takes connections once it has joined.
+            connect(&server.add_node()?).await?.close(200, "joined".into()).await?;
+        }
         Ok(Self { server, at, connection, kind })
     }
 }

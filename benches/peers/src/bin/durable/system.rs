@@ -6,7 +6,9 @@ use async_trait::async_trait;
 use clap::ValueEnum;
 
 use crate::{
-    dchan, nats, rabbitmq, redis,
+    dchan,
+    founders::Founders,
+    nats, rabbitmq, redis,
     server::{is_on_path, rabbitmq::RabbitMqServer},
 };
 
@@ -57,9 +59,22 @@ pub(crate) enum Name {
     Nats,
     /// A stream with a group of consumers, `appendfsync always`
     Redis,
+    /// A replicated queue whose only founder is in the process that pushes
+    #[value(name = "dchan-1")]
+    Dchan1,
+    /// A replicated queue with three founders
+    #[value(name = "dchan-3")]
+    Dchan3,
+    /// A quorum queue with three members
+    #[value(name = "rabbitmq-3")]
+    Rabbitmq3,
+    /// A work queue stream with three replicas, `sync_interval: always`
+    #[value(name = "nats-3")]
+    Nats3,
 }
 
 impl Name {
+    /// The systems with one disk.
     pub(crate) const ALL: [Self; 5] =
         [Self::Dchan, Self::Rabbitmq, Self::RabbitmqQuorum, Self::Nats, Self::Redis];
 
@@ -68,9 +83,9 @@ impl Name {
         let missing =
             |server| (!is_on_path(server)).then(|| format!("there is no {server} on the PATH"));
         match self {
-            Self::Dchan => None,
-            Self::Rabbitmq | Self::RabbitmqQuorum => RabbitMqServer::lacks(),
-            Self::Nats => missing(nats::SERVER),
+            Self::Dchan | Self::Dchan1 | Self::Dchan3 => None,
+            Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => RabbitMqServer::lacks(),
+            Self::Nats | Self::Nats3 => missing(nats::SERVER),
             Self::Redis => missing(redis::SERVER),
         }
     }
@@ -78,9 +93,13 @@ impl Name {
     pub(crate) async fn start(self) -> anyhow::Result<Box<dyn System>> {
         Ok(match self {
             Self::Dchan => Box::new(dchan::Home::start().await?),
-            Self::Rabbitmq => Box::new(rabbitmq::Broker::start("classic").await?),
-            Self::RabbitmqQuorum => Box::new(rabbitmq::Broker::start("quorum").await?),
-            Self::Nats => Box::new(nats::Server::start().await?),
+            Self::Rabbitmq => Box::new(rabbitmq::Broker::start("classic", 1).await?),
+            Self::RabbitmqQuorum => Box::new(rabbitmq::Broker::start("quorum", 1).await?),
+            Self::Rabbitmq3 => Box::new(rabbitmq::Broker::start("quorum", 3).await?),
+            Self::Nats => Box::new(nats::Server::start(1).await?),
+            Self::Nats3 => Box::new(nats::Server::start(3).await?),
+            Self::Dchan1 => Box::new(Founders::one().await?),
+            Self::Dchan3 => Box::new(Founders::three().await?),
             Self::Redis => Box::new(redis::Server::start().await?),
         })
     }
@@ -88,11 +107,13 @@ impl Name {
     /// Opens a worker of a queue.
     pub(crate) async fn worker(self, at: &str, queue: &str) -> anyhow::Result<Box<dyn Worker>> {
         Ok(match self {
-            Self::Dchan => Box::new(dchan::Worker::open(at, queue).await?),
-            Self::Rabbitmq | Self::RabbitmqQuorum => {
+            Self::Dchan | Self::Dchan1 | Self::Dchan3 => {
+                Box::new(dchan::Worker::open(at, queue).await?)
+            }
+            Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => {
                 Box::new(rabbitmq::Worker::open(at, queue).await?)
             }
-            Self::Nats => Box::new(nats::Worker::open(at, queue).await?),
+            Self::Nats | Self::Nats3 => Box::new(nats::Worker::open(at, queue).await?),
             Self::Redis => Box::new(redis::Worker::open(at, queue).await?),
         })
     }

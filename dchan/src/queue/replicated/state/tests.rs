@@ -49,7 +49,7 @@ impl Replica {
     fn step(&mut self, step: Step) -> Outcome {
         self.sequence += 1;
         match self
-            .batch(BatchId { session: 0, sequence: self.sequence, seen: u64::MAX }, vec![step])
+            .batch(BatchId { session: 99, sequence: self.sequence, seen: u64::MAX }, vec![step])
         {
             Verdict::Applied(outcomes) => outcomes[0],
             Verdict::Forgotten => panic!("the session is forgotten"),
@@ -118,8 +118,10 @@ fn a_remembered_id_outlasts_the_limit_of_outcomes_and_then_expires() {
     let mut replica = Replica::default();
     replica.step(push(NewJob { remember: 5000, ..job(0) }));
     replica.complete(0);
+    replica.step(push(job(1)));
+    replica.complete(1);
     replica.now = 1;
-    let ids = 1..MAX_OUTCOMES as u128 + 2;
+    let ids = 2..MAX_OUTCOMES as u128 + 2;
     replica.batch(
         BatchId { session: 1, sequence: 1, seen: 0 },
         ids.clone().map(|id| push(job(id))).collect(),
