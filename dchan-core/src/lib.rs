@@ -71,8 +71,8 @@ pub use membership::{
 pub use memory::{Faults, MemoryNetwork};
 pub use metrics::{
     CallCounts, Durations, Histogram, JobCounts, ListMetrics, Metrics, NamespaceMetrics,
-    PeerMetrics, QueueActivity, QueueMetrics, RetainedMetrics, RoundTrips, ServerMetrics, Traffic,
-    WorkerMetrics,
+    PeerMetrics, QueueActivity, QueueLeaderMetrics, QueueMetrics, ReplicaMetrics, RetainedMetrics,
+    RoundTrips, ServerMetrics, Traffic, WorkerMetrics,
 };
 pub use node::{
     ActivityKind, Health, Node, NodeOptions, NotReady, OpenClient, OpenReceiver, OpenSender,

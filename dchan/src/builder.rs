@@ -398,6 +398,8 @@ impl Builder {
             replica.into_iter().for_each(|config| node.queues().replicated().keep(config));
             if self.keeps_queues {
                 node.queues().keep_all().await;
+            } else if self.data_dir.is_some() {
+                node.queues().offer_with_replicated();
             }
         }
         Ok(node)

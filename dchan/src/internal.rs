@@ -1,6 +1,50 @@
 //! Code that the library shares with the command line. It is not part of the public API, and can change in any release.
 
-use std::{io, path::Path};
+use std::{io, path::Path, time::Duration};
+
+use dchan_core::{Namespace, NodeId};
+
+pub use crate::queue::{Export, ExportedJob};
+use crate::{
+    Node, PushError, PushOutcome, QueueAt, QueueError, overview::CopyRow, queue::copy_rows,
+};
+
+/// Returns a handle for the own queues of the node `at`, without the replicated ones that it may lead.
+pub fn own_queues(node: &Node, at: NodeId) -> QueueAt {
+    QueueAt::new(node, at)
+}
+
+/// Returns a handle for the replicated queues, which follows their leader.
+pub fn replicated_queues(node: &Node) -> QueueAt {
+    QueueAt::replicated(node.queues())
+}
+
+/// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
+pub async fn has_replicated_queues(node: &Node) -> bool {
+    node.queues().replicated().client().is_in_use().await
+}
+
+/// Returns the leader of the replicated queues and their copies, or `None` if the cluster has never had such queues.
+pub async fn copies(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, QueueError> {
+    let client = node.queues().replicated().client();
+    if !client.is_in_use().await {
+        return Ok(None);
+    }
+    let copies = client.copies().await?;
+    Ok(Some((copies.leader, copy_rows(copies.leader, &copies.all))))
+}
+
+/// Adds an exported job to a replicated queue, and keeps its id taken for the time `remember` after its end. Small jobs
+/// are added in the order in which their futures are first polled.
+pub async fn import(
+    node: &Node,
+    queue: &Namespace,
+    job: ExportedJob,
+    remember: Duration,
+) -> Result<PushOutcome, PushError<()>> {
+    let client = node.queues().replicated().client();
+    client.import(queue, job, remember).await.map_err(|error| error.for_push(()))
+}
 
 /// Returns the owner of a directory if this process runs as root, and the directory belongs to another user. That
 /// user's node could not open the files that this process writes there.

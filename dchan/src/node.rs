@@ -4,7 +4,9 @@ use std::{fmt, ops::Deref, path::Path, time::Duration};
 
 use dchan_core::ShutdownError;
 #[cfg(feature = "queue")]
-use dchan_core::{Addr, Namespace, NodeId, internal::queue::QueueHost};
+use dchan_core::{
+    Addr, FounderChange, MembershipError, Namespace, NodeId, internal::queue::QueueHost,
+};
 
 use tracing::warn;
 
@@ -13,8 +15,8 @@ use crate::overview::{Overview, offer};
 #[cfg(feature = "queue")]
 use crate::queue::{
     Announcer, OpenQueue, QueueAt, QueueChange, QueueError, Queues, StrandedJobs,
-    change_everywhere, forget_stranded_jobs, nodes_with_queues, replicate_everywhere,
-    stranded_jobs,
+    change_everywhere, change_founders, forget_stranded_jobs, nodes_with_queues,
+    replicate_everywhere, stranded_jobs,
 };
 
 /// A handle to a running node, which is this process's member of the cluster.
@@ -129,10 +131,11 @@ impl Node {
         nodes_with_queues(&self.core)
     }
 
-    /// Returns a handle for inspecting the queues on the disk of node `at`, which can be this node.
+    /// Returns a handle for inspecting the queues on the disk of node `at`, which can be this node. They include
+    /// the [replicated queues](crate::ReplicatedQueue) if that node leads them.
     #[cfg(feature = "queue")]
     pub fn queues_at(&self, at: NodeId) -> QueueAt {
-        QueueAt::new(&self.core, at)
+        QueueAt::with_led(&self.queues, at)
     }
 
     /// Applies a change to the named queue on all nodes that may store it, concurrently. `dchan jobs` does the same.
@@ -141,6 +144,10 @@ impl Node {
     /// the change. Nodes that have left the membership view are omitted, except that founders (Raft voters) are
     /// reported as errors if the change is not limited to a single job. Pausing a queue creates it on any
     /// [keeper](crate::Builder::keep_queues) that does not have it yet.
+    ///
+    /// A [replicated queue](crate::ReplicatedQueue) is changed once, and counts for the node that leads it. Founders
+    /// that are down are then no error, and no keeper creates the queue. While the replicated queues have no leader, the
+    /// entry of one of their nodes is an error.
     ///
     /// # Cancel safety
     ///
@@ -151,7 +158,28 @@ impl Node {
         name: &Namespace,
         change: QueueChange,
     ) -> Vec<(NodeId, Result<usize, QueueError>)> {
-        change_everywhere(&self.core, name, &change).await
+        change_everywhere(&self.core, self.queues.replicated().client(), name, &change).await.nodes
+    }
+
+    /// Adds, removes or replaces a founder (Raft voter), like [`dchan_core::Node::change_founders`], and waits until
+    /// the [replicated queues](crate::ReplicatedQueue) have moved to the new founders. A removed founder can then be
+    /// switched off.
+    ///
+    /// It waits for as long as the cluster has no leader, and for as long as a new copy takes, so apply a timeout.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`dchan_core::Node::change_founders`]. If the cluster has replicated queues, it also
+    /// returns [`MembershipError::FoundersNotChanged`] if they have no leader, or if the new founder cannot keep them
+    /// because it has no data directory or runs dchan 0.3 or earlier. It returns [`MembershipError::QueuesNotMoved`] if
+    /// they lose their leader after the change, or if their move makes no progress for 30 s.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the change may or may not take effect. If it does, the queues move by themselves.
+    #[cfg(feature = "queue")]
+    pub async fn change_founders(&self, change: FounderChange) -> Result<(), MembershipError> {
+        change_founders(&self.core, self.queues.replicated().client(), change).await
     }
 
     /// Makes a name a [replicated queue](crate::ReplicatedQueue), moves the jobs that all nodes have under this name

@@ -72,6 +72,39 @@ groups:
           summary: "The queue {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} cannot store jobs."
           description: "Its disk is full or has failed."
 
+      # Each node with a copy raises this alert, as there is no leader that could.
+      - alert: DchanQueuesNoLeader
+        expr: dchan_replica_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader of the replicated queues."
+          description: "Pushes fail, no job begins, and the metrics of these jobs are absent. Start the founders that are down."
+
+      - alert: DchanQueueCopyMissing
+        expr: dchan_replicas{state="missing"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A founder lacks its copy of the replicated queues that {{ $labels.instance }} leads."
+          description: "Another failure may stop the queues. Run dchan founders to see which one it is, and why."
+
+      - alert: DchanQueueCopyFaulty
+        expr: dchan_replica_fault == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The copy of the replicated queues on {{ $labels.instance }} has a fault that needs an operator."
+          description: "The log of that node and dchan top name the fault."
+
+      - alert: DchanQueuesFull
+        expr: dchan_replicas_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The replicated queues that {{ $labels.instance }} leads refuse pushes for lack of disk space."
+          description: "Workers go on, and make room. dchan top names the founders whose disks are too full."
+
       - alert: DchanJobsWaiting
         expr: dchan_oldest_waiting_job_seconds > 600 and dchan_paused_queues == 0
         for: 5m

@@ -120,6 +120,59 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'dchan_replica_has_leader{instance="a"}', values: 0x60}
+      - {series: 'dchan_replica_has_leader{instance="b"}', values: 1x29 0 1x30}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DchanQueuesNoLeader
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: "a knows no leader of the replicated queues."
+              description: "Pushes fail, no job begins, and the metrics of these jobs are absent. Start the founders that are down."
+
+  - interval: 1m
+    input_series:
+      - {series: 'dchan_replicas{instance="a",state="missing"}', values: 1x60}
+      - {series: 'dchan_replicas{instance="a",state="in_step"}', values: 2x60}
+      - {series: 'dchan_replicas{instance="b",state="missing"}', values: 0x28 1x2 0x30}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DchanQueueCopyMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, state: missing}
+            exp_annotations:
+              summary: "A founder lacks its copy of the replicated queues that a leads."
+              description: "Another failure may stop the queues. Run dchan founders to see which one it is, and why."
+
+  - interval: 1m
+    input_series:
+      - {series: 'dchan_replica_fault{instance="a"}', values: 1x60}
+      - {series: 'dchan_replica_fault{instance="b"}', values: 0x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DchanQueueCopyFaulty
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: "The copy of the replicated queues on a has a fault that needs an operator."
+              description: "The log of that node and dchan top name the fault."
+
+  - interval: 1m
+    input_series:
+      - {series: 'dchan_replicas_full{instance="a"}', values: 1x60}
+      - {series: 'dchan_replicas_full{instance="b"}', values: 0x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DchanQueuesFull
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: "The replicated queues that a leads refuse pushes for lack of disk space."
+              description: "Workers go on, and make room. dchan top names the founders whose disks are too full."
+
+  - interval: 1m
+    input_series:
       - {series: 'dchan_oldest_waiting_job_seconds{instance="a",namespace="prod",exported_namespace="mails"}', values: 0+60x60}
       - {series: 'dchan_paused_queues{instance="a",namespace="prod",exported_namespace="mails"}', values: 0x60}
       - {series: 'dchan_oldest_waiting_job_seconds{instance="a",namespace="paused"}', values: 0+60x60}

@@ -217,6 +217,10 @@ pub enum MembershipError {
     /// The requested change to the founders is not possible. The text gives the reason.
     #[error("the founders are not changed: {0}")]
     FoundersNotChanged(String),
+    /// The founders are changed, but the replicated queues have not moved to the new ones yet. They go on trying, and
+    /// may need a former founder until then. The text gives the reason.
+    #[error("the founders are changed, but the replicated queues have not moved to them yet: {0}")]
+    QueuesNotMoved(String),
     /// The membership cannot read or write its storage.
     #[error("storage failed")]
     Storage(#[source] Box<dyn std::error::Error + Send + Sync>),

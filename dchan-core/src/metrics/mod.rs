@@ -18,7 +18,7 @@ pub(crate) use call_times::CallTimes;
 pub(crate) use counters::{NodeCounters, PeerCounters, Tally};
 pub use durations::Durations;
 pub use round_trips::{Histogram, RoundTrips};
-pub use work::{QueueActivity, ServerMetrics, WorkerMetrics};
+pub use work::{QueueActivity, QueueLeaderMetrics, ReplicaMetrics, ServerMetrics, WorkerMetrics};
 
 /// A snapshot of a node's metrics. Returned by [`Node::metrics`](crate::Node::metrics).
 ///
@@ -53,6 +53,8 @@ pub struct Metrics {
     pub queue_activity: BTreeMap<Namespace, QueueActivity>,
     /// The queues on this node's disk that are damaged or cannot be opened, each with the reason.
     pub queue_faults: BTreeMap<Namespace, String>,
+    /// The node's part in the replicated queues, with their jobs if it is their leader. `None` if it has no copy.
+    pub replica: Option<ReplicaMetrics>,
     /// The workers on this node, in the order in which they were opened.
     pub workers: Vec<WorkerMetrics>,
     /// The servers on this node, in the order in which they were opened.

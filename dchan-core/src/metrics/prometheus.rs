@@ -19,7 +19,8 @@ pub(super) fn text(metrics: &Metrics) -> String {
     text.queues(metrics);
     text.namespaces(metrics);
     text.jobs(metrics);
-    text.queue_activity(&metrics.queue_activity);
+    text.queue_activity(metrics);
+    text.replica(metrics.replica.as_ref());
     text.workers(&metrics.workers);
     text.servers(&metrics.servers);
     text.into_string()
@@ -379,10 +380,11 @@ impl Text {
                 j.failed
             }),
         ];
+        let all = work::labelled(&metrics.queues, work::leader(metrics).map(|led| &led.queues));
         for (name, help, value) in states {
             self.family(name, Kind::Gauge, help);
-            for (queue, counts) in &metrics.queues {
-                self.sample(name, &[("namespace", queue)], value(counts));
+            for (labels, counts) in &all {
+                self.sample(name, labels, value(counts));
             }
         }
         let name = "dchan_faulty_queues";

@@ -1,10 +1,10 @@
 //! The metrics of queues, workers and servers.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::Serialize;
 
-use super::Durations;
+use super::{Durations, JobCounts};
 use crate::{Namespace, ReceiverId};
 
 /// The activity of a queue on this node's disk. Its counters start at 0 when the node opens the queue.
@@ -30,6 +30,36 @@ pub struct QueueActivity {
     pub waits: Durations,
     /// For each attempt whose worker reported success or failure, the time from its beginning until that report.
     pub runs: Durations,
+}
+
+/// The metrics of a node that has a copy of the replicated queues.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ReplicaMetrics {
+    /// Whether the node knows a leader of the replicated queues, which can be the node itself.
+    pub has_leader: bool,
+    /// Why the node's copy does not take part, and the remedy.
+    pub fault: Option<String>,
+    /// What only the leader reports, so that sums over all nodes count each job once. `None` on other nodes.
+    pub leader: Option<QueueLeaderMetrics>,
+}
+
+/// The metrics of the leader of the replicated queues. Its counters start at 0 when it is elected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct QueueLeaderMetrics {
+    /// The number of founders whose copy is up to date, including the leader.
+    pub in_step: usize,
+    /// The number of founders whose copy is catching up.
+    pub catching_up: usize,
+    /// The number of founders that do not answer, or cannot keep a copy.
+    pub missing: usize,
+    /// Whether pushes are refused, because the disks of the founders are too full.
+    pub full: bool,
+    /// The job counts of every replicated queue.
+    pub queues: BTreeMap<Namespace, JobCounts>,
+    /// The throughput and the latencies of every replicated queue.
+    pub queue_activity: BTreeMap<Namespace, QueueActivity>,
 }
 
 /// The metrics of one worker on this node. Its counters start at 0 when it is opened.

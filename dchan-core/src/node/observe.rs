@@ -59,6 +59,7 @@ impl Inner {
             queues: self.job_counts.read(),
             queue_activity: self.job_counts.activity(),
             queue_faults: self.job_counts.faults(),
+            replica: self.job_counts.replica(),
             workers,
             servers,
             retained: self.shared.budget.metrics(),

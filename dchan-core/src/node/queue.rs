@@ -7,7 +7,10 @@ mod forwards;
 mod recorded_tests;
 mod sender;
 
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
+use std::{
+    collections::BTreeMap,
+    sync::{OnceLock, atomic::Ordering::Relaxed},
+};
 
 use parking_lot::Mutex;
 
@@ -17,7 +20,9 @@ pub use self::{
     sender::{LentJob, Loan, QueueSender, QueuedJob},
 };
 use super::Node;
-use crate::{Held, JobCounts, Namespace, QueueActivity, channel::OpenError, router::Choice};
+use crate::{
+    Held, JobCounts, Namespace, QueueActivity, ReplicaMetrics, channel::OpenError, router::Choice,
+};
 
 /// A node, as a durable queue uses it: to send jobs, to find them again after a restart, and to publish metrics.
 #[derive(Clone, Copy, Debug)]
@@ -30,10 +35,12 @@ pub(super) struct JobCounters {
     counters: Sources<JobCounts>,
     activity: Sources<QueueActivity>,
     faults: Mutex<BTreeMap<Namespace, String>>,
+    replica: OnceLock<Source<ReplicaMetrics>>,
 }
 
 /// For each queue, a function that reads some of its metrics, and returns `None` if the queue is closed.
-type Sources<T> = Mutex<BTreeMap<Namespace, Box<dyn Fn() -> Option<T> + Send + Sync>>>;
+type Sources<T> = Mutex<BTreeMap<Namespace, Source<T>>>;
+type Source<T> = Box<dyn Fn() -> Option<T> + Send + Sync>;
 
 impl QueueHost<'_> {
     /// Opens the sender that dispatches the jobs of a queue to the workers of the channel `name`. Open only one per name.
@@ -88,6 +95,12 @@ impl QueueHost<'_> {
         self.0.inner().job_counts.activity.lock().insert(queue, Box::new(read));
     }
 
+    /// Sets the source of the node's [metrics of replicated queues](crate::Metrics::replica). Only the first call has
+    /// an effect.
+    pub fn report_replica(self, read: impl Fn() -> Option<ReplicaMetrics> + Send + Sync + 'static) {
+        self.0.inner().job_counts.replica.get_or_init(|| Box::new(read));
+    }
+
     /// Applies the node's [rate limit](crate::LogLimit::pass) to a warning. The node logs how many it has suppressed.
     pub fn may_log(self, kind: &'static str) -> Option<Held> {
         self.0.inner().shared.log.pass(kind)
@@ -110,6 +123,10 @@ impl JobCounters {
 
     pub(super) fn activity(&self) -> BTreeMap<Namespace, QueueActivity> {
         read_all(&self.activity)
+    }
+
+    pub(super) fn replica(&self) -> Option<ReplicaMetrics> {
+        self.replica.get()?()
     }
 
     pub(super) fn faults(&self) -> BTreeMap<Namespace, String> {

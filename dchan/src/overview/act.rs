@@ -12,7 +12,7 @@ mod queues {
     use super::*;
     use crate::{
         overview::Act,
-        queue::{QueueAt, QueueChange, change_everywhere, nodes_with_queues},
+        queue::{Client, QueueAt, QueueChange, QueueError, change_everywhere, nodes_with_queues},
     };
 
     /// Makes a change on all nodes that have the queue. Returns what was done.
@@ -24,14 +24,31 @@ mod queues {
             let queues = QueueAt::new(node, at).try_status().await;
             queues.map_or(true, |queues| queues.iter().any(|status| status.name == queue))
         };
-        if !join_all(nodes_with_queues(node).into_iter().map(may_have)).await.contains(&true) {
+        let client = Client::new(node);
+        let is_replicated = client.is_in_use().await
+            && client
+                .status(&queue)
+                .await
+                .map_err(|error| ActError::NoAnswer(error.to_string()))?
+                .is_some();
+        if !is_replicated
+            && !join_all(nodes_with_queues(node).into_iter().map(may_have)).await.contains(&true)
+        {
             return Err(no_queue());
         }
-        let mut changed = 0;
-        for (at, made) in change_everywhere(node, &queue, &change).await {
-            changed += made.map_err(|error| ActError::NoAnswer(format!("node {at}: {error}")))?;
+        let changes = change_everywhere(node, &client, &queue, &change).await;
+        let (mut changed, mut note) = (0, "");
+        for (at, made) in changes.nodes {
+            match made {
+                Ok(jobs) => changed += jobs,
+                // A replicated queue must be usable while a node is down.
+                Err(QueueError::NoAnswer(_)) if changes.is_replicated => {
+                    note = " A node did not answer, so any own queue of that node is unchanged.";
+                }
+                Err(error) => return Err(ActError::NoAnswer(format!("node {at}: {error}"))),
+            }
         }
-        said(action, changed)
+        Ok(said(action, changed)? + note)
     }
 
     fn change(action: &Action) -> Result<QueueChange, ActError> {

@@ -72,6 +72,7 @@ fn with_queues(row: ChannelRow, queues: &[(&str, &QueueReport)]) -> ChannelRow {
     let sum = |count: fn(&QueueReport) -> usize| all().map(|queue| count(queue) as u64).sum();
     ChannelRow {
         queue: true,
+        replicated: all().any(|queue| queue.is_replicated),
         paused: all().any(|queue| queue.is_paused),
         arrived: all().map(|queue| queue.pushed).sum(),
         done: all().map(|queue| queue.done).sum(),

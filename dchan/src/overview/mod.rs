@@ -14,6 +14,7 @@ pub(crate) mod reasons;
 #[cfg(test)]
 pub(crate) mod recorded_tests;
 mod recorder;
+mod replicated;
 pub(crate) mod report;
 mod series;
 mod service;
@@ -29,10 +30,10 @@ use tokio::time::{Instant, sleep_until};
 
 pub(crate) use self::service::offer;
 pub use self::snapshot::{
-    Act, Action, ChannelRow, JobRow, LinkRow, NodeRow, ReasonRow, ServerRow, ServiceRow, Snapshot,
-    Trouble, WorkerRow,
+    Act, Action, ChannelRow, CopyRow, CopyState, JobRow, LinkRow, NodeRow, ReasonRow, ServerRow,
+    ServiceRow, Snapshot, Trouble, WorkerRow,
 };
-use self::{gather::Known, parts::Parts, troubles::Debouncer};
+use self::{gather::Known, parts::Parts, replicated::Replicated, troubles::Debouncer};
 
 /// The tag of nodes that exist only to monitor the cluster. Snapshots omit them.
 #[doc(hidden)]
@@ -46,6 +47,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Overview {
     node: Node,
     known: Known,
+    replicated: Replicated,
     /// The last answer of the nodes that remember stranded jobs.
     #[cfg(feature = "queue")]
     stranded: Vec<crate::queue::StrandedJobs>,
@@ -67,10 +69,11 @@ pub enum ActError {
 
 impl Overview {
     pub(crate) fn new(node: &Node) -> Self {
-        let (known, lasting) = Default::default();
+        let (known, replicated, lasting) = Default::default();
         Self {
             node: node.that_lets_stop(),
             known,
+            replicated,
             #[cfg(feature = "queue")]
             stranded: Vec::new(),
             lasting,
@@ -94,7 +97,9 @@ impl Overview {
         // A membership without votes has none.
         let founders = self.node.founders().await.unwrap_or_default();
         let has_no_quorum = self.node.health().reasons.contains(&NotReady::NoQuorum);
-        let parts = Parts { has_no_quorum, ..Parts::new(&self.known, &view, &founders) };
+        self.replicated.update(&self.known, &view);
+        let parts = Parts::new(&self.known, &view, &founders).with(&self.replicated);
+        let parts = Parts { has_no_quorum, ..parts };
         let mut snapshot = Snapshot {
             cluster: self.node.cluster_name().into(),
             from: self.node.addr().to_string(),
@@ -102,6 +107,8 @@ impl Overview {
             nodes: nodes::rows(&self.known, &view, &parts, &self.round_trips()),
             channels: channels::rows(&parts),
             services: services::rows(&parts),
+            copies: self.replicated.leader.iter().flat_map(|led| led.copies.clone()).collect(),
+            hints: troubles::hints(&parts),
         };
         let mut found = troubles::find(&snapshot, &parts);
         found.extend(unanswered);

@@ -6,6 +6,7 @@ use dchan_core::{Founder, Namespace, NodeId, View};
 
 use super::{
     gather::Known,
+    replicated::Replicated,
     report::{
         LinkReport, QueueReport, ReceiverReport, Report, SendersReport, ServerReport, WorkerReport,
     },
@@ -21,6 +22,7 @@ pub(super) struct Parts<'a> {
     pub(super) has_no_quorum: bool,
     /// The observer's wall clock, in seconds since 1970.
     pub(super) wall_clock: Option<f64>,
+    pub(super) replicated: Option<&'a Replicated>,
     /// The connections of all others to a node.
     pub(super) links_to: BTreeMap<NodeId, Vec<(&'a str, &'a LinkReport)>>,
     pub(super) channels: BTreeMap<&'a str, ChannelParts<'a>>,
@@ -64,6 +66,14 @@ impl<'a> Parts<'a> {
         parts
     }
 
+    /// Adds the replicated queues, once.
+    pub(super) fn with(mut self, replicated: &'a Replicated) -> Self {
+        for one in &replicated.queues {
+            self.channels.entry(&one.name).or_default().queues.push((&replicated.from, one));
+        }
+        Self { replicated: Some(replicated), ..self }
+    }
+
     fn add(&mut self, node: &'a str, report: &'a Report) {
         self.nodes.push((node, report));
         for link in report.links.iter().filter(|link| link.is_up || link.silent.is_some()) {
@@ -82,7 +92,7 @@ impl<'a> Parts<'a> {
         for one in &report.workers {
             self.channels.entry(&one.channel).or_default().workers.push((node, one));
         }
-        for one in &report.queues {
+        for one in report.queues.iter().filter(|queue| !queue.is_replicated) {
             self.channels.entry(&one.name).or_default().queues.push((node, one));
         }
         for one in &report.servers {

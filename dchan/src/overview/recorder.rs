@@ -36,7 +36,8 @@ pub(super) struct Recorder {
     jitter: BTreeMap<NodeId, Jitter>,
     senders: BTreeMap<(bool, String), SendersSeries>,
     receivers: BTreeMap<ReceiverId, ReceiverSeries>,
-    queues: BTreeMap<String, QueueSeries>,
+    /// By name, and by whether the queue is replicated.
+    queues: BTreeMap<(String, bool), QueueSeries>,
 }
 
 struct SendersSeries {
@@ -233,11 +234,12 @@ impl Recorder {
     }
 
     fn queues(&mut self, now: Instant, queues: Vec<SeenQueue>) -> Vec<QueueReport> {
-        let open: BTreeSet<_> = queues.iter().map(|queue| queue.report.name.as_str()).collect();
-        self.queues.retain(|name, _| open.contains(name.as_str()));
+        let key = |report: &QueueReport| (report.name.clone(), report.is_replicated);
+        let open: BTreeSet<_> = queues.iter().map(|queue| key(&queue.report)).collect();
+        self.queues.retain(|key, _| open.contains(key));
         let since = self.last;
         let reports = queues.into_iter().map(|SeenQueue { report, pushed, done }| {
-            let series = self.queues.entry(report.name.clone()).or_insert_with(|| QueueSeries {
+            let series = self.queues.entry(key(&report)).or_insert_with(|| QueueSeries {
                 pushed: Counter::new(since),
                 done: Counter::new(since),
                 waiting: Hour::default(),

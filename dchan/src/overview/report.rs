@@ -5,6 +5,8 @@ use std::time::UNIX_EPOCH;
 use dchan_core::{JobCounts, JobId, NodeId, internal::environment};
 use serde::{Deserialize, Serialize};
 
+use super::CopyRow;
+
 /// Begins the fault of a queue that is intact, but whose jobs stay on its disk.
 pub(crate) const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
 
@@ -35,6 +37,27 @@ pub(crate) struct Report {
     /// The node's settings name it as a founder, but the cluster has fewer founders, and the node is not one of them.
     pub(super) lacks_vote: bool,
     pub(super) copies: Vec<CopyReport>,
+    /// `None` if the node cannot keep replicated queues.
+    pub(super) replica: Option<ReplicaReport>,
+}
+
+/// A node's part in the replicated queues.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReplicaReport {
+    pub(crate) has_copy: bool,
+    /// Why its copy does not take part.
+    pub(crate) fault: Option<String>,
+    /// Set if the node leads, and a majority follows it.
+    pub(crate) leader: Option<LeaderReport>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LeaderReport {
+    pub(crate) copies: Vec<CopyRow>,
+    /// Why pushes are refused.
+    pub(crate) lack_of_room: Option<String>,
 }
 
 /// A process that the node refuses, because a node of the view has the same identity.
@@ -174,7 +197,7 @@ pub(super) struct ServerReport {
     pub(super) past: Vec<u64>,
 }
 
-/// A queue on the disk of a node.
+/// A queue on the disk of a node, or a replicated queue that the node leads.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct QueueReport {
@@ -198,6 +221,9 @@ pub(crate) struct QueueReport {
     pub(crate) retried: Option<(String, usize)>,
     /// How many jobs no worker could read at their last attempt.
     pub(crate) unreadable: usize,
+    pub(crate) is_replicated: bool,
+    /// It is a node's own queue, whose jobs have copies on other keepers.
+    pub(crate) has_copies: bool,
 }
 
 /// A queue on disk, with counters since it was opened.

@@ -81,6 +81,8 @@ impl Observer {
             stalls: self.stalls(),
             positional: self.positional(),
             copies: self.copies(),
+            #[cfg(feature = "queue")]
+            replica: self.queues.replicated().report(),
             losses,
             wall_clock,
             ..report
@@ -158,7 +160,8 @@ impl Observer {
 
     #[cfg(feature = "queue")]
     fn queues(&self, details: bool) -> Vec<SeenQueue> {
-        self.queues.all().iter().map(|home| home.see(details)).collect()
+        let own = self.queues.all().into_iter().map(|home| home.see(details));
+        own.chain(self.queues.replicated().see(details)).collect()
     }
 
     #[cfg(not(feature = "queue"))]

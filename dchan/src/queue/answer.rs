@@ -17,7 +17,7 @@ use super::{
 };
 
 /// The maximum number of jobs in one answer.
-const MAX_LISTED: usize = 1000;
+pub(super) const MAX_LISTED: usize = 1000;
 
 /// Starts serving the queue services to other nodes.
 pub(super) fn offer(queues: &Arc<Queues>) -> Result<(), OpenError> {
@@ -43,13 +43,17 @@ impl Queues {
             }
             request => async move {
                 self.started().await;
-                self.try_answer(service, request).await.unwrap_or_else(Answer::Refused)
+                self.answer_all(service, request).await.unwrap_or_else(Answer::Refused)
             }
             .boxed(),
         }
     }
 
-    async fn try_answer(self: &Arc<Self>, service: u8, request: Request) -> Result<Answer, String> {
+    pub(super) async fn try_answer(
+        self: &Arc<Self>,
+        service: u8,
+        request: Request,
+    ) -> Result<Answer, String> {
         Ok(match request {
             Request::Push(job) => answer_push(self.push_here(job).await, true),
             Request::Status => {
@@ -71,6 +75,8 @@ impl Queues {
                 let text = self.find_intact(&queue)?.map_or(Ok(None), |home| home.excerpt(job));
                 Answer::Excerpt(text.map_err(|error| error.to_string())?)
             }
+            Request::AllJobs { queue, after } => self.all_jobs(&queue, after)?,
+            Request::ReadWhole { queue, job } => self.read_whole(&queue, job)?,
             Request::Delete { queue } => Answer::Changed(self.delete(queue).await?),
             Request::Copy(copy) => Answer::Pushed(self.kept()?.add(copy).await),
             Request::Copies { queue, home, after } => self.kept()?.list(&queue, home, after).await,

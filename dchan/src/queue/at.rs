@@ -1,10 +1,11 @@
 //! Inspecting and changing the queues of any node, by request/reply.
 
-use std::time::Duration;
+use std::{fmt, sync::Arc, time::Duration};
 
 use dchan_core::{
     CallError, JobId, Namespace, Node, NodeId, StoredMessage, internal::queue::QueueHost,
 };
+use dchan_raft::internal::MEMBER_TAG;
 use futures::future::join_all;
 use tracing::warn;
 
@@ -12,6 +13,9 @@ use super::{
     excerpt::excerpt,
     info::{JobState, QueueJob},
     keeper::{FOR_ALL, QUEUES_TAG},
+    merged::merge,
+    queues::Queues,
+    replicated::{Client, Replicated},
     service::{Answer, OPERATIONS, QueueChange, QueueStatus, Request, Timeouts, ask, ask_only},
 };
 
@@ -23,10 +27,23 @@ const BULK_TIMEOUTS: Timeouts = Timeouts { total: Duration::from_secs(3600), ..Q
 
 /// A handle to inspect and change the queues on one node, which can be this node. Returned by
 /// [`Node::queues_at`](crate::Node::queues_at).
-#[derive(Debug)]
+///
+/// The [replicated queues](super::ReplicatedQueue) count as queues of the node that leads them, so
+/// a sum over all nodes has each job once. If that node has an own queue with the same name, the
+/// status has an entry for each, and the other methods cover both. While the replicated queues have
+/// no leader, requests to the nodes that keep them wait for an election, and fail with
+/// [`QueueError::NoQuorum`] after 10 s.
 pub struct QueueAt {
     node: Node,
     at: NodeId,
+    scope: Scope,
+}
+
+/// The queues that a [`QueueAt`] covers.
+enum Scope {
+    Own,
+    OwnAndLed(Arc<Replicated>),
+    Replicated(Arc<Replicated>),
 }
 
 /// The error returned when a request to inspect or change a node's queues fails.
@@ -66,30 +83,97 @@ pub(crate) fn nodes_with_queues(node: &Node) -> Vec<NodeId> {
     may_have.map(|(id, _)| *id).collect()
 }
 
-/// Changes a queue concurrently on all nodes that may have it. Returns the number of affected jobs
-/// for each node.
+/// The results of a change of all queues with one name.
+pub(crate) struct Changes {
+    /// The cluster has a replicated queue with the name, which has confirmed the change.
+    pub(crate) is_replicated: bool,
+    /// The number of affected jobs for each node. Those of the replicated queue count for its leader.
+    pub(crate) nodes: Vec<(NodeId, Result<usize, QueueError>)>,
+}
+
+/// Changes the replicated queue with this name, and then the own queues of all nodes that may have
+/// one, concurrently.
 ///
-/// A founder that is down is reported as an error, because most founders keep queues. A change of a
-/// single job does not report such founders.
+/// A founder that is down is reported as an error, because most founders keep queues. That does not
+/// apply to a change of a single job, nor to a replicated queue.
 pub(crate) async fn change_everywhere(
     node: &Node,
+    client: &Client,
     queue: &Namespace,
     change: &QueueChange,
-) -> Vec<(NodeId, Result<usize, QueueError>)> {
-    let ask = async |at| (at, QueueAt::new(node, at).try_change(queue, change.clone()).await);
+) -> Changes {
+    let replicated = change_replicated(node, client, queue, change).await;
+    let is_own_only = replicated.is_none();
+    let change_at = async |at: QueueAt| {
+        // A pause would create the queue on each keeper.
+        if !is_own_only && at.try_status().await?.iter().all(|status| status.name != *queue) {
+            return Ok(0);
+        }
+        at.try_change(queue, change.clone()).await
+    };
+    let ask = async |at| (at, change_at(QueueAt::new(node, at)).await);
     // A membership implementation without voting has no founders.
     let mut down = node.founders().await.unwrap_or_default();
     let is_for_one = matches!(change, QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)));
-    down.retain(|founder| !founder.listed && !is_for_one);
-    let mut all = join_all(nodes_with_queues(node).into_iter().map(ask)).await;
-    all.extend(down.iter().map(|founder| (founder.id, Err(QueueError::FounderDown))));
-    all
+    down.retain(|founder| !founder.listed && !is_for_one && is_own_only);
+    let mut nodes = join_all(nodes_with_queues(node).into_iter().map(ask)).await;
+    nodes.extend(down.iter().map(|founder| (founder.id, Err(QueueError::FounderDown))));
+    let is_replicated = matches!(replicated, Some((_, Ok(_))));
+    if let Some((leader, made)) = replicated {
+        match nodes.iter_mut().find(|(at, _)| *at == leader) {
+            Some((_, own)) => *own = made.and_then(|jobs| Ok(jobs.saturating_add(own.clone()?))),
+            None => nodes.push((leader, made)),
+        }
+    }
+    Changes { is_replicated, nodes }
+}
+
+/// Returns `None` if no replicated queue has this name. Without a leader, the error is attributed to
+/// a node that has a copy.
+async fn change_replicated(
+    node: &Node,
+    client: &Client,
+    queue: &Namespace,
+    change: &QueueChange,
+) -> Option<(NodeId, Result<usize, QueueError>)> {
+    if !client.is_in_use().await {
+        return None;
+    }
+    let leader = match client.copies().await {
+        Ok(copies) => copies.leader,
+        Err(error) => {
+            let view = node.view().borrow().clone();
+            let member = view.nodes.iter().find(|(_, entry)| entry.tags.contains_key(MEMBER_TAG));
+            return Some((member.map_or(node.id(), |(id, _)| *id), Err(error.into())));
+        }
+    };
+    let made = client.change(queue, change.clone()).await.transpose()?;
+    // If the leader has changed meanwhile, the former one may not answer for its own queue.
+    let leader = match made {
+        Ok(_) => client.copies().await.map_or(leader, |copies| copies.leader),
+        Err(_) => leader,
+    };
+    Some((leader, made.map_err(QueueError::from)))
 }
 
 impl QueueAt {
-    /// Creates a handle with which `node` sends requests to the node `at`.
+    /// Creates a handle with which `node` sends requests for the own queues of the node `at`.
     pub(crate) fn new(node: &Node, at: NodeId) -> Self {
-        Self { node: node.that_lets_stop(), at }
+        Self { node: node.that_lets_stop(), at, scope: Scope::Own }
+    }
+
+    /// Creates a handle that includes the replicated queues whenever the node `at` leads them.
+    pub(crate) fn with_led(queues: &Queues, at: NodeId) -> Self {
+        Self {
+            scope: Scope::OwnAndLed(queues.replicated().clone()),
+            ..Self::new(queues.node(), at)
+        }
+    }
+
+    /// Creates a handle for the replicated queues alone, whichever node leads them.
+    pub(crate) fn replicated(queues: &Queues) -> Self {
+        let (node, scope) = (queues.node(), Scope::Replicated(queues.replicated().clone()));
+        Self { scope, ..Self::new(node, node.id()) }
     }
 
     /// Returns the status of all queues on the node, including queues that [failed to
@@ -158,7 +242,9 @@ impl QueueAt {
         queue: &Namespace,
         job: JobId,
     ) -> Result<Option<String>, QueueError> {
-        match self.ask_current(Request::Excerpt { queue: queue.clone(), job }, QUERY_TIMEOUTS).await
+        match self
+            .ask_current(|| Request::Excerpt { queue: queue.clone(), job }, QUERY_TIMEOUTS)
+            .await
         {
             Ok(Answer::Excerpt(text)) => Ok(text),
             Ok(_) | Err(QueueError::Unsupported) => {
@@ -194,7 +280,7 @@ impl QueueAt {
     /// Returns [`QueueError::Refused`] if workers have jobs of the queue, if the node's own program
     /// has opened the queue, or if the queue is damaged.
     pub async fn delete(&self, queue: &Namespace) -> Result<usize, QueueError> {
-        match self.ask_current(Request::Delete { queue: queue.clone() }, BULK_TIMEOUTS).await {
+        match self.ask_current(|| Request::Delete { queue: queue.clone() }, BULK_TIMEOUTS).await {
             Ok(Answer::Changed(jobs)) => Ok(jobs),
             Ok(_) | Err(QueueError::Unsupported) => {
                 let has_it = self.try_status().await?.iter().any(|status| status.name == *queue);
@@ -239,6 +325,7 @@ impl QueueAt {
     pub async fn change(&self, queue: &Namespace, change: QueueChange) -> Result<usize, CallError> {
         self.try_change(queue, change).await.map_err(|error| match error {
             QueueError::NoAnswer(error) => error,
+            QueueError::Unconfirmed(_) => CallError::ServerLost,
             error => {
                 if let Some(held) = QueueHost(&self.node).may_log("queue not changed") {
                     warn!(peer = %self.at, %queue, %error, suppressed = held.lines(), "a node has not changed its queue");
@@ -255,22 +342,50 @@ impl QueueAt {
         request: impl Fn() -> Request,
         timeouts: Timeouts,
     ) -> Result<Option<Answer>, QueueError> {
-        match ask(&self.node, self.at, OPERATIONS, request, timeouts).await {
-            Err(CallError::NoServer { .. }) if self.may_lack_service() => Ok(None),
-            answer => checked(answer).map(Some),
+        if let Scope::Replicated(replicated) = &self.scope {
+            return merge(replicated.client(), request(), None).await.map(Some);
         }
+        let own = match ask(&self.node, self.at, OPERATIONS, &request, timeouts).await {
+            Err(CallError::NoServer { .. }) if self.may_lack_service() => None,
+            answer => Some(checked(answer)?),
+        };
+        match self.client_if_leader().await? {
+            Some(client) => merge(client, request(), own).await.map(Some),
+            None => Ok(own),
+        }
+    }
+
+    /// Sends a request of an export.
+    pub(super) async fn ask_bulk(
+        &self,
+        request: impl Fn() -> Request,
+    ) -> Result<Answer, QueueError> {
+        self.ask_current(request, BULK_TIMEOUTS).await
     }
 
     /// Sends a request that release 0.3 does not support.
     async fn ask_current(
         &self,
-        request: Request,
+        request: impl Fn() -> Request,
         timeouts: Timeouts,
     ) -> Result<Answer, QueueError> {
-        match ask_only(&self.node, self.at, OPERATIONS, request, timeouts).await {
-            Err(CallError::NoServer { .. }) => Err(QueueError::Unsupported),
-            answer => checked(answer),
+        if let Scope::Replicated(replicated) = &self.scope {
+            return merge(replicated.client(), request(), None).await;
         }
+        let own = match ask_only(&self.node, self.at, OPERATIONS, request(), timeouts).await {
+            Err(CallError::NoServer { .. }) => None,
+            answer => Some(checked(answer)?),
+        };
+        match self.client_if_leader().await? {
+            Some(client) => merge(client, request(), own).await,
+            None => own.ok_or(QueueError::Unsupported),
+        }
+    }
+
+    /// Returns the client of the replicated queues if they count as queues of the node.
+    async fn client_if_leader(&self) -> Result<Option<&Client>, QueueError> {
+        let Scope::OwnAndLed(replicated) = &self.scope else { return Ok(None) };
+        Ok(replicated.client().is_leader(self.at).await?.then(|| replicated.client()))
     }
 
     /// Returns whether the node is in the view and is not a keeper. A keeper only lacks the service
@@ -287,6 +402,15 @@ impl QueueAt {
             }
             T::default()
         })
+    }
+}
+
+impl fmt::Debug for QueueAt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QueueAt")
+            .field("node", &self.node)
+            .field("at", &self.at)
+            .finish_non_exhaustive()
     }
 }
 

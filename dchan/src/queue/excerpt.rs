@@ -1,5 +1,6 @@
 //! Short, human-readable previews of jobs.
 
+use bytes::Bytes;
 use dchan_core::{Headers, JobId, StoredMessage};
 use serde::{Deserialize, Deserializer};
 
@@ -21,18 +22,22 @@ impl Home {
         else {
             return Ok(None);
         };
-        let mut start = &preview.start[..];
-        if start.len() < preview.len {
-            // Text must not be cut in the middle of a UTF-8 character.
-            let partial = start.iter().rev().take(4).position(|byte| byte & 0xc0 != 0x80);
-            start = &start[..start.len() - partial.map_or(0, |more| more + 1)];
-        }
-        // Padding with zeros keeps the length prefixes in the value valid. The padding is not
-        // shown.
-        let mut body = vec![0; preview.len];
-        body[..start.len()].copy_from_slice(start);
-        Ok(split_headers(preview.schema, body.into()).map(|(_, message)| excerpt(&message)))
+        let body = padded(&preview.start, preview.len);
+        Ok(split_headers(preview.schema, body).map(|(_, message)| excerpt(&message)))
     }
+}
+
+/// Extends the start of a job to the job's length with zeros. That keeps the length prefixes in the
+/// value valid. The padding is not shown.
+pub(super) fn padded(mut start: &[u8], len: usize) -> Bytes {
+    if start.len() < len {
+        // Text must not be cut in the middle of a UTF-8 character.
+        let partial = start.iter().rev().take(4).position(|byte| byte & 0xc0 != 0x80);
+        start = &start[..start.len() - partial.map_or(0, |more| more + 1)];
+    }
+    let mut body = vec![0; len];
+    body[..start.len()].copy_from_slice(start);
+    body.into()
 }
 
 /// Returns the start of a job's content: text unchanged, and any other value as JSON.

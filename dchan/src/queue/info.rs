@@ -22,6 +22,10 @@ pub enum JobState {
     Failed,
 }
 
+impl JobState {
+    pub(super) const ALL: [Self; 4] = [Self::Waiting, Self::Delayed, Self::Running, Self::Failed];
+}
+
 /// The metadata of an unfinished job, as listed by [`Queue::jobs`](super::Queue::jobs).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -42,6 +46,15 @@ pub struct QueueJob {
     pub unique: Option<String>,
     /// The sequence number of the job, in push order.
     pub(crate) number: u64,
+}
+
+/// Some jobs of a queue in push order, whatever their states. They are listed at one moment, so that a job cannot be
+/// missed because it changes its state.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct JobPage {
+    pub(super) jobs: Vec<QueueJob>,
+    /// Exceeds the numbers of all jobs that the queue has.
+    pub(super) end: u64,
 }
 
 impl From<store::Counts> for JobCounts {

@@ -14,6 +14,7 @@ mod at;
 mod claims;
 mod copies;
 mod excerpt;
+mod export;
 mod faults;
 mod feeder;
 mod history;
@@ -21,6 +22,7 @@ mod home;
 mod info;
 mod keeper;
 mod kept_copies;
+mod merged;
 mod moving;
 mod open;
 mod push;
@@ -47,6 +49,7 @@ use tracing::warn;
 
 pub use self::{
     at::{QueueAt, QueueError},
+    export::{Export, ExportedJob},
     info::{JobState, QueueJob},
     open::{OpenQueue, OpenQueueError},
     push::{Push, PushError, PushOutcome},
@@ -60,6 +63,7 @@ pub(crate) use self::{
     keeper::{FOR_ALL, OWN, QUEUES_TAG},
     moving::replicate_everywhere,
     queues::Queues,
+    replicated::{Client, change_founders, copy_rows},
     stranded::{Announcer, forget_stranded_jobs, stranded_jobs},
 };
 use self::{

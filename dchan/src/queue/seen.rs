@@ -8,7 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use dchan_core::{JobId, internal::environment};
@@ -17,7 +17,8 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::{
     home::Home,
-    store::{Insertion, JobInfo, State, StoreError},
+    info::QueueJob,
+    store::{Insertion, State, StoreError},
     stranded::StoreId,
 };
 use crate::overview::{
@@ -26,13 +27,13 @@ use crate::overview::{
 };
 
 /// The maximum number of jobs that are scanned for failure reasons.
-const MAX_SCANNED_JOBS: usize = 10_000;
+pub(super) const MAX_SCANNED_JOBS: usize = 10_000;
 /// How many failure reasons are shown.
 const MAX_SHOWN_REASONS: usize = 10;
 /// How many jobs are shown for each reason.
 const MAX_SHOWN_PER_REASON: usize = 20;
 /// How many running jobs are shown.
-const MAX_SHOWN_RUNNING: usize = 100;
+pub(super) const MAX_SHOWN_RUNNING: usize = 100;
 /// The disk is reported as hanging when pushes are pending, and none has ended for this long.
 const HANG_TIME: Duration = Duration::from_secs(10);
 
@@ -144,14 +145,16 @@ impl Home {
     fn add_details(&self, report: &mut QueueReport) {
         let mut texts =
             Texts { home: self, before: self.seen.texts.lock().clone(), now: HashMap::new() };
-        report.oldest = self.store.list(State::Waiting, None, 1).first().map(age);
         report.unreadable = self.setbacks.lock().unreadable();
         report.refusal = self.seen.refusal(|len| self.store.has_room(len));
-        let running = self.store.list(State::Running, None, MAX_SHOWN_RUNNING);
-        report.running = running.iter().map(|job| (JobId(job.id), texts.of(job.id))).collect();
-        report.failed = by_reason(&self.store.last_failed(MAX_SCANNED_JOBS), &mut texts);
-        let delayed = self.store.list(State::Delayed, None, MAX_SCANNED_JOBS);
-        report.retried = most_frequent(&delayed);
+        report.has_copies = self.settings().copies() > 0;
+        let listed = Listed {
+            oldest: self.jobs(State::Waiting, None, 1).first().map(|job| job.pushed_at),
+            running: self.jobs(State::Running, None, MAX_SHOWN_RUNNING),
+            failed: self.store.last_failed(MAX_SCANNED_JOBS).into_iter().map(Into::into).collect(),
+            delayed: self.jobs(State::Delayed, None, MAX_SCANNED_JOBS),
+        };
+        listed.add_to(report, |job| texts.of(job.id.0));
         *self.seen.texts.lock() = texts.now;
     }
 
@@ -176,17 +179,41 @@ impl Texts<'_> {
     }
 }
 
+/// The jobs of a queue that its report describes.
+pub(super) struct Listed {
+    /// When the next waiting job was pushed.
+    pub(super) oldest: Option<SystemTime>,
+    pub(super) running: Vec<QueueJob>,
+    /// The most recent failure comes first.
+    pub(super) failed: Vec<QueueJob>,
+    pub(super) delayed: Vec<QueueJob>,
+}
+
+impl Listed {
+    /// `text` returns the excerpt of a job.
+    pub(super) fn add_to(
+        self,
+        report: &mut QueueReport,
+        mut text: impl FnMut(&QueueJob) -> String,
+    ) {
+        report.oldest = self.oldest.map(age);
+        report.running = self.running.iter().map(|job| (job.id, text(job))).collect();
+        report.failed = by_reason(&self.failed, text);
+        report.retried = most_frequent(&self.delayed);
+    }
+}
+
 /// Groups failed jobs by their reason. The most frequent reasons come first.
-fn by_reason(failed: &[JobInfo], texts: &mut Texts<'_>) -> Vec<FailedReport> {
+fn by_reason(failed: &[QueueJob], mut text: impl FnMut(&QueueJob) -> String) -> Vec<FailedReport> {
     let groups =
         group(failed.iter().map(|job| (job.reason.as_deref().unwrap_or_default(), 1, job)));
-    let mut job = |job: &&JobInfo| FailedJob {
-        id: JobId(job.id),
-        text: texts.of(job.id),
+    let mut job = |job: &&QueueJob| FailedJob {
+        id: job.id,
+        text: text(job),
         attempts: job.attempts,
-        age: age(job),
+        age: age(job.pushed_at),
     };
-    let report = |Group { reason, count, members }: Group<&JobInfo>| {
+    let report = |Group { reason, count, members }: Group<&QueueJob>| {
         let jobs = members.iter().take(MAX_SHOWN_PER_REASON).map(&mut job).collect();
         FailedReport { reason, count, jobs }
     };
@@ -194,14 +221,14 @@ fn by_reason(failed: &[JobInfo], texts: &mut Texts<'_>) -> Vec<FailedReport> {
 }
 
 /// Returns the most frequent failure reason among these jobs, and the number of jobs that have it.
-fn most_frequent(jobs: &[JobInfo]) -> Option<(String, usize)> {
+fn most_frequent(jobs: &[QueueJob]) -> Option<(String, usize)> {
     let reasons = jobs.iter().filter_map(|job| Some((job.reason.as_deref()?, 1, ())));
     group(reasons).into_iter().next().map(|most| (most.reason, most.count))
 }
 
 /// Returns the time since a job was pushed, in seconds.
-fn age(job: &JobInfo) -> f64 {
-    environment::wall_clock().duration_since(job.pushed_at).unwrap_or_default().as_secs_f64()
+fn age(pushed_at: SystemTime) -> f64 {
+    environment::wall_clock().duration_since(pushed_at).unwrap_or_default().as_secs_f64()
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     history::{CopyMark, Runs},
     home::Unstored,
-    info::{JobState, QueueJob},
+    info::{JobPage, JobState, QueueJob},
     open::Settings,
     push::{PushOutcome, Refusal},
 };
@@ -82,6 +82,16 @@ pub(super) enum Request {
         /// others.
         has_dropped_deleted: bool,
     },
+    /// Lists the jobs in all states whose sequence numbers are greater than `after`.
+    AllJobs {
+        queue: Namespace,
+        after: Option<u64>,
+    },
+    /// Reads the content of a job with its headers.
+    ReadWhole {
+        queue: Namespace,
+        job: JobId,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -109,6 +119,9 @@ pub(super) enum Answer {
     Refused(String),
     /// The queue was deleted, together with the jobs of these runs.
     Deleted(Runs),
+    AllJobs(JobPage),
+    /// The headers and the message of a job, as a replicated queue encodes them.
+    Whole(Option<Bytes>),
 }
 
 /// A request to store a copy of a job.

@@ -40,6 +40,7 @@ mod promised_third;
 mod queue_files;
 #[cfg(unix)]
 mod queues;
+mod replicated;
 mod secure;
 mod stopping;
 mod top;

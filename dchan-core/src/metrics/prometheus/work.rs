@@ -6,16 +6,17 @@ use super::text::{
     Kind::{self, Counter, Gauge},
     Label, Text,
 };
-use crate::{Durations, Namespace, QueueActivity, ServerMetrics, WorkerMetrics};
+use crate::{
+    Durations, Metrics, Namespace, QueueLeaderMetrics, ReplicaMetrics, ServerMetrics, WorkerMetrics,
+};
 
 /// A queue, worker or server, with its labels.
 type Labelled<'a, T> = (Vec<Label<'a>>, &'a T);
 
 impl Text {
     /// Writes the throughput and the latencies of each durable queue.
-    pub(super) fn queue_activity(&mut self, queues: &BTreeMap<Namespace, QueueActivity>) {
-        let all: Vec<_> =
-            queues.iter().map(|(name, q)| (vec![label("namespace", name)], q)).collect();
+    pub(super) fn queue_activity(&mut self, metrics: &Metrics) {
+        let all = labelled(&metrics.queue_activity, leader(metrics).map(|led| &led.queue_activity));
         let help = "Time for which the oldest waiting job has been ready for a worker, or 0.";
         self.values(&all, ("dchan_oldest_waiting_job_seconds", Gauge, help), |q| {
             q.oldest_waiting.as_secs_f64()
@@ -38,6 +39,31 @@ impl Text {
         self.histograms(&all, ("dchan_job_wait_seconds", help), |q| Some(&q.waits));
         let help = "Time from the beginning of an attempt until its worker reported the outcome.";
         self.histograms(&all, ("dchan_job_run_seconds", help), |q| Some(&q.runs));
+    }
+
+    /// Writes the state of this node's copy of the replicated queues and, on their leader, of all copies.
+    pub(super) fn replica(&mut self, replica: Option<&ReplicaMetrics>) {
+        let member = Vec::from_iter(replica.map(|replica| (Vec::new(), replica)));
+        let help = "1 if this node leads the replicated queues, otherwise 0.";
+        self.values(&member, ("dchan_replica_leads", Gauge, help), |r| {
+            u8::from(r.leader.is_some())
+        });
+        let help = "1 if this node knows a leader of the replicated queues, otherwise 0.";
+        self.values(&member, ("dchan_replica_has_leader", Gauge, help), |r| u8::from(r.has_leader));
+        let help = "1 if this node's copy of the replicated queues has a fault, otherwise 0.";
+        self.values(&member, ("dchan_replica_fault", Gauge, help), |r| u8::from(r.fault.is_some()));
+        let leader = replica.and_then(|replica| replica.leader.as_ref());
+        let led = Vec::from_iter(leader.map(|led| (Vec::new(), led)));
+        let help = "1 if the replicated queues refuse pushes for lack of disk space, otherwise 0.";
+        self.values(&led, ("dchan_replicas_full", Gauge, help), |led| u8::from(led.full));
+        let help = "Copies of the replicated queues on the founders, by state.";
+        self.family("dchan_replicas", Gauge, help);
+        let Some(QueueLeaderMetrics { in_step, catching_up, missing, .. }) = leader else { return };
+        for (state, copies) in
+            [("in_step", in_step), ("catching_up", catching_up), ("missing", missing)]
+        {
+            self.sample("dchan_replicas", &[label("state", &state)], copies);
+        }
     }
 
     /// Writes the metrics of each worker. They are not summed by channel, because such a sum would decrease when one of
@@ -104,6 +130,23 @@ impl Text {
             }
         }
     }
+}
+
+pub(super) fn leader(metrics: &Metrics) -> Option<&QueueLeaderMetrics> {
+    metrics.replica.as_ref()?.leader.as_ref()
+}
+
+/// Labels a node's own queues, and the replicated ones that it leads. These have series of their own, because a counter
+/// that included both queues of a name would decrease when the leader changes.
+pub(super) fn labelled<'a, T>(
+    own: &'a BTreeMap<Namespace, T>,
+    replicated: Option<&'a BTreeMap<Namespace, T>>,
+) -> Vec<Labelled<'a, T>> {
+    let own = own.iter().map(|(name, one)| (vec![label("namespace", name)], one));
+    let marked = |(name, one): (&'a Namespace, &'a T)| {
+        (vec![label("namespace", name), label("replicated", &true)], one)
+    };
+    own.chain(replicated.into_iter().flatten().map(marked)).collect()
 }
 
 fn label<'a>(name: &'static str, value: &'a dyn Display) -> Label<'a> {

@@ -28,7 +28,7 @@ pub(crate) use self::{
     capacity::CAPACITY,
     founders::FoundersArgs,
     node::{DEFAULT_CLUSTER, NodeArgs},
-    queue::{Discarded, JobsArgs, PushArgs, ShownState, WhichJobs},
+    queue::{Discarded, JobsArgs, PushArgs, ShownState, WhichJobs, job_id},
     top::TopArgs,
     web::{HttpArgs, PlainNodeArgs, WebArgs},
 };
@@ -94,17 +94,18 @@ pub(crate) enum Command {
     Work(WorkArgs),
     /// Enqueue each line of stdin as a job in a durable queue on disk
     ///
-    /// The command exits when every job has been fsynced by a keeper (a node that stores queues, such as `dchan node`
-    /// with a data directory). No worker needs to be running. `dchan work`, or any other worker of the channel NAME,
+    /// With --replicated, the command exits when a majority of the founders has fsynced every job. Otherwise each job
+    /// is fsynced by one keeper (a node that stores queues, such as `dchan node` with a data directory), unless the name
+    /// is replicated already. No worker needs to be running. `dchan work`, or any other worker of the channel NAME,
     /// processes the jobs. The last line on stderr is a summary:
     ///
     /// pushed=N known=N returned=N
     ///
-    /// `known` counts jobs that were skipped because their --unique key is already in the queue. `returned` counts
+    /// `known` counts jobs that were skipped because their --unique key or id is already in the queue. `returned` counts
     /// lines that were read but not pushed.
     #[command(after_help = help::PUSH, override_usage = "dchan push <NAME> [OPTIONS]")]
     Push(PushArgs),
-    /// List queues and their jobs, retry or discard jobs, and pause or delete a queue
+    /// List queues and their jobs, retry, discard or export jobs, and pause, replicate or delete a queue
     #[command(after_help = help::JOBS, override_usage = "dchan jobs [NAME] [OPTIONS]")]
     Jobs(JobsArgs),
     /// Call a service (request/reply): read the request from stdin and write the reply to stdout

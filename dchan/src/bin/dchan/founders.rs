@@ -3,11 +3,15 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use dchan::{Founder, FounderChange, MembershipError, Node};
+use dchan::{
+    Addr, Founder, FounderChange, MembershipError, Node, QueueError, internal,
+    overview::{CopyRow, CopyState},
+};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
     args::FoundersArgs,
+    escape::Escaped,
     exit::{Exit, Failure},
     node::{NO_LEADER, has_quorum, shut_down, start_built, viewer},
     output::write_to_stdout,
@@ -35,16 +39,20 @@ pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure>
         if let Some(change) = change.clone() {
             make_change(&node, change, deadline, within).await?;
         }
-        list(&node).await
+        let (founders, has_leader) = list(&node).await?;
+        Ok::<_, Failure>((founders, has_leader, copies(&node, has_leader).await))
     };
     let done = stop.unless_requested(done).await;
     shut_down(node).await;
-    let (founders, has_leader) = done??;
-    write_to_stdout(rows(&founders), &stop).await?;
+    let (founders, has_leader, copies) = done??;
+    write_to_stdout(rows(&founders) + &copies_table(copies.as_deref().unwrap_or_default()), &stop)
+        .await?;
     if change.is_some() {
         stderr::print(&advice(&founders));
     } else if !has_leader {
         return Err(Failure::new(Exit::NotAllTaken, anyhow!(NO_LEADER)));
+    } else if let Err(error) = copies {
+        return Err(Failure::new(Exit::NotAllTaken, error));
     }
     Ok(Exit::Done)
 }
@@ -63,10 +71,16 @@ async fn make_change(
         }
         sleep(POLL_INTERVAL).await;
     }
-    let reason = match timeout_at(deadline, node.change_founders(change)).await {
+    let reason = match timeout_at(deadline, node.change_founders(change.clone())).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error @ MembershipError::FoundersNotChanged(_))) => {
             return Err(Failure::new(Exit::NotAllTaken, error));
+        }
+        Ok(Err(error @ MembershipError::QueuesNotMoved(_))) => return Err(not_moved(&error)),
+        Err(_) if is_moving(node, &change).await => {
+            return Err(not_moved(&MembershipError::QueuesNotMoved(format!(
+                "{within:?} have passed"
+            ))));
         }
         Ok(Err(MembershipError::Unknown(refusal))) => {
             format!("one attempt got no response, and the next was refused ({refusal})")
@@ -76,6 +90,46 @@ async fn make_change(
     };
     let error = anyhow!("the change may still happen: {reason}. Check with `dchan founders`");
     Err(Failure::new(Exit::NoAnswer, error))
+}
+
+/// Returns whether the founders have changed, so that only the replicated queues can have been waited for.
+async fn is_moving(node: &Node, change: &FounderChange) -> bool {
+    let Ok(founders) = node.founders().await else { return false };
+    let has = |addr: &Addr| founders.iter().any(|founder| founder.addr == *addr);
+    let is_made = change.added.iter().all(has) && !change.removed.iter().any(has);
+    is_made && internal::has_replicated_queues(node).await
+}
+
+fn not_moved(error: &MembershipError) -> Failure {
+    let error = anyhow!(
+        "{error}. Keep any former founder running until `dchan founders` no longer names it"
+    );
+    Failure::new(Exit::NoAnswer, error)
+}
+
+/// Returns the copies of the replicated queues. If the cluster has no leader, they are not waited for.
+async fn copies(node: &Node, has_leader: bool) -> Result<Vec<CopyRow>, QueueError> {
+    let copies = if has_leader { internal::copies(node).await? } else { None };
+    Ok(copies.map(|(_, copies)| copies).unwrap_or_default())
+}
+
+/// The copies of the replicated queues as a table, after an empty line. It is empty if there are none.
+pub(crate) fn copies_table(copies: &[CopyRow]) -> String {
+    if copies.is_empty() {
+        return String::new();
+    }
+    let mut rows = vec![["COPY OF THE QUEUES", "STATE", ""].map(str::to_owned)];
+    rows.extend(copies.iter().map(|copy| {
+        let note = match copy {
+            CopyRow { state: CopyState::Missing, reason, .. } => reason,
+            CopyRow { founder: false, .. } => "former founder, still needed",
+            CopyRow { votes: false, .. } => "no vote yet",
+            CopyRow { leads: true, .. } => "leads them",
+            _ => "",
+        };
+        [Escaped(&copy.node).to_string(), copy.state.to_string(), Escaped(note).to_string()]
+    }));
+    format!("\n{}", table(&rows))
 }
 
 /// Returns the founders, and whether they have a leader. Without one the view is outdated, so the founders are asked.

@@ -1,11 +1,11 @@
-//! `dchan jobs`: lists the cluster's queues and their jobs, and retries, discards, pauses or deletes them.
+//! `dchan jobs`: lists the cluster's queues and their jobs, and retries, discards, exports, pauses or deletes them.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
 use anyhow::anyhow;
 use dchan::{
-    Addr, JobCounts, JobState, Namespace, Node, NodeId, QueueChange, QueueError, QueueJob,
-    QueueStatus, StrandedJobs,
+    Addr, JobCounts, JobState, Namespace, Node, NodeId, QueueAt, QueueChange, QueueError, QueueJob,
+    QueueStatus, StrandedJobs, internal,
 };
 use futures::future::{join, join_all};
 use serde::Serialize;
@@ -15,12 +15,15 @@ use crate::{
     args::{Discarded, JobsArgs, ShownState, WhichJobs},
     escape::{Escaped, Excerpt, Quoted},
     exit::{Exit, Failure},
+    export::Exporter,
     json::Text,
     log::TARGET,
     node::{NO_LEADER, has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
+    stderr,
     stop::Stop,
     table::table,
+    wait_report::report_while_waiting,
 };
 
 /// Runs `dchan jobs`.
@@ -30,7 +33,7 @@ pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
         warn!(target: TARGET, "{NO_LEADER}");
     }
     let mut asking = QueueQuery::new(&node);
-    let shown = stop.unless_requested(asking.show(&args)).await;
+    let shown = stop.unless_requested(asking.show(&args, &stop)).await;
     let failure = asking.failure();
     shut_down(node).await;
     let shown = shown?;
@@ -54,8 +57,9 @@ struct QueueQuery<'a> {
     stranded: Vec<StrandedJobs>,
 }
 
-/// A queue on one node.
+/// The own queue of a node, or a replicated queue.
 struct Found {
+    /// The node with the queue, or its leader.
     node: NodeId,
     addr: String,
     status: QueueStatus,
@@ -70,6 +74,8 @@ struct QueueRow {
     paused: bool,
     /// The node has left the cluster, and the counts are its last ones.
     out_of_reach: bool,
+    /// The founders replicate the queue, and the node is its leader.
+    replicated: bool,
     #[serde(flatten)]
     jobs: JobCounts,
 }
@@ -79,6 +85,7 @@ struct JobRow {
     id: String,
     queue: String,
     node: String,
+    replicated: bool,
     state: JobState,
     attempts: u32,
     /// In seconds.
@@ -98,10 +105,13 @@ impl<'a> QueueQuery<'a> {
     }
 
     /// Makes the changes that the arguments ask for, and returns what is to be shown.
-    async fn show(&mut self, args: &JobsArgs) -> Result<String, Failure> {
+    async fn show(&mut self, args: &JobsArgs, stop: &Stop) -> Result<String, Failure> {
         let (node, queue) = (self.node, args.queue.as_ref());
         if let Some(addr) = &args.forget {
             return forget(node, addr, queue).await;
+        }
+        if let Some(queue) = queue.filter(|_| args.replicate) {
+            return replicate(node, queue).await;
         }
         let (found, stranded) = join(self.find(queue), find_stranded(node, queue)).await;
         match stranded {
@@ -119,7 +129,10 @@ impl<'a> QueueQuery<'a> {
             }
         }
         let down = self.founders_down().await;
-        if args.delete {
+        let is_replicated = queue.is_some() && found.iter().any(|at| at.status.is_replicated);
+        if is_replicated {
+            self.excuse_silent_nodes();
+        } else if args.delete || args.export {
             self.errors.extend(down.iter().map(|founder| (*founder, QueueError::FounderDown)));
         } else if change(args).is_none() || found.is_empty() {
             for addr in down.into_iter().map(|founder| self.addr(founder)) {
@@ -134,13 +147,22 @@ impl<'a> QueueQuery<'a> {
         if args.delete {
             return Ok(self.delete(queue, &found).await);
         }
+        if args.export {
+            return self
+                .export(queue, &found, Exporter::new(args.state.map(Into::into), stop))
+                .await;
+        }
         if let Some(change) = change(args) {
-            return self.change(queue, change).await;
+            let changed = match is_replicated {
+                true => self.change_found(&found, &change).await,
+                false => self.change_everywhere(queue, &change).await,
+            };
+            return self.describe_change(&change, changed);
         }
         let mut rows = Vec::new();
         for at in &found {
             let listed = self.list(at, args).await;
-            rows.extend(self.note(at.node, listed).unwrap_or_default());
+            rows.extend(self.note_of(at, listed).unwrap_or_default());
         }
         if args.json {
             return Ok(json(&rows));
@@ -156,9 +178,14 @@ impl<'a> QueueQuery<'a> {
     /// Finds open queues: all, or those with this name. Notes those that are damaged or not open.
     async fn find(&mut self, queue: Option<&Namespace>) -> Vec<Found> {
         let node = self.node;
-        let ask = async |id| (id, node.queues_at(id).try_status().await);
+        let ask = async |id| (id, internal::own_queues(node, id).try_status().await);
+        let own = join_all(node.nodes_with_queues().into_iter().map(ask));
+        let (mut all, replicated) = join(own, find_replicated(node)).await;
+        all.extend(
+            self.note_replicated(replicated).flatten().map(|(leader, queues)| (leader, Ok(queues))),
+        );
         let mut found = Vec::new();
-        for (id, queues) in join_all(node.nodes_with_queues().into_iter().map(ask)).await {
+        for (id, queues) in all {
             let queues = self.note(id, queues).unwrap_or_default().into_iter();
             for status in queues.filter(|status| queue.is_none_or(|name| status.name == *name)) {
                 if let Some(fault) = &status.fault {
@@ -182,6 +209,15 @@ impl<'a> QueueQuery<'a> {
         founders.iter().filter(|founder| !founder.listed).map(|founder| founder.id).collect()
     }
 
+    /// Turns the errors of nodes that do not answer into warnings, as a replicated queue must be usable without them.
+    fn excuse_silent_nodes(&mut self) {
+        let is_silent = |error: &QueueError| matches!(error, QueueError::NoAnswer(_));
+        for (node, _) in self.errors.iter().filter(|(_, error)| is_silent(error)) {
+            warn!(target: TARGET, "node {} did not answer: if it has an own queue with this name, that one is not included", self.addr(*node));
+        }
+        self.errors.retain(|_, error| !is_silent(error));
+    }
+
     fn is_complete(&self) -> bool {
         self.errors.is_empty() && self.faults.is_empty()
     }
@@ -200,7 +236,7 @@ impl<'a> QueueQuery<'a> {
 
     /// The jobs of a queue on one node. The table needs only their beginnings.
     async fn list(&self, at: &Found, args: &JobsArgs) -> Result<Vec<JobRow>, QueueError> {
-        let (queues, queue, mut rows) = (self.node.queues_at(at.node), &at.status.name, Vec::new());
+        let (queues, queue, mut rows) = (at.queues(self.node), &at.status.name, Vec::new());
         let states = match args.state {
             Some(state) => vec![state.into()],
             None => vec![JobState::Failed, JobState::Running, JobState::Delayed, JobState::Waiting],
@@ -226,13 +262,38 @@ impl<'a> QueueQuery<'a> {
     }
 
     /// Changes a queue on all nodes that may have it.
-    async fn change(&mut self, queue: &Namespace, change: QueueChange) -> Result<String, Failure> {
+    async fn change_everywhere(
+        &mut self,
+        queue: &Namespace,
+        change: &QueueChange,
+    ) -> Option<usize> {
         let mut changed = 0;
         for (id, made) in self.node.change_queue(queue, change.clone()).await {
             // What counts is whether it has confirmed the change.
             self.errors.remove(&id);
             changed += self.note(id, made).unwrap_or_default();
         }
+        Some(changed)
+    }
+
+    /// Changes the queues that were found. Returns `None` if none has confirmed the change.
+    async fn change_found(&mut self, found: &[Found], change: &QueueChange) -> Option<usize> {
+        let mut changed = None;
+        for at in found {
+            let made = at.queues(self.node).try_change(&at.status.name, change.clone()).await;
+            if let Some(jobs) = self.note_of(at, made) {
+                *changed.get_or_insert(0) += jobs;
+            }
+        }
+        changed
+    }
+
+    fn describe_change(
+        &self,
+        change: &QueueChange,
+        changed: Option<usize>,
+    ) -> Result<String, Failure> {
+        let Some(changed) = changed else { return Ok(String::new()) };
         let done = match change {
             QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) if changed == 0 => {
                 let error = anyhow!("no such job, or the job is running");
@@ -249,8 +310,8 @@ impl<'a> QueueQuery<'a> {
     async fn delete(&mut self, queue: &Namespace, found: &[Found]) -> String {
         let (mut jobs, mut is_deleted) = (0, false);
         for at in found {
-            let deleted = self.node.queues_at(at.node).delete(queue).await;
-            if let Some(deleted) = self.note(at.node, deleted) {
+            let deleted = at.queues(self.node).delete(queue).await;
+            if let Some(deleted) = self.note_of(at, deleted) {
                 (jobs, is_deleted) = (jobs + deleted, true);
             }
         }
@@ -259,6 +320,33 @@ impl<'a> QueueQuery<'a> {
         } else {
             String::new()
         }
+    }
+
+    /// Exports the own queues of nodes first. A job that moves from one of them meanwhile is then in the replicated queue.
+    async fn export(
+        &mut self,
+        queue: &Namespace,
+        found: &[Found],
+        mut exporter: Exporter<'_>,
+    ) -> Result<String, Failure> {
+        for at in found.iter().filter(|at| !at.status.is_replicated) {
+            let exported = exporter.export(&at.queues(self.node), queue).await?;
+            self.note(at.node, exported);
+        }
+        if internal::has_replicated_queues(self.node).await {
+            let exported = exporter.export(&internal::replicated_queues(self.node), queue).await?;
+            self.note_replicated(exported);
+        }
+        exporter.flush().await?;
+        let stranded = self.stranded.iter().map(StrandedJobs::count).fold(0, usize::saturating_add);
+        for (jobs, why) in [(stranded, "out of reach"), (exporter.unreadable, "unreadable")] {
+            self.faults.extend(
+                (jobs > 0).then(|| format!("the export lacks {} ({why})", count_jobs(jobs))),
+            );
+        }
+        let note = if self.is_complete() { "" } else { ", but the export is incomplete" };
+        stderr::print(&format!("{} exported{note}\n", count_jobs(exporter.written)));
+        Ok(String::new())
     }
 
     /// Says what was done, and whether that holds for all nodes.
@@ -273,6 +361,19 @@ impl<'a> QueueQuery<'a> {
     /// Keeps the error of a node.
     fn note<T>(&mut self, node: NodeId, answer: Result<T, QueueError>) -> Option<T> {
         answer.map_err(|error| _ = self.errors.entry(node).or_insert(error)).ok()
+    }
+
+    /// Keeps an error of the replicated queues, which belongs to no node.
+    fn note_replicated<T>(&mut self, answer: Result<T, QueueError>) -> Option<T> {
+        answer.map_err(|error| self.faults.push(Escaped(&error.to_string()).to_string())).ok()
+    }
+
+    fn note_of<T>(&mut self, at: &Found, answer: Result<T, QueueError>) -> Option<T> {
+        if at.status.is_replicated {
+            self.note_replicated(answer)
+        } else {
+            self.note(at.node, answer)
+        }
     }
 
     fn addr(&self, node: NodeId) -> String {
@@ -290,6 +391,12 @@ impl<'a> QueueQuery<'a> {
         let lines: Vec<_> = self.errors.iter().map(said).chain(self.faults.clone()).collect();
         (!lines.is_empty()).then(|| Failure::new(Exit::Broken, anyhow!(lines.join("\nerror: "))))
     }
+}
+
+/// Returns the leader of the replicated queues and their status, if the cluster has any.
+async fn find_replicated(node: &Node) -> Result<Option<(NodeId, Vec<QueueStatus>)>, QueueError> {
+    let Some((leader, _)) = internal::copies(node).await? else { return Ok(None) };
+    Ok(Some((leader, internal::replicated_queues(node).try_status().await?)))
 }
 
 /// Finds the jobs on nodes that have left the cluster, of all queues or of one, and warns of them.
@@ -311,6 +418,14 @@ async fn find_stranded(
     Ok(stranded)
 }
 
+async fn replicate(node: &Node, queue: &Namespace) -> Result<String, Failure> {
+    let waiting = || "waits for running jobs to end, and for the others to move".into();
+    match report_while_waiting(node.replicate_queue(queue), waiting).await {
+        Ok(jobs) => Ok(format!("replicated, {} moved\n", count_jobs(jobs))),
+        Err(error) => Err(Failure::new(Exit::Broken, anyhow!("{}", Escaped(&error.to_string())))),
+    }
+}
+
 async fn forget(node: &Node, addr: &Addr, queue: Option<&Namespace>) -> Result<String, Failure> {
     match node.forget_stranded_jobs(addr, queue).await {
         Ok(0) => {
@@ -325,6 +440,15 @@ async fn forget(node: &Node, addr: &Addr, queue: Option<&Namespace>) -> Result<S
     }
 }
 
+impl Found {
+    fn queues(&self, node: &Node) -> QueueAt {
+        match self.status.is_replicated {
+            true => internal::replicated_queues(node),
+            false => internal::own_queues(node, self.node),
+        }
+    }
+}
+
 impl From<&Found> for QueueRow {
     fn from(found: &Found) -> Self {
         Self {
@@ -333,6 +457,7 @@ impl From<&Found> for QueueRow {
             addr: found.addr.clone(),
             paused: found.status.is_paused,
             out_of_reach: false,
+            replicated: found.status.is_replicated,
             jobs: found.status.jobs,
         }
     }
@@ -346,6 +471,7 @@ impl From<&StrandedJobs> for QueueRow {
             addr: stranded.addr.to_string(),
             paused: false,
             out_of_reach: true,
+            replicated: false,
             jobs: stranded.jobs,
         }
     }
@@ -364,7 +490,8 @@ fn queues_table(queues: &[QueueRow]) -> String {
             _ => "",
         };
         let name = Escaped(&row.queue).to_string();
-        [name, row.addr.clone(), waiting, delayed, running, failed, note.into()]
+        let node = if row.replicated { "replicated".into() } else { row.addr.clone() };
+        [name, node, waiting, delayed, running, failed, note.into()]
     }));
     table(&rows)
 }
@@ -375,6 +502,7 @@ fn row(at: &Found, job: QueueJob, text: Option<String>) -> JobRow {
         id: job.id.to_string(),
         queue: at.status.name.as_str().into(),
         node: at.node.to_string(),
+        replicated: at.status.is_replicated,
         state: job.state,
         attempts: job.attempts,
         age,

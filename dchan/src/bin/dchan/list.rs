@@ -7,7 +7,7 @@ use std::{
 
 use dchan::{
     NodeEntry, NodeId, View,
-    overview::{ChannelRow, ServiceRow, Snapshot, Trouble},
+    overview::{ChannelRow, CopyRow, ServiceRow, Snapshot, Trouble},
 };
 use serde::Serialize;
 
@@ -15,6 +15,7 @@ use crate::{
     args::ListArgs,
     escape::Escaped,
     exit::{Exit, Failure},
+    founders::copies_table,
     node::{has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
     service::service_of,
@@ -68,11 +69,13 @@ struct Statistics {
     troubles: Vec<Trouble>,
     channels: Vec<ChannelRow>,
     services: Vec<ServiceRow>,
+    copies: Vec<CopyRow>,
+    hints: Vec<Trouble>,
 }
 
 impl From<Snapshot> for Statistics {
-    fn from(Snapshot { troubles, channels, services, .. }: Snapshot) -> Self {
-        Self { troubles, channels, services }
+    fn from(Snapshot { troubles, channels, services, copies, hints, .. }: Snapshot) -> Self {
+        Self { troubles, channels, services, copies, hints }
     }
 }
 
@@ -182,13 +185,29 @@ impl fmt::Display for Cluster {
             let services = self.servers.iter().map(|one| (&*one.service, &*one.at.addr));
             f.write_str(&table(&by_name(["SERVICE", "SERVERS", "AT"], services)))?;
         }
-        let troubles = self.seen.iter().flat_map(|seen| &seen.troubles);
+        if let Some(seen) = &self.seen {
+            f.write_str(&copies_table(&seen.copies))?;
+            f.write_str(&replicated_table(&seen.channels))?;
+        }
+        let troubles = self.seen.iter().flat_map(|seen| seen.troubles.iter().chain(&seen.hints));
         troubles.enumerate().try_for_each(|(at, trouble)| {
             let Trouble { what, todo, .. } = trouble;
             f.write_str(if at == 0 { "\n" } else { "" })?;
             writeln!(f, "{}: {}", Escaped(what), Escaped(todo))
         })
     }
+}
+
+/// The replicated queues as a table, after an empty line. It is empty if there are none.
+fn replicated_table(channels: &[ChannelRow]) -> String {
+    let mut rows =
+        vec![["REPLICATED QUEUE", "WAITING", "DELAYED", "RUNNING", "FAILED"].map(str::to_owned)];
+    rows.extend(channels.iter().filter(|row| row.replicated).map(|row| {
+        let counts = [row.waiting, row.later.unwrap_or(0), row.running.unwrap_or(0), row.failed];
+        let [waiting, delayed, running, failed] = counts.map(|count| count.to_string());
+        [Escaped(&row.name).to_string(), waiting, delayed, running, failed]
+    }));
+    if rows.len() == 1 { String::new() } else { format!("\n{}", table(&rows)) }
 }
 
 /// A row for each name, with how many there are of it, and their addresses.

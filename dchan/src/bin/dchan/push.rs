@@ -6,7 +6,11 @@ use std::{
 };
 
 use anyhow::anyhow;
-use dchan::{Headers, JobState, Node, OpenQueueError, PushError, PushOutcome, Queue};
+use bytes::Bytes;
+use dchan::{
+    Headers, JobState, Node, OpenQueueError, Push, PushError, PushOutcome, Queue, QueueAt,
+    ReplicatedPush, ReplicatedQueue, internal,
+};
 use futures::{
     FutureExt, StreamExt,
     future::{BoxFuture, join_all},
@@ -21,6 +25,7 @@ use crate::{
     exit::{Exit, Failure},
     input::{Format, Input, Source, largest_message},
     input_counts::InputCounts,
+    job_line,
     jobs::count_jobs,
     lines::Line,
     log::TARGET,
@@ -33,6 +38,10 @@ use crate::{
 
 /// The maximum number of concurrent pushes. They can share one fsync (group commit).
 const MAX_IN_FLIGHT: usize = 256;
+/// A replicated queue may take a job of this size in parts, so that later jobs could overtake it. It is pushed alone.
+const LARGE_JOB: usize = 128 << 10;
+/// How long the id of an imported job stays taken after its end, unless `--remember` is given.
+const REMEMBER_IMPORTED: Duration = Duration::from_secs(3600);
 /// How long a keeper may take to say what attempts the queue has, which only a warning needs.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -45,10 +54,11 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
         Ok(queue) => queue,
         Err(error) => {
             shut_down(node).await;
-            return Err(Failure::new(Exit::Start, error));
+            return Err(open_failure(error));
         }
     };
-    if has_disk(&node) {
+    let is_replicated = !matches!(queue, Target::Own(_));
+    if has_disk(&node) && !is_replicated {
         warn!(target: TARGET, "the jobs go into this command's own data directory, and run only while a node has it open: start `dchan node` with it afterwards, or push without one");
     }
     info!(target: TARGET, addr = %node.addr(), queue = %args.queue, "ready");
@@ -56,7 +66,8 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let counts = Arc::new(InputCounts::default());
     let counted = counts.clone();
     let count = move |read| _ = counted.read.fetch_add(read, Ordering::Relaxed);
-    let (format, limit) = (Format::new(args.json, args.text), largest_message());
+    let format = Format::new(args.json || args.import, args.text);
+    let limit = if args.import { job_line::longest_line() } else { largest_message() };
     let mut pushing = Pushing {
         queue,
         args,
@@ -85,22 +96,48 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     match done {
         Ok(()) if returned == 0 => Ok(Exit::Done),
         Ok(()) => Ok(Exit::NotAllTaken),
+        Err(error) if is_replicated && !pushing.unconfirmed.is_empty() => {
+            Err(Failure::new(Exit::NoAnswer, error))
+        }
         Err(error) => Err(Failure::new(Exit::Broken, error)),
     }
 }
 
 /// Opens the queue with the settings of the arguments.
 #[expect(deprecated, reason = "copies go on working")]
-async fn open(node: &Node, args: &PushArgs) -> Result<Queue<Payload>, OpenQueueError> {
-    let mut opening = node.queue(args.queue.as_str());
-    if let Some(copies) = args.copies {
-        opening = opening.copies(copies);
+async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
+    let name = args.queue.as_str();
+    if args.replicated || args.import {
+        let mut opening = node.queue(name).replicated();
+        if let Some(attempts) = args.attempts {
+            warn_of_other_attempts(vec![internal::replicated_queues(node)], args, attempts).await;
+            opening = opening.attempts(attempts);
+        }
+        let queue = opening.await?;
+        return Ok(if args.import {
+            Target::Import(node.clone())
+        } else {
+            Target::Replicated(queue)
+        });
     }
-    let queue = opening.await?;
-    let Some(attempts) = args.attempts else { return Ok(queue) };
-    warn_of_other_attempts(node, &queue, attempts.into()).await;
-    let opening = node.queue(args.queue.as_str()).attempts(attempts);
-    args.copies.into_iter().fold(opening, |opening, copies| opening.copies(copies)).await
+    let opening =
+        || args.copies.into_iter().fold(node.queue(name), |opening, copies| opening.copies(copies));
+    let queue = opening().await?;
+    let Some(attempts) = args.attempts else { return Ok(Target::Own(queue)) };
+    let homes = match has_disk(node) {
+        true => vec![internal::own_queues(node, node.id())],
+        false => node.nodes_with_queues().into_iter().map(|at| node.queues_at(at)).collect(),
+    };
+    warn_of_other_attempts(homes, args, attempts).await;
+    opening().attempts(attempts).await.map(Target::Own)
+}
+
+/// Reports that the queue did not open. Without a majority, that is like a push that no keeper takes.
+fn open_failure(error: OpenQueueError) -> Failure {
+    let OpenQueueError::NoQuorum(_) = error else { return Failure::new(Exit::Start, error) };
+    stderr::print("not in the queue: all of the input\n");
+    stderr::print_last("pushed=0 known=0 returned=0\n");
+    Failure::new(Exit::Broken, anyhow!("{error}; no job is stored"))
 }
 
 /// Whether the node stores its jobs itself.
@@ -109,14 +146,13 @@ fn has_disk(node: &Node) -> bool {
 }
 
 /// Warns if `attempts` changes those of jobs that are in the queue already.
-async fn warn_of_other_attempts(node: &Node, queue: &Queue<Payload>, attempts: u32) {
-    let homes = if has_disk(node) { vec![node.id()] } else { node.nodes_with_queues() };
+async fn warn_of_other_attempts(homes: Vec<QueueAt>, args: &PushArgs, attempts: u8) {
     // A keeper that does not answer gets no job either.
-    let ask = async |at| timeout(STATUS_TIMEOUT, node.queues_at(at).try_status()).await.ok()?.ok();
+    let ask = async |at: QueueAt| timeout(STATUS_TIMEOUT, at.try_status()).await.ok()?.ok();
     let all = join_all(homes.into_iter().map(ask)).await.into_iter().flatten().flatten();
     let (mut jobs, mut before) = (0, 0);
-    for status in all.filter(|status| status.name == *queue.name()) {
-        if let Some(other) = status.attempts.filter(|other| *other != attempts) {
+    for status in all.filter(|status| status.name == args.queue) {
+        if let Some(other) = status.attempts.filter(|other| *other != u32::from(attempts)) {
             jobs += status.jobs.waiting + status.jobs.delayed + status.jobs.running;
             before = other;
         }
@@ -126,19 +162,28 @@ async fn warn_of_other_attempts(node: &Node, queue: &Queue<Payload>, attempts: u
     }
 }
 
+/// Where the jobs go.
+enum Target {
+    /// The own queues of keepers, or of this node.
+    Own(Queue<Payload>),
+    Replicated(ReplicatedQueue<Payload>),
+    /// The replicated queue, for jobs that were exported.
+    Import(Node),
+}
+
 struct Pushing {
-    queue: Queue<Payload>,
+    queue: Target,
     args: PushArgs,
     headers: Headers,
     source: Source,
     /// The number of the message that was read last, from 1.
     number: u64,
     pushed: u64,
-    /// Messages that were not pushed, as a job with the unique key is in the queue.
+    /// Messages that were not pushed, as a job with the unique key or the id is in the queue.
     known: u64,
     /// The numbers of the messages that are not in the queue.
     left_out: Vec<u64>,
-    /// Those that a keeper may have stored without an answer.
+    /// Those that may have been stored without an answer.
     unconfirmed: Vec<u64>,
     is_input_over: bool,
     /// The command has said that a failed job has the unique key.
@@ -149,7 +194,25 @@ struct Pushing {
 struct Answered {
     number: u64,
     len: u64,
-    outcome: Result<PushOutcome, PushError<Payload>>,
+    outcome: Result<PushOutcome, NotPushed>,
+}
+
+/// The error of a push, without its job.
+struct NotPushed {
+    reason: String,
+    may_be_stored: bool,
+    /// Other jobs may still succeed.
+    is_too_large: bool,
+}
+
+impl<T> From<PushError<T>> for NotPushed {
+    fn from(error: PushError<T>) -> Self {
+        Self {
+            reason: error.to_string(),
+            may_be_stored: matches!(error, PushError::Unconfirmed { .. }),
+            is_too_large: matches!(error, PushError::TooLarge { .. }),
+        }
+    }
 }
 
 /// The messages that are on their way.
@@ -193,10 +256,14 @@ impl Pushing {
             };
             for (number, message) in messages? {
                 self.number = number;
+                let is_large =
+                    matches!(&message, Line::Whole(message) if message.len() > LARGE_JOB);
+                let is_alone = is_large && !matches!(self.queue, Target::Own(_));
                 open.extend(self.begin(message));
                 // Until a keeper has answered, pushes may be repeated, which mixes up their order.
-                let at_once = if self.pushed + self.known == 0 { 1 } else { MAX_IN_FLIGHT };
-                if open.len() >= at_once
+                let at_once =
+                    if is_alone || self.pushed + self.known == 0 { 1 } else { MAX_IN_FLIGHT };
+                while open.len() >= at_once
                     && let Some(answered) = open.next().await
                 {
                     self.settle(answered, progress)?;
@@ -209,9 +276,13 @@ impl Pushing {
     fn begin(&mut self, message: Line) -> Option<BoxFuture<'static, Answered>> {
         let why = match message {
             Line::Whole(message) => {
-                let len = message.len() as u64 + 1;
-                match Payload::read(message, self.args.json, None) {
-                    Ok(message) => return Some(self.push(message, len)),
+                let (number, len) = (self.number, message.len() as u64 + 1);
+                match self.push(message) {
+                    Ok(push) => {
+                        return Some(
+                            push.map(move |outcome| Answered { number, len, outcome }).boxed(),
+                        );
+                    }
                     Err(why) => format!("{}; it is not pushed", Escaped(&why)),
                 }
             }
@@ -222,16 +293,38 @@ impl Pushing {
         None
     }
 
-    fn push(&self, message: Payload, len: u64) -> BoxFuture<'static, Answered> {
-        let number = self.number;
-        let mut push = self.queue.push(message).headers(self.headers.clone());
-        if let Some(delay) = self.args.after {
-            push = push.after(delay);
-        }
-        if let Some(key) = &self.args.unique {
-            push = push.unique(key);
-        }
-        async move { Answered { number, len, outcome: push.with_outcome().await } }.boxed()
+    /// An error says why the message is no job.
+    fn push(
+        &self,
+        message: Bytes,
+    ) -> Result<BoxFuture<'static, Result<PushOutcome, NotPushed>>, String> {
+        let PushArgs { json, after, ref unique, id, remember, .. } = self.args;
+        Ok(match &self.queue {
+            Target::Own(queue) => {
+                let push =
+                    queue.push(Payload::read(message, json, None)?).headers(self.headers.clone());
+                let push = after.into_iter().fold(push, Push::after);
+                let push = unique.iter().fold(push, Push::unique);
+                let push = id.into_iter().fold(push, Push::id);
+                async move { Ok(push.with_outcome().await?) }.boxed()
+            }
+            Target::Replicated(queue) => {
+                let push =
+                    queue.push(Payload::read(message, json, None)?).headers(self.headers.clone());
+                let push = after.into_iter().fold(push, ReplicatedPush::after);
+                let push = unique.iter().fold(push, ReplicatedPush::unique);
+                let push = id.into_iter().fold(push, ReplicatedPush::id);
+                let push = remember.into_iter().fold(push, ReplicatedPush::remember);
+                async move { Ok(push.await?) }.boxed()
+            }
+            Target::Import(node) => {
+                let job =
+                    job_line::read(&message).map_err(|why| format!("is no exported job: {why}"))?;
+                let (node, queue) = (node.clone(), self.args.queue.clone());
+                let remember = remember.unwrap_or(REMEMBER_IMPORTED);
+                async move { Ok(internal::import(&node, &queue, job, remember).await?) }.boxed()
+            }
+        })
     }
 
     /// Counts a message that was pushed, or logs why it was not. Fails if others have no better chance.
@@ -240,7 +333,7 @@ impl Pushing {
         Answered { number, len, outcome }: Answered,
         progress: &Progress,
     ) -> anyhow::Result<()> {
-        let error = match outcome {
+        let NotPushed { reason: error, may_be_stored, is_too_large } = match outcome {
             Ok(outcome) => {
                 self.count(outcome);
                 progress.add(1, len);
@@ -248,11 +341,11 @@ impl Pushing {
             }
             Err(error) => error,
         };
-        match error {
-            PushError::Unconfirmed { .. } => self.unconfirmed.push(number),
-            _ => self.left_out.push(number),
+        match may_be_stored {
+            true => self.unconfirmed.push(number),
+            false => self.left_out.push(number),
         }
-        if matches!(error, PushError::TooLarge { .. }) {
+        if is_too_large {
             error!(target: TARGET, "{}: {error}", self.source.name(number));
             return Ok(());
         }
@@ -265,7 +358,9 @@ impl Pushing {
             return;
         };
         self.known += 1;
-        if state == Some(JobState::Failed) && !std::mem::replace(&mut self.has_warned, true) {
+        // A repeated import finds its own failed jobs.
+        let is_blocked = state == Some(JobState::Failed) && !self.args.import;
+        if is_blocked && !std::mem::replace(&mut self.has_warned, true) {
             warn!(target: TARGET, "job {id} has failed and still has the key, so nothing is pushed with it: free the key by `dchan jobs NAME --retry {id}` or `--discard {id}`");
         }
     }

@@ -7,19 +7,22 @@ mod cluster;
 mod failures;
 mod lasting;
 mod receivers;
+mod replicated;
 mod services;
 #[cfg(test)]
 mod tests;
 
 #[cfg(feature = "queue")]
 pub(super) use self::absent::{stranded_unknown, with_stranded};
-pub(super) use self::{absent::is_undecided, lasting::Debouncer};
+pub(super) use self::{absent::is_undecided, lasting::Debouncer, replicated::hints};
 use super::{Snapshot, Trouble, parts::Parts};
 
 /// All kinds of problems. Within a level, earlier kinds are more severe.
 const KINDS: &[&str] = &[
     "no-leader",
+    "queues-no-leader",
     "fault",
+    "copy-fault",
     "copied",
     "queue-fault",
     "disk-full",
@@ -30,6 +33,7 @@ const KINDS: &[&str] = &[
     "holds-up",
     "silent",
     "founder-down",
+    "copy-missing",
     "no-vote",
     "stranded",
     "stranded-unknown",
@@ -51,10 +55,14 @@ const CRITICAL: u8 = 2;
 /// The level of a problem that needs attention soon.
 const WARNING: u8 = 1;
 
+/// The level of advice that is no problem.
+const HINT: u8 = 0;
+
 /// Returns all problems in the snapshot, the most severe first.
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = cluster::find(snapshot, parts);
     troubles.extend(absent::lost(snapshot, parts));
+    troubles.extend(replicated::find(snapshot, parts));
     troubles.extend(clocks::find(parts));
     troubles.extend(receivers::find(parts));
     for row in &snapshot.channels {

@@ -20,7 +20,7 @@ use super::{
     leader::Leader,
     protocol::{
         Action, Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, MAX_TEXT_LEN, Request,
-        SERVICES,
+        SERVICES, STATUS,
     },
     state::State,
 };
@@ -30,7 +30,7 @@ const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The part of a node with a data directory. It is idle unless the node is or was a founder.
 pub(crate) struct Member {
-    node: Node,
+    pub(super) node: Node,
     group: Group<State>,
     /// Set while this node leads.
     leader: watch::Sender<Option<Arc<Leader>>>,
@@ -56,6 +56,10 @@ impl Member {
                 }
             })?;
         }
+        let status = member.group.status();
+        node.serve_nodes_to_the_end(STATUS, move |()| std::future::ready(status.borrow().clone()))?;
+        let known = Arc::downgrade(&member);
+        QueueHost(node).report_replica(move || known.upgrade()?.metrics());
         Ok(member)
     }
 

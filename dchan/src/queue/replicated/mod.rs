@@ -7,12 +7,14 @@
 pub(crate) mod client;
 pub(crate) mod content;
 pub(crate) mod entry;
+mod founders;
 mod handle;
 mod leader;
 mod member;
 mod open;
 mod protocol;
 mod push;
+mod report;
 mod state;
 mod status;
 #[cfg(test)]
@@ -31,7 +33,8 @@ use dchan_raft::internal::GroupConfig;
 use tokio::runtime::Handle;
 use tracing::{debug, warn};
 
-use self::{client::Client, member::Member};
+use self::member::Member;
+pub(crate) use self::{client::Client, founders::change_founders, report::copy_rows};
 pub use self::{
     handle::ReplicatedQueue, open::OpenReplicatedQueue, push::ReplicatedPush, status::JobStatus,
 };

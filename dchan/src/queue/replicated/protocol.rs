@@ -2,19 +2,22 @@
 
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace, NodeId, internal::queue::FencedOutcome};
+use dchan_raft::internal::Replica;
 use serde::{Deserialize, Serialize};
 
 use super::{
     entry::{BatchId, Cursor, JobNumber, Millis, NewJob, Origin, Outcome, Settings},
     status::JobStatus,
 };
-use crate::queue::{JobState, QueueChange, QueueJob, QueueStatus};
+use crate::queue::{JobState, QueueChange, QueueJob, QueueStatus, info::JobPage};
 
 /// The service for batches of commands, and for the last outcomes of workers.
 const COMMANDS: u8 = 40;
 /// The service for the parts of large jobs, which must not hold up other commands.
 const PARTS: u8 = 41;
 const QUERIES: u8 = 42;
+/// The service at which each node with a data directory tells what it knows of the group, without asking the leader.
+pub(super) const STATUS: u8 = 47;
 pub(super) const SERVICES: [u8; 3] = [COMMANDS, PARTS, QUERIES];
 
 /// The maximum number of commands in a batch.
@@ -89,6 +92,18 @@ pub(super) enum Query {
         job: JobId,
         part: usize,
     },
+    /// The start of the content of a job, as text.
+    Excerpt {
+        queue: Namespace,
+        job: JobId,
+    },
+    /// The jobs in all states, one page at a time.
+    AllJobs {
+        queue: Namespace,
+        after: Option<JobNumber>,
+    },
+    /// The leader, and how far each copy is.
+    Copies,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -110,6 +125,9 @@ pub(super) enum Answer {
     Jobs(Vec<QueueJob>),
     Status(JobStatus),
     Read(Option<ContentPart>),
+    Excerpt(Option<String>),
+    AllJobs(JobPage),
+    Copies(Copies),
     /// The disks are too full for the part, for this reason.
     Full(String),
     /// The request can never succeed, for this reason. It has changed nothing.
@@ -123,6 +141,13 @@ pub(super) enum Answer {
     },
     /// This node has lost its majority while it handled the request, which may still take effect.
     Unconfirmed,
+}
+
+/// The copies of the replicated queues, as their leader sees them.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Copies {
+    pub(crate) leader: NodeId,
+    pub(crate) all: Vec<Replica>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -92,20 +92,7 @@ impl<T: Serialize + Send + 'static> ReplicatedPush<T> {
                 job,
                 reason: format!("the leader has answered {other:?}"),
             }),
-            Err(ClientError::NoQuorum(reason)) => {
-                Err(PushError::NoQuorum { job, reason: format!("{reason}; the job is not stored") })
-            }
-            Err(ClientError::Unconfirmed(reason)) => Err(PushError::Unconfirmed {
-                job,
-                reason: format!("{reason}; the job may be stored"),
-            }),
-            Err(ClientError::Full(reason)) => Err(PushError::Disk { job, reason }),
-            Err(ClientError::TooLarge { size, limit }) => {
-                Err(PushError::TooLarge { job, size, limit })
-            }
-            Err(ClientError::Unable(reason) | ClientError::Refused(reason)) => {
-                Err(PushError::Refused { job, reason })
-            }
+            Err(error) => Err(error.for_push(job)),
         }
     }
 }
@@ -122,6 +109,23 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
 impl<T> fmt::Debug for ReplicatedPush<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ReplicatedPush").field("id", &self.options.id).finish_non_exhaustive()
+    }
+}
+
+impl ClientError {
+    /// Returns the error of a push, which says whether the job may be stored.
+    pub(crate) fn for_push<T>(self, job: T) -> PushError<T> {
+        match self {
+            Self::NoQuorum(reason) => {
+                PushError::NoQuorum { job, reason: format!("{reason}; the job is not stored") }
+            }
+            Self::Unconfirmed(reason) => {
+                PushError::Unconfirmed { job, reason: format!("{reason}; the job may be stored") }
+            }
+            Self::Full(reason) => PushError::Disk { job, reason },
+            Self::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
+            Self::Unable(reason) | Self::Refused(reason) => PushError::Refused { job, reason },
+        }
     }
 }
 

@@ -195,6 +195,24 @@ impl Store {
         jobs.map(|job| JobInfo::new(state, job, log.index.details(job.id()), now)).collect()
     }
 
+    /// Like [`list`](Self::list), for the jobs in all of `states` at one moment.
+    pub(crate) fn list_all(
+        &self,
+        states: &[State],
+        after: Option<u64>,
+        most: usize,
+    ) -> Vec<JobInfo> {
+        let (now, mut log, mut all) = (Instant::now(), self.shared.log.lock(), Vec::new());
+        self.promote_due(&mut log, now);
+        for &state in states {
+            let jobs = log.index.after(state.into(), after).take(most);
+            all.extend(jobs.map(|job| JobInfo::new(state, job, log.index.details(job.id()), now)));
+        }
+        all.sort_by_key(|job| job.number);
+        all.truncate(most);
+        all
+    }
+
     /// Lists up to `most` failed jobs, most recent failure first.
     pub(crate) fn last_failed(&self, most: usize) -> Vec<JobInfo> {
         let (now, log) = (Instant::now(), self.shared.log.lock());

@@ -22,7 +22,8 @@ Exit codes:
   5    `call`: the server's command failed, or its handler returned an error
   6    `call`: the request was not executed, because no server exists or none became free in time
   7    `call`: the call timed out or the server was lost; the request may have been executed
-       `founders`: the change was not confirmed in time, and may still happen
+       `push --replicated`: some jobs were not confirmed, and may be stored; stderr lists their lines
+       `founders`: the change was not confirmed in time, and may still happen, or the queues have not moved yet
   130  interrupted before the command was ready, or by a second signal
 
 Ctrl-C, SIGTERM and closing the terminal start a graceful shutdown. A second Ctrl-C exits immediately.
@@ -37,6 +38,10 @@ Quick start, in three terminals on one machine:
   dchan node
   dchan recv lines
   seq 10 | dchan send lines
+
+A job queue that the founders keep on disk, and a worker for it:
+  seq 10 | dchan push numbers --replicated
+  dchan work numbers -- echo got {}
 
 `dchan help COMMAND` shows more examples. Write a TIME as 500ms, 30s, 5 min, 1.5h, 1h30m, 2d or 1w.
 
@@ -97,11 +102,17 @@ Examples:
 pub(super) const PUSH: &str = with_exit_codes!(
     "\
 Examples:
-  ls *.png | dchan push pictures
+  ls *.png | dchan push pictures --replicated
   dchan work pictures -- convert {} -resize 50% small/{}
-  jq '.orders[]' export.json | dchan push orders --json
-  dchan push pictures --text < saved-on-windows.txt
-  echo 17 | dchan push invoices --after 2h --unique 'invoice 17'
+  jq '.orders[]' export.json | dchan push orders --replicated --json
+  dchan push pictures --replicated --text < saved-on-windows.txt
+  echo 17 | dchan push invoices --replicated --after 2h --unique 'invoice 17'
+  echo 17 | dchan push invoices --replicated --id \"$uuid\" --remember 1d
+  dchan push pictures --import < backup.jsonl
+
+Use --replicated unless you have a reason not to. It gives the cluster one queue, which loses nothing when one of three
+founders is lost. Without it, each keeper has its own queue of that name, on one disk. That is better only if pushes
+must succeed while the founders have no majority, or if the jobs are too many or too large to store on every founder.
 
 If a push fails, stderr lists the input lines that were not enqueued, and the lines whose outcome is unknown.
 
@@ -115,13 +126,20 @@ Examples:
   dchan jobs pictures --state failed
   dchan jobs pictures --retry failed
   dchan jobs pictures --discard waiting
+  dchan jobs pictures --export > backup.jsonl
+  dchan jobs pictures --replicate
+      moves the jobs from the disks of single nodes into one replicated queue
   dchan jobs pcitures --delete
       deletes a queue that was created by a typo
   dchan jobs --forget 10.0.0.4:7001
       stops reporting the jobs of a node that will not return
 
-If a node does not respond or rejects the request, the command names it on stderr and exits with code 4. The output
-then lacks that node's queues.
+A replicated queue is listed once. Any other row is the own queue of one node, whose jobs are lost with its disk:
+see `dchan help push` for when that is the better choice.
+
+If a node does not respond or rejects the request, or if the replicated queues have no leader, the command says so on
+stderr and exits with code 4. The output then lacks those queues. If NAME is a replicated queue, a node that does not
+respond only causes a warning.
 
 "
 );
@@ -216,6 +234,9 @@ Examples:
 
 A change is refused, with exit code 1, unless a majority of the old and of the new founders answers. Exit code 7 means
 that the change may still happen. After a change, put the new list of founders into --peers on every node.
+
+If the cluster has replicated queues, a new founder needs a data directory, and the command waits until the queues have
+moved. Do not switch a removed founder off before it has exited with code 0, or `dchan founders` no longer names it.
 
 "
 );

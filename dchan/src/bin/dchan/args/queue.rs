@@ -2,30 +2,45 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::ValueEnum;
+use clap::{ArgGroup, ValueEnum};
 use dchan::{Addr, JobId, JobState, Namespace};
 
 use super::{HttpArgs, NodeArgs, addr::trimmed, duration::delay, header, path::path};
 
 #[derive(Debug, clap::Args)]
+#[command(group(ArgGroup::new("replicating").multiple(true)))]
 pub(crate) struct PushArgs {
     /// The name of the queue; the workers of the channel with this name get the jobs
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) queue: Namespace,
+    /// Use the one queue of this name that the founders replicate, and create it if necessary
+    ///
+    /// The jobs then survive the loss of a founder's disk, if there are three founders or more. Unique keys, settings
+    /// and pauses hold for the whole cluster. From then on, keepers move their jobs of this name into that queue.
+    #[arg(long, conflicts_with = "copies", group = "replicating")]
+    pub(crate) replicated: bool,
     /// Delay the jobs by this time, such as 0, 30s, 5m or 1h30m
     #[arg(long, value_name = "TIME", value_parser = delay)]
     pub(crate) after: Option<Duration>,
     /// Deduplication key: skip the push while a job with this key is in the queue, even a failed one
     #[arg(long, value_name = "KEY")]
     pub(crate) unique: Option<String>,
-    /// The maximum number of attempts per job, 1 to 15 [default: 15, or the value last set on the keeper]
+    /// The id of the job, as 32 hexadecimal digits or a uuid: skip the push while a job with this id is in the queue
+    #[arg(long, value_name = "ID", value_parser = job_id, group = "ids")]
+    pub(crate) id: Option<JobId>,
+    /// Keep the --id taken for this long after its job is over, which makes the push safe to repeat (an idempotency key)
     ///
-    /// This is a setting of the whole queue on one keeper, so it also applies to the jobs that are already there. Pass
-    /// it with every push, because a keeper learns it only from a push that reaches it.
+    /// This needs a replicated queue. With --import, it applies to the id of each job, and the default is 1h.
+    #[arg(long, value_name = "TIME", value_parser = delay, requires = "ids", requires = "replicating")]
+    pub(crate) remember: Option<Duration>,
+    /// The maximum number of attempts per job, 1 to 15 [default: 15, or the value last set]
+    ///
+    /// This is a setting of the whole queue, so it also applies to the jobs that are already there. Without --replicated,
+    /// pass it with every push, because a keeper learns it only from a push that reaches it.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=15))]
     pub(crate) attempts: Option<u8>,
-    /// Store a copy of each job on N other keepers, for failover if the first keeper is lost [default: 0, or the value
-    /// last set on the keeper]
+    /// Deprecated, use --replicated. Store a copy of each job on N other keepers, for failover if the first keeper is
+    /// lost [default: 0, or the value last set on the keeper]
     ///
     /// Pass it with every push, because a keeper learns it only from a push that reaches it. The keeper retains the
     /// value even if that push fails for lack of other keepers; `--copies 0` resets it.
@@ -50,6 +65,15 @@ pub(crate) struct PushArgs {
     /// Push each of these files unchanged as one job, instead of reading lines; `-` is all of stdin
     #[arg(long = "file", value_name = "FILE", value_parser = path(), num_args = 1.., conflicts_with = "null")]
     pub(crate) files: Vec<PathBuf>,
+    /// Read the output of `dchan jobs NAME --export` from stdin, and add its jobs with their states to the replicated queue
+    ///
+    /// A repeated import skips the jobs that are still in the queue, and those that have ended within --remember.
+    #[arg(
+        long,
+        groups = ["replicating", "ids"],
+        conflicts_with_all = ["after", "unique", "id", "copies", "headers", "json", "text", "null", "files"]
+    )]
+    pub(crate) import: bool,
     #[command(flatten)]
     pub(crate) http: HttpArgs,
     #[command(flatten)]
@@ -82,6 +106,15 @@ pub(crate) struct JobsArgs {
     /// Resume a paused queue
     #[arg(long, requires = "queue", group = "change")]
     pub(crate) resume: bool,
+    /// Make NAME a replicated queue, and move the jobs that single nodes have under this name into it
+    ///
+    /// This waits for their running jobs to end. From then on, keepers pass pushes on to the replicated queue. It is safe
+    /// to repeat.
+    #[arg(long, requires = "queue", group = "change")]
+    pub(crate) replicate: bool,
+    /// Write the jobs with their states to stdout as JSON lines, for `dchan push NAME --import`. The jobs stay in the queue
+    #[arg(long, requires = "queue", conflicts_with = "count", group = "change")]
+    pub(crate) export: bool,
     /// Stop reporting the jobs that are out of reach on the absent node with this address; NAME limits this to one
     /// queue. No job is deleted
     #[arg(long, value_name = "ADDR", value_parser = trimmed, group = "change")]
@@ -105,11 +138,17 @@ impl WhichJobs {
         if text == "failed" {
             return Ok(Self::AllFailed);
         }
-        // As a uuid is written, too.
-        let digits = text.replace('-', "");
-        let id = digits.parse().ok().filter(|_| digits.len() == 32);
-        id.map(Self::One).ok_or("expected the id of a job, which has 32 digits, or `failed`")
+        job_id(text)
+            .map(Self::One)
+            .map_err(|_| "expected the id of a job, which has 32 digits, or `failed`")
     }
+}
+
+/// Parses the id of a job, which may be written as a uuid.
+pub(crate) fn job_id(text: &str) -> Result<JobId, &'static str> {
+    let digits = text.replace('-', "");
+    let is_whole = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    digits.parse().ok().filter(|_| is_whole).ok_or("expected 32 hexadecimal digits")
 }
 
 /// The jobs that `--discard` is for.

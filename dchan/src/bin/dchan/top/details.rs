@@ -47,6 +47,10 @@ impl<'a> Entity<'a> {
     /// What it is, in words.
     pub(super) fn kind(self) -> &'static str {
         match self {
+            Self::Channel(ChannelRow { replicated: true, paused: true, .. }) => {
+                "replicated queue, paused"
+            }
+            Self::Channel(ChannelRow { replicated: true, .. }) => "replicated queue",
             Self::Channel(ChannelRow { paused: true, .. }) => "queue, paused",
             Self::Channel(ChannelRow { queue: true, .. }) => "queue",
             Self::Channel(_) => "channel",

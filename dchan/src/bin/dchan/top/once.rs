@@ -79,12 +79,11 @@ pub(super) fn report(
 ) -> Vec<Line<'static>> {
     let cluster = escaped(&snapshot.cluster, look);
     let mut lines = vec![format!("{cluster} at {at}: {}", summary(&snapshot.troubles)).into()];
-    if !snapshot.troubles.is_empty() {
+    let troubles: Vec<_> = snapshot.troubles.iter().chain(&snapshot.hints).collect();
+    if !troubles.is_empty() {
         lines.push(Line::default());
     }
-    lines.extend(
-        snapshot.troubles.iter().flat_map(|trouble| Form::Whole.lines(trouble, false, look)),
-    );
+    lines.extend(troubles.iter().flat_map(|trouble| Form::Whole.lines(trouble, false, look)));
     let grids = Table::ALL.iter().map(|table| table.grid(snapshot, "", look));
     for grid in grids.filter(|grid| !grid.rows.is_empty()) {
         lines.push(Line::default());

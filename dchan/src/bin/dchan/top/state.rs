@@ -135,8 +135,11 @@ impl State {
     pub(super) fn page(&self) -> Page<'_> {
         let snapshot = &self.news().snapshot;
         let Some(on) = self.opened() else { return self.first_page(snapshot) };
-        let troubles =
-            snapshot.troubles.iter().filter(|trouble| trouble.on.iter().any(|one| one == on));
+        let troubles = snapshot
+            .troubles
+            .iter()
+            .chain(&snapshot.hints)
+            .filter(|trouble| trouble.on.iter().any(|one| one == on));
         let grids =
             self.thing().map_or_else(Vec::new, |thing| thing.grids(snapshot, on, self.look));
         let active = 0..grids.len();
@@ -145,7 +148,7 @@ impl State {
 
     fn first_page<'a>(&'a self, snapshot: &'a Snapshot) -> Page<'a> {
         let found = |trouble: &&Trouble| is_found(trouble, &self.list.filter);
-        let troubles = snapshot.troubles.iter().filter(found).collect();
+        let troubles = snapshot.troubles.iter().chain(&snapshot.hints).filter(found).collect();
         let grids = Table::ALL.iter().map(|table| self.list.grid(*table, snapshot, self.look));
         let active = self.list.table as usize;
         Page { troubles, grids: grids.collect(), active: active..active + 1, on: "" }
@@ -193,8 +196,7 @@ impl List {
     }
 
     /// Sorts the table by its next column, or after the last one by troubles and names again. Returns the column.
-    pub(super) fn sort_by_next(&mut self) -> Option<Column> {
-        let columns = self.table.columns();
+    pub(super) fn sort_by_next(&mut self, columns: &[Column]) -> Option<Column> {
         let sorting = &mut self.sorting[self.table as usize];
         let next = sorting.column.map_or(0, |column| column + 1);
         let column = (next..columns.len()).find(|at| columns[*at].rank != CHART_RANK);

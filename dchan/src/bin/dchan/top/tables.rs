@@ -57,12 +57,14 @@ pub(super) const SERVICES: [Column; 6] = [
     number("errors/s", "errors", 8, 3),
 ];
 
-const NODES: [Column; 5] = [
+/// The last column is only shown if the cluster has replicated queues.
+const NODES: [Column; 6] = [
     text("state", "silent", 13, 0),
     text("role", "leads", 6, 2),
     number("round trip", "trip", 10, 3),
     number("seen by", "hears", 8, 1),
     number("version", "version", 7, 4),
+    text("queues", "copy", 14, 1),
 ];
 
 /// One of the three tables.
@@ -84,10 +86,11 @@ impl Table {
         }
     }
 
-    pub(super) fn columns(self) -> &'static [Column] {
+    pub(super) fn columns(self, of: &Snapshot) -> &'static [Column] {
         match self {
             Self::Channels => &CHANNELS,
             Self::Services => &SERVICES,
+            Self::Nodes if of.copies.is_empty() => &NODES[..NODES.len() - 1],
             Self::Nodes => &NODES,
         }
     }
@@ -101,7 +104,9 @@ impl Table {
             Self::Services => {
                 of.services.iter().map(|one| (service(one, look), words_of_service(one))).collect()
             }
-            Self::Nodes => of.nodes.iter().map(|one| (node(one, look), one.name.clone())).collect(),
+            Self::Nodes => {
+                of.nodes.iter().map(|one| (node(of, one, look), one.name.clone())).collect()
+            }
         }
     }
 
@@ -113,11 +118,11 @@ impl Table {
         let mut rows: Vec<Row> = rows.into_iter().map(|(row, _)| row).collect();
         for row in &mut rows {
             let on = row.target.key().to_owned();
-            mark(row, self.columns(), &of.troubles, &[&on]);
+            mark(row, self.columns(of), &of.troubles, &[&on]);
         }
         rows.sort_by_key(|row| std::cmp::Reverse(row.level));
         let found = if rows.len() < count { format!("{} of ", rows.len()) } else { String::new() };
-        Grid::new(format!("{} {found}{count}", self.title().to_uppercase()), self.columns(), rows)
+        Grid::new(format!("{} {found}{count}", self.title().to_uppercase()), self.columns(of), rows)
     }
 }
 
@@ -175,7 +180,7 @@ fn service(service: &ServiceRow, look: Capabilities) -> Row {
     Row { name: escaped(&service.name, look), cells, level: 0, target }
 }
 
-fn node(node: &NodeRow, look: Capabilities) -> Row {
+fn node(of: &Snapshot, node: &NodeRow, look: Capabilities) -> Row {
     let heard =
         Cell { number: node.hears as f64, ..Cell::text(format!("{}/{}", node.hears, node.of)) };
     let state = Cell { number: node.silent, ..Cell::text(state(node)) };
@@ -185,6 +190,7 @@ fn node(node: &NodeRow, look: Capabilities) -> Row {
         known(node.trip, millis, look),
         heard,
         Cell::text(escaped(&node.version, look)),
+        Cell::text(copy(of, node)),
     ];
     let target = Target::Entity(format!("node/{}", node.name));
     Row { name: escaped(&node.name, look), cells, level: 0, target }
@@ -204,6 +210,15 @@ pub(super) fn role(node: &NodeRow) -> &'static str {
         NodeRow { leads: true, .. } => "leader",
         NodeRow { votes: true, .. } => "voter",
         _ => "",
+    }
+}
+
+/// How far a node's copy of the replicated queues is. Empty if it has none.
+pub(super) fn copy(of: &Snapshot, node: &NodeRow) -> String {
+    match of.copies.iter().find(|copy| copy.node == node.name) {
+        Some(copy) if copy.leads => format!("{}, leads", copy.state),
+        Some(copy) => copy.state.to_string(),
+        None => String::new(),
     }
 }
 

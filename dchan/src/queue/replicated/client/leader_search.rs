@@ -198,6 +198,6 @@ impl LeaderSearch {
 }
 
 /// Returns whether the view shows a node with a copy of replicated queues.
-fn has_members(node: &Node) -> bool {
+pub(super) fn has_members(node: &Node) -> bool {
     node.view().borrow().nodes.values().any(|entry| entry.tags.contains_key(MEMBER_TAG))
 }

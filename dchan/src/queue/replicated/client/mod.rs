@@ -1,5 +1,6 @@
 //! The client of the replicated queues, which every node has. It knows no types of jobs.
 
+mod inspect;
 mod leader_search;
 mod session;
 
@@ -59,7 +60,7 @@ pub(crate) enum ClientError {
 
 impl Client {
     /// Call it in the node's runtime.
-    pub(super) fn new(node: &Node) -> Self {
+    pub(crate) fn new(node: &Node) -> Self {
         let (node, parts) = (node.that_lets_stop(), Semaphore::new(MAX_PARTS_IN_FLIGHT));
         let search = Arc::new(LeaderSearch::new(node.clone()));
         Self { node, session: Session::new(search.clone()), search, parts }

@@ -4,7 +4,11 @@
 //! *window* of jobs ahead, which follows the rate at which workers take them. So a lent job has not necessarily begun,
 //! and attempts are counted by their outcomes.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use dchan_core::{JobCounts, QueueActivity};
 use tokio::{sync::Notify, time::Instant};
@@ -40,6 +44,8 @@ pub(super) struct Lending {
     pub(super) feeder: Option<Arc<Notify>>,
     pub(super) setbacks: Setbacks,
     pub(super) activity: QueueActivity,
+    /// The excerpts of the jobs in the last report for the overview.
+    pub(super) texts: BTreeMap<JobNumber, String>,
     window: Window,
 }
 

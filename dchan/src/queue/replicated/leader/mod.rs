@@ -12,6 +12,7 @@ mod lending;
 mod proposal;
 mod proposer;
 mod queries;
+mod report;
 mod search;
 
 use std::{sync::Arc, time::Duration};

@@ -1,15 +1,19 @@
 //! Answers questions about queues and jobs, from the state and from what the leader knows of running jobs.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use dchan_core::{JobId, Namespace, internal::environment};
 
 use super::{Leader, agenda::Agenda};
 use crate::queue::{
     JobState, QueueJob, QueueStatus,
+    info::JobPage,
     replicated::{
         entry::{JobNumber, Millis},
-        protocol::{Answer, ContentPart, Query},
+        protocol::{Answer, ContentPart, Copies, Query},
         state::{End, Job, Phase, QueueNumber, State, group_time},
         status::JobStatus,
     },
@@ -19,7 +23,7 @@ use crate::queue::{
 const MAX_LISTED: usize = 250;
 
 /// Returns `None` if this member cannot read its files.
-pub(super) async fn answer(leader: &Leader, query: Query) -> Option<Answer> {
+pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer> {
     let now = group_time(leader.group.now());
     Some(match query {
         Query::Queues { after } => Answer::Queues(leader.with(|agenda, state| {
@@ -57,7 +61,40 @@ pub(super) async fn answer(leader: &Leader, query: Query) -> Option<Answer> {
             Answer::Status(leader.with(|agenda, state| job_status(agenda, state, &queue, job, now)))
         }
         Query::Read { queue, job, part } => return read(leader, &queue, job, part).await,
+        Query::Excerpt { queue, job } => return excerpt(leader.clone(), &queue, job).await,
+        Query::AllJobs { queue, after } => Answer::AllJobs(
+            leader.with(|agenda, state| all_jobs(agenda, state, &queue, after, now)),
+        ),
+        Query::Copies => {
+            let all = leader.group.status().borrow().copies.clone();
+            Answer::Copies(Copies { leader: leader.node.id(), all })
+        }
     })
+}
+
+fn all_jobs(
+    agenda: &mut Agenda,
+    state: &State,
+    queue: &Namespace,
+    after: Option<JobNumber>,
+    now: Millis,
+) -> JobPage {
+    let Some(queue) = state.number_of(queue) else { return JobPage::default() };
+    let (lending, first) =
+        (agenda.queues.entry(queue).or_default(), after.map_or(0, |after| after.saturating_add(1)));
+    let numbers = lending.list(state, queue, &JobState::ALL, first, MAX_LISTED);
+    let jobs = numbers.into_iter().filter_map(|number| {
+        let job = state.jobs().get(number)?;
+        Some(describe(number, job, lending.state_of(number, job), now))
+    });
+    JobPage { jobs: jobs.collect(), end: state.jobs().end() }
+}
+
+async fn excerpt(leader: Arc<Leader>, queue: &Namespace, id: JobId) -> Option<Answer> {
+    let found = leader.group.read(|state| Some(state.jobs().by_id(state.number_of(queue)?, id)?.0));
+    let Some(job) = found else { return Some(Answer::Excerpt(None)) };
+    let text = environment::spawn_blocking(move || leader.excerpt(job)).await.ok()?.ok()?;
+    Some(Answer::Excerpt(text))
 }
 
 pub(super) fn queue_status(

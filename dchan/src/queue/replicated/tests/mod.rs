@@ -2,6 +2,7 @@
 
 mod failover;
 mod jobs;
+mod operators;
 
 use std::time::Duration;
 

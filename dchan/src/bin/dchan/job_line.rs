@@ -1,0 +1,111 @@
+//! The JSON lines of `dchan jobs --export` and `dchan push --import`. Fields are never renamed or removed.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use dchan::{Headers, JobState, core::StoredMessage, internal::ExportedJob};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+
+use crate::{args::job_id, input::largest_message};
+
+/// The maximum length of a unique key, in bytes.
+const MAX_KEY_LEN: usize = 4096;
+/// The latest time of a push that a queue can store, in seconds since 1970.
+const MAX_PUSHED_AT: u64 = u32::MAX as u64;
+
+/// An unknown field is an error, because the job would lose what a later version has exported in it.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object")]
+struct JobLine {
+    id: String,
+    state: JobState,
+    /// The number of attempts that have begun.
+    attempts: u32,
+    reason: Option<String>,
+    /// The rest of the delay, in milliseconds.
+    due_in_ms: u64,
+    unique: Option<String>,
+    /// In RFC 3339.
+    pushed_at: String,
+    headers: BTreeMap<String, String>,
+    /// The description of the job's type, in Base64.
+    schema: String,
+    /// The encoded job, in Base64.
+    value: String,
+}
+
+/// Returns the length of the longest line that can hold a job.
+pub(crate) fn longest_line() -> u64 {
+    largest_message() / 3 * 4 + (1 << 20)
+}
+
+/// Returns the line for a job, without its end.
+pub(crate) fn write(job: ExportedJob) -> String {
+    let ExportedJob { id, state, attempts, pushed_at, due_in, reason, unique, headers, message } =
+        job;
+    let pushed_at = pushed_at.clamp(UNIX_EPOCH, UNIX_EPOCH + Duration::from_secs(MAX_PUSHED_AT));
+    let line = JobLine {
+        id: id.to_string(),
+        state,
+        attempts,
+        reason,
+        due_in_ms: due_in.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX),
+        unique,
+        pushed_at: humantime::format_rfc3339_seconds(pushed_at).to_string(),
+        headers: headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
+        schema: BASE64_STANDARD.encode(message.schema),
+        value: BASE64_STANDARD.encode(message.value),
+    };
+    // Texts and numbers can always be written.
+    serde_json::to_string(&line).unwrap_or_default()
+}
+
+/// Reads a line. An error says why it is no job.
+pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
+    if line.trim_ascii_start().starts_with(b"[") {
+        return Err(
+            "it is an array: expected one object for each job, as from `jq -c '.[]'`".into()
+        );
+    }
+    let line: JobLine = serde_json::from_slice(line).map_err(|error| without_place(&error))?;
+    let JobLine { state, attempts, reason, due_in_ms, unique, .. } = line;
+    let id = job_id(&line.id).map_err(|why| format!("`id`: {why}"))?;
+    let pushed_at = humantime::parse_rfc3339(&line.pushed_at)
+        .map_err(|_| "`pushed_at`: expected a time in UTC such as 2026-01-31T12:00:00Z")?;
+    if attempts > u8::MAX.into() {
+        return Err(format!("`attempts` is {attempts}: expected at most {}", u8::MAX));
+    }
+    if due_in_ms > 0 && state != JobState::Delayed {
+        return Err("`due_in_ms` is not 0, although the job is not delayed".into());
+    }
+    if let Some(len) = unique.as_deref().map(str::len).filter(|len| *len > MAX_KEY_LEN) {
+        return Err(format!("`unique` has {len} bytes: expected at most {MAX_KEY_LEN}"));
+    }
+    let headers: Headers = line.headers.into_iter().collect();
+    headers.check().map_err(|error| format!("`headers`: {error}"))?;
+    let message = StoredMessage {
+        schema: decode("schema", &line.schema)?,
+        value: decode("value", &line.value)?,
+    };
+    message
+        .read::<IgnoredAny>()
+        .map_err(|error| format!("`value` does not fit `schema`: {error}"))?;
+    let due_in = Duration::from_millis(due_in_ms);
+    Ok(ExportedJob { id, state, attempts, pushed_at, due_in, reason, unique, headers, message })
+}
+
+fn decode(field: &str, text: &str) -> Result<Bytes, String> {
+    let bytes = BASE64_STANDARD.decode(text).map_err(|_| format!("`{field}` is not Base64"))?;
+    Ok(bytes.into())
+}
+
+/// Returns the message of an error without its line number, which counts from the beginning of the job.
+fn without_place(error: &serde_json::Error) -> String {
+    let (text, place) =
+        (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
+    text.strip_suffix(&place).unwrap_or(&text).into()
+}

@@ -1,0 +1,58 @@
+//! Follows the leader of the replicated queues from one snapshot to the next.
+
+use dchan_core::View;
+
+use super::{
+    gather::Known,
+    report::{LeaderReport, QueueReport},
+};
+
+/// What is known of the replicated queues.
+#[derive(Debug, Default)]
+pub(super) struct Replicated {
+    /// The addresses of the nodes that have a copy.
+    pub(super) members: Vec<String>,
+    /// What their leader reports. `None` if no leader has answered the last question.
+    pub(super) leader: Option<LeaderReport>,
+    /// The last report of the queues. It outlasts its leader, so that the jobs do not vanish during an election.
+    pub(super) queues: Vec<QueueReport>,
+    /// The address of the node that has sent that report.
+    pub(super) from: String,
+}
+
+impl Replicated {
+    pub(super) fn update(&mut self, known: &Known, view: &View) {
+        let answering = known.nodes.values().filter(|node| !node.is_silent);
+        let reports = answering.filter_map(|node| Some((&node.addr, node.report.as_ref()?)));
+        let replicas =
+            reports.filter_map(|(addr, report)| Some((addr, report, report.replica.as_ref()?)));
+        (self.members, self.leader) = (listed_members(view), None);
+        self.queues.iter_mut().for_each(|queue| (queue.pushed, queue.done) = (0.0, 0.0));
+        for (addr, report, replica) in replicas {
+            self.members.extend(replica.has_copy.then(|| addr.clone()));
+            // During a handover, two nodes may each have answered as the leader. Only one of them counts.
+            if replica.leader.is_some() {
+                (self.leader, self.from) = (replica.leader.clone(), addr.clone());
+                self.queues =
+                    report.queues.iter().filter(|queue| queue.is_replicated).cloned().collect();
+            }
+        }
+        self.members.sort_unstable();
+        self.members.dedup();
+    }
+}
+
+#[cfg(feature = "queue")]
+fn listed_members(view: &View) -> Vec<String> {
+    let members = view
+        .nodes
+        .values()
+        .filter(|entry| entry.tags.contains_key(dchan_raft::internal::MEMBER_TAG));
+    members.map(|entry| entry.addr.to_string()).collect()
+}
+
+/// Without the feature, only the reports tell.
+#[cfg(not(feature = "queue"))]
+fn listed_members(_view: &View) -> Vec<String> {
+    Vec::new()
+}

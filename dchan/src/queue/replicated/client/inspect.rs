@@ -1,0 +1,118 @@
+//! What operators ask of the replicated queues: whether there are any, how far their copies are, exports and imports.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use dchan_core::{CallError, JobId, Namespace, NodeId};
+use dchan_raft::internal::Status;
+use futures::future::join_all;
+
+use super::{Client, ClientError, leader_search::has_members};
+use crate::queue::{
+    JobState, PushOutcome,
+    export::ExportedJob,
+    info::JobPage,
+    replicated::{
+        entry::{NewJob, Outcome, Past, millis},
+        protocol::{Answer, Copies, MAX_TEXT_LEN, Query, STATUS},
+    },
+};
+
+/// How long a node may take to tell what it knows of the group.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
+    pub(crate) async fn is_in_use(&self) -> bool {
+        if has_members(&self.node) {
+            return true;
+        }
+        // The view shows the members of a new group a moment later. A membership without votes has no founders.
+        let founders = self.node.founders().await.unwrap_or_default();
+        let asked = founders.iter().filter(|one| one.listed).map(|one| self.status_of(one.id));
+        join_all(asked).await.into_iter().flatten().any(|status| status.is_known)
+    }
+
+    /// Returns whether the node `at` leads. Fails if it may be about to, because there is no leader.
+    pub(crate) async fn is_leader(&self, at: NodeId) -> Result<bool, ClientError> {
+        let may_lead = match self.status_of(at).await {
+            Ok(status) => status.is_known && status.leader.is_none_or(|leader| leader == at),
+            Err(CallError::NoServer { .. }) => false,
+            Err(_) => has_members(&self.node),
+        };
+        Ok(may_lead && self.copies().await?.leader == at)
+    }
+
+    /// Asks a node what it knows of the group. Only nodes that can keep a copy have this service.
+    pub(crate) async fn status_of(&self, at: NodeId) -> Result<Status, CallError> {
+        self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await
+    }
+
+    pub(crate) async fn copies(&self) -> Result<Copies, ClientError> {
+        match self.query(Query::Copies).await? {
+            Answer::Copies(copies) => Ok(copies),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Returns the start of a job as text, or `None` if the queue has no such job.
+    pub(crate) async fn excerpt(
+        &self,
+        queue: &Namespace,
+        job: JobId,
+    ) -> Result<Option<String>, ClientError> {
+        match self.query(Query::Excerpt { queue: queue.clone(), job }).await? {
+            Answer::Excerpt(text) => Ok(text),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Lists the next jobs in any state whose numbers follow `after`.
+    pub(in crate::queue) async fn all_jobs(
+        &self,
+        queue: &Namespace,
+        after: Option<u64>,
+    ) -> Result<JobPage, ClientError> {
+        match self.query(Query::AllJobs { queue: queue.clone(), after }).await? {
+            Answer::AllJobs(page) => Ok(page),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Adds a job with its past, and keeps its id taken for the time `remember` after its end.
+    pub(crate) async fn import(
+        &self,
+        queue: &Namespace,
+        job: ExportedJob,
+        remember: Duration,
+    ) -> Result<PushOutcome, ClientError> {
+        let ExportedJob { id, state, attempts, mut reason, unique, headers, message, .. } = job;
+        reason.iter_mut().for_each(shorten);
+        let pushed_at = job.pushed_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        // An attempt that was running has no outcome here, so it does not count.
+        let attempts = attempts.saturating_sub(u32::from(state == JobState::Running));
+        let past = Past {
+            pushed_at: pushed_at.try_into().unwrap_or(u32::MAX),
+            attempts: attempts.try_into().unwrap_or(u8::MAX),
+            reason: reason.map(Into::into),
+            is_failed: state == JobState::Failed,
+        };
+        let new = NewJob {
+            delay: millis(job.due_in),
+            unique: unique.map(Into::into),
+            remember: millis(remember),
+            past: Some(past),
+            ..NewJob::new(id)
+        };
+        match self.push(queue, new, &headers, message).await? {
+            Outcome::Added => Ok(PushOutcome::Added(id)),
+            Outcome::Known { id, state } => Ok(PushOutcome::Known { id, state }),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+}
+
+/// Cuts the reason of a failure to the length that the group keeps.
+fn shorten(reason: &mut String) {
+    let end = (0..=MAX_TEXT_LEN).rev().find(|end| reason.is_char_boundary(*end));
+    reason.truncate(end.unwrap_or(0));
+}

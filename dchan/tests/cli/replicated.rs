@@ -1,0 +1,223 @@
+//! Replicated queues as operators use them: pushes, changes, monitoring, changes of founders, export and import.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::Write,
+    process::Stdio,
+};
+
+use serde_json::{Value, json};
+
+use crate::cli::process::{Cluster, Process, until};
+
+/// What a command has printed.
+#[derive(Debug)]
+struct Ended {
+    code: i32,
+    out: String,
+    err: String,
+}
+
+/// Runs a command to its end. Its arguments are separated by spaces.
+fn run(cluster: &Cluster, args: &str, input: &str) -> Ended {
+    let (from, to) = (cluster.path("input"), cluster.path("output"));
+    fs::write(&from, input).unwrap();
+    let args: Vec<_> = args.split(' ').collect();
+    let mut process =
+        cluster.run(&args, File::open(from).unwrap().into(), File::create(&to).unwrap().into());
+    let code = process.wait().code().unwrap();
+    Ended { code, out: fs::read_to_string(to).unwrap(), err: process.stderr() }
+}
+
+/// Runs a command that must succeed.
+#[track_caller]
+fn ok(cluster: &Cluster, args: &str, input: &str) -> Ended {
+    let ended = run(cluster, args, input);
+    assert_eq!(ended.code, 0, "{args}: {ended:?}");
+    ended
+}
+
+fn json(cluster: &Cluster, args: &str) -> Value {
+    let ended = run(cluster, args, "");
+    serde_json::from_str(&ended.out).unwrap_or_else(|_| panic!("{args}: {ended:?}"))
+}
+
+/// Returns one field of each object in an array.
+fn each(array: &Value, field: &str) -> Value {
+    array.as_array().unwrap().iter().map(|one| one[field].clone()).collect()
+}
+
+fn three() -> (Cluster, [Process; 3]) {
+    let cluster = Cluster::of::<3>();
+    let nodes = [0, 1, 2].map(|at| cluster.node(at)).map(Process::ready);
+    (cluster, nodes)
+}
+
+fn one() -> (Cluster, Process) {
+    let cluster = Cluster::of::<1>();
+    let node = cluster.node(0).ready();
+    (cluster, node)
+}
+
+fn leader(cluster: &Cluster) -> usize {
+    let queues = json(cluster, "jobs --json");
+    cluster.founders.iter().position(|addr| queues[0]["addr"] == *addr).unwrap()
+}
+
+#[test]
+fn a_queue_is_replicated_listed_once_and_changed() {
+    let (cluster, _nodes) = three();
+    ok(&cluster, "push mails", "a\nb\n");
+    let top = json(&cluster, "top --json");
+    assert_eq!(each(&top["hints"], "kind"), json!(["one-disk"]));
+    assert_eq!(ok(&cluster, "jobs mails --replicate", "").out, "replicated, 2 jobs moved\n");
+    let pushed = ok(&cluster, "push mails --replicated --unique k --after 1h", "c\nd\n");
+    assert!(pushed.err.contains("pushed=1 known=1"), "{pushed:?}");
+    ok(&cluster, "jobs mails --pause", "");
+
+    let queues = json(&cluster, "jobs --json");
+    for (field, value) in
+        [("replicated", json!([true])), ("paused", json!([true])), ("waiting", json!([2]))]
+    {
+        assert_eq!(each(&queues, field), value, "{queues}");
+    }
+    assert_eq!(each(&json(&cluster, "jobs mails --json"), "text"), json!(["c", "a", "b"]));
+    let top = json(&cluster, "top --json");
+    assert_eq!(each(&top["troubles"], "kind"), json!(["paused"]), "{top}");
+    assert_eq!(each(&top["copies"], "state"), json!(["in-step", "in-step", "in-step"]));
+    assert_eq!((&top["hints"], each(&top["channels"], "waiting")), (&json!([]), json!([2])));
+
+    assert_eq!(ok(&cluster, "jobs mails --discard delayed", "").out, "1 job discarded\n");
+    assert_eq!(ok(&cluster, "jobs mails --delete", "").out, "queue deleted, 2 jobs discarded\n");
+    assert_eq!(run(&cluster, "jobs mails", "").code, 1);
+}
+
+#[test]
+fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majority() {
+    let (cluster, mut nodes) = three();
+    let done = cluster.path("done");
+    let work = ["work", "numbers", "--", "echo", "{}"];
+    let _worker = cluster.run(&work, Stdio::null(), File::create(&done).unwrap().into()).ready();
+    let mut pusher =
+        cluster.run(&["push", "numbers", "--replicated"], Stdio::piped(), Stdio::null());
+    let mut input = pusher.child.stdin.take().unwrap();
+    let mut push = |numbers: std::ops::Range<u32>| {
+        numbers.for_each(|number| writeln!(input, "{number}").unwrap())
+    };
+    let seen = || Vec::from_iter(fs::read_to_string(&done).unwrap().lines().map(String::from));
+    push(0..1);
+    until("the first job is done", || !seen().is_empty());
+    let first = leader(&cluster);
+    push(1..50);
+    nodes[first].kill();
+    push(50..100);
+    until("all jobs are done", || BTreeSet::from_iter(seen()).len() == 100);
+    assert_eq!(ok(&cluster, "jobs numbers --pause", "").out, "paused\n");
+    assert_eq!(seen().len(), 100, "no job runs twice");
+    let top = json(&cluster, "top --json");
+    assert!(
+        each(&top["troubles"], "kind").as_array().unwrap().contains(&json!("copy-missing")),
+        "{top}"
+    );
+
+    nodes[leader(&cluster)].kill();
+    push(100..101);
+    let output = |name| Stdio::from(File::create(cluster.path(name)).unwrap());
+    let mut jobs = cluster.run(&["jobs", "numbers", "--resume"], Stdio::null(), output("jobs"));
+    let mut top = cluster.run(&["top", "--json"], Stdio::null(), output("top"));
+    let (code, said) = (pusher.wait().code().unwrap(), pusher.stderr());
+    let expected =
+        if code == 7 { "perhaps in the queue: line 101" } else { "not in the queue: line 101" };
+    assert!(
+        [4, 7].contains(&code) && said.contains(expected) && said.contains("pushed=100 "),
+        "{said}"
+    );
+    jobs.ends_with(4);
+    assert!(jobs.stderr().contains("no leader of the replicated queues"), "{}", jobs.stderr());
+    assert_eq!(fs::read_to_string(cluster.path("jobs")).unwrap(), "");
+    top.ends_with(1);
+    assert!(fs::read_to_string(cluster.path("top")).unwrap().contains("queues-no-leader"));
+}
+
+#[test]
+fn a_change_of_founders_waits_for_the_queues() {
+    let (mut cluster, mut old) = one();
+    ok(&cluster, "push mails --replicated", "a\n");
+    let join = |options: &[&str]| {
+        let node =
+            cluster.run(&[&["node"], options].concat(), Stdio::null(), Stdio::null()).ready();
+        let addr = node
+            .stderr()
+            .split_once("addr=")
+            .unwrap()
+            .1
+            .split_whitespace()
+            .next()
+            .unwrap()
+            .to_owned();
+        (node, addr)
+    };
+    let (_diskless, addr) = join(&[]);
+    let refused = run(&cluster, &format!("founders add {addr} --without-data-dir"), "");
+    assert!(
+        refused.code == 1 && refused.err.contains("cannot keep the replicated queues"),
+        "{refused:?}"
+    );
+
+    let (_new, addr) = join(&["--data", cluster.data(1).to_str().unwrap()]);
+    ok(&cluster, &format!("founders replace {} {addr}", cluster.founder), "");
+    old.kill();
+    cluster.founders = vec![addr];
+    assert_eq!(each(&json(&cluster, "jobs mails --json"), "text"), json!(["a"]));
+}
+
+#[test]
+fn jobs_in_all_states_are_exported_and_imported_once() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push own --attempts 1 --header shop=eu", "bad\n");
+    let worker = cluster.run(&["work", "own", "--", "false"], Stdio::null(), Stdio::null());
+    until("the job has failed", || json(&cluster, "jobs --json")[0]["failed"] == 1);
+    drop(worker);
+    ok(&cluster, "jobs own --pause", "");
+    ok(&cluster, "push own --after 1h --unique k --json", "{\"to\": [1, 2.5]}\n");
+    let numbers: String = (0..300).map(|number| format!("{number}\n")).collect();
+    ok(&cluster, "push own", &format!("{}\n{numbers}", "ä".repeat(300_000)));
+    let exported = ok(&cluster, "jobs own --export", "").out;
+
+    assert!(ok(&cluster, "push new --import", &exported).err.contains("pushed=303 known=0"));
+    assert!(ok(&cluster, "push new --import", &exported).err.contains("pushed=0 known=303"));
+    let parse = |line: &str| {
+        let mut job: Value = serde_json::from_str(line).unwrap();
+        job["due_in_ms"] = job["due_in_ms"].as_u64().unwrap().div_ceil(1_000_000).into();
+        job
+    };
+    let [before, after] = [&exported, &ok(&cluster, "jobs new --export", "").out]
+        .map(|text| Vec::from_iter(text.lines().map(parse)));
+    assert!(before == after, "the jobs differ");
+    assert_eq!(
+        (&after[0]["state"], &after[0]["headers"]),
+        (&json!("Failed"), &json!({"shop": "eu"}))
+    );
+    assert!(ok(&cluster, "jobs new", "").out.contains("ääää"));
+
+    let first = exported.lines().next().unwrap();
+    let input =
+        [first, "{\"id\": 1}", &first.replace("\"value\":\"", "\"value\":\"////")].join("\n");
+    let bad = run(&cluster, "push other --import", &input);
+    assert!(bad.code == 1 && bad.err.contains("pushed=1 known=0 returned=2"), "{bad:?}");
+    assert!(bad.err.contains("line 3 is no exported job: `value` does not fit"), "{bad:?}");
+}
+
+#[test]
+fn a_remembered_id_is_not_pushed_again() {
+    let (cluster, _node) = one();
+    let push = "push mails --replicated --id 67e55044-10b1-426f-9247-bb680e5fe0c8 --remember 1h";
+    assert!(ok(&cluster, push, "a\n").err.contains("pushed=1"));
+    ok(&cluster, "jobs mails --discard all", "");
+    assert!(ok(&cluster, push, "a\n").err.contains("pushed=0 known=1"));
+    for wrong in [push.replace(" --replicated", ""), "push mails --replicated --remember 1h".into()]
+    {
+        assert_eq!(run(&cluster, &wrong, "").code, 2, "{wrong}");
+    }
+}
