@@ -14,7 +14,7 @@
 //! Add `openraft=off` to your program's log filter. openraft logs ten warnings a second while a founder is down, and
 //! this crate logs the relevant events itself.
 
-// The layers, from the bottom up: config, telemetry, types, storage, network, state, leadership, leader_client,
+// The layers, from the bottom up: config, telemetry, types, group, storage, network, state, leadership, leader_client,
 // bootstrap, views, membership.
 mod bootstrap;
 mod config;
@@ -47,6 +47,7 @@ mod faults;
 mod recorded_tests;
 
 pub use config::{ConfigError, Limits, RaftConfig, Times, Writes};
+pub use group::SurvivingQueues;
 pub use membership::{NewError, RaftMembership};
 pub use storage::{DataDir, DataDirError, Recovery, RecoveryError, Survivor};
 pub use telemetry::{FounderError, MissingFounders, QuorumLoss, StartStatus};

@@ -408,8 +408,9 @@ impl Builder {
     /// Returns the settings for this node's copy of the replicated queues, unless it has no data directory.
     #[cfg(feature = "queue")]
     fn replica_config(&self) -> Option<dchan_raft::internal::GroupConfig> {
-        let mut config =
-            dchan_raft::internal::GroupConfig::new(self.data_dir.as_ref()?.join("replicated"));
+        let mut config = dchan_raft::internal::GroupConfig::new(
+            self.data_dir.as_ref()?.join(dchan_raft::internal::DIR_NAME),
+        );
         config.segment = self.replica_segment.unwrap_or(config.segment);
         #[cfg(feature = "raft")]
         config.times.clone_from(&self.raft.times);

@@ -169,6 +169,14 @@ impl Node {
         view.nodes_with(key, value).map(|(id, _)| id).collect()
     }
 
+    /// Sets or removes a tag whose key begins with `dchan.`, in the background. It does not count for the size limit
+    /// when it is set, and returns with the node if that is removed from the view.
+    #[doc(hidden)]
+    pub fn set_reserved_tag(&self, key: &str, value: Option<String>) {
+        self.inner().tags.0.lock().insert(key.into(), value);
+        self.inner().request_reconcile();
+    }
+
     fn change_tags(
         &self,
         changes: Vec<(String, Option<String>)>,

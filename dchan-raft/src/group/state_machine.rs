@@ -1,6 +1,6 @@
 //! What a group needs of the state that it replicates.
 
-use std::{io, time::Duration};
+use std::{any::Any, io, time::Duration};
 
 /// The state of a [`Group`](super::Group). It is deterministic: it reads no clock, no file and no random number.
 ///
@@ -49,4 +49,56 @@ pub trait Blobs {
 
     /// Releases a blob, so that compaction frees its space. Unknown numbers are ignored.
     fn release(&mut self, blob: u64);
+}
+
+/// A [`StateMachine`] of any type, so that the engine is compiled once.
+pub(crate) trait AnyState: Any + Send {
+    fn apply_any(
+        &mut self,
+        command: &[u8],
+        now: Duration,
+        blobs: &mut dyn Blobs,
+    ) -> io::Result<Box<dyn Any + Send>>;
+
+    fn freeze_any(&self) -> Frozen;
+}
+
+impl<S: StateMachine> AnyState for S {
+    fn apply_any(
+        &mut self,
+        command: &[u8],
+        now: Duration,
+        blobs: &mut dyn Blobs,
+    ) -> io::Result<Box<dyn Any + Send>> {
+        Ok(Box::new(self.apply(command, now, blobs)?))
+    }
+
+    fn freeze_any(&self) -> Frozen {
+        self.freeze()
+    }
+}
+
+impl dyn AnyState {
+    /// Returns the state as the type from which its [`StateType`] was made.
+    pub(crate) fn typed<S: StateMachine>(&self) -> &S {
+        (self as &dyn Any).downcast_ref().expect("the state has the type of its group")
+    }
+}
+
+/// The functions that create the states of one type.
+#[derive(Clone, Copy)]
+pub(crate) struct StateType {
+    pub(crate) version: u32,
+    pub(crate) new: fn() -> Box<dyn AnyState>,
+    pub(crate) load: fn(&mut dyn io::Read) -> io::Result<Box<dyn AnyState>>,
+}
+
+impl StateType {
+    pub(crate) fn of<S: StateMachine>() -> Self {
+        Self {
+            version: S::VERSION,
+            new: || Box::new(S::default()),
+            load: |from| Ok(Box::new(S::load(from)?)),
+        }
+    }
 }

@@ -16,6 +16,7 @@ use openraft::{
 use super::{DataDir, DataDirError, ReplicatedState, Store, files};
 use crate::{
     Writes,
+    group::{GroupRecovery, SurvivingQueues},
     telemetry::Telemetry,
     types::{Epoch, LogId, SnapshotMeta, StoredMembership, Vote, decode, encode},
 };
@@ -25,6 +26,9 @@ use crate::{
 /// It makes one stopped founder, the *survivor*, the only founder of the same cluster. The survivor keeps its identity,
 /// its queues and all changes of the membership view that reached its disk. Once it is started, running nodes follow
 /// it, and add their missing receivers to the view again. Add new founders afterwards.
+///
+/// The survivor's copy of the replicated queues becomes the only one, with every entry that reached its disk. Other
+/// nodes set theirs aside.
 ///
 /// A former founder that meets a node of the recovered cluster gives up its vote and joins. But former founders that
 /// meet only each other are still a majority of the old cluster, and run it beside the recovered one. Make sure that
@@ -37,6 +41,7 @@ pub struct Recovery {
     state: ReplicatedState,
     survivor: Survivor,
     epoch: Epoch,
+    group: GroupRecovery,
 }
 
 /// What the data directory of a survivor contains. Among several survivors, recover the one with the highest
@@ -60,6 +65,8 @@ pub struct Survivor {
     pub nodes: usize,
     /// The number of receivers, workers and servers in the membership view.
     pub receivers: usize,
+    /// The node's copy of the replicated queues. The copies of other survivors may go further.
+    pub queues: SurvivingQueues,
 }
 
 /// The reason why a data directory was not recovered.
@@ -104,6 +111,7 @@ impl Recovery {
         let addr_of = |voter| members.get_node(&voter)?.addr.parse().ok();
         let mut founders: Vec<Addr> = members.voter_ids().filter_map(addr_of).collect();
         founders.sort();
+        let group = GroupRecovery::open(path).map_err(DataDirError::io(path))?;
         let survivor = Survivor {
             node,
             addr,
@@ -113,8 +121,9 @@ impl Recovery {
             last_index: last.index,
             nodes: state.view.nodes.len(),
             receivers: state.view.receivers.len(),
+            queues: group.found.clone(),
         };
-        Ok(Self { store, state, survivor, epoch })
+        Ok(Self { store, state, survivor, epoch, group })
     }
 
     /// Returns what the directory contains.
@@ -137,6 +146,7 @@ impl Recovery {
     async fn write(&mut self) -> io::Result<()> {
         let (first, Survivor { node, addr, founders, .. }) =
             (self.epoch.first_number(), &self.survivor);
+        self.group.run(self.epoch.number(), *node, addr)?;
         let last = LogId { leader_id: CommittedLeaderId { term: first }, index: first };
         let voters = Membership::from(BTreeMap::from([(node.0, BasicNode::new(addr))]));
         let last_membership = StoredMembership::new(Some(last), voters);

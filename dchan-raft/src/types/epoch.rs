@@ -34,6 +34,10 @@ impl Epoch {
         Self((self.0 / Self::CHOICES + 1) * Self::CHOICES + survivor.0 as u32 % Self::CHOICES)
     }
 
+    pub(crate) fn number(self) -> u32 {
+        self.0
+    }
+
     /// Whether the cluster has ever been recovered.
     pub(crate) fn is_recovered(self) -> bool {
         self.0 > 0

@@ -33,7 +33,10 @@ impl Replicas {
     /// Makes a new process of the node with this number keep its copy, if it is a founder.
     pub(super) fn keep(&self, at: usize, node: &Node) {
         if let Some(dir) = self.dir_of(at) {
-            let config = GroupConfig { fsync: false, ..GroupConfig::new(dir.join("replicated")) };
+            let config = GroupConfig {
+                fsync: false,
+                ..GroupConfig::new(dir.join(dchan_raft::internal::DIR_NAME))
+            };
             node.queues().replicated().keep(config);
         }
     }

@@ -1,0 +1,90 @@
+//! The settings of a member, and the times that follow from them.
+
+use std::{path::PathBuf, time::Duration};
+
+use crate::Times;
+
+/// The settings of a member.
+#[derive(Clone, Debug)]
+pub struct GroupConfig {
+    /// The directory for the member's files. It is created when a group first needs this node.
+    pub dir: PathBuf,
+    /// The times of the membership's Raft, from which those of the group are derived.
+    pub times: Times,
+    /// Whether writes are fsynced. Only clusters for tests switch this off.
+    pub fsync: bool,
+    /// The size at which the log continues in a new file, in bytes, from 1 KiB to 1 GiB. Checkpoints, the log that is
+    /// kept for slow followers and the disk's reserve are multiples of it.
+    pub segment: u64,
+}
+
+impl GroupConfig {
+    /// Returns the default settings.
+    pub fn new(dir: PathBuf) -> Self {
+        Self { dir, times: Times::default(), fsync: true, segment: 16 << 20 }
+    }
+}
+
+/// The intervals and timeouts of the group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    /// The interval between heartbeats, which is also their timeout.
+    pub(crate) heartbeat: Duration,
+    pub(crate) election_min: Duration,
+    /// The maximum election timeout, which is also the time for which a follower of a leader refuses to vote.
+    pub(crate) election_max: Duration,
+    /// The timeout of a small request, and the time for which a node may be silent during a large one.
+    pub(crate) request: Duration,
+}
+
+impl Timing {
+    /// Derives the times. A follower answers a heartbeat only after its pending fsync, so heartbeats get more time than
+    /// those of the membership.
+    pub(crate) fn new(times: &Times) -> Self {
+        let heartbeat = times.heartbeat.max(Duration::from_millis(2)) * 5 / 2;
+        let election_min = times.election_min.max(heartbeat * 6 / 5);
+        let election_max = times.election_max.max(election_min + heartbeat * 6 / 5);
+        Self { heartbeat, election_min, election_max, request: times.request }
+    }
+
+    /// Converts the times for openraft. Elections are off until the member switches them on.
+    pub(crate) fn for_openraft(&self) -> Result<openraft::Config, openraft::ConfigError> {
+        let millis = |time: Duration| time.as_millis() as u64;
+        openraft::Config {
+            cluster_name: "replicated".into(),
+            heartbeat_interval: millis(self.heartbeat),
+            election_timeout_min: millis(self.election_min),
+            election_timeout_max: millis(self.election_max),
+            max_payload_entries: 4096,
+            // openraft counts entries, so the member takes checkpoints and purges the log by itself.
+            snapshot_policy: openraft::SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: u64::MAX,
+            api_channel_size: Some(1024),
+            notification_channel_size: Some(4096),
+            enable_elect: false,
+            enable_pre_vote: Some(true),
+            // The commit index is not stored, and a fencing token must not be used by two processes.
+            enable_leader_restore: Some(false),
+            allow_log_reversion: Some(false),
+            backoff: "50ms 100ms 200ms ...500ms".into(),
+            ..openraft::Config::default()
+        }
+        .validate()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_times_of_every_valid_membership_are_valid() {
+        let millis = Duration::from_millis;
+        let mut shortest = Times::default();
+        (shortest.heartbeat, shortest.election_min, shortest.election_max) =
+            (millis(5), millis(10), millis(11));
+        for times in [shortest, Times::default(), Times::for_round_trip(millis(10_000))] {
+            Timing::new(&times).for_openraft().unwrap();
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The index from blobs to their places in files, and sequential reading and writing of blobs.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use dchan_core::internal::fs::File;
+
+use super::{DataFile, Disk, Kind, failure::damaged};
+use crate::group::seq_map::SeqMap;
+
+/// The number of bytes that are read or written at once.
+const BUFFER_LEN: usize = 256 << 10;
+
+/// Where a blob is on this member, and its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) file: u32,
+    pub(crate) at: u32,
+    pub(crate) len: u32,
+    pub(crate) checksum: u32,
+}
+
+/// The places of all blobs that are alive. Cloning it is cheap.
+#[derive(Clone, Default)]
+pub(crate) struct BlobIndex {
+    places: SeqMap<Place>,
+    /// The number of the next blob.
+    pub(crate) next: u64,
+    usage: BTreeMap<u32, Usage>,
+}
+
+/// What is alive in one file.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) blobs: u64,
+    pub(crate) bytes: u64,
+    /// No blob ends after this offset.
+    end: u64,
+}
+
+impl BlobIndex {
+    pub(crate) fn places(&self) -> &SeqMap<Place> {
+        &self.places
+    }
+
+    /// Returns the usage of each file that holds a blob.
+    pub(crate) fn usage(&self) -> &BTreeMap<u32, Usage> {
+        &self.usage
+    }
+
+    /// Returns the size of all blobs together, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.usage.values().map(|usage| usage.bytes).sum()
+    }
+
+    /// Sets the place of a blob.
+    pub(crate) fn insert(&mut self, blob: u64, place: Place) {
+        let usage = self.usage.entry(place.file).or_default();
+        usage.blobs += 1;
+        usage.bytes += u64::from(place.len);
+        usage.end = usage.end.max(u64::from(place.at) + u64::from(place.len));
+        if let Some(old) = self.places.insert(blob, place) {
+            self.subtract(old);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, blob: u64) {
+        if let Some(place) = self.places.remove(blob) {
+            self.subtract(place);
+        }
+    }
+
+    fn subtract(&mut self, place: Place) {
+        let Some(usage) = self.usage.get_mut(&place.file) else { return };
+        usage.blobs -= 1;
+        usage.bytes -= u64::from(place.len);
+        if usage.blobs == 0 {
+            self.usage.remove(&place.file);
+        }
+    }
+
+    /// Returns the files that hold the blobs. It is damage if one is missing or too short.
+    pub(crate) fn files(&self, disk: &Disk) -> io::Result<Vec<Arc<DataFile>>> {
+        let checked = self.usage.iter().map(|(number, usage)| match disk.file(*number)? {
+            file if file.size() < usage.end => Err(damaged(format!("{} is cut off", file.name()))),
+            file => Ok(file),
+        });
+        checked.collect()
+    }
+}
+
+impl Place {
+    /// Reads and verifies the blob in `file`, which has the number of this place.
+    pub(crate) fn read(self, disk: &Disk, file: &DataFile) -> io::Result<Vec<u8>> {
+        let bytes = disk.read(file, self.at.into(), self.len as usize)?;
+        self.verify(&bytes)?;
+        Ok(bytes)
+    }
+
+    fn verify(self, bytes: &[u8]) -> io::Result<()> {
+        if crc32fast::hash(bytes) == self.checksum {
+            return Ok(());
+        }
+        let Self { at, file, .. } = self;
+        Err(damaged(format!("the payload at byte {at} of file {file} does not match its checksum")))
+    }
+}
+
+/// Reads blobs whose places mostly ascend. Its user must keep their files from being collected.
+pub(crate) struct BlobReader {
+    disk: Arc<Disk>,
+    /// The number of a file, an offset, and the bytes there.
+    window: (u32, usize, Vec<u8>),
+}
+
+impl BlobReader {
+    pub(crate) fn new(disk: Arc<Disk>) -> Self {
+        Self { disk, window: (0, 0, Vec::new()) }
+    }
+
+    /// Reads and verifies a blob.
+    pub(crate) fn read(&mut self, place: Place) -> io::Result<&[u8]> {
+        let (at, len) = (place.at as usize, place.len as usize);
+        let (file, start, bytes) = &self.window;
+        if *file != place.file || at < *start || at + len > start + bytes.len() {
+            let file = self.disk.file(place.file)?;
+            let ahead = (file.size() as usize).saturating_sub(at).min(BUFFER_LEN);
+            self.window = (place.file, at, self.disk.read(&file, at as u64, ahead.max(len))?);
+        }
+        let bytes = &self.window.2[at - self.window.1..][..len];
+        place.verify(bytes)?;
+        Ok(bytes)
+    }
+}
+
+/// Writes blobs into new files, one after the other.
+pub(crate) struct BlobWriter {
+    disk: Arc<Disk>,
+    full: Vec<Arc<DataFile>>,
+    open: Option<(Arc<DataFile>, File)>,
+    buffer: Vec<u8>,
+}
+
+impl BlobWriter {
+    pub(crate) fn new(disk: Arc<Disk>) -> Self {
+        Self { disk, full: Vec::new(), open: None, buffer: Vec::new() }
+    }
+
+    /// Adds a blob that has this checksum.
+    pub(crate) fn write(&mut self, bytes: &[u8], checksum: u32) -> io::Result<Place> {
+        let (file, _) = match &self.open {
+            Some(open) => open,
+            None => &*self.open.insert(self.disk.create(Kind::Blobs)?),
+        };
+        let at = file.size() + self.buffer.len() as u64;
+        let place = Place { file: file.number, at: at as u32, len: bytes.len() as u32, checksum };
+        self.buffer.extend_from_slice(bytes);
+        if at + bytes.len() as u64 >= self.disk.segment {
+            self.close_file()?;
+        } else if self.buffer.len() >= BUFFER_LEN {
+            self.write_buffer()?;
+        }
+        Ok(place)
+    }
+
+    /// Makes the blobs durable, and returns their files.
+    pub(crate) fn finish(mut self) -> io::Result<Vec<Arc<DataFile>>> {
+        self.close_file()?;
+        if !self.full.is_empty() {
+            self.disk.fsync.dir(&self.disk.path)?;
+        }
+        Ok(self.full)
+    }
+
+    fn close_file(&mut self) -> io::Result<()> {
+        self.write_buffer()?;
+        let Some((file, handle)) = self.open.take() else { return Ok(()) };
+        self.full.push(file);
+        self.disk.fsync.file(&handle)
+    }
+
+    fn write_buffer(&mut self) -> io::Result<()> {
+        let Some((file, handle)) = &self.open else { return Ok(()) };
+        self.disk.claim(self.buffer.len())?;
+        handle.write_at(&self.buffer, file.size())?;
+        file.set_size(file.size() + self.buffer.len() as u64);
+        self.buffer.clear();
+        Ok(())
+    }
+}

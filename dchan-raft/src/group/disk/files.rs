@@ -1,0 +1,313 @@
+//! The directory of one copy while it is in use: its numbered files, its free space, and the jobs that work on it.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use dchan_core::internal::{
+    environment,
+    fs::{self, File},
+};
+use parking_lot::Mutex;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{
+    failure::{Failure, damaged, in_file},
+    small_file::Fsync,
+};
+
+/// The number of files that stay open for reading.
+const MAX_HANDLES: usize = 32;
+
+/// The directory of a copy. After its first failure, and once it is closed, all work on it fails.
+pub(crate) struct Disk {
+    pub(crate) path: PathBuf,
+    pub(crate) fsync: Fsync,
+    /// The size at which a file is full, in bytes.
+    pub(crate) segment: u64,
+    table: Mutex<Table>,
+    /// The free bytes at the last measurement, less those that were written since.
+    free: AtomicU64,
+    /// An estimate of the size of the next checkpoint, in bytes.
+    checkpoint_size: AtomicU64,
+    failure: OnceLock<Failure>,
+    /// Cancelled by a failure, and by [`close`](Self::close).
+    pub(crate) stopped: CancellationToken,
+    jobs: TaskTracker,
+}
+
+#[derive(Default)]
+struct Table {
+    files: BTreeMap<u32, Arc<DataFile>>,
+    /// The highest number that was used.
+    last: u32,
+    /// The most recently opened files come last.
+    handles: VecDeque<(u32, Arc<File>)>,
+}
+
+/// A numbered file. [`Disk::collect`] deletes it once nobody else has a reference to it.
+#[derive(Debug)]
+pub(crate) struct DataFile {
+    pub(crate) number: u32,
+    pub(crate) kind: Kind,
+    /// The number of bytes that can be read.
+    size: AtomicU64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Records of the log. Once they are purged, the file only holds blobs.
+    Segment,
+    /// Blobs from a compaction or a snapshot.
+    Blobs,
+    /// A checkpoint that is not in effect yet.
+    Temporary,
+}
+
+impl Disk {
+    pub(crate) fn new(path: PathBuf, fsync: Fsync, segment: u64) -> Arc<Self> {
+        Arc::new(Self {
+            path,
+            fsync,
+            segment: segment.clamp(1 << 10, 1 << 30),
+            table: Mutex::default(),
+            free: AtomicU64::new(u64::MAX),
+            checkpoint_size: AtomicU64::new(0),
+            failure: OnceLock::new(),
+            stopped: CancellationToken::new(),
+            jobs: TaskTracker::new(),
+        })
+    }
+
+    /// Finds the numbered files in the directory.
+    pub(crate) fn list(&self) -> io::Result<()> {
+        let mut names = fs::names(&self.path)?;
+        names.sort();
+        for file in names.iter().filter_map(|name| DataFile::parse(name)) {
+            file.set_size(File::open(&self.path_of(&file), false)?.size()?);
+            let mut table = self.table.lock();
+            table.last = table.last.max(file.number);
+            table.files.insert(file.number, Arc::new(file));
+        }
+        Ok(())
+    }
+
+    /// Starts a job on a thread that may block. [`close`](Self::close) waits for it, even if the future is dropped.
+    pub(crate) fn run<T, F>(
+        self: &Arc<Self>,
+        job: F,
+    ) -> impl Future<Output = io::Result<T>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> io::Result<T> + Send + 'static,
+    {
+        let (disk, token) = (self.clone(), self.jobs.token());
+        let job = environment::spawn_blocking(move || {
+            let _token = token;
+            disk.check().and_then(|()| job())
+        });
+        async move { job.await? }
+    }
+
+    /// Fails if the copy has failed or is closed. Long jobs call this between their steps.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        if self.stopped.is_cancelled() { Err(Self::stopped_error()) } else { Ok(()) }
+    }
+
+    pub(crate) fn stopped_error() -> io::Error {
+        io::Error::other("this node's copy of the replicated queues is not in use")
+    }
+
+    /// Stops the copy because of an error. Only the first one counts.
+    pub(crate) fn fail(&self, error: &io::Error) {
+        if !self.stopped.is_cancelled() {
+            self.failure.get_or_init(|| error.into());
+        }
+        self.stopped.cancel();
+    }
+
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        self.failure.get().cloned()
+    }
+
+    /// Ends all jobs, waits for them, and closes the files that were opened for reading.
+    pub(crate) async fn close(&self) {
+        self.stopped.cancel();
+        self.jobs.close();
+        self.jobs.wait().await;
+        self.table.lock().handles.clear();
+    }
+
+    /// Creates an empty file with a new number. The directory is not fsynced.
+    pub(crate) fn create(&self, kind: Kind) -> io::Result<(Arc<DataFile>, File)> {
+        let mut table = self.table.lock();
+        table.last += 1;
+        let file = Arc::new(DataFile { number: table.last, kind, size: AtomicU64::new(0) });
+        table.files.insert(file.number, file.clone());
+        drop(table);
+        let handle = File::open(&self.path_of(&file), true).map_err(in_file(&file.name()))?;
+        Ok((file, handle))
+    }
+
+    /// Returns the file with this number. It is damage if there is none.
+    pub(crate) fn file(&self, number: u32) -> io::Result<Arc<DataFile>> {
+        let file = self.table.lock().files.get(&number).cloned();
+        file.ok_or_else(|| damaged(format!("the file with the number {number} is missing")))
+    }
+
+    pub(crate) fn files(&self) -> Vec<Arc<DataFile>> {
+        self.table.lock().files.values().cloned().collect()
+    }
+
+    pub(crate) fn path_of(&self, file: &DataFile) -> PathBuf {
+        self.path.join(file.name())
+    }
+
+    /// Reads `len` bytes of a file.
+    pub(crate) fn read(&self, file: &DataFile, at: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.check()?;
+        let mut bytes = vec![0; len];
+        let read = self.handle(file).and_then(|handle| handle.read_at(&mut bytes, at));
+        read.map_err(|error| in_file(&file.name())(error))?;
+        Ok(bytes)
+    }
+
+    fn handle(&self, file: &DataFile) -> io::Result<Arc<File>> {
+        let is_it = |(number, _): &&(u32, Arc<File>)| *number == file.number;
+        if let Some((_, handle)) = self.table.lock().handles.iter().rfind(is_it) {
+            return Ok(handle.clone());
+        }
+        let handle = Arc::new(File::open(&self.path_of(file), false)?);
+        let mut table = self.table.lock();
+        if table.handles.len() == MAX_HANDLES {
+            table.handles.pop_front();
+        }
+        table.handles.push_back((file.number, handle.clone()));
+        Ok(handle)
+    }
+
+    /// Returns whether [`collect`](Self::collect) would delete a file.
+    pub(crate) fn has_unused_files(&self) -> bool {
+        self.table.lock().files.values().any(|file| Arc::strong_count(file) == 1)
+    }
+
+    /// Deletes the files that nothing refers to.
+    pub(crate) fn collect(&self) -> io::Result<()> {
+        let mut table = self.table.lock();
+        let unused = table.files.values().filter(|file| Arc::strong_count(file) == 1);
+        let unused: Vec<_> = unused.cloned().collect();
+        // After a failed write, it is unknown what the files on the disk refer to. Whoever has failed says so before it
+        // drops its references.
+        self.check()?;
+        for file in &unused {
+            table.files.remove(&file.number);
+            table.handles.retain(|(number, _)| *number != file.number);
+        }
+        drop(table);
+        for file in unused {
+            match fs::remove_file(&self.path_of(&file)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        self.measure();
+        Ok(())
+    }
+
+    /// Measures the free space. If the system does not tell, there is always room.
+    pub(crate) fn measure(&self) {
+        let free = fs::simulated(|disk| disk.space().1).or_else(|| free_bytes(&self.path));
+        self.free.store(free.unwrap_or(u64::MAX), Relaxed);
+    }
+
+    pub(crate) fn free(&self) -> u64 {
+        self.free.load(Relaxed)
+    }
+
+    /// Counts written bytes until the next measurement.
+    pub(crate) fn on_written(&self, bytes: u64) {
+        let _ = self.free.fetch_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
+    }
+
+    /// Counts bytes that are about to be written, or fails if they would leave no space for the log.
+    pub(crate) fn claim(&self, bytes: usize) -> io::Result<()> {
+        self.check()?;
+        if self.free() < bytes as u64 + self.last_reserve() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.on_written(bytes as u64);
+        Ok(())
+    }
+
+    pub(crate) fn checkpoint_size(&self) -> u64 {
+        self.checkpoint_size.load(Relaxed)
+    }
+
+    pub(crate) fn set_checkpoint_size(&self, bytes: u64) {
+        self.checkpoint_size.store(bytes, Relaxed);
+    }
+
+    /// Returns the space that new payloads must leave free: for two checkpoints, a compaction, and the entries that
+    /// release blobs.
+    pub(crate) fn reserve(&self) -> u64 {
+        2 * self.checkpoint_size() + 3 * self.segment
+    }
+
+    /// Returns the space that only votes and the entries of a leader may use.
+    pub(crate) fn last_reserve(&self) -> u64 {
+        self.segment / 16
+    }
+
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.free() < self.reserve()
+    }
+}
+
+impl DataFile {
+    fn parse(name: &str) -> Option<Self> {
+        let (number, extension) = name.split_once('.')?;
+        let kinds = [Kind::Segment, Kind::Blobs, Kind::Temporary];
+        let kind = kinds.into_iter().find(|kind| kind.extension() == extension)?;
+        let file = Self { number: number.parse().ok()?, kind, size: AtomicU64::new(0) };
+        (file.name() == name).then_some(file)
+    }
+
+    pub(crate) fn name(&self) -> String {
+        format!("{:010}.{}", self.number, self.kind.extension())
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.size.load(Relaxed)
+    }
+
+    pub(crate) fn set_size(&self, size: u64) {
+        self.size.store(size, Relaxed);
+    }
+}
+
+impl Kind {
+    fn extension(self) -> &'static str {
+        match self {
+            Self::Segment => "log",
+            Self::Blobs => "blobs",
+            Self::Temporary => "tmp",
+        }
+    }
+}
+
+#[cfg(unix)]
+fn free_bytes(path: &Path) -> Option<u64> {
+    let found = rustix::fs::statvfs(path).ok().filter(|found| found.f_blocks > 0)?;
+    Some(found.f_bavail.saturating_mul(found.f_frsize))
+}
+
+#[cfg(not(unix))]
+fn free_bytes(_: &Path) -> Option<u64> {
+    None
+}

@@ -1,0 +1,304 @@
+//! What the leader does besides replication: it opens its term for writes, and makes the members follow the founders.
+
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+
+use dchan_core::{Founder, NodeId};
+use futures::future::join_all;
+use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
+
+use super::{
+    engine::{Engine, Order},
+    leadership::Leadership,
+    running::Running,
+    voters::{Seat, Step, next_step},
+};
+use crate::group::{
+    network::{
+        AskError, ask,
+        followers::describe_lack,
+        messages::{CopyState, Report, Request, Response},
+    },
+    status::{Replica, ReplicaState},
+    types::{Data, Host, LogId, MemberId, StoredMembership, TARGET},
+};
+
+/// For how long a leader may apply no committed entry before it hands over, because its disk hangs.
+const MAX_STALL: Duration = Duration::from_secs(5);
+
+/// Runs for as long as the term lasts.
+pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadership>) -> Infallible {
+    let committed = running.metrics(|now| now.local_committed);
+    let mut duties = Duties { engine, running, term, committed, stalled: None };
+    let opening = async {
+        if open_term(engine, running, term).await.is_none() {
+            term.ended.cancel();
+        }
+    };
+    let rounds = async {
+        loop {
+            let pause = if duties.round().await { 1 } else { 8 };
+            engine.timers.sleep(engine.timing.heartbeat / 4 * pause).await;
+        }
+    };
+    let ((), never) = tokio::join!(opening, rounds);
+    never
+}
+
+/// Offers the term to the user, once the state has all earlier entries and the group is established.
+async fn open_term(engine: &Engine, running: &Running, term: &Arc<Leadership>) -> Option<()> {
+    let mut metrics = running.raft.metrics();
+    while !has_applied_own_entry(running, term) {
+        metrics.changed().await.ok()?;
+    }
+    if !running.store.applied.lock().header.is_established {
+        while !have_all_founders_an_entry(engine, running, term).await {
+            metrics.changed().await.ok()?;
+        }
+        term.write(Data::Established).await.ok()?;
+        info!(target: TARGET, group = %running.store.group, "the group of the replicated queues is founded");
+    }
+    if !engine.status.borrow().is_known {
+        engine.order(Order::Learn(running.store.group)).await.ok()?;
+    }
+    engine.offer(term.clone());
+    Some(())
+}
+
+fn has_applied_own_entry(running: &Running, term: &Leadership) -> bool {
+    running.metrics(|now| now.last_applied).is_some_and(|last| last.leader_id.term == term.term())
+}
+
+/// Returns whether no founder is blank any more, so that none of them can help to found another group.
+async fn have_all_founders_an_entry(engine: &Engine, running: &Running, term: &Leadership) -> bool {
+    let founders = engine.node.founders().await.unwrap_or_default();
+    let members = running.metrics(|now| now.membership_config.clone());
+    let has_entry = |member| {
+        let matched = running.followers.matched(member, term.term());
+        member == term.me() || matched.is_some_and(|last| last.index > 0)
+    };
+    !founders.is_empty()
+        && founders.iter().all(|founder| members_on(&members, founder.id).any(has_entry))
+}
+
+/// Returns the members on a node, voters first.
+fn members_on(members: &StoredMembership, node: NodeId) -> impl Iterator<Item = MemberId> {
+    let all = members.voter_ids().chain(members.membership().learner_ids());
+    all.filter(move |member| members.get_node(member).is_some_and(|host| host.id() == node))
+}
+
+struct Duties<'a> {
+    engine: &'a Engine,
+    running: &'a Running,
+    term: &'a Leadership,
+    /// The last committed entry after the previous round. A member that has it is in step.
+    committed: Option<LogId>,
+    /// The last applied entry, and since when a committed one has been waiting behind it.
+    stalled: Option<(Option<LogId>, Instant)>,
+}
+
+impl Duties<'_> {
+    /// Publishes the state of the copies, and takes one step. Returns whether the next round should follow soon.
+    async fn round(&mut self) -> bool {
+        self.hand_over_if_unfit().await;
+        let founders = match self.engine.node.founders().await {
+            Ok(founders) => founders,
+            Err(error) => {
+                debug!(target: TARGET, %error, "the founders are unknown");
+                return false;
+            }
+        };
+        let found = join_all(founders.iter().map(|founder| self.examine(founder))).await;
+        let (seats, states): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        let (members, committed) = self.running.metrics(|now| {
+            (now.membership_config.clone(), now.committed_membership_config.clone())
+        });
+        let copies = self.copies(&seats, states, &members, &committed);
+        let is_catching_up = copies.iter().any(|copy| copy.state == ReplicaState::CatchingUp);
+        self.engine.update_status(|status| status.copies = copies);
+        let may_change = members.log_id() == committed.log_id()
+            && self.term.has_lease()
+            && has_applied_own_entry(self.running, self.term);
+        let is_in_step = |member| self.state_of(member) == Some(ReplicaState::InStep);
+        let step = next_step(self.term.me(), members.membership(), &seats, is_in_step);
+        let has_changed = may_change && self.take(step, &members).await;
+        self.committed = self.running.metrics(|now| now.local_committed);
+        has_changed || is_catching_up
+    }
+
+    /// Hands over if the node is about to shut down, or if its disk holds up entries that the others have committed.
+    async fn hand_over_if_unfit(&mut self) {
+        let (applied, committed) =
+            self.running.metrics(|now| (now.last_applied, now.local_committed));
+        let stalled =
+            self.stalled.filter(|(at, _)| *at == applied).or(Some((applied, Instant::now())));
+        // After a start, openraft reports nothing until the whole log is applied.
+        let is_open = has_applied_own_entry(self.running, self.term);
+        self.stalled = stalled.filter(|_| is_open && applied < committed);
+        let hangs = self.stalled.is_some_and(|(_, since)| since.elapsed() > MAX_STALL);
+        if (hangs || self.engine.is_leaving())
+            && let Some(successor) = self.term.successor(|_| true)
+        {
+            if hangs {
+                warn!(target: TARGET, "the disk of this node is too slow to lead the replicated queues");
+            }
+            self.term.hand_over(successor).await;
+        }
+    }
+
+    /// Returns how far a member is, or `None` if it does not answer.
+    fn state_of(&self, member: MemberId) -> Option<ReplicaState> {
+        if member == self.term.me() {
+            return Some(ReplicaState::InStep);
+        }
+        let follower = self.running.followers.answering(member)?;
+        let (matched, condition) = (follower.matched(self.term.term()), follower.condition);
+        Some(if follower.is_full {
+            ReplicaState::Missing(describe_lack("the node", condition.free, condition.reserve))
+        } else if matched.is_some() && matched >= self.committed {
+            ReplicaState::InStep
+        } else {
+            ReplicaState::CatchingUp
+        })
+    }
+
+    /// Finds the member of a founder, and invites the founder if it has none.
+    async fn examine(&self, founder: &Founder) -> (Seat, ReplicaState) {
+        let members = self.running.metrics(|now| now.membership_config.clone());
+        let with_state = |member| Some((Some(member), self.state_of(member)?));
+        let answering = members_on(&members, founder.id).find_map(with_state);
+        let (member, state) = match answering {
+            Some(found) => found,
+            None => {
+                let configured = members_on(&members, founder.id).next();
+                self.interpret(self.survey_or_invite(founder.id).await, configured, founder)
+            }
+        };
+        let host = Host::new(founder.id, &founder.addr);
+        (Seat { host, member, is_in_step: state == ReplicaState::InStep }, state)
+    }
+
+    fn interpret(
+        &self,
+        report: Result<Report, AskError>,
+        configured: Option<MemberId>,
+        founder: &Founder,
+    ) -> (Option<MemberId>, ReplicaState) {
+        let (member, reason) = match report {
+            Ok(report) if self.is_ours(&report) => {
+                return (Some(report.member), ReplicaState::CatchingUp);
+            }
+            Ok(Report { copy: CopyState::Unavailable, fault, .. }) => {
+                (configured, fault.unwrap_or_else(|| "it is opening its copy".into()))
+            }
+            Ok(report) => (None, report.fault.unwrap_or_else(|| "it has no copy yet".into())),
+            Err(AskError::NoService) if !founder.listed => (configured, "it is down".into()),
+            Err(AskError::NoService) if configured.is_none() => {
+                (None, "it has no data directory, or runs an earlier version of dchan".into())
+            }
+            Err(error) => (configured, error.to_string()),
+        };
+        (member, ReplicaState::Missing(reason))
+    }
+
+    fn is_ours(&self, report: &Report) -> bool {
+        report.copy == CopyState::Running
+            && report.standing.group() == Some(self.running.store.group)
+    }
+
+    async fn survey_or_invite(&self, node: NodeId) -> Result<Report, AskError> {
+        let report = self.ask(node, Request::Survey).await?;
+        // A node gives up a damaged copy only for a leader that has a majority without it.
+        let is_needed = !self.is_ours(&report) && report.copy != CopyState::Unavailable;
+        if is_needed && self.term.has_lease() && self.term.confirm().await.is_ok() {
+            return self.ask(node, Request::Invite(self.running.store.group)).await;
+        }
+        Ok(report)
+    }
+
+    async fn ask(&self, node: NodeId, request: Request) -> Result<Report, AskError> {
+        let timing = self.engine.timing;
+        match ask(&self.engine.node, node, &request, timing.election_max, timing.request).await? {
+            Response::Report(report) => Ok(report),
+            _ => Err(AskError::UNEXPECTED),
+        }
+    }
+
+    /// Describes the copies of the founders, and then the other members.
+    fn copies(
+        &self,
+        seats: &[Seat],
+        states: Vec<ReplicaState>,
+        members: &StoredMembership,
+        committed: &StoredMembership,
+    ) -> Vec<Replica> {
+        let describe = |host: &Host, member: Option<MemberId>, is_founder, state| Replica {
+            node: host.id(),
+            addr: host.addr.parse().ok(),
+            is_founder,
+            votes: committed.voter_ids().any(|voter| Some(voter) == member),
+            state,
+        };
+        let mut others: BTreeMap<_, _> = committed.nodes().chain(members.nodes()).collect();
+        others.retain(|member, _| seats.iter().all(|seat| seat.member != Some(**member)));
+        let others = others.into_iter().map(|(member, host)| {
+            let is_lost = seats.iter().any(|seat| seat.host.node == host.node);
+            let reason = if is_lost { "the node has lost this copy" } else { "it does not answer" };
+            let state =
+                self.state_of(*member).unwrap_or_else(|| ReplicaState::Missing(reason.into()));
+            describe(host, Some(*member), false, state)
+        });
+        let founders = seats.iter().zip(states);
+        founders
+            .map(|(seat, state)| describe(&seat.host, seat.member, true, state))
+            .chain(others)
+            .collect()
+    }
+
+    /// Takes a step, and returns whether it has changed the configuration.
+    async fn take(&self, step: Step, members: &StoredMembership) -> bool {
+        let change = match step {
+            Step::AddLearner(member, host) => ChangeMembers::AddNodes([(member, host)].into()),
+            Step::RemoveLearners(learners) => ChangeMembers::RemoveNodes(learners),
+            Step::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+            Step::HandOver(voters) => {
+                if let Some(successor) = self.term.successor(|voter| voters.contains(&voter)) {
+                    self.term.hand_over(successor).await;
+                }
+                return false;
+            }
+            Step::Done => {
+                self.dismiss_others(members).await;
+                return false;
+            }
+            Step::Wait => return false,
+        };
+        let changing = self.running.raft.change_membership(change, false);
+        match timeout(self.engine.timing.request, changing).await {
+            Ok(Ok(_)) => {
+                let members = self.running.metrics(|now| now.membership_config.clone());
+                let (voters, all) = (members.voter_ids().count(), members.nodes().count());
+                info!(target: TARGET, voters, learners = all - voters, "the members of the replicated queues have changed");
+                return true;
+            }
+            Ok(Err(error)) => debug!(target: TARGET, %error, "the members have not changed"),
+            Err(_) => debug!(target: TARGET, "the change of the members is not committed yet"),
+        }
+        false
+    }
+
+    /// Tells the nodes that still have a copy, and are no members, that it is not needed.
+    async fn dismiss_others(&self, members: &StoredMembership) {
+        let (group, mut others) = (self.running.store.group, self.engine.tagged());
+        others.retain(|(node, of)| *of == group && members_on(members, *node).next().is_none());
+        let Some(since) = members.log_id().filter(|_| !others.is_empty()) else { return };
+        if self.term.confirm().await.is_ok() {
+            let asked =
+                others.iter().map(|(node, _)| self.ask(*node, Request::Dismiss { group, since }));
+            for error in join_all(asked).await.into_iter().filter_map(Result::err) {
+                debug!(target: TARGET, %error, "a former member keeps its copy");
+            }
+        }
+    }
+}

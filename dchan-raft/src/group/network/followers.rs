@@ -1,0 +1,194 @@
+//! What a leader has heard from its followers, beyond what openraft keeps.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use openraft::LogIdOptionExt;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::messages::Condition;
+use crate::group::{
+    disk::Disk,
+    types::{LogId, MemberId, StoredMembership},
+};
+
+/// For how long after the last part of a snapshot its receiver counts as catching up.
+const CATCH_UP_TIME: Duration = Duration::from_secs(60);
+
+pub(crate) struct Followers {
+    me: MemberId,
+    disk: Arc<Disk>,
+    /// The time after which a follower that has not answered counts as missing.
+    timeout: Duration,
+    state: Mutex<State>,
+    /// The first index that some member still needs. A follower has it from its leader.
+    needed_from: AtomicU64,
+    /// The entries before this index are to be purged.
+    purged_before: AtomicU64,
+}
+
+#[derive(Default)]
+struct State {
+    members: Arc<StoredMembership>,
+    followers: BTreeMap<MemberId, Follower>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Follower {
+    heard_at: Instant,
+    pub(crate) condition: Condition,
+    /// The last entry that it has acknowledged, with the term in which it has done so.
+    matched: Option<(u64, LogId)>,
+    /// Whether it has refused the last entries or snapshot for lack of room.
+    pub(crate) is_full: bool,
+    /// When it last took a part of a snapshot.
+    received_at: Option<Instant>,
+}
+
+impl Followers {
+    pub(crate) fn new(me: MemberId, disk: Arc<Disk>, timeout: Duration) -> Self {
+        let (needed_from, purged_before) = (AtomicU64::new(0), AtomicU64::new(0));
+        Self { me, disk, timeout, state: Mutex::default(), needed_from, purged_before }
+    }
+
+    pub(crate) fn set_members(&self, members: Arc<StoredMembership>) {
+        let mut state = self.state.lock();
+        state.followers.retain(|member, _| members.get_node(member).is_some());
+        state.members = members;
+    }
+
+    pub(crate) fn on_answer(&self, member: MemberId, condition: Condition) {
+        let heard_at = Instant::now();
+        let new =
+            Follower { heard_at, condition, matched: None, is_full: false, received_at: None };
+        let mut state = self.state.lock();
+        let follower = state.followers.entry(member).or_insert(new);
+        (follower.heard_at, follower.condition) = (heard_at, condition);
+    }
+
+    /// Records that a follower has acknowledged the entries up to `last` to the leader of `term`.
+    pub(crate) fn on_matched(&self, member: MemberId, term: u64, last: Option<LogId>) {
+        self.update(member, |follower| {
+            let matched = last.map(|last| (term, last));
+            if matched > follower.matched {
+                (follower.matched, follower.is_full) = (matched, false);
+            }
+        });
+    }
+
+    pub(crate) fn on_full(&self, member: MemberId, condition: Condition) {
+        self.on_answer(member, condition);
+        self.update(member, |follower| follower.is_full = true);
+    }
+
+    pub(crate) fn on_part_taken(&self, member: MemberId) {
+        let now = Some(Instant::now());
+        self.update(member, |follower| (follower.received_at, follower.is_full) = (now, false));
+    }
+
+    fn update(&self, member: MemberId, change: impl FnOnce(&mut Follower)) {
+        if let Some(follower) = self.state.lock().followers.get_mut(&member) {
+            change(follower);
+        }
+    }
+
+    /// Returns the last entry that a follower has acknowledged in this term.
+    pub(crate) fn matched(&self, member: MemberId, term: u64) -> Option<LogId> {
+        self.state.lock().followers.get(&member)?.matched(term)
+    }
+
+    /// Returns a follower, if it has answered lately.
+    pub(crate) fn answering(&self, member: MemberId) -> Option<Follower> {
+        self.state.lock().followers.get(&member).copied().filter(|follower| self.answers(follower))
+    }
+
+    fn answers(&self, follower: &Follower) -> bool {
+        follower.heard_at.elapsed() < self.timeout
+    }
+
+    /// Returns whether a follower receives a snapshot, or has just done so, and then needs the entries after it.
+    pub(crate) fn is_any_catching_up(&self) -> bool {
+        let state = self.state.lock();
+        let mut times = state.followers.values().filter_map(|follower| follower.received_at);
+        times.any(|time| time.elapsed() < CATCH_UP_TIME)
+    }
+
+    /// Returns the lowest version of the state among the other members, or `None` if one has not announced its own.
+    pub(crate) fn lowest_version(&self) -> Option<u32> {
+        let state = self.state.lock();
+        let mut others = state.members.nodes().filter(|(member, _)| **member != self.me);
+        others.try_fold(u32::MAX, |lowest, (member, _)| {
+            Some(lowest.min(state.followers.get(member)?.condition.version))
+        })
+    }
+
+    /// Names the voters without room, if that leaves no majority that answers and has room.
+    pub(crate) fn lack_of_room(&self) -> Option<String> {
+        let state = self.state.lock();
+        let space = |member: &MemberId| match state.followers.get(member) {
+            _ if *member == self.me => Some((self.disk.free(), self.disk.reserve())),
+            Some(follower) if self.answers(follower) => {
+                Some((follower.condition.free, follower.condition.reserve))
+            }
+            _ => None,
+        };
+        let has_room =
+            |member: &&MemberId| space(member).is_some_and(|(free, needed)| free >= needed);
+        let has_majority =
+            |voters: &BTreeSet<_>| voters.iter().filter(has_room).count() > voters.len() / 2;
+        if state.members.get_joint_config().iter().all(has_majority) {
+            return None;
+        }
+        let described = state.members.voter_ids().filter_map(|voter| {
+            let (free, needed) = space(&voter).filter(|(free, needed)| free < needed)?;
+            Some(describe_lack(&state.members.get_node(&voter)?.addr, free, needed))
+        });
+        described.reduce(|all, next| format!("{all}; {next}"))
+    }
+
+    pub(crate) fn needed_from(&self) -> u64 {
+        self.needed_from.load(Relaxed)
+    }
+
+    pub(crate) fn set_needed_from(&self, index: u64) {
+        self.needed_from.store(index, Relaxed);
+    }
+
+    /// Finds the first index that a follower of this term's leader still needs. A follower without room needs a
+    /// snapshot instead, which is small once the jobs are done.
+    pub(crate) fn update_needed_from(&self, term: u64) {
+        let state = self.state.lock();
+        let others = state.members.nodes().filter(|(member, _)| **member != self.me);
+        let needed = others.filter_map(|(member, _)| match state.followers.get(member) {
+            Some(follower) if follower.is_full => None,
+            follower => Some(follower.and_then(|follower| follower.matched(term)).next_index()),
+        });
+        self.set_needed_from(needed.min().unwrap_or(u64::MAX));
+    }
+
+    pub(crate) fn purged_before(&self) -> u64 {
+        self.purged_before.load(Relaxed)
+    }
+
+    pub(crate) fn set_purged_before(&self, index: u64) {
+        self.purged_before.fetch_max(index, Relaxed);
+    }
+}
+
+impl Follower {
+    /// Returns the last entry that it has acknowledged in this term.
+    pub(crate) fn matched(&self, term: u64) -> Option<LogId> {
+        self.matched.filter(|(of, _)| *of == term).map(|(_, last)| last)
+    }
+}
+
+pub(crate) fn describe_lack(addr: &str, free: u64, needed: u64) -> String {
+    format!("the disk of {addr} has {free} bytes free, and must keep {needed} free")
+}

@@ -1,0 +1,50 @@
+//! The messages between members, and openraft's interface to them.
+
+pub(crate) mod followers;
+pub(crate) mod messages;
+pub(crate) mod peer;
+pub(crate) mod validate;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dchan_core::{CallError, Node, NodeId};
+
+use self::messages::{Request, Response};
+
+/// Why a request has no useful answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AskError {
+    /// The node is not in the view, is only just starting, or cannot keep a copy.
+    #[error("it does not offer replicated queues")]
+    NoService,
+    #[error("it does not answer: {0}")]
+    Unanswered(CallError),
+    #[error("{0}")]
+    Refused(String),
+    #[error("its answer is not valid: {0}")]
+    Invalid(&'static str),
+}
+
+impl AskError {
+    pub(crate) const UNEXPECTED: Self = Self::Invalid("it does not belong to the request");
+}
+
+/// Sends a request to another node. It fails after `within`, and once the node has been silent for `silence`.
+pub(crate) async fn ask(
+    node: &Node,
+    to: NodeId,
+    request: &Request,
+    silence: Duration,
+    within: Duration,
+) -> Result<Response, AskError> {
+    let bytes = messages::encode(request).map_err(|error| AskError::Refused(error.to_string()))?;
+    let answer = node.ask_live_node::<Bytes, Bytes>(to, request.service(), bytes, silence, within);
+    match answer.await.map(|bytes| messages::decode(&bytes)) {
+        Ok(Some(Response::Refused(reason))) => Err(AskError::Refused(reason)),
+        Ok(Some(response)) => Ok(response),
+        Ok(None) => Err(AskError::Invalid("its format is unknown")),
+        Err(CallError::NoServer { .. }) => Err(AskError::NoService),
+        Err(error) => Err(AskError::Unanswered(error)),
+    }
+}

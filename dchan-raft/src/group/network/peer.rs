@@ -1,0 +1,297 @@
+//! The interface through which openraft sends requests to other members.
+
+use std::{sync::Arc, time::Duration};
+
+use dchan_core::{Node, NodeId, internal::environment};
+use futures::{Stream, StreamExt, stream};
+use openraft::{
+    LogIdOptionExt, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    base::{BoxFuture, BoxStream},
+    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::RPCOption,
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+};
+
+use super::{
+    AskError, ask,
+    followers::Followers,
+    messages::{Append, Condition, Request, Response, Rpc},
+    validate::{Own, check_log_id},
+};
+use crate::group::{
+    clock::Clock,
+    config::Timing,
+    disk::{Disk, checkpoint::Checkpoint},
+    store::{
+        raft_storage::{Snapshot, SnapshotData},
+        transfer::Outgoing,
+    },
+    types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote},
+};
+
+/// The timeout of a request with entries or with a part of a snapshot, to a node that is not silent.
+const DATA_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time that a member has for loading a snapshot.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
+
+type Answer<T> = Result<T, RPCError<TypeConfig>>;
+
+/// Makes a [`Peer`] for each member that openraft sends requests to.
+#[derive(Clone)]
+pub(crate) struct Network {
+    pub(crate) node: Node,
+    pub(crate) group: GroupId,
+    pub(crate) me: MemberId,
+    pub(crate) timing: Timing,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) followers: Arc<Followers>,
+}
+
+/// Sends openraft's requests to one member.
+pub(crate) struct Peer {
+    network: Network,
+    member: MemberId,
+    node: NodeId,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Peer;
+
+    async fn new_client(&mut self, member: MemberId, host: &Host) -> Peer {
+        Peer { network: self.clone(), member, node: host.id() }
+    }
+}
+
+impl Peer {
+    async fn call(&self, rpc: Rpc, within: Duration) -> Result<Response, AskError> {
+        let Network { node, group, timing, .. } = &self.network;
+        let request = Request::Member { group: *group, member: self.member, rpc };
+        ask(node, self.node, &request, timing.request, within).await
+    }
+
+    /// Sends entries, or a heartbeat if there are none.
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, AskError> {
+        let (followers, has_entries) = (&self.network.followers, !request.entries.is_empty());
+        let (vote, prev, last) = (request.vote, request.prev_log_id, last_of(&request));
+        // openraft purges nothing while it streams entries to a follower that is behind.
+        if has_entries && prev.next_index() < followers.purged_before() {
+            return Err(AskError::Refused("it is too far behind, and gets a snapshot".into()));
+        }
+        let matched = followers.matched(self.member, vote.leader_id.term);
+        let append = Append {
+            time: self.network.clock.now(),
+            needed_from: followers.needed_from(),
+            may_refuse: has_entries && followers.lack_of_room().is_none(),
+            request,
+        };
+        let within = if has_entries { DATA_TIMEOUT } else { self.network.timing.request };
+        let (response, condition) = match self.call(Rpc::Append(append), within).await? {
+            Response::Appended(response, condition) => (response, condition),
+            Response::Full(condition) => return Err(self.on_full(condition)),
+            _ => return Err(AskError::UNEXPECTED),
+        };
+        match &response {
+            AppendEntriesResponse::Success => {}
+            AppendEntriesResponse::HigherVote(higher) => self.check_vote(&vote, higher)?,
+            AppendEntriesResponse::Conflict if prev.next_index() > matched.next_index() => {}
+            AppendEntriesResponse::Conflict if prev.is_some() => {
+                return Err(self.on_reverted().await);
+            }
+            _ => return Err(AskError::UNEXPECTED),
+        }
+        followers.on_answer(self.member, condition);
+        if response.is_success() {
+            followers.on_matched(self.member, vote.leader_id.term, last);
+        }
+        Ok(response)
+    }
+
+    fn on_full(&self, condition: Condition) -> AskError {
+        self.network.followers.on_full(self.member, condition);
+        AskError::Refused("its disk is full".into())
+    }
+
+    /// Tells a follower that it has lost entries, so that it becomes a new member. openraft must not learn of it.
+    async fn on_reverted(&self) -> AskError {
+        let told = self.call(Rpc::Reverted, self.network.timing.request).await;
+        told.err().unwrap_or(AskError::Invalid("it has lost entries"))
+    }
+
+    /// Checks the vote in the response to a request that had the vote `own`.
+    fn check_vote(&self, own: &Vote, answered: &Vote) -> Result<(), AskError> {
+        let own = Own { member: self.network.me, term: own.leader_id.term, committed: None };
+        own.check_answered(answered).map_err(AskError::Invalid)
+    }
+
+    async fn request_vote(
+        &self,
+        own: Vote,
+        rpc: Rpc,
+    ) -> Result<VoteResponse<TypeConfig>, AskError> {
+        let Response::Voted(response) = self.call(rpc, self.network.timing.request).await? else {
+            return Err(AskError::UNEXPECTED);
+        };
+        self.check_vote(&own, &response.vote)?;
+        check_log_id(response.last_log_id, &response.vote).map_err(AskError::Invalid)?;
+        Ok(response)
+    }
+
+    /// Sends a checkpoint with its blobs, and returns the member's vote once it has installed or refused them.
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        checkpoint: Arc<Checkpoint>,
+    ) -> Result<Vote, AskError> {
+        let (transfer, header) = (environment::unpredictable(), checkpoint.header.clone());
+        let (last, size) = (header.applied, Outgoing::size_of(&checkpoint));
+        let mut response =
+            self.call(Rpc::Offer { transfer, vote, header, size }, DATA_TIMEOUT).await?;
+        if let Response::Done = response {
+            let parts = self.send_parts(transfer, checkpoint).await?;
+            response = self.call(Rpc::Install { transfer, parts }, INSTALL_TIMEOUT).await?;
+        }
+        match response {
+            Response::Installed(answered) if answered == vote => {
+                self.network.followers.on_part_taken(self.member);
+                self.network.followers.on_matched(self.member, vote.leader_id.term, last);
+                Ok(answered)
+            }
+            Response::Installed(answered) if answered > vote => {
+                self.check_vote(&vote, &answered).map(|()| answered)
+            }
+            Response::Full(condition) => Err(self.on_full(condition)),
+            _ => Err(AskError::UNEXPECTED),
+        }
+    }
+
+    /// Sends the parts of a snapshot, and returns their number.
+    async fn send_parts(
+        &self,
+        transfer: u64,
+        checkpoint: Arc<Checkpoint>,
+    ) -> Result<u64, AskError> {
+        let (disk, mut number) = (checkpoint.disk.clone(), 0);
+        let mut outgoing = read(&disk, move || Outgoing::new(checkpoint)).await?;
+        loop {
+            self.network.followers.on_part_taken(self.member);
+            let (part, rest) = read(&disk, move || Ok((outgoing.next_part()?, outgoing))).await?;
+            let Some(part) = part else { return Ok(number) };
+            let Response::Done =
+                self.call(Rpc::Part { transfer, number, part }, DATA_TIMEOUT).await?
+            else {
+                return Err(AskError::UNEXPECTED);
+            };
+            (outgoing, number) = (rest, number + 1);
+        }
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for Peer {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Answer<AppendEntriesResponse<TypeConfig>> {
+        self.append(request).await.map_err(unreachable)
+    }
+
+    /// Sends one request at a time. It leaves out those that only announce a commit, as the next entry would have to
+    /// wait for them. That entry or the next heartbeat has the commit index too.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Answer<BoxStream<'s, Answer<StreamAppendResult<TypeConfig>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let peer = &*self;
+        let responses = stream::unfold(Some((input, true)), move |state| async move {
+            let (mut input, is_first) = state?;
+            let mut request = input.next().await?;
+            while !is_first && request.entries.is_empty() {
+                request = input.next().await?;
+            }
+            let (prev, last) = (request.prev_log_id, last_of(&request));
+            let response = peer.append(request).await.map_err(unreachable);
+            let result = response.map(|response| response.into_stream_result(prev, last));
+            let rest = matches!(result, Ok(Ok(_))).then_some((input, false));
+            Some((result, rest))
+        });
+        Box::pin(async move { Ok(Box::pin(responses) as BoxStream<'s, _>) })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Answer<VoteResponse<TypeConfig>> {
+        self.request_vote(request.vote, Rpc::Vote(request)).await.map_err(unreachable)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Answer<VoteResponse<TypeConfig>> {
+        self.request_vote(request.vote, Rpc::PreVote(request)).await.map_err(unreachable)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let SnapshotData::Stored(checkpoint) = snapshot.snapshot else {
+            return Err(ReplicationClosed::new("the snapshot is not in effect").into());
+        };
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = self.send_snapshot(vote, checkpoint) => {
+                Ok(SnapshotResponse::new(sent.map_err(unreachable)?))
+            }
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Answer<TransferLeaderResponse<TypeConfig>> {
+        match self.call(Rpc::Transfer(request), self.network.timing.request).await {
+            Ok(Response::Transferred(response)) => Ok(response),
+            other => Err(unreachable(other.err().unwrap_or(AskError::UNEXPECTED))),
+        }
+    }
+}
+
+/// Reads from this member's own copy, which an error stops.
+async fn read<T: Send + 'static>(
+    disk: &Arc<Disk>,
+    job: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, AskError> {
+    let result = disk.run(job).await.inspect_err(|error| disk.fail(error));
+    result.map_err(|error| AskError::Refused(error.to_string()))
+}
+
+/// Returns the id of the last entry that the follower has once it accepts the request.
+fn last_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
+}
+
+/// Converts an error for openraft, which then tries again with backoff.
+fn unreachable(error: AskError) -> RPCError<TypeConfig> {
+    Unreachable::new(&error).into()
+}

@@ -1,0 +1,155 @@
+//! Validates the Raft messages of other members. openraft assumes that its peers follow the protocol, and panics on
+//! impossible messages.
+
+use openraft::{EntryPayload, LogIdOptionExt, raft::AppendEntriesRequest};
+
+use super::messages::Rpc;
+use crate::group::{
+    disk::checkpoint::Header,
+    types::{LogId, MemberId, Membership, TypeConfig, Vote, batch_of},
+};
+
+/// The exclusive limit of log indexes, blob numbers and times, so that they can grow without overflow.
+const NUMBER_LIMIT: u64 = 1 << 62;
+
+/// The exclusive limit of terms, which are the lower half of fencing tokens.
+const TERM_LIMIT: u64 = 1 << 31;
+
+/// The number of terms that a member can be behind. With pre-votes, only successful elections use up terms.
+const MAX_SKIPPED_TERMS: u64 = 1 << 24;
+
+/// The most voters and learners together.
+const MAX_MEMBERS: usize = 256;
+
+/// The result of a check. The error describes the violation.
+pub(crate) type Validity = Result<(), &'static str>;
+
+/// What the member knows that checks a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Own {
+    pub(crate) member: MemberId,
+    pub(crate) term: u64,
+    pub(crate) committed: Option<LogId>,
+}
+
+impl Own {
+    /// Checks that a request of another member is possible.
+    pub(crate) fn check(&self, rpc: &Rpc) -> Validity {
+        match rpc {
+            Rpc::Append(append) => {
+                check_number(append.time)?;
+                self.check_append(&append.request)
+            }
+            Rpc::Vote(request) | Rpc::PreVote(request) => {
+                self.check_sender(&request.vote, false)?;
+                check_log_id(request.last_log_id, &request.vote)
+            }
+            Rpc::Transfer(request) => {
+                self.check_sender(request.from_leader(), true)?;
+                check_log_id(request.last_log_id().copied(), request.from_leader())
+            }
+            Rpc::Offer { vote, header, .. } => self.check_snapshot(vote, header),
+            Rpc::Begin | Rpc::Reverted | Rpc::Part { .. } | Rpc::Install { .. } => Ok(()),
+        }
+    }
+
+    /// Checks the vote in a response. It must not make this member the leader of a term that it has not won.
+    pub(crate) fn check_answered(&self, vote: &Vote) -> Validity {
+        self.check_term(vote)?;
+        let is_made_up = vote.leader_id.voted_for == self.member && vote.leader_id.term > self.term;
+        if is_made_up { Err("a vote that this member has not asked for") } else { Ok(()) }
+    }
+
+    pub(crate) fn check_snapshot(&self, vote: &Vote, header: &Header) -> Validity {
+        self.check_sender(vote, true)?;
+        let last = header.applied.ok_or("a snapshot of nothing")?;
+        check_log_id(Some(last), vote)?;
+        self.check_against_committed(last, vote)?;
+        check_number(header.time.max(header.next_blob))?;
+        let since = header.membership.log_id().ok_or("a snapshot without a configuration")?;
+        if since > last || !share_a_log(since, last) {
+            return Err("a configuration after the end of its snapshot");
+        }
+        check_membership(header.membership.membership())
+    }
+
+    /// Checks that the entries follow each other without a gap, and that none is of a later term than the leader.
+    fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Validity {
+        let (vote, mut last) = (&request.vote, request.prev_log_id);
+        self.check_sender(vote, true)?;
+        check_log_id(last, vote)?;
+        check_log_id(request.leader_commit, vote)?;
+        for entry in &request.entries {
+            if entry.log_id.index != last.next_index() || Some(entry.log_id) < last {
+                return Err("an entry that does not follow the last one");
+            }
+            last = Some(entry.log_id);
+            check_log_id(last, vote)?;
+            check_number(batch_of(entry).map_or(0, |batch| batch.time))?;
+            if let EntryPayload::Membership(members) = &entry.payload {
+                check_membership(members)?;
+            }
+        }
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        for id in request.prev_log_id.into_iter().chain(entries).chain(request.leader_commit) {
+            if request.leader_commit.is_some_and(|committed| !share_a_log(id, committed)) {
+                return Err("a commit index that contradicts the entries");
+            }
+            self.check_against_committed(id, vote)?;
+        }
+        Ok(())
+    }
+
+    /// Checks an id from the log of a leader. Unless that leader is deposed, its log has all committed entries.
+    fn check_against_committed(&self, id: LogId, vote: &Vote) -> Validity {
+        let contradicts = self.committed.is_some_and(|committed| !share_a_log(id, committed));
+        let is_current = vote.leader_id.term >= self.term;
+        if contradicts && is_current {
+            Err("an entry that contradicts a committed one")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks the vote of a request. A leader's vote must be committed, and a candidate's must not.
+    fn check_sender(&self, vote: &Vote, committed: bool) -> Validity {
+        self.check_term(vote)?;
+        if vote.leader_id.voted_for == self.member {
+            return Err("a vote for its receiver");
+        }
+        if vote.committed != committed { Err("a vote of the wrong kind") } else { Ok(()) }
+    }
+
+    fn check_term(&self, vote: &Vote) -> Validity {
+        let limit = TERM_LIMIT.min(self.term + MAX_SKIPPED_TERMS);
+        if vote.leader_id.term >= limit { Err("a term that is out of range") } else { Ok(()) }
+    }
+}
+
+/// Returns whether two ids can be in one log, in which later entries never have earlier terms.
+fn share_a_log(one: LogId, other: LogId) -> bool {
+    one.index.cmp(&other.index) == one.cmp(&other)
+}
+
+/// Checks that a member with this vote can have an entry with this id.
+pub(crate) fn check_log_id(id: Option<LogId>, vote: &Vote) -> Validity {
+    let Some(id) = id else { return Ok(()) };
+    check_number(id.index)?;
+    if id.leader_id.term > vote.leader_id.term { Err("an entry of a later term") } else { Ok(()) }
+}
+
+fn check_number(number: u64) -> Validity {
+    if number >= NUMBER_LIMIT { Err("a number that is out of range") } else { Ok(()) }
+}
+
+fn check_membership(members: &Membership) -> Validity {
+    let configs = members.get_joint_config();
+    if !(1..=2).contains(&configs.len()) || configs.iter().any(|voters| voters.is_empty()) {
+        return Err("a configuration without voters");
+    }
+    if members.nodes().count() > MAX_MEMBERS {
+        return Err("a configuration with too many members");
+    }
+    let has_node = |voter| members.get_node(voter).is_some();
+    if configs.iter().flatten().all(has_node) { Ok(()) } else { Err("a voter without a node") }
+}

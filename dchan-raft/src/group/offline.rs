@@ -1,0 +1,281 @@
+//! Work on the copy of a stopped node: reading it, salvaging it, and its part in the recovery of a cluster.
+
+use std::{collections::BTreeMap, io, marker::PhantomData, path::Path, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use dchan_core::{
+    Addr, NodeId,
+    internal::{environment, fs},
+};
+use openraft::{EntryPayload, LogIdOptionExt};
+
+use super::{
+    clock::Reading,
+    config::GroupConfig,
+    disk::{
+        Disk,
+        blobs::{BlobIndex, BlobReader, BlobWriter},
+        checkpoint::{Checkpoint, CheckpointWriter, Contents, Header},
+        failure::split_damage,
+        home::{Aside, DIR_NAME, Home, Knowledge},
+        small_file::Fsync,
+        writer::LogWriter,
+    },
+    state_machine::{Blobs, Frozen, StateMachine, StateType},
+    store::{Stored, applied::Applied},
+    types::{Entry, GroupId, Host, Membership, StoredMembership, Vote, log_id},
+};
+
+/// The number of terms that a salvage skips, because the votes of later terms may be among the lost records.
+const SKIPPED_TERMS: u64 = 1 << 16;
+
+/// A copy that no member uses, with the state after its whole log, including entries that may not be committed.
+///
+/// Its methods block. None of them changes the copy, except [`salvage`](Self::salvage).
+pub struct StoppedCopy<S> {
+    replayed: Replayed,
+    state: PhantomData<fn() -> S>,
+}
+
+struct Replayed {
+    /// The group's directory, which is locked. A copy that was set aside has none.
+    home: Option<Home>,
+    disk: Arc<Disk>,
+    group: GroupId,
+    term: u64,
+    time: u64,
+    applied: Applied,
+    blobs: BlobIndex,
+    damage: Option<String>,
+}
+
+impl<S: StateMachine> StoppedCopy<S> {
+    /// Reads the copy in the directory of a stopped member, or one of the copies that were set aside in it. A damaged
+    /// log is read up to the damage.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the member is running, if there is no copy, or if its identity or its checkpoint is damaged.
+    pub fn open(dir: &Path) -> io::Result<Self> {
+        Ok(Self { replayed: Replayed::read(dir, StateType::of::<S>())?, state: PhantomData })
+    }
+
+    /// Returns the state.
+    pub fn state(&self) -> &S {
+        self.replayed.applied.state.typed()
+    }
+
+    /// Returns the time of the group, as far as this machine's wall clock tells how long the copy has been stopped.
+    pub fn now(&self) -> Duration {
+        Duration::from_micros(self.replayed.time)
+    }
+
+    /// Returns why the state may lack entries that the copy has had.
+    pub fn damage(&self) -> Option<&str> {
+        self.replayed.damage.as_deref()
+    }
+
+    /// Reads a blob and verifies its checksum. Returns `None` if there is no such blob.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the blob is damaged or cannot be read. Other blobs may still be intact.
+    pub fn read_blob(&self, blob: u64) -> io::Result<Option<Bytes>> {
+        let Replayed { blobs, disk, .. } = &self.replayed;
+        let Some(place) = blobs.places().get(blob) else { return Ok(None) };
+        Ok(Some(place.read(disk, &*disk.file(place.file)?)?.into()))
+    }
+
+    /// Replaces the copy of a sole voter by a new one with what could be read, and sets the old one aside. Returns the
+    /// numbers of the blobs that are lost. To the state, they look as if they had been released.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the group has other voters, whose copies may be better, or if the disk cannot be written.
+    pub fn salvage(self) -> io::Result<Vec<u64>> {
+        self.replayed.salvage()
+    }
+}
+
+impl Replayed {
+    fn read(dir: &Path, state_type: StateType) -> io::Result<Self> {
+        let config = GroupConfig::new(dir.into());
+        let home = Home::new(&config);
+        let (disk, home) = match home.has_copy()? {
+            true => (home.prepare().map(|()| home.disk())?, Some(home)),
+            false => (Disk::new(config.dir, Fsync(true), config.segment), None),
+        };
+        let Stored { scan, contents: Contents { header, state, mut blobs }, .. } =
+            Stored::read(&disk, state_type)?;
+        let (first, mut applied) = (header.applied.next_index(), Applied::new(header, state));
+        for slot in scan.slots.iter().filter(|slot| slot.id.index >= first) {
+            applied.apply(&slot.read(&disk)?, Some(slot), &mut blobs)?;
+        }
+        let voted = scan.meta.vote.map_or(0, |vote| vote.leader_id.term);
+        Ok(Self {
+            home,
+            disk,
+            group: scan.meta.group,
+            term: voted.max(applied.header.applied.map_or(0, |last| last.leader_id.term)),
+            time: scan.mark.clocks.extrapolate().max(applied.header.time),
+            applied,
+            blobs,
+            damage: scan.damage.map(|error| error.to_string()),
+        })
+    }
+
+    fn salvage(self) -> io::Result<Vec<u64>> {
+        let refused = |reason: &str| io::Error::new(io::ErrorKind::InvalidInput, reason);
+        let home = self.home.as_ref().ok_or_else(|| refused("this copy has been set aside"))?;
+        let members = &self.applied.header.membership;
+        let host = match members.voter_ids().collect::<Vec<_>>()[..] {
+            [voter] => members.get_node(&voter).cloned(),
+            [] => return Err(refused("nothing is left of this copy")),
+            _ => None,
+        };
+        let host =
+            host.ok_or_else(|| refused("the group has other voters: use one of their copies"))?;
+        // A learner may have entries that are lost here, so the new copy is that of another group.
+        let group = GroupId { random: environment::unpredictable(), ..self.group };
+        let mut lost = Vec::new();
+        home.create_copy(|disk| {
+            lost = self.write_salvaged(disk, group, host)?;
+            home.set_aside(Aside::Damaged).map(drop)
+        })?;
+        home.store(Knowledge::Known(group))?;
+        Ok(lost)
+    }
+
+    /// Writes a new copy whose checkpoint has the state and the intact blobs. Returns the other blobs.
+    fn write_salvaged(&self, disk: &Arc<Disk>, group: GroupId, host: Host) -> io::Result<Vec<u64>> {
+        let (member, term) = (environment::unpredictable(), self.term + SKIPPED_TERMS);
+        let last = Some(log_id(term, self.applied.header.applied.next_index()));
+        let membership =
+            StoredMembership::new(last, Membership::from(BTreeMap::from([(member, host)])));
+        let header = Header { applied: last, membership, ..self.applied.header.clone() };
+        let mut log = LogWriter::create(disk, group, member, Reading::at(self.time))?;
+        log.vote(Vote::new(term, member))?;
+        log.flush(Reading::at(self.time))?;
+        log.purge(last, None)?;
+        let mut checkpoint = CheckpointWriter::new(disk, &header)?;
+        checkpoint.state().map_or(Ok(()), self.applied.state.freeze_any())?;
+        let (mut from, mut to) =
+            (BlobReader::new(self.disk.clone()), BlobWriter::new(disk.clone()));
+        let mut lost = Vec::new();
+        for (blob, place) in self.blobs.places().iter() {
+            match split_damage(from.read(*place))? {
+                Ok(bytes) => checkpoint.place(blob, to.write(bytes, place.checksum)?)?,
+                Err(_) => lost.push(blob),
+            }
+        }
+        to.finish()?;
+        Checkpoint::publish(disk, &checkpoint.finish()?.0)?;
+        Ok(lost)
+    }
+}
+
+/// What the data directory of a survivor has of the replicated queues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SurvivingQueues {
+    /// It has no copy of them. The cluster starts without replicated queues.
+    Absent,
+    /// It has an intact copy. The best one has the highest `epoch`, then `last_term`, and then `last_index`.
+    Intact {
+        /// The epoch of the copy, which each earlier recovery has raised.
+        epoch: u32,
+        /// The Raft term of the last log entry.
+        last_term: u64,
+        /// The index of the last log entry.
+        last_index: u64,
+    },
+    /// Its copy is damaged, for this reason. The cluster starts without replicated queues, and sets the copy aside.
+    Damaged(String),
+}
+
+/// The group's part in the recovery of a cluster. It locks the group's directory.
+#[derive(Debug)]
+pub(crate) struct GroupRecovery {
+    home: Home,
+    pub(crate) found: SurvivingQueues,
+}
+
+impl GroupRecovery {
+    /// Reads and verifies the copy in a data directory, if it has one. Blocks.
+    pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
+        let home = Home::new(&GroupConfig::new(data_dir.join(DIR_NAME)));
+        if !fs::try_exists(&home.path)? || !home.has_copy()? {
+            return Ok(Self { home, found: SurvivingQueues::Absent });
+        }
+        home.prepare()?;
+        let found = split_damage(examine(&home.disk()))?;
+        Ok(Self {
+            home,
+            found: found.unwrap_or_else(|error| SurvivingQueues::Damaged(error.to_string())),
+        })
+    }
+
+    /// Makes an intact copy the sole voter in `epoch`, with its whole log. Blocks.
+    ///
+    /// The copy moves to the epoch first, and from then on it does not run until the membership is in that epoch too.
+    /// So the membership must be recovered afterwards, and it is safe to repeat both after a crash.
+    pub(crate) fn run(&self, epoch: u32, node: NodeId, addr: &Addr) -> io::Result<()> {
+        let SurvivingQueues::Intact { last_term, .. } = self.found else { return Ok(()) };
+        let disk = self.home.disk();
+        let mut stored = Stored::read(&disk, StateType::of::<Skipped>())?;
+        stored.check(&disk)?;
+        let mut log = stored.resume(&disk)?;
+        log.set_epoch(epoch)?;
+        let (group, member) = (log.meta().group, log.meta().member);
+        self.home.store(Knowledge::Known(group))?;
+        let term = log.meta().vote.map_or(0, |vote| vote.leader_id.term).max(last_term) + 1;
+        let voters = Membership::from(BTreeMap::from([(member, Host::new(node, addr))]));
+        log.vote(Vote::new(term, member))?;
+        let log_id = log_id(term, stored.scan.last().next_index());
+        log.append(&Entry { log_id, payload: EntryPayload::Membership(voters) })?;
+        log.flush(stored.scan.mark.clocks)?;
+        log.mark.sync()
+    }
+}
+
+fn examine(disk: &Arc<Disk>) -> io::Result<SurvivingQueues> {
+    let mut stored = Stored::read(disk, StateType::of::<Skipped>())?;
+    stored.check(disk)?;
+    let mut reader = BlobReader::new(disk.clone());
+    stored
+        .contents
+        .blobs
+        .places()
+        .iter()
+        .try_for_each(|(_, place)| reader.read(*place).map(drop))?;
+    let ends = [stored.scan.last(), stored.contents.header.applied];
+    Ok(match ends.into_iter().flatten().max_by_key(|last| last.index) {
+        None => SurvivingQueues::Absent,
+        Some(last) => SurvivingQueues::Intact {
+            epoch: stored.scan.meta.group.epoch,
+            last_term: last.leader_id.term,
+            last_index: last.index,
+        },
+    })
+}
+
+/// Stands in for the state where only the log matters. It verifies the bytes of a checkpoint, and keeps none.
+#[derive(Default)]
+struct Skipped;
+
+impl StateMachine for Skipped {
+    const VERSION: u32 = 0;
+    type Output = ();
+
+    fn apply(&mut self, _: &[u8], _: Duration, _: &mut dyn Blobs) -> io::Result<()> {
+        Err(io::Error::other("the state was skipped"))
+    }
+
+    fn freeze(&self) -> Frozen {
+        Box::new(|_| Err(io::Error::other("the state was skipped")))
+    }
+
+    fn load(from: &mut dyn io::Read) -> io::Result<Self> {
+        io::copy(from, &mut io::sink()).map(|_| Self)
+    }
+}

@@ -1,0 +1,60 @@
+//! What a member tells its user.
+
+use dchan_core::{Addr, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// The member does not lead any more. An entry that it has proposed may still be committed by its successor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the node does not lead any more")]
+pub struct Deposed;
+
+/// The reason why no group was founded. The texts name the node concerned, and the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FoundError {
+    /// A founder cannot keep the group: it runs an earlier release, or has no data directory.
+    #[error("{0}")]
+    Unable(String),
+    /// A node that must answer has not. A later attempt may succeed.
+    #[error("{0}")]
+    Unanswered(String),
+}
+
+/// What a member knows of its group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// Whether this node knows that the cluster has a group, even if it has no copy itself.
+    pub is_known: bool,
+    /// The node that leads, if this member knows one.
+    pub leader: Option<NodeId>,
+    /// Why this member does not take part, and the remedy.
+    pub fault: Option<String>,
+    /// On the leader, one entry for each founder and each other member. Otherwise it is empty.
+    pub copies: Vec<Replica>,
+}
+
+/// A node that has a copy of the group, or should have one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replica {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The address of the node, if it is known.
+    pub addr: Option<Addr>,
+    /// Whether this is the copy of a founder. A lost copy that a founder has replaced by a new one is not.
+    pub is_founder: bool,
+    /// Whether it votes in a committed configuration. During a change, that is the old or the new one.
+    pub votes: bool,
+    /// How far the copy is.
+    pub state: ReplicaState,
+}
+
+/// How far a copy is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaState {
+    /// It has all entries that were committed a moment ago.
+    InStep,
+    /// It receives a snapshot or older entries.
+    CatchingUp,
+    /// The node does not answer or cannot keep a copy, for this reason.
+    Missing(String),
+}

@@ -1,0 +1,76 @@
+//! Chooses the files whose live blobs the next checkpoint moves, so that the files can be deleted.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::Store;
+use crate::group::disk::{DataFile, Kind};
+
+/// The number of small files from which on they are merged, even if all their blobs are alive.
+const MAX_SMALL_FILES: usize = 16;
+
+/// The files that a checkpoint should empty.
+#[derive(Debug, Default)]
+pub(crate) struct Compaction {
+    pub(crate) files: BTreeSet<u32>,
+    /// The space that this frees, in bytes.
+    pub(crate) gain: u64,
+}
+
+/// A file, with its size and the size of its live blobs.
+struct Candidate {
+    number: u32,
+    size: u64,
+    live: u64,
+}
+
+impl Compaction {
+    /// Chooses among the files that only the checkpoint keeps, the emptiest first, as far as there is room.
+    pub(crate) fn plan(store: &Store) -> Self {
+        let (disk, mut plan) = (&store.disk, Self::default());
+        let Some(checkpoint) = store.checkpoint() else { return plan };
+        let first = store.log.segments().first().map_or(0, |file| file.number);
+        let is_purged = |file: &&Arc<DataFile>| file.kind != Kind::Segment || file.number < first;
+        let mut candidates = measure(store, checkpoint.files.iter().filter(is_purged));
+        candidates.sort_by_key(|file| (file.live * 1024 / file.size.max(1), file.number));
+        let is_small = |file: &Candidate| file.size < disk.segment / 8;
+        let merges = candidates.iter().filter(|file| is_small(file)).count() >= MAX_SMALL_FILES;
+        let room = disk.free().saturating_sub(disk.checkpoint_size() + 2 * disk.last_reserve());
+        let mut budget = room.min((4 * disk.segment).max(2 * checkpoint.size));
+        let lacks_room = disk.lacks_room();
+        for file in candidates {
+            let is_due = file.is_sparse(lacks_room) || (merges && is_small(&file));
+            if is_due && file.live <= budget {
+                budget -= file.live;
+                plan.gain += file.size.saturating_sub(file.live);
+                plan.files.insert(file.number);
+            }
+        }
+        plan
+    }
+
+    /// Returns the space that compacting these segments would free once they are purged, in bytes.
+    pub(crate) fn gain_of(store: &Store, segments: &[Arc<DataFile>]) -> u64 {
+        let lacks_room = store.disk.lacks_room();
+        let sparse =
+            measure(store, segments.iter()).into_iter().filter(|file| file.is_sparse(lacks_room));
+        sparse.map(|file| file.size.saturating_sub(file.live)).sum()
+    }
+}
+
+impl Candidate {
+    /// Returns whether less than half of the file is alive, or less than three quarters if the disk lacks room.
+    fn is_sparse(&self, lacks_room: bool) -> bool {
+        self.live * 4 < self.size * if lacks_room { 3 } else { 2 }
+    }
+}
+
+fn measure<'a>(store: &Store, files: impl Iterator<Item = &'a Arc<DataFile>>) -> Vec<Candidate> {
+    let blobs = store.blobs.lock();
+    let live = |number| blobs.usage().get(&number).map_or(0, |usage| usage.bytes);
+    let of = |file: &Arc<DataFile>| Candidate {
+        number: file.number,
+        size: file.size(),
+        live: live(file.number),
+    };
+    files.map(of).collect()
+}

@@ -1,0 +1,295 @@
+//! The log, with group commit: changes queue up, and one blocking job at a time writes all that have gathered.
+
+use std::{io, ops::Range, sync::Arc};
+
+use openraft::{LogIdOptionExt, storage::IOFlushed};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::log_index::LogIndex;
+use crate::group::{
+    clock::Clock,
+    disk::{DataFile, Disk, record::Slot, scan::Scan, watermark::Watermark, writer::LogWriter},
+    types::{Entry, LogId, TypeConfig, Vote},
+};
+
+pub(crate) struct Log {
+    disk: Arc<Disk>,
+    clock: Arc<Clock>,
+    index: Mutex<LogIndex>,
+    /// The changes that wait for the writing job. `None` if no job is running.
+    queue: Mutex<Option<Vec<Change>>>,
+    writer: Mutex<LogWriter>,
+    mark: Arc<Watermark>,
+    flushed: Notify,
+    /// Notified when the log has got or lost a segment.
+    pub(crate) segments_changed: Notify,
+}
+
+enum Change {
+    Append(Vec<Entry>, IOFlushed<TypeConfig>),
+    Vote(Vote),
+    Truncate(u64),
+    Purge(LogId),
+    /// Continues in a new segment, so that the present one can be released.
+    Roll,
+    /// Is answered when all changes before it are durable.
+    Barrier(oneshot::Sender<()>),
+}
+
+/// Appended entries that wait for the same fsync.
+#[derive(Default)]
+struct Unflushed {
+    slots: Vec<Slot>,
+    callbacks: Vec<IOFlushed<TypeConfig>>,
+}
+
+impl Log {
+    pub(crate) fn new(disk: Arc<Disk>, clock: Arc<Clock>, scan: Scan, writer: LogWriter) -> Self {
+        let mut index = LogIndex::default();
+        (index.vote, index.purged) = (writer.meta().vote, writer.meta().purged);
+        (index.slots, index.segments) = (scan.slots, writer.segments());
+        Self {
+            disk,
+            clock,
+            index: Mutex::new(index),
+            queue: Mutex::new(None),
+            mark: writer.mark.clone(),
+            writer: Mutex::new(writer),
+            flushed: Notify::new(),
+            segments_changed: Notify::new(),
+        }
+    }
+
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.index.lock().vote
+    }
+
+    pub(crate) fn purged(&self) -> Option<LogId> {
+        self.index.lock().purged
+    }
+
+    /// Returns the id of the last entry, which may be purged.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.index.lock().last()
+    }
+
+    /// Returns the segments of the log, oldest first.
+    pub(crate) fn segments(&self) -> Vec<Arc<DataFile>> {
+        self.index.lock().segments.clone()
+    }
+
+    /// Returns the segments that a purge of the entries before `index` would release, if the log were rolled first.
+    pub(crate) fn segments_before(&self, index: u64) -> Vec<Arc<DataFile>> {
+        let log = self.index.lock();
+        let kept = log.slots.get(log.slot_position(index));
+        let is_before =
+            |file: &&Arc<DataFile>| kept.is_none_or(|kept| file.number < kept.file.number);
+        log.segments.iter().take_while(is_before).cloned().collect()
+    }
+
+    /// Returns the first index of the last `bytes` bytes of the log, rounded down to the beginning of a segment.
+    pub(crate) fn index_of_last_bytes(&self, bytes: u64) -> u64 {
+        let (log, mut later) = (self.index.lock(), 0);
+        let first = log.segments.iter().rfind(|file| {
+            later += file.size();
+            later >= bytes
+        });
+        let Some(first) = first else { return 0 };
+        let at = log.slots.partition_point(|slot| slot.file.number < first.number);
+        log.slots.get(at).map_or(log.last().next_index(), |slot| slot.id.index)
+    }
+
+    /// Returns the first entries of a range that the log has. Unless it is only one, they have at most `max_bytes`.
+    pub(crate) async fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
+        let (slots, recent) = self.index.lock().select(range, max_bytes);
+        if slots.is_empty() {
+            return Ok(recent);
+        }
+        let disk = self.disk.clone();
+        let read =
+            move || slots.iter().map(|slot| slot.read(&disk)).collect::<io::Result<Vec<_>>>();
+        let mut entries = self.disk.run(read).await.inspect_err(|error| self.disk.fail(error))?;
+        entries.extend(recent);
+        Ok(entries)
+    }
+
+    /// Waits until an entry is fsynced, and returns where it is. The other voters may have committed it earlier.
+    pub(crate) async fn slot_of(&self, id: LogId) -> io::Result<Slot> {
+        loop {
+            let flushed = self.flushed.notified();
+            let found = {
+                let log = self.index.lock();
+                log.slots.get(log.slot_position(id.index)).cloned()
+            };
+            match found {
+                Some(slot) if slot.id == id => return Ok(slot),
+                Some(_) => return Err(io::Error::other(format!("{id} is not in the log"))),
+                None => {}
+            }
+            self.disk.stopped.run_until_cancelled(flushed).await.ok_or_else(Disk::stopped_error)?;
+        }
+    }
+
+    /// Makes entries readable at once, and calls `callback` when they are fsynced.
+    pub(crate) async fn append(
+        self: &Arc<Self>,
+        entries: Vec<Entry>,
+        callback: IOFlushed<TypeConfig>,
+    ) -> io::Result<()> {
+        self.disk.check()?;
+        let is_congested = {
+            let mut log = self.index.lock();
+            entries.iter().for_each(|entry| log.push(entry.clone()));
+            log.is_congested()
+        };
+        self.submit([Change::Append(entries, callback)]);
+        if is_congested { self.complete(None).await } else { Ok(()) }
+    }
+
+    pub(crate) async fn save_vote(self: &Arc<Self>, vote: Vote) -> io::Result<()> {
+        self.complete(Some(Change::Vote(vote))).await
+    }
+
+    /// Removes the entries from an index on.
+    pub(crate) async fn truncate(self: &Arc<Self>, from: u64) -> io::Result<()> {
+        self.complete(Some(Change::Truncate(from))).await
+    }
+
+    /// Removes the entries up to `upto`. It waits for the disk only if that moves the end of the log, after a snapshot.
+    pub(crate) async fn purge(self: &Arc<Self>, upto: LogId) -> io::Result<()> {
+        let moves_end = self.last().next_index() <= upto.index;
+        self.index.lock().purge(upto);
+        self.submit([Change::Purge(upto)]);
+        if moves_end { self.complete(None).await } else { Ok(()) }
+    }
+
+    /// Continues in a new segment, unless the present one is nearly empty.
+    pub(crate) async fn roll(self: &Arc<Self>) -> io::Result<()> {
+        self.complete(Some(Change::Roll)).await
+    }
+
+    /// Fsyncs the watermark, with the present reading of the clocks. Blocks.
+    pub(crate) fn sync_mark(&self) -> io::Result<()> {
+        self.mark.update_clocks(self.clock.reading())?;
+        self.mark.sync()
+    }
+
+    /// Submits a change, and waits until it and all earlier ones are durable.
+    async fn complete(self: &Arc<Self>, change: Option<Change>) -> io::Result<()> {
+        let (done, is_done) = oneshot::channel();
+        self.submit(change.into_iter().chain([Change::Barrier(done)]));
+        match self.disk.stopped.run_until_cancelled(is_done).await {
+            Some(Ok(())) => Ok(()),
+            _ => Err(Disk::stopped_error()),
+        }
+    }
+
+    fn submit(self: &Arc<Self>, changes: impl IntoIterator<Item = Change>) {
+        let mut queue = self.queue.lock();
+        let is_idle = queue.is_none();
+        queue.get_or_insert_default().extend(changes);
+        drop(queue);
+        if is_idle {
+            let log = self.clone();
+            drop(
+                self.disk.run(move || log.write_queue().inspect_err(|error| log.disk.fail(error))),
+            );
+        }
+    }
+
+    /// Writes until the queue is empty. After an error, the queue stays as it is, so no further job starts.
+    fn write_queue(&self) -> io::Result<()> {
+        let writer = &mut *self.writer.lock();
+        while let Some(changes) = self.take_queue() {
+            self.disk.check()?;
+            let mut unflushed = Unflushed::default();
+            for change in changes {
+                self.write(writer, change, &mut unflushed)?;
+            }
+            self.flush(writer, &mut unflushed)?;
+        }
+        Ok(())
+    }
+
+    fn take_queue(&self) -> Option<Vec<Change>> {
+        let mut queue = self.queue.lock();
+        let changes = queue.take().filter(|changes| !changes.is_empty())?;
+        *queue = Some(Vec::new());
+        Some(changes)
+    }
+
+    fn write(
+        &self,
+        writer: &mut LogWriter,
+        change: Change,
+        unflushed: &mut Unflushed,
+    ) -> io::Result<()> {
+        if !matches!(change, Change::Append(..)) {
+            self.flush(writer, unflushed)?;
+        }
+        match change {
+            Change::Append(entries, callback) => {
+                for entry in &entries {
+                    unflushed.slots.push(writer.append(entry)?);
+                }
+                unflushed.callbacks.push(callback);
+            }
+            Change::Vote(vote) => {
+                writer.vote(vote)?;
+                writer.flush(self.clock.reading())?;
+                self.index.lock().vote = Some(vote);
+            }
+            Change::Truncate(from) => {
+                writer.truncate(from)?;
+                writer.flush(self.clock.reading())?;
+                self.index.lock().truncate(from);
+            }
+            Change::Purge(upto) => self.release(writer, Some(upto))?,
+            Change::Roll if writer.end() >= self.disk.segment / 16 => {
+                writer.roll()?;
+                let purged = writer.meta().purged;
+                self.release(writer, purged)?;
+            }
+            Change::Roll => {}
+            Change::Barrier(done) => _ = done.send(()),
+        }
+        Ok(())
+    }
+
+    fn flush(&self, writer: &mut LogWriter, unflushed: &mut Unflushed) -> io::Result<()> {
+        let Unflushed { slots, callbacks } = std::mem::take(unflushed);
+        if callbacks.is_empty() {
+            return Ok(());
+        }
+        writer.flush(self.clock.reading())?;
+        let mut log = self.index.lock();
+        let tail = log.segments.last().map(|file| file.number);
+        if slots.last().is_some_and(|slot| Some(slot.file.number) != tail) {
+            log.segments = writer.segments();
+            self.segments_changed.notify_one();
+        }
+        log.on_flushed(slots);
+        drop(log);
+        self.flushed.notify_waiters();
+        callbacks.into_iter().for_each(|callback| callback.io_completed(Ok(())));
+        Ok(())
+    }
+
+    /// Makes a purge durable, and releases the segments that hold no entry after it.
+    fn release(&self, writer: &mut LogWriter, purged: Option<LogId>) -> io::Result<()> {
+        let (gone, first_kept) = {
+            let log = self.index.lock();
+            let gone = log.slot_position(purged.next_index());
+            (gone, log.slots.get(gone).cloned())
+        };
+        writer.purge(purged, first_kept.as_ref())?;
+        let mut log = self.index.lock();
+        log.slots.drain(..gone);
+        let needed = 2 * log.slots.len();
+        log.slots.shrink_to(needed);
+        log.segments = writer.segments();
+        self.segments_changed.notify_one();
+        Ok(())
+    }
+}

@@ -1,0 +1,11 @@
+//! One copy of the group while it is in use: its log, its state and its checkpoint, and their interface to openraft.
+
+pub(crate) mod applied;
+pub(crate) mod compaction;
+mod copy;
+pub(crate) mod log;
+mod log_index;
+pub(crate) mod raft_storage;
+pub(crate) mod transfer;
+
+pub(crate) use copy::{Store, Stored};

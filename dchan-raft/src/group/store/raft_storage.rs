@@ -1,0 +1,208 @@
+//! The storage traits of openraft, on a [`Store`].
+
+use std::{
+    collections::BTreeSet,
+    fmt::Debug,
+    io,
+    ops::{Bound, Range, RangeBounds},
+    sync::Arc,
+};
+
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use openraft::{
+    LogIdOptionExt, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, alias,
+    storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine},
+};
+
+use super::{
+    Store,
+    transfer::{Incoming, Outgoing, Received},
+};
+use crate::group::{
+    disk::checkpoint::Checkpoint,
+    types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote, batch_of},
+};
+
+/// The size of the entries that are read or sent together, in bytes. A larger entry goes alone.
+const MAX_READ: usize = 1 << 20;
+
+pub(crate) type Raft = openraft::Raft<TypeConfig, RaftStorage>;
+pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
+
+pub(crate) enum SnapshotData {
+    /// The checkpoint of a copy.
+    Stored(Arc<Checkpoint>),
+    Received(Box<Received>),
+}
+
+#[derive(Clone)]
+pub(crate) struct RaftStorage(pub(crate) Arc<Store>);
+
+impl RaftLogReader<TypeConfig> for RaftStorage {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> io::Result<Vec<Entry>> {
+        self.0.log.read(half_open(&range), usize::MAX).await
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let mut entries = self.0.log.read(start..end, MAX_READ).await?;
+        // The replication of a former leader may still ask for entries that have been purged.
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
+    }
+
+    /// The default reads the whole range into memory.
+    async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let start = (self.0.log.clone(), half_open(&range));
+        let batches = stream::try_unfold(start, |(log, range)| async move {
+            let entries = log.read(range.clone(), MAX_READ).await?;
+            let rest = entries.last().map(|last| (log, last.log_id.index + 1..range.end));
+            io::Result::Ok(rest.map(|rest| (stream::iter(entries).map(io::Result::Ok), rest)))
+        });
+        batches.try_flatten().boxed()
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.0.log.vote())
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for RaftStorage {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        Ok(LogState { last_purged_log_id: self.0.log.purged(), last_log_id: self.0.log.last() })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.0.log.save_vote(*vote).await
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries = entries.into_iter().collect();
+        self.0.log.append(entries, callback).await
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.0.log.truncate(last.next_index()).await
+    }
+
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.0.log.purge(upto).await
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for RaftStorage {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let header = &self.0.applied.lock().header;
+        Ok((header.applied, header.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
+    {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let output = self.0.apply(&entry).await?;
+            match responder {
+                Some(responder) => responder.send(output),
+                // A long run of entries from memory must not keep other tasks from the thread.
+                None if batch_of(&entry).is_some() => tokio::task::coop::consume_budget().await,
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The member writes checkpoints by itself, and then has openraft ask for the latest one. So a checkpoint that
+    /// fails does not end Raft.
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
+        if force {
+            Some(Builder::Write(self.0.clone()))
+        } else {
+            self.0.checkpoint().map(Builder::Done)
+        }
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        Builder::Write(self.0.clone())
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
+        let store = self.0.clone();
+        let install = move || match data {
+            SnapshotData::Received(received) => store.install(*received),
+            SnapshotData::Stored(checkpoint) => store.install(copy_of(checkpoint, &store)?),
+        };
+        self.0.disk.run(install).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.0.checkpoint().map(snapshot_of))
+    }
+}
+
+pub(crate) enum Builder {
+    Write(Arc<Store>),
+    Done(Arc<Checkpoint>),
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for Builder {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let store = match self {
+            Self::Done(checkpoint) => return Ok(snapshot_of(checkpoint.clone())),
+            Self::Write(store) => store.clone(),
+        };
+        let disk = store.disk.clone();
+        disk.run(move || store.write_checkpoint(&BTreeSet::new())).await.map(snapshot_of)
+    }
+}
+
+fn snapshot_of(checkpoint: Arc<Checkpoint>) -> Snapshot {
+    Snapshot { meta: checkpoint.header.snapshot_meta(), snapshot: SnapshotData::Stored(checkpoint) }
+}
+
+/// Transfers the checkpoint of another copy in this process. Blocks.
+fn copy_of(checkpoint: Arc<Checkpoint>, to: &Store) -> io::Result<Received> {
+    let size = Outgoing::size_of(&checkpoint);
+    let mut incoming = Incoming::new(&to.disk, checkpoint.header.clone(), size)?;
+    let mut outgoing = Outgoing::new(checkpoint)?;
+    while let Some(part) = outgoing.next_part()? {
+        incoming.add(&part)?;
+    }
+    incoming.finish(to.state_type)
+}
+
+fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => end.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}

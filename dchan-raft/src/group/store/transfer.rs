@@ -1,0 +1,144 @@
+//! A snapshot as a sequence of parts: the state of a checkpoint, and then its blobs. Both ends block, and hold one part
+//! in memory.
+
+use std::{
+    io::{self, Read},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::group::{
+    disk::{
+        DataFile, Disk,
+        blobs::{BlobReader, BlobWriter},
+        blocks::BlockReader,
+        checkpoint::{Checkpoint, CheckpointWriter, Contents, Header, PLACE_LEN, read_place},
+    },
+    state_machine::StateType,
+};
+
+/// The size of a part in bytes, apart from its last blob.
+const PART_LEN: usize = 512 << 10;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Part {
+    State(Bytes),
+    /// Blobs in ascending order, each with its number and its checksum.
+    Blobs(Vec<(u64, u32, Bytes)>),
+}
+
+/// The sending end.
+pub(crate) struct Outgoing {
+    _checkpoint: Arc<Checkpoint>,
+    reader: BlockReader,
+    blobs: BlobReader,
+    is_in_state: bool,
+}
+
+impl Outgoing {
+    pub(crate) fn new(checkpoint: Arc<Checkpoint>) -> io::Result<Self> {
+        let (reader, blobs) = (checkpoint.reader()?, BlobReader::new(checkpoint.disk.clone()));
+        Ok(Self { _checkpoint: checkpoint, reader, blobs, is_in_state: true })
+    }
+
+    /// Returns an upper bound of the space that a snapshot needs, in bytes.
+    pub(crate) fn size_of(checkpoint: &Checkpoint) -> u64 {
+        checkpoint.size + checkpoint.blob_bytes
+    }
+
+    pub(crate) fn next_part(&mut self) -> io::Result<Option<Part>> {
+        if self.is_in_state {
+            let mut bytes = Vec::new();
+            self.reader.by_ref().take(PART_LEN as u64).read_to_end(&mut bytes)?;
+            if !bytes.is_empty() {
+                return Ok(Some(Part::State(bytes.into())));
+            }
+            self.reader.next_section()?;
+            self.is_in_state = false;
+        }
+        let (mut blobs, mut len) = (Vec::new(), 0);
+        while len < PART_LEN
+            && let Some((blob, place)) = read_place(&mut self.reader)?
+        {
+            blobs.push((blob, place.checksum, Bytes::copy_from_slice(self.blobs.read(place)?)));
+            len += PLACE_LEN + place.len as usize;
+        }
+        Ok((!blobs.is_empty()).then_some(Part::Blobs(blobs)))
+    }
+}
+
+/// The receiving end. If it is dropped, its files are collected.
+pub(crate) struct Incoming {
+    disk: Arc<Disk>,
+    header: Header,
+    checkpoint: CheckpointWriter,
+    blobs: BlobWriter,
+    /// The lowest number that the next blob may have.
+    next_blob: u64,
+    /// The number of bytes that may still arrive.
+    left: u64,
+}
+
+/// A snapshot that is on the disk and loaded, but not in effect.
+pub(crate) struct Received {
+    pub(super) temporary: Arc<DataFile>,
+    pub(crate) checkpoint: Checkpoint,
+    pub(super) contents: Contents,
+}
+
+impl Incoming {
+    pub(crate) fn new(disk: &Arc<Disk>, header: Header, size: u64) -> io::Result<Self> {
+        let (checkpoint, blobs) =
+            (CheckpointWriter::new(disk, &header)?, BlobWriter::new(disk.clone()));
+        Ok(Self { disk: disk.clone(), header, checkpoint, blobs, next_blob: 0, left: size })
+    }
+
+    pub(crate) fn add(&mut self, part: &Part) -> io::Result<()> {
+        match part {
+            Part::State(bytes) => {
+                self.count(bytes.len())?;
+                self.checkpoint
+                    .state()
+                    .ok_or_else(|| invalid("state after blobs"))?
+                    .write_all(bytes)
+            }
+            Part::Blobs(blobs) => {
+                blobs.iter().try_for_each(|(blob, sum, bytes)| self.add_blob(*blob, *sum, bytes))
+            }
+        }
+    }
+
+    /// Fsyncs the snapshot, and loads it.
+    pub(crate) fn finish(self, state_type: StateType) -> io::Result<Received> {
+        let _blob_files = self.blobs.finish()?;
+        let (temporary, handle) = self.checkpoint.finish()?;
+        let contents = Contents::read(&self.disk, &handle, state_type)?;
+        let checkpoint = Checkpoint::new(&self.disk, handle, self.header, &contents.blobs)?;
+        Ok(Received { temporary, checkpoint, contents })
+    }
+
+    fn add_blob(&mut self, blob: u64, checksum: u32, bytes: &[u8]) -> io::Result<()> {
+        self.count(PLACE_LEN + bytes.len())?;
+        if !(self.next_blob..self.header.next_blob).contains(&blob) {
+            return Err(invalid("a blob that is out of order"));
+        }
+        if crc32fast::hash(bytes) != checksum {
+            return Err(invalid("a blob that does not match its checksum"));
+        }
+        self.next_blob = blob + 1;
+        let place = self.blobs.write(bytes, checksum)?;
+        self.checkpoint.place(blob, place)
+    }
+
+    fn count(&mut self, bytes: usize) -> io::Result<()> {
+        let left = self.left.checked_sub(bytes as u64);
+        self.left = left.ok_or_else(|| invalid("more bytes than it has announced"))?;
+        Ok(())
+    }
+}
+
+fn invalid(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, format!("the snapshot has {what}"))
+}
