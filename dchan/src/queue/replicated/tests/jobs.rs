@@ -1,7 +1,5 @@
 //! What a replicated queue does without faults.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use dchan_core::{Headers, JobId};
 use futures::future::join_all;
@@ -30,7 +28,8 @@ async fn jobs_arrive_in_push_order_with_their_ids_and_headers() {
 #[tokio::test(start_paused = true)]
 async fn ids_and_keys_hold_for_the_cluster_until_the_job_is_over() {
     let (cluster, queue) = start().await;
-    let other = cluster.node(0).queue::<u32>("q").replicated().await.unwrap();
+    let other =
+        cluster.node(0).queue::<u32>("q").replicated().keep_outcomes(LONG / 6).await.unwrap();
     let (id, mut worker) = (JobId(7), worker(&cluster.node(WORKER), 1).await);
     assert_eq!(queue.push(1).id(id).unique("k").await.unwrap(), PushOutcome::Added(id));
     let job = next(&mut worker).await;
@@ -41,13 +40,13 @@ async fn ids_and_keys_hold_for_the_cluster_until_the_job_is_over() {
     reaches(&queue, id, JobStatus::Done).await;
 
     assert_eq!(
-        other.push(4).id(id).unique("k").remember(LONG * 1000).await.unwrap(),
+        other.push(4).id(id).unique("k").remember(LONG).await.unwrap(),
         PushOutcome::Added(id)
     );
     next(&mut worker).await.done();
-    sleep(LONG * 999).await;
+    sleep(LONG / 2).await;
     assert_eq!(queue.push(5).id(id).await.unwrap(), PushOutcome::Known { id, state: None });
-    sleep(LONG * 2).await;
+    sleep(LONG).await;
     assert_eq!(queue.state(id).await.unwrap(), JobStatus::Unknown);
     assert_eq!(queue.push(6).id(id).await.unwrap(), PushOutcome::Added(id));
 }
@@ -146,12 +145,14 @@ async fn a_cluster_without_founders_says_so() {
 #[tokio::test(start_paused = true)]
 async fn one_founder_keeps_its_jobs_and_delays_across_a_restart() {
     let cluster = Cluster::start(1).founders(1).await;
-    let (queue, pushed) =
-        (cluster.node(0).queue::<u32>("q").replicated().await.unwrap(), Instant::now());
-    queue.push(1).after(Duration::from_secs(30)).await.unwrap();
+    let queue = cluster.node(0).queue::<u32>("q").replicated().await.unwrap();
+    let delayed = queue.push(1).after(LONG * 10).await.unwrap().id();
     queue.push(2).await.unwrap();
-    let mut worker = worker(&cluster.restart(0).await, 2).await;
-    assert_eq!([*next(&mut worker).await], [2]);
-    while *next(&mut worker).await != 1 {}
-    assert!(pushed.elapsed() >= Duration::from_secs(30));
+    let node = cluster.restart(0).await;
+    let (queue, mut worker) =
+        (node.queue::<u32>("q").replicated().await.unwrap(), worker(&node, 2).await);
+    let ready = next(&mut worker).await;
+    assert_eq!((*ready, queue.state(delayed).await), (2, Ok(JobStatus::Delayed)));
+    sleep(LONG * 10).await;
+    assert_eq!(*next(&mut worker).await, 1);
 }
