@@ -8,6 +8,8 @@ mod checkpoint;
 mod history;
 mod jobs;
 mod receipts;
+#[cfg(test)]
+mod recorded_tests;
 mod sessions;
 #[cfg(test)]
 mod tests;

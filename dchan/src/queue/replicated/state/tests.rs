@@ -11,8 +11,8 @@ use crate::queue::{
 
 /// A member without files.
 #[derive(Default)]
-struct Replica {
-    state: State,
+pub(super) struct Replica {
+    pub(super) state: State,
     blobs: CountedBlobs,
     now: Millis,
     sequence: u64,
@@ -37,7 +37,11 @@ impl Blobs for CountedBlobs {
 }
 
 impl Replica {
-    fn apply(&mut self, ops: Vec<Op>) -> Applied {
+    pub(super) fn at(now: Millis) -> Self {
+        Self { now, ..Self::default() }
+    }
+
+    pub(super) fn apply(&mut self, ops: Vec<Op>) -> Applied {
         let entry = Entry { wall: 1_800_000_000, ops }.encode();
         self.state.apply(&entry, Duration::from_millis(self.now), &mut self.blobs).unwrap()
     }
@@ -64,7 +68,7 @@ impl Replica {
         self.apply(vec![Op::Done(self.number(id))]);
     }
 
-    fn checkpoint(&self) -> Vec<u8> {
+    pub(super) fn checkpoint(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.state.freeze()(&mut bytes).unwrap();
         bytes
