@@ -41,6 +41,8 @@ impl World {
         let starting = Cluster::start(5).founders(3).data_dir(root.path());
         let cluster = starting.config(|config| config.times.lane = Duration::from_secs(10)).await;
         let client = cluster.without_disk(6).await;
+        // The first replicated queue needs all nodes, some of which the tests kill.
+        client.queue::<u32>("first").replicated().await.unwrap();
         Self { cluster, client, _root: root }
     }
 
@@ -101,8 +103,12 @@ fn keyed(number: u32, key: &str) -> Unstored {
 
 /// Completes jobs until none has come for a while, and returns them in their order.
 async fn drain(worker: &mut Worker<u32>) -> Vec<u32> {
+    drain_until_quiet_for(worker, QUIET).await
+}
+
+async fn drain_until_quiet_for(worker: &mut Worker<u32>, quiet: Duration) -> Vec<u32> {
     let mut done = Vec::new();
-    while let Ok(job) = timeout(QUIET, worker.recv()).await {
+    while let Ok(job) = timeout(quiet, worker.recv()).await {
         let job = job.unwrap().unwrap();
         done.push(*job);
         job.done();
@@ -152,7 +158,7 @@ async fn jobs_move_in_order_with_all_that_is_known_of_them() {
 /// Kills a node at each of many points of a move. The worker completes what arrives, so that ids deduplicate nothing.
 async fn kill_at_many_points(victims: &[usize]) {
     let world = World::start().await;
-    let _opened = world.replicated().await;
+    let queue = world.replicated().await;
     world.cluster.delay(Duration::from_millis(10)..Duration::from_millis(11));
     let mut worker = world.worker().await;
     for round in 0..16 {
@@ -169,13 +175,17 @@ async fn kill_at_many_points(victims: &[usize]) {
         for at in victims {
             world.cluster.kill(*at).await;
         }
-        let mut done = drain(&mut worker).await;
+        let mut done = drain_until_quiet_for(&mut worker, Duration::from_secs(1)).await;
         for at in victims {
             world.cluster.restart(*at).await;
         }
-        WAIT.until("the jobs have left", || world.home(HOME).is_none_or(|home| !home.has_jobs()))
-            .await;
-        done.extend(drain(&mut worker).await);
+        let has_ended = |home: Arc<Home>| !home.dir.join("moving").exists();
+        WAIT.until("the move ends", || world.home(HOME).is_none_or(has_ended)).await;
+        while queue.counts().await.unwrap() != JobCounts::default() {
+            done.extend(drain_until_quiet_for(&mut worker, Duration::from_secs(1)).await);
+        }
+        // A new leader serves the jobs last that its predecessor has lent.
+        let done = if victims == [HOME] { done } else { sorted(done) };
         assert_eq!(done, Vec::from_iter(jobs), "round {round}");
     }
 }
