@@ -12,6 +12,8 @@ mod seq_map;
 mod state_machine;
 mod status;
 mod store;
+#[cfg(test)]
+mod tests;
 mod types;
 
 use std::{any::Any, io, marker::PhantomData, sync::Arc, time::Duration};

@@ -79,10 +79,9 @@ pub(crate) async fn found(engine: &Engine) -> Result<(), FoundError> {
 
 async fn attempt(engine: &Engine, began: Instant) -> Result<(), Setback> {
     let epoch = engine.epoch();
-    if engine.report().standing.group().is_some_and(|group| group.epoch == epoch)
-        && engine.status.borrow().is_known
-        || !engine.tagged().is_empty()
-    {
+    let is_known =
+        matches!(engine.report().standing, Standing::Known(group) if group.epoch == epoch);
+    if is_known || !engine.tagged().is_empty() {
         return Ok(());
     }
     let parties = parties(engine).await?;

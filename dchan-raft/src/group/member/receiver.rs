@@ -1,9 +1,17 @@
 //! Receives one snapshot at a time. A new offer replaces the transfer before it.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing::warn;
 
 use crate::group::{
     disk::checkpoint::Header,
@@ -11,7 +19,7 @@ use crate::group::{
         Store,
         transfer::{Incoming, Part, Received},
     },
-    types::Vote,
+    types::{TARGET, Vote},
 };
 
 /// How long an incomplete snapshot is kept after its last part.
@@ -21,6 +29,8 @@ pub(super) struct Receiver {
     store: Arc<Store>,
     /// Only blocking jobs wait for this lock.
     transfer: Arc<Mutex<Option<Transfer>>>,
+    /// Whether a snapshot that cannot be loaded has been logged. The leader sends it again and again.
+    has_warned: AtomicBool,
 }
 
 struct Transfer {
@@ -33,7 +43,7 @@ struct Transfer {
 
 impl Receiver {
     pub(super) fn new(store: Arc<Store>) -> Self {
-        Self { store, transfer: Arc::default() }
+        Self { store, transfer: Arc::default(), has_warned: AtomicBool::new(false) }
     }
 
     /// Begins a transfer of `size` bytes. Returns `false` if the disk has no room for it.
@@ -79,7 +89,14 @@ impl Receiver {
             let transfer = take(&mut slot.lock(), id, parts)?;
             Ok((transfer.vote, Box::new(transfer.incoming.finish(state_type)?)))
         };
-        self.store.disk.run(finish).await
+        let loaded = self.store.disk.run(finish).await;
+        if let Err(error) = &loaded
+            && error.kind() == io::ErrorKind::Unsupported
+            && !self.has_warned.swap(true, Relaxed)
+        {
+            warn!(target: TARGET, %error, "this node cannot catch up with the replicated queues: start the version of dchan that their leader runs");
+        }
+        loaded
     }
 
     /// Gives up a transfer whose sender has gone silent.

@@ -314,6 +314,8 @@ impl Supervisor {
                 }
             },
             State::Damaged(_) => Some(Aside::Damaged),
+            // The view has reached the epoch of the copy only just now.
+            State::Closed if !self.is_ahead() => return Ok(Err("it is opening its copy")),
             _ => Some(Aside::Superseded),
         };
         self.give_up_copy(aside).await?;
@@ -337,7 +339,8 @@ impl Supervisor {
                 self.give_up_copy(None).await?;
                 info!(target: TARGET, "this node is no founder, so its copy of the replicated queues is deleted");
             }
-            _ => self.give_up_copy(Some(Aside::Damaged)).await?,
+            State::Damaged(_) => self.give_up_copy(Some(Aside::Damaged)).await?,
+            _ => {}
         }
         Ok(Ok(()))
     }

@@ -1,0 +1,144 @@
+//! A cluster gets exactly one group, whatever happens during its birth.
+
+use std::time::Duration;
+
+use dchan_core::Faults;
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::cluster::{Cluster, WAIT, addr, secs};
+use crate::group::{FoundError, Status};
+
+#[tokio::test(start_paused = true)]
+async fn idle_members_have_no_files_and_send_nothing() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.start_all(1..=3).await;
+    sleep(secs(60)).await;
+    assert!(cluster.machines.values().all(|machine| !machine.has("/replicated")));
+    assert_eq!(cluster.network.connections(&addr(1), &addr(2)), 0);
+    assert_eq!(cluster.status(1), Status::default());
+    cluster.members[&1].node.abort();
+    assert!(WAIT.soon("the end", cluster.members[&1].group.lead()).await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn founders_that_found_at_once_get_one_group() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(3, seed);
+        let delay = Duration::ZERO..Duration::from_millis(seed);
+        cluster.network.set_faults(Faults { delay, cut_every: 0 });
+        cluster.start_all(1..=4).await;
+        let founded = join_all((1..=3).map(|founder| cluster.found(founder))).await;
+        assert_eq!(founded, [Ok(()), Ok(()), Ok(())], "seed {seed}");
+        let (_, term) = cluster.leader().await;
+        assert_eq!(term.lowest_version(), Some(7));
+        cluster.add(0..3, 10).await;
+        cluster.check().await;
+        assert!((1..=4).all(|node| cluster.status(node).is_known));
+        assert!(!cluster.machines[&4].has("/replicated/copy"), "it is no founder");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_names_the_founder_that_cannot_keep_a_copy() {
+    for (has_dir, text) in [(false, "data directory"), (true, "earlier version")] {
+        let mut cluster = Cluster::new(2, 1);
+        cluster.start(1).await;
+        let error = cluster.found(1).await.unwrap_err();
+        assert!(matches!(&error, FoundError::Unanswered(text) if text.contains("n2:1")), "{error}");
+        let _other = cluster.start_node(2, has_dir).await;
+        let Err(FoundError::Unable(reason)) = cluster.found(1).await else { panic!("it is able") };
+        assert!(reason.contains("n2:1") && reason.contains(text), "{reason}");
+        assert!(!cluster.machines[&1].has("/replicated"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_of_an_earlier_release_that_is_no_founder_does_not_matter() {
+    let mut cluster = Cluster::new(1, 1);
+    cluster.start(1).await;
+    let _other = cluster.start_node(2, true).await;
+    cluster.found(1).await.unwrap();
+    cluster.leader().await;
+}
+
+/// Returns a cluster whose last founder has lost its power after this many changes of its disk during a birth, unless
+/// it had a copy by then.
+async fn interrupted(founders: u64, changes: u64) -> Option<Cluster> {
+    let mut cluster = Cluster::new(founders, changes);
+    cluster.start_all(1..=founders).await;
+    cluster.machines[&founders].state().fuse = Some(changes);
+    let _may_fail = cluster.found(1).await;
+    sleep(secs(1)).await;
+    let is_early = !cluster.machines[&founders].has("/replicated/copy");
+    cluster.kill(founders).await;
+    is_early.then_some(cluster)
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_leads_until_every_founder_has_an_entry() {
+    let mut elections = 0;
+    for changes in (0..).step_by(3) {
+        let Some(mut cluster) = interrupted(3, changes).await else { break };
+        cluster.assert_no_leader().await;
+        elections += u32::from(cluster.status(1).leader.is_some());
+        cluster.start(3).await;
+        cluster.add(0..2, 10).await;
+        cluster.check().await;
+    }
+    assert!(elections > 0, "the other two have never had a majority");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_birth_that_cannot_be_finished_is_replaced() {
+    let mut begun = 0;
+    for changes in (0..).step_by(2) {
+        let Some(mut cluster) = interrupted(2, changes).await else { break };
+        begun += u32::from(cluster.machines[&1].has("/replicated/copy"));
+        // The second founder never returns, and the first one has no majority without it.
+        cluster.list.remove(2);
+        cluster.set_founders(&[1, 3]);
+        cluster.start(3).await;
+        cluster.add(0..2, 10).await;
+        cluster.check().await;
+    }
+    assert!(begun > 0, "no birth has begun");
+}
+
+#[tokio::test(start_paused = true)]
+async fn founders_that_change_during_a_birth_get_one_group() {
+    for millis in 0..25 {
+        let mut cluster = Cluster::new(1, millis);
+        cluster
+            .network
+            .set_faults(Faults { delay: Duration::ZERO..Duration::from_millis(4), cut_every: 0 });
+        cluster.start_all(1..=2).await;
+        let second = async {
+            sleep(Duration::from_millis(millis)).await;
+            cluster.set_founders(&[2]);
+            cluster.found(2).await
+        };
+        let _either_may_fail = tokio::join!(cluster.found(1), second);
+        cluster.add(0..2, 10).await;
+        cluster.check().await;
+        WAIT.until("the first has no copy", || !cluster.machines[&1].has("/replicated/copy")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hasty_replacement_founds_no_second_group() {
+    let mut cluster = Cluster::running(1).await;
+    cluster.start(2).await;
+    WAIT.until("it knows the group", || cluster.status(2).is_known).await;
+    cluster.kill(1).await;
+    cluster.list.remove(1);
+    cluster.kill(2).await;
+    cluster.set_founders(&[3]);
+    cluster.start_all([2, 3]).await;
+    cluster.found(3).await.unwrap();
+    cluster.assert_no_leader().await;
+    cluster.fault(3, "has no copy").await;
+    cluster.start(1).await;
+    cluster.check().await;
+    assert_eq!(cluster.status(3).fault, None);
+}

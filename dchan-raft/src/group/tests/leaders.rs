@@ -1,0 +1,184 @@
+//! Terms, failover and the clock.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dchan_core::Faults;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    cluster::{Cluster, WAIT, secs},
+    toy::{Command, payload},
+};
+use crate::group::{Deposed, MAX_ENTRY};
+
+#[tokio::test(start_paused = true)]
+async fn a_killed_leader_has_a_successor_after_about_a_second() {
+    let (mut cluster, mut times) = (Cluster::running(3).await, Vec::new());
+    for round in 0..11 {
+        let (leader, term) = cluster.leader().await;
+        let killed = Instant::now();
+        cluster.kill(leader).await;
+        assert_eq!(term.commit(Bytes::new(), vec![]).await, Err(Deposed));
+        let (_, next) = cluster.leader().await;
+        times.push(killed.elapsed());
+        assert!(next.fence() > term.fence());
+        cluster.add(10 + round..11 + round, 100).await;
+        cluster.start(leader).await;
+        cluster.check().await;
+    }
+    times.sort();
+    assert!(times[5] < Duration::from_millis(1200) && times[10] < secs(3), "{times:?}");
+    cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_cut_off_loses_its_lease_and_its_entry() {
+    let mut cluster = Cluster::running(3).await;
+    let (leader, term) = cluster.leader().await;
+    let process = cluster.members[&leader].process.clone();
+    process.clone().run(term.confirm()).await.unwrap();
+    cluster.isolate(leader);
+    let (old, command) = (term.clone(), Command { add: vec![99], remove: vec![] }.encode());
+    let lost = tokio::spawn(
+        process.clone().run(async move { old.commit(command, vec![payload(99, 50)]).await }),
+    );
+    assert_eq!(process.run(term.confirm()).await, Err(Deposed));
+    assert!(!term.has_lease());
+    cluster.add(10..12, 100).await;
+    cluster.network.heal_all();
+    WAIT.soon("the term ends", term.ended()).await;
+    assert_eq!(lost.await.unwrap(), Err(Deposed));
+    cluster.check().await;
+    cluster.lose_power(leader).await;
+    cluster.start(leader).await;
+    cluster.check().await;
+    cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_restarts_keeps_the_promise_of_its_lease() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::running(3).await;
+        fastrand::seed(seed);
+        let ((leader, _), followers) = (cluster.leader().await, cluster.followers().await);
+        // The first follower has long been ready to vote, and only the second one gives the leader its lease.
+        cluster
+            .network
+            .partition(&super::cluster::addr(leader), &super::cluster::addr(followers[0]));
+        sleep(secs(3) + Duration::from_millis(25 * seed)).await;
+        cluster.isolate(leader);
+        cluster.kill(followers[1]).await;
+        cluster.start(followers[1]).await;
+        WAIT.until("another leads", || cluster.leading().is_some_and(|(next, _)| next != leader))
+            .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_steps_down_hands_over_at_once_unless_it_is_alone() {
+    for founders in [1, 3] {
+        let mut cluster = Cluster::running(founders).await;
+        let ((leader, term), began) = (cluster.leader().await, Instant::now());
+        let member = &cluster.members[&leader];
+        member.process.clone().run(member.group.step_down(secs(5))).await;
+        cluster.add(10..11, 10).await;
+        assert!(began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
+        assert_eq!(cluster.leader().await.0 == leader, founders == 1);
+        assert_eq!(term.has_lease(), founders == 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_follower_is_not_waited_for_and_holds_back_no_log() {
+    let mut cluster = Cluster::running(3).await;
+    let ((leader, term), slow) = (cluster.leader().await, cluster.followers().await[0]);
+    cluster.machines[&slow].state().latency = secs(3);
+    let began = Instant::now();
+    for key in 10..500 {
+        cluster.add(key..key + 1, 1000).await;
+        cluster.remove([key]).await;
+    }
+    assert!(began.elapsed() < secs(8), "{:?}", began.elapsed());
+    sleep(secs(4)).await;
+    assert!(cluster.machines[&leader].state().used() < 60_000);
+    cluster.machines[&slow].state().latency = Duration::from_millis(1);
+    cluster.check().await;
+    assert!(term.has_lease(), "there was an election");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_hangs_hands_over() {
+    let mut cluster = Cluster::running(3).await;
+    let (leader, _) = cluster.leader().await;
+    cluster.machines[&leader].state().latency = secs(1000);
+    cluster.add(10..12, 10).await;
+    assert_ne!(cluster.leader().await.0, leader);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_largest_entries_cause_no_election() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.segment = 4 << 20;
+    let delay = Duration::from_millis(20)..Duration::from_millis(35);
+    cluster.network.set_faults(Faults { delay, cut_every: 0 });
+    cluster.start_all(1..=3).await;
+    cluster.add(0..1, 0).await;
+    let (_, term) = cluster.leader().await;
+    cluster.add(1..5, MAX_ENTRY - 10).await;
+    cluster.commit(Command { add: (10..5000).collect(), remove: vec![] }, 127).await;
+    cluster.commit(Command { add: (5000..5100).collect(), remove: vec![] }, 1 << 14).await;
+    cluster.check().await;
+    assert!(term.has_lease());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_is_not_understood_stops_the_member() {
+    let cluster = Cluster::running(1).await;
+    let (_, term) = cluster.leader().await;
+    let commit = term.commit(Bytes::from_static(&[0xff]), vec![]);
+    assert_eq!(cluster.members[&1].process.clone().run(commit).await, Err(Deposed));
+    cluster.fault(1, "cannot be applied").await;
+    cluster.assert_no_leader().await;
+    cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_goes_on_whatever_the_wall_clocks_say() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.machines[&2].state().wall_clock += secs(3600);
+    cluster.machines[&3].state().wall_clock -= secs(3600);
+    cluster.start_all(1..=3).await;
+    let (first, began) = (cluster.commit(Command::default(), 0).await, Instant::now());
+    let assert_right = |time: Duration| {
+        let error = (time - first).abs_diff(began.elapsed());
+        assert!(error < Duration::from_millis(300), "the time is off by {error:?}");
+    };
+    for round in 0..6 {
+        // One wall clock is set while its member runs, and one while its member is stopped.
+        cluster.machines[&(round % 3 + 1)].state().wall_clock += secs(500);
+        sleep(secs(2)).await;
+        let (leader, _) = cluster.leader().await;
+        cluster.kill(leader).await;
+        assert_right(cluster.commit(Command::default(), 0).await);
+        cluster.machines[&leader].state().wall_clock += secs(7200);
+        cluster.start(leader).await;
+        cluster.check().await;
+        sleep(secs(2)).await;
+        cluster.members.values().for_each(|member| assert_right(member.group.now()));
+        for number in 1..=3 {
+            cluster.lose_power(number).await;
+        }
+        sleep(secs(100)).await;
+        cluster.start_all(1..=3).await;
+        assert_right(cluster.commit(Command::default(), 0).await);
+    }
+    let before = cluster.commit(Command::default(), 0).await;
+    for number in 1..=3 {
+        cluster.lose_power(number).await;
+        cluster.machines[&number].state().wall_clock -= secs(86_400);
+    }
+    cluster.start_all(1..=3).await;
+    let (leader, _) = cluster.leader().await;
+    assert!(cluster.members[&leader].group.now() >= before, "the time has gone back");
+}

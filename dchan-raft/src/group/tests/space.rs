@@ -1,0 +1,112 @@
+//! Space is given back, and a disk that fills up is noticed in time.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::{
+    cluster::{Cluster, SEGMENT, WAIT, secs},
+    toy::Command,
+};
+use crate::group::ReplicaState;
+
+async fn assert_shrinks_to(cluster: &Cluster, bytes: u64) {
+    let largest = || cluster.machines.values().map(|machine| machine.state().used()).max().unwrap();
+    WAIT.until("the files shrink", || if largest() <= bytes { Ok(()) } else { Err(largest()) })
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_few_old_blobs_keep_no_segments() {
+    let mut cluster = Cluster::running(3).await;
+    for key in 10..800 {
+        let remove = if key % 40 == 1 { vec![] } else { vec![key - 1] };
+        cluster.commit(Command { add: vec![key], remove }, 500).await;
+        assert!(cluster.machines[&1].state().used() < 25 * SEGMENT, "at {key}");
+    }
+    assert_shrinks_to(&cluster, 30 * 500 + 2 * SEGMENT).await;
+    cluster.check().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn space_is_given_back_after_the_last_entry_and_then_the_disks_rest() {
+    let mut cluster = Cluster::running(3).await;
+    cluster.add(10..200, 1000).await;
+    cluster.remove(0..200).await;
+    assert_shrinks_to(&cluster, SEGMENT / 2).await;
+    sleep(secs(10)).await;
+    cluster.machines.values().for_each(|machine| machine.state().fuse = Some(0));
+    sleep(secs(60)).await;
+    assert!(cluster.members.values().all(|member| !member.process.is_dead()), "a disk was written");
+}
+
+/// Adds keys from `first` on until the leader says that there is no room, and returns the next key and the reason.
+async fn fill(cluster: &mut Cluster, first: u32) -> (u32, String) {
+    for key in first..first + 1000 {
+        if let Some(reason) = cluster.leader().await.1.lack_of_room() {
+            return (key, reason);
+        }
+        cluster.add(key..key + 1, 500).await;
+    }
+    panic!("there is always room");
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disks_refuse_payloads_until_released_blobs_make_room() {
+    let mut cluster = Cluster::running(3).await;
+    cluster.machines.values().for_each(|machine| machine.state().capacity = 100_000);
+    sleep(secs(1)).await;
+    let ((_, term), mut first) = (cluster.leader().await, 10);
+    for _ in 0..3 {
+        let (next, reason) = fill(&mut cluster, first).await;
+        assert!(next > first + 60 && reason.contains("the disk of n"), "{first} {next} {reason}");
+        // Every segment stays a third alive, so only a compaction makes room.
+        for key in (first..next).filter(|key| key % 3 != 0) {
+            cluster.remove([key]).await;
+        }
+        assert_shrinks_to(&cluster, 50_000).await;
+        cluster.remove(0..next).await;
+        assert_shrinks_to(&cluster, 10_000).await;
+        WAIT.until("there is room", || term.lack_of_room().is_none()).await;
+        first = next;
+    }
+    cluster.check().await;
+    assert!(term.has_lease(), "a copy has stopped");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_full_follower_stops_nothing_and_returns_when_there_is_less_to_keep() {
+    let mut cluster = Cluster::running(3).await;
+    let ((leader, term), followers) = (cluster.leader().await, cluster.followers().await);
+    cluster.machines[&followers[0]].state().capacity = 40_000;
+    sleep(secs(1)).await;
+    cluster.add(10..200, 500).await;
+    sleep(secs(2)).await;
+    assert_eq!((term.lack_of_room(), cluster.status(followers[0]).fault), (None, None));
+    let copy = cluster.status(leader).copies.remove(followers[0] as usize - 1);
+    assert!(
+        copy.votes && matches!(&copy.state, ReplicaState::Missing(why) if why.contains("free")),
+        "{copy:?}"
+    );
+    cluster.kill(followers[1]).await;
+    WAIT.until("a majority lacks room", || term.lack_of_room()).await;
+    cluster.start(followers[1]).await;
+    cluster.remove(0..200).await;
+    cluster.check().await;
+    cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_disk_is_filled_by_others_comes_back_by_itself() {
+    let mut cluster = Cluster::running(1).await;
+    let used = cluster.machines[&1].state().used();
+    cluster.machines[&1].state().capacity = used;
+    let command = Command { add: vec![10], remove: vec![] };
+    assert_eq!(cluster.try_commit(&command, 2000).await, None);
+    cluster.fault(1, "free space").await;
+    sleep(Duration::from_secs(20)).await;
+    cluster.machines[&1].state().capacity = u64::MAX;
+    cluster.commit(command, 2000).await;
+    cluster.check().await;
+    assert_eq!(cluster.status(1).fault, None);
+}
