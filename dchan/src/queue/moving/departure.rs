@@ -68,8 +68,21 @@ pub(super) enum Request {
     Complete(Reply),
 }
 
-/// Takes the number of moved jobs, or the reason why some have not moved.
-pub(super) type Reply = oneshot::Sender<Result<usize, String>>;
+pub(super) type Reply = oneshot::Sender<Moved>;
+
+/// The result of a request. It is sent to other nodes, so fields may only be added.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Moved {
+    pub(super) jobs: usize,
+    /// Why the move is not complete.
+    pub(super) problem: Option<String>,
+}
+
+impl Moved {
+    pub(super) fn failed(problem: impl ToString) -> Self {
+        Self { jobs: 0, problem: Some(problem.to_string()) }
+    }
+}
 
 impl Departure {
     /// Reads the plan of a store that was just opened, and holds its jobs. Blocks.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::{
-    departure::{Plan, Reply, Request},
+    departure::{Moved, Plan, Reply, Request},
     transfer::{Fate, Outgoing, Transfer, origin_of, origin_of_pause},
 };
 use crate::queue::{
@@ -118,7 +118,7 @@ impl Mover {
                 Ok(Progress::More) => continue,
                 Ok(Progress::Wait) => WAIT_PERIOD,
                 Ok(Progress::Done) => {
-                    self.answer_waiters(Ok(self.moved));
+                    self.answer_waiters(None);
                     let mut requests = home.departure.requests.lock();
                     match requests.take_if(|requests| requests.is_empty()) {
                         Some(_) => return,
@@ -165,7 +165,9 @@ impl Mover {
             match request {
                 Request::Automatic => {}
                 // The caller may have stopped waiting.
-                Request::Begin(reply) => _ = reply.send(planned.clone().map(|()| 0)),
+                Request::Begin(reply) => {
+                    _ = reply.send(Moved { jobs: 0, problem: planned.clone().err() })
+                }
                 Request::Complete(reply) => self.waiters.push(reply),
             }
         }
@@ -289,9 +291,7 @@ impl Mover {
         let Some((id, reason)) = self.refused.values().next() else { return Ok(()) };
         store.hold(0);
         let jobs = self.refused.len();
-        Err(format!(
-            "{jobs} stay on this node until they are done or discarded, such as {id}: {reason}"
-        ))
+        Err(format!("job {id} stays until it is done or discarded ({jobs} in all): {reason}"))
     }
 
     /// Deletes the queue if nothing is left of it.
@@ -309,12 +309,13 @@ impl Mover {
         if is_new && let Some(held) = self.home.log.pass("move") {
             warn!(queue = %self.home.name, error = problem, suppressed = held.lines(), "jobs cannot move into the replicated queue");
         }
-        self.answer_waiters(Err(format!("after {} jobs, {problem}", self.moved)));
+        self.answer_waiters(Some(problem));
     }
 
-    fn answer_waiters(&mut self, result: Result<usize, String>) {
+    fn answer_waiters(&mut self, problem: Option<String>) {
+        let moved = Moved { jobs: self.moved, problem };
         // A caller may have stopped waiting.
-        self.waiters.drain(..).for_each(|reply| _ = reply.send(result.clone()));
+        self.waiters.drain(..).for_each(|reply| _ = reply.send(moved.clone()));
     }
 
     fn end_backlog(&self) {

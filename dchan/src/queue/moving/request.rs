@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::departure::{Reply, Request};
+use super::departure::{Moved, Reply, Request};
 use crate::queue::{
     FOR_ALL, OpenQueueError, QUEUES_TAG, QueueAt, QueueError, nodes_with_queues,
     open::Settings,
@@ -29,9 +29,6 @@ struct Move {
     queue: Namespace,
 }
 
-/// The number of moved jobs, or the reason why some have not moved.
-type Moved = Result<usize, String>;
-
 /// Makes a name replicated, and moves the jobs of all nodes. Returns their number.
 pub(crate) async fn replicate_everywhere(
     queues: &Queues,
@@ -42,19 +39,19 @@ pub(crate) async fn replicate_everywhere(
     let ask = async |at| (at, ask_to_move(node, at, queue).await);
     let (mut moved, mut problems) = (0_usize, Vec::new());
     let view = node.view().borrow().clone();
-    for (at, result) in join_all(nodes_with_queues(node).into_iter().map(ask)).await {
-        match (result, view.nodes.get(&at)) {
-            (Ok(jobs), _) => moved = moved.saturating_add(jobs),
-            (Err(problem), Some(entry)) => problems.push(format!("{}: {problem}", entry.addr)),
-            (Err(problem), None) => problems.push(format!("node {at}: {problem}")),
-        }
+    for (at, Moved { jobs, problem }) in
+        join_all(nodes_with_queues(node).into_iter().map(ask)).await
+    {
+        let name = view.nodes.get(&at).map_or(format!("node {at}"), |entry| entry.addr.to_string());
+        moved = moved.saturating_add(jobs);
+        problems.extend(problem.map(|problem| format!("{name}: {problem}")));
     }
     problems.extend(absent_nodes(node, queue).await);
     if problems.is_empty() {
         return Ok(moved);
     }
     Err(QueueError::Refused(format!(
-        "the queue is replicated and {moved} jobs have moved, but some nodes may still have jobs ({})",
+        "the queue is replicated and {moved} jobs have moved, but not all nodes have finished ({})",
         problems.join("; ")
     )))
 }
@@ -63,15 +60,17 @@ async fn ask_to_move(node: &Node, at: NodeId, queue: &Namespace) -> Moved {
     let request = Move { queue: queue.clone() };
     match node.ask_live_node(at, MOVES, request, SILENCE_TIMEOUT, MOVE_TIMEOUT).await {
         Ok(moved) => moved,
-        Err(CallError::NoServer { .. }) => {
-            let queues =
-                QueueAt::new(node, at).try_status().await.map_err(|error| error.to_string())?;
-            let may_store = node.nodes_with(QUEUES_TAG, FOR_ALL).contains(&at)
-                || queues.iter().any(|status| status.name == *queue);
-            let old = "it runs dchan 0.3 or earlier, which cannot move jobs: upgrade it";
-            if may_store { Err(old.into()) } else { Ok(0) }
-        }
-        Err(error) => Err(QueueError::NoAnswer(error).to_string()),
+        Err(CallError::NoServer { .. }) => match QueueAt::new(node, at).try_status().await {
+            Ok(queues)
+                if node.nodes_with(QUEUES_TAG, FOR_ALL).contains(&at)
+                    || queues.iter().any(|status| status.name == *queue) =>
+            {
+                Moved::failed("it runs dchan 0.3 or earlier, which cannot move jobs: upgrade it")
+            }
+            Ok(_) => Moved::default(),
+            Err(error) => Moved::failed(error),
+        },
+        Err(error) => Moved::failed(QueueError::NoAnswer(error)),
     }
 }
 
@@ -105,10 +104,9 @@ impl Queues {
         let offered = self.node().serve_nodes(MOVES, move |Move { queue }| {
             let this = known.upgrade();
             async move {
-                let this = this.ok_or_else(|| "the node has stopped".to_owned())?;
+                let Some(this) = this else { return Moved::failed("it has stopped") };
                 let moved = this.request_move(&queue, Request::Complete).await;
-                let moved: Moved = moved.map_err(|error| describe(&error));
-                moved
+                moved.unwrap_or_else(|error| Moved::failed(describe(&error)))
             }
         });
         if let Err(error) = offered {
@@ -121,26 +119,26 @@ impl Queues {
         self: &Arc<Self>,
         queue: &Namespace,
     ) -> Result<(), OpenQueueError> {
-        self.request_move(queue, Request::Begin).await.map(drop)
+        let begun = self.request_move(queue, Request::Begin).await?;
+        begun.problem.map_or(Ok(()), |problem| Err(OpenQueueError::Store(problem, None)))
     }
 
     async fn request_move(
         self: &Arc<Self>,
         queue: &Namespace,
         request: fn(Reply) -> Request,
-    ) -> Result<usize, OpenQueueError> {
+    ) -> Result<Moved, OpenQueueError> {
         self.started().await;
         if self.is_keeper() {
             self.replicated_names.change(|names| _ = names.insert(queue.clone())).await;
         }
         self.opened().await;
         if !self.dir_of(queue).is_ok_and(|dir| fs::exists(&dir)) {
-            return Ok(0);
+            return Ok(Moved::default());
         }
         let home = self.open_here(queue.clone(), Settings::default()).await?;
         let (reply, replied) = oneshot::channel();
         self.wake_mover(&home, Some(request(reply)));
-        let moved = replied.await.map_err(|_| OpenError::NodeStopped)?;
-        moved.map_err(|problem| OpenQueueError::Store(problem, None))
+        Ok(replied.await.map_err(|_| OpenError::NodeStopped)?)
     }
 }

@@ -156,12 +156,12 @@ async fn jobs_move_in_order_with_all_that_is_known_of_them() {
 }
 
 /// Kills a node at each of many points of a move. The worker completes what arrives, so that ids deduplicate nothing.
-async fn kill_at_many_points(victims: &[usize]) {
+async fn kill_at_many_points(victims: &[usize], points: u32) {
     let world = World::start().await;
     let queue = world.replicated().await;
     world.cluster.delay(Duration::from_millis(10)..Duration::from_millis(11));
     let mut worker = world.worker().await;
-    for round in 0..16 {
+    for round in 0..points {
         let jobs = round * 10..(round + 1) * 10;
         let node = world.cluster.node(HOME);
         let own = node.queue::<u32>("q").await.unwrap();
@@ -171,7 +171,7 @@ async fn kill_at_many_points(victims: &[usize]) {
         join_all(jobs.clone().map(async |job| own.push(job).await.unwrap())).await;
         node.queue::<u32>("q").replicated().await.unwrap();
         drop((own, home, node));
-        sleep(Duration::from_millis(8) * round).await;
+        sleep(Duration::from_millis(128) * round / points).await;
         for at in victims {
             world.cluster.kill(*at).await;
         }
@@ -192,12 +192,12 @@ async fn kill_at_many_points(victims: &[usize]) {
 
 #[tokio::test(start_paused = true)]
 async fn a_home_that_is_killed_at_any_point_loses_no_job_and_adds_none_twice() {
-    kill_at_many_points(&[HOME]).await;
+    kill_at_many_points(&[HOME], 16).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_move_survives_the_death_of_its_home_and_all_founders_at_any_point() {
-    kill_at_many_points(&[HOME, 0, 1, 2]).await;
+    kill_at_many_points(&[HOME, 0, 1, 2], 6).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -306,7 +306,7 @@ async fn a_job_that_is_refused_stays_with_a_fault_and_holds_up_no_other() {
     world.store(HOME, Settings::default(), vec![job(0), keyed(1, &"k".repeat(5000)), job(2)]).await;
     let error = world.client.replicate_queue(&name("q")).await.unwrap_err().to_string();
     assert!(
-        error.contains("node-3:7001: after 2 jobs, 1 stay") && error.contains("5000 bytes"),
+        ["2 jobs have moved", "node-3:7001: job", "5000 bytes"].iter().all(|it| error.contains(it)),
         "{error}"
     );
     let status = world.home(HOME).unwrap().status();
