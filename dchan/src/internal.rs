@@ -4,7 +4,7 @@ use std::{io, path::Path, time::Duration};
 
 use dchan_core::{Namespace, NodeId};
 
-pub use crate::queue::{Export, ExportedJob};
+pub use crate::queue::{Export, ExportedJob, StoppedQueues};
 use crate::{
     Node, PushError, PushOutcome, QueueAt, QueueError, overview::CopyRow, queue::copy_rows,
 };

@@ -53,7 +53,7 @@ pub use self::{
     info::{JobState, QueueJob},
     open::{OpenQueue, OpenQueueError},
     push::{Push, PushError, PushOutcome},
-    replicated::{JobStatus, OpenReplicatedQueue, ReplicatedPush, ReplicatedQueue},
+    replicated::{JobStatus, OpenReplicatedQueue, ReplicatedPush, ReplicatedQueue, StoppedQueues},
     service::{QueueChange, QueueStatus},
     store::salvage,
     stranded::StrandedJobs,

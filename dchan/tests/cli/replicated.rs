@@ -60,6 +60,13 @@ fn one() -> (Cluster, Process) {
     (cluster, node)
 }
 
+/// Starts a worker. Its options must precede its command.
+fn work(cluster: &Cluster, args: &[&str], stdout: Stdio) -> Process {
+    let mut command = cluster.program();
+    command.args(["work", "--listen", "127.0.0.1:0", "--peers", &cluster.founders.join(",")]);
+    cluster.spawn_with(command.args(args), Stdio::null(), stdout).ready()
+}
+
 fn leader(cluster: &Cluster) -> usize {
     let queues = json(cluster, "jobs --json");
     cluster.founders.iter().position(|addr| queues[0]["addr"] == *addr).unwrap()
@@ -97,8 +104,8 @@ fn a_queue_is_replicated_listed_once_and_changed() {
 fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majority() {
     let (cluster, mut nodes) = three();
     let done = cluster.path("done");
-    let work = ["work", "numbers", "--", "echo", "{}"];
-    let _worker = cluster.run(&work, Stdio::null(), File::create(&done).unwrap().into()).ready();
+    let _worker =
+        work(&cluster, &["numbers", "--", "echo", "{}"], File::create(&done).unwrap().into());
     let mut pusher =
         cluster.run(&["push", "numbers", "--replicated"], Stdio::piped(), Stdio::null());
     let mut input = pusher.child.stdin.take().unwrap();
@@ -176,7 +183,7 @@ fn a_change_of_founders_waits_for_the_queues() {
 fn jobs_in_all_states_are_exported_and_imported_once() {
     let (cluster, _node) = one();
     ok(&cluster, "push own --attempts 1 --header shop=eu", "bad\n");
-    let worker = cluster.run(&["work", "own", "--", "false"], Stdio::null(), Stdio::null());
+    let worker = work(&cluster, &["own", "--", "false"], Stdio::null());
     until("the job has failed", || json(&cluster, "jobs --json")[0]["failed"] == 1);
     drop(worker);
     ok(&cluster, "jobs own --pause", "");
@@ -220,4 +227,55 @@ fn a_remembered_id_is_not_pushed_again() {
     {
         assert_eq!(run(&cluster, &wrong, "").code, 2, "{wrong}");
     }
+}
+
+#[test]
+fn a_survivor_is_exported_and_recovered_with_its_jobs() {
+    let (cluster, nodes) = three();
+    ok(&cluster, "push mails --replicated", "a\nb\n");
+    let (exported, survivor) = (ok(&cluster, "jobs mails --export", "").out, leader(&cluster));
+    let data = cluster.data(survivor);
+    let from_files =
+        |name| run(&cluster, &format!("jobs {name} --export --from {}", data.display()), "");
+    assert_eq!(from_files("mails").code, 4, "the node is running");
+    drop(nodes);
+    assert_eq!(from_files("mails").out, exported);
+    let other = from_files("males");
+    assert!(other.code == 1 && other.err.contains("mails"), "{other:?}");
+
+    let recovered =
+        cluster.program().args(["recover", "--yes", "--data"]).arg(data).output().unwrap();
+    let said = String::from_utf8(recovered.stdout).unwrap();
+    assert!(
+        said.contains("replicated queues  epoch 0, term") && said.contains("Later pushes are lost"),
+        "{said}"
+    );
+    let _survivor = cluster.node(survivor).ready();
+    assert_eq!(ok(&cluster, "jobs mails --export", "").out, exported);
+}
+
+#[test]
+fn the_damaged_copy_of_a_sole_founder_is_reported_and_salvaged() {
+    let (cluster, mut node) = one();
+    ok(&cluster, "push mails --replicated", "first\n");
+    ok(&cluster, "push mails --replicated", "damaged\n");
+    let salvage = || cluster.program().arg("salvage").arg(cluster.data(0)).output().unwrap();
+    assert_eq!(salvage().status.code(), Some(3), "the node is running");
+    node.signal("-TERM");
+    node.ends_with(0);
+    assert_eq!(salvage().status.code(), Some(0), "nothing is damaged");
+    for file in fs::read_dir(cluster.data(0).join("replicated/copy")).unwrap().map(Result::unwrap) {
+        let mut bytes = fs::read(file.path()).unwrap();
+        if let Some(at) = bytes.windows(7).position(|part| part == b"damaged") {
+            bytes[at] ^= 1;
+            fs::write(file.path(), bytes).unwrap();
+        }
+    }
+    let node = cluster.node(0).ready();
+    until("top names the fault", || run(&cluster, "top --json", "").out.contains("copy-fault"));
+    drop(node);
+    let salvaged = salvage();
+    assert_eq!(salvaged.status.code(), Some(1), "{salvaged:?}");
+    let _node = cluster.node(0).ready();
+    assert_eq!(json(&cluster, "jobs mails --json")[0]["text"], "first");
 }

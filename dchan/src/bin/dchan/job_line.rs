@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    time::{Duration, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -74,8 +74,9 @@ pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
     let line: JobLine = serde_json::from_slice(line).map_err(|error| without_place(&error))?;
     let JobLine { state, attempts, reason, due_in_ms, unique, .. } = line;
     let id = job_id(&line.id).map_err(|why| format!("`id`: {why}"))?;
-    let pushed_at = humantime::parse_rfc3339(&line.pushed_at)
-        .map_err(|_| "`pushed_at`: expected a time in UTC such as 2026-01-31T12:00:00Z")?;
+    let pushed_at = parse_time(&line.pushed_at).ok_or(
+        "`pushed_at`: expected a time in RFC 3339 from 1970 to 2105, such as 2026-01-31T12:00:00Z",
+    )?;
     if attempts > u8::MAX.into() {
         return Err(format!("`attempts` is {attempts}: expected at most {}", u8::MAX));
     }
@@ -96,6 +97,12 @@ pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
         .map_err(|error| format!("`value` does not fit `schema`: {error}"))?;
     let due_in = Duration::from_millis(due_in_ms);
     Ok(ExportedJob { id, state, attempts, pushed_at, due_in, reason, unique, headers, message })
+}
+
+fn parse_time(text: &str) -> Option<SystemTime> {
+    let seconds =
+        u32::try_from(chrono::DateTime::parse_from_rfc3339(text).ok()?.timestamp()).ok()?;
+    Some(UNIX_EPOCH + Duration::from_secs(seconds.into()))
 }
 
 fn decode(field: &str, text: &str) -> Result<Bytes, String> {

@@ -20,7 +20,6 @@ use crate::{
     log::TARGET,
     node::{NO_LEADER, has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
-    stderr,
     stop::Stop,
     table::table,
     wait_report::report_while_waiting,
@@ -28,6 +27,10 @@ use crate::{
 
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
+    if let (Some(dir), Some(queue)) = (&args.from, &args.queue) {
+        let exporter = Exporter::new(args.state.map(Into::into), &stop);
+        return stop.unless_requested(exporter.export_files(dir, queue)).await?;
+    }
     let node = start_viewer(&args.node, &stop).await?;
     if !has_quorum(&node) {
         warn!(target: TARGET, "{NO_LEADER}");
@@ -337,15 +340,11 @@ impl<'a> QueueQuery<'a> {
             let exported = exporter.export(&internal::replicated_queues(self.node), queue).await?;
             self.note_replicated(exported);
         }
-        exporter.flush().await?;
         let stranded = self.stranded.iter().map(StrandedJobs::count).fold(0, usize::saturating_add);
-        for (jobs, why) in [(stranded, "out of reach"), (exporter.unreadable, "unreadable")] {
-            self.faults.extend(
-                (jobs > 0).then(|| format!("the export lacks {} ({why})", count_jobs(jobs))),
-            );
+        if stranded > 0 {
+            self.faults.push(format!("the export lacks {} (out of reach)", count_jobs(stranded)));
         }
-        let note = if self.is_complete() { "" } else { ", but the export is incomplete" };
-        stderr::print(&format!("{} exported{note}\n", count_jobs(exporter.written)));
+        exporter.finish(self.is_complete()).await?;
         Ok(String::new())
     }
 

@@ -88,6 +88,9 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     shut_down(node).await;
     let Pushing { pushed, known, .. } = pushing;
     let returned = counts.read.load(Ordering::Relaxed).saturating_sub(pushed + known);
+    if pushing.args.import && pushing.is_input_over && pushing.number == 0 {
+        warn!(target: TARGET, "the input has no jobs: check that its export has succeeded");
+    }
     let account = pushing.account();
     if !account.is_empty() {
         stderr::print(&account);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::anyhow;
-use dchan::raft::{DataDirError, Recovery, RecoveryError, Survivor};
+use dchan::raft::{DataDirError, Recovery, RecoveryError, SurvivingQueues, Survivor};
 
 use crate::{
     exit::{Exit, Failure},
@@ -22,7 +22,8 @@ Use this only if most founders and their disks are gone for good. If their disks
 
 Examples:
   dchan recover --data /var/lib/dchan --dry-run
-      shows how far this survivor's log goes; of several survivors, recover only the one whose log goes furthest
+      shows how far this survivor's logs go; of several survivors, recover only the one whose logs go furthest, and
+      if they differ in that, the one whose replicated queues do
   dchan recover --data /var/lib/dchan
       asks, and then recovers; start the node as before, and add new founders with `dchan founders add`
 
@@ -37,7 +38,7 @@ Exit codes:
 /// What the operator must know before a recovery.
 const CONSEQUENCES: &str = "
 A recovery makes this node the only founder of its cluster, and cannot be undone.
-- This node keeps its jobs. Jobs on the disks of lost nodes are lost, unless they have copies.
+- This node keeps its own queues. The own queues of lost nodes are lost, unless they have copies.
 - Changes of the view after the last log entry are lost. Running nodes register their receivers again.
 - A former founder that meets a node of the recovered cluster gives up its vote and joins.
 - Former founders that meet only each other are still a majority of the old cluster, and would run it beside this one.
@@ -62,7 +63,13 @@ pub(crate) struct RecoverArgs {
 pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> {
     check_owner(&args.data)?;
     let recovery = Recovery::open(&args.data).await.map_err(failure)?;
-    write_to_stdout(describe(recovery.survivor()) + CONSEQUENCES, &stop).await?;
+    write_to_stdout(
+        describe(recovery.survivor())
+            + CONSEQUENCES
+            + queue_consequences(&recovery.survivor().queues),
+        &stop,
+    )
+    .await?;
     if args.dry_run {
         return Ok(Exit::Done);
     }
@@ -80,7 +87,7 @@ pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> 
 }
 
 /// Refuses to run as root in the directory of another user, whose node could not open the new files.
-fn check_owner(dir: &Path) -> Result<(), Failure> {
+pub(crate) fn check_owner(dir: &Path) -> Result<(), Failure> {
     // A directory that cannot be read is reported when it is opened.
     let Ok(Some(owner)) = dchan::internal::other_owner(dir) else { return Ok(()) };
     let error = anyhow!("{} belongs to user {owner}: run this as that user", dir.display());
@@ -96,8 +103,38 @@ fn describe(survivor: &Survivor) -> String {
         ("founders", founders.join(", ")),
         ("last log entry", format!("term {last_term}, index {last_index}")),
         ("view", format!("nodes: {nodes}, receivers: {receivers}")),
+        ("replicated queues", describe_queues(&survivor.queues)),
     ];
     table(&rows.map(|(name, value)| [name.to_owned(), value]))
+}
+
+fn describe_queues(queues: &SurvivingQueues) -> String {
+    match queues {
+        SurvivingQueues::Intact { epoch, last_term, last_index } => {
+            format!("epoch {epoch}, term {last_term}, index {last_index}")
+        }
+        SurvivingQueues::Damaged(reason) => format!("damaged: {reason}"),
+        _ => "no copy".into(),
+    }
+}
+
+/// Continues [`CONSEQUENCES`] with what becomes of the replicated queues.
+fn queue_consequences(queues: &SurvivingQueues) -> &'static str {
+    match queues {
+        SurvivingQueues::Intact { .. } => {
+            "\
+- The replicated queues go on from this node's last log entry. Later pushes are lost, even confirmed ones, and jobs that
+  ended later run again. Of several survivors, choose the one with the highest epoch, then term, and then index there.
+"
+        }
+        SurvivingQueues::Damaged(_) => {
+            "\
+- ALL REPLICATED QUEUES ARE LOST, because this node's copy is damaged. Prefer a survivor with an intact copy. The copy is
+  set aside, and `dchan jobs NAME --export --from DIR` reads what is left of it.
+"
+        }
+        _ => "- If the cluster has replicated queues, all of them are lost, because this node has no copy. Prefer a survivor with one.\n",
+    }
 }
 
 /// Asks on the terminal, and fails unless the answer is yes.

@@ -1,13 +1,20 @@
 //! `dchan salvage`: rebuilds damaged queues in a data directory.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
 
 use anyhow::anyhow;
-use dchan::salvage::{self, SalvageError, Salvaged};
+use dchan::{
+    internal::StoppedQueues,
+    salvage::{self, SalvageError, Salvaged},
+};
 
 use crate::{
     exit::{Exit, Failure},
     output::write_to_stdout,
+    recover::check_owner,
     stop::Stop,
 };
 
@@ -18,6 +25,8 @@ Examples:
       checks all queues and job copies of a stopped node, and rebuilds the damaged ones
   dchan salvage /var/lib/dchan/queues/mails
       rebuilds one queue that its node could not open; the node may keep running
+
+The replicated queues are rebuilt only on a sole founder. Any other founder replaces a damaged copy by itself.
 
 Exit codes:
   0    all queues can be opened, and all data was readable
@@ -37,7 +46,8 @@ pub(crate) struct SalvageArgs {
 /// Runs `dchan salvage`. A queue that cannot be salvaged does not stop the others.
 pub(crate) async fn run(args: SalvageArgs, stop: Stop) -> Result<Exit, Failure> {
     let dirs = salvage::queue_dirs(&args.dir).map_err(failure)?;
-    if dirs.is_empty() {
+    let has_replicated = StoppedQueues::exist_in(&args.dir);
+    if dirs.is_empty() && !has_replicated {
         write_to_stdout(format!("{}: there are no queues\n", args.dir.display()), &stop).await?;
     }
     let mut worst = Exit::Done;
@@ -64,7 +74,48 @@ pub(crate) async fn run(args: SalvageArgs, stop: Stop) -> Result<Exit, Failure> 
         write_to_stdout(text, &stop).await?;
         worst = worst.max(exit);
     }
+    if has_replicated {
+        let salvaging = tokio::task::spawn_blocking(move || replicated(&args.dir));
+        match stop
+            .unless_requested(salvaging)
+            .await?
+            .map_err(|error| Failure::new(Exit::Broken, error))?
+        {
+            Ok((text, exit)) => {
+                write_to_stdout(text, &stop).await?;
+                worst = worst.max(exit);
+            }
+            Err(failure) => worst = worst.max(failure.report()),
+        }
+    }
     Ok(worst)
+}
+
+/// Rebuilds the copy of the replicated queues in a data directory if it is damaged. Blocks.
+fn replicated(data: &Path) -> Result<(String, Exit), Failure> {
+    check_owner(data)?;
+    let name = format!("the replicated queues in {}", data.display());
+    let failure = |error: std::io::Error| {
+        let exit = if error.kind() == ErrorKind::ResourceBusy { Exit::Start } else { Exit::Broken };
+        Failure::new(exit, anyhow!(error).context(format!("cannot salvage {name}")))
+    };
+    let queues = StoppedQueues::open(data).map_err(failure)?;
+    let Some(damage) = queues.find_damage() else {
+        return Ok((format!("{name}: intact\n"), Exit::Done));
+    };
+    let is_cut = queues.damage().is_some();
+    let lost = queues.salvage().map_err(failure)?;
+    let mut text = format!(
+        "{name}: rebuilt: lost={lost}\n  The damage: {damage}.\n  \
+         The old files are set aside in the subdirectory `replicated`.\n"
+    );
+    if is_cut {
+        text += "  All changes after the damage are lost: later jobs are missing, and jobs that ended later run again.\n";
+    }
+    if lost > 0 {
+        text += "  The jobs whose content is lost fail when it is their turn.\n";
+    }
+    Ok((text, Exit::NotAllTaken))
 }
 
 fn report(dir: &Path, salvaged: &Salvaged) -> (String, Exit) {

@@ -17,6 +17,7 @@ mod push;
 mod report;
 mod state;
 mod status;
+mod stopped;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +38,7 @@ use self::member::Member;
 pub(crate) use self::{client::Client, founders::change_founders, report::copy_rows};
 pub use self::{
     handle::ReplicatedQueue, open::OpenReplicatedQueue, push::ReplicatedPush, status::JobStatus,
+    stopped::StoppedQueues,
 };
 
 /// The number of outcomes that a node reports before it exits. The leader has committed older ones long ago.

@@ -115,6 +115,10 @@ pub(crate) struct JobsArgs {
     /// Write the jobs with their states to stdout as JSON lines, for `dchan push NAME --import`. The jobs stay in the queue
     #[arg(long, requires = "queue", conflicts_with = "count", group = "change")]
     pub(crate) export: bool,
+    /// Export a replicated queue from files instead of the cluster: from the data directory of a stopped founder, or from
+    /// a copy that was set aside in its subdirectory `replicated`
+    #[arg(long, value_name = "DIR", value_parser = path(), requires = "export")]
+    pub(crate) from: Option<PathBuf>,
     /// Stop reporting the jobs that are out of reach on the absent node with this address; NAME limits this to one
     /// queue. No job is deleted
     #[arg(long, value_name = "ADDR", value_parser = trimmed, group = "change")]

@@ -208,10 +208,13 @@ impl Feeder {
                 environment::spawn_blocking(move || read_parts(&group, &blobs)).await??
             }
         };
-        // Without content, the job is over: a worker that was considered lost has completed it.
-        let Some(content) = content else { return Ok(()) };
-        let Some((headers, message)) = content::decode(&content) else {
-            let failure = Failure::Refused("this version of dchan cannot read the job".into());
+        // A job without content is usually over, because a worker that was considered lost has completed it. It then
+        // cannot fail.
+        let Some((headers, message)) = content.as_ref().and_then(content::decode) else {
+            let failure = Failure::Refused(match content {
+                Some(_) => "this version of dchan cannot read the job".into(),
+                None => "its content was damaged, and is lost".into(),
+            });
             self.leader.with(|agenda, state| {
                 agenda.fail_attempt(state, number, &failure, &self.leader.log)
             });

@@ -27,6 +27,7 @@ use tokio::{
 };
 
 use self::agenda::Agenda;
+pub(super) use self::queries::describe;
 use super::{
     protocol::{Answer, Request},
     state::State,

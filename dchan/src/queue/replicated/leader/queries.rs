@@ -116,7 +116,7 @@ pub(super) fn queue_status(
 }
 
 /// Describes a job that is in the state `shown`, at the time `now` of the group.
-pub(super) fn describe(number: JobNumber, job: &Job, shown: JobState, now: Millis) -> QueueJob {
+pub(crate) fn describe(number: JobNumber, job: &Job, shown: JobState, now: Millis) -> QueueJob {
     let due_in = if job.phase == Phase::Delayed { job.time.saturating_sub(now) } else { 0 };
     QueueJob {
         id: job.id(),
