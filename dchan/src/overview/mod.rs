@@ -114,13 +114,19 @@ impl Overview {
         found.extend(unanswered);
         #[cfg(feature = "queue")]
         let found = troubles::with_stranded(found, &self.stranded);
+        // The warm-up waits for an election, which is no problem once it is over.
+        if self.lasting.is_warming_up() {
+            self.lasting.forget(troubles::QUEUES_NO_LEADER);
+        }
         snapshot.troubles = self.lasting.filter(Instant::now(), found);
-        self.lasting.warm_up_while(snapshot.nodes.iter().any(troubles::is_undecided));
+        let is_undecided = snapshot.nodes.iter().any(troubles::is_undecided);
+        self.lasting.warm_up_while(is_undecided || self.replicated.lacks_leader());
         snapshot
     }
 
     /// Returns whether the snapshots so far may lack problems that exist already, because a node has neither answered
-    /// nor been silent for long enough to be reported. This ends a few seconds after the first snapshot at the latest.
+    /// nor been silent for long enough to be reported, or because the replicated queues may be electing a leader.
+    /// This ends a few seconds after the first snapshot at the latest.
     pub fn is_warming_up(&self) -> bool {
         self.lasting.is_warming_up()
     }

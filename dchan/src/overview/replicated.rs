@@ -21,6 +21,11 @@ pub(super) struct Replicated {
 }
 
 impl Replicated {
+    /// Returns whether the cluster has replicated queues, but no leader of them has answered.
+    pub(super) fn lacks_leader(&self) -> bool {
+        self.leader.is_none() && !(self.members.is_empty() && self.queues.is_empty())
+    }
+
     pub(super) fn update(&mut self, known: &Known, view: &View) {
         let answering = known.nodes.values().filter(|node| !node.is_silent);
         let reports = answering.filter_map(|node| Some((&node.addr, node.report.as_ref()?)));

@@ -75,7 +75,7 @@ fn leader(cluster: &Cluster) -> usize {
 #[test]
 fn a_queue_is_replicated_listed_once_and_changed() {
     let (cluster, _nodes) = three();
-    ok(&cluster, "push mails", "a\nb\n");
+    ok(&cluster, "push mails", "a\na\n");
     let top = json(&cluster, "top --json");
     assert_eq!(each(&top["hints"], "kind"), json!(["one-disk"]));
     assert_eq!(ok(&cluster, "jobs mails --replicate", "").out, "replicated, 2 jobs moved\n");
@@ -89,7 +89,7 @@ fn a_queue_is_replicated_listed_once_and_changed() {
     {
         assert_eq!(each(&queues, field), value, "{queues}");
     }
-    assert_eq!(each(&json(&cluster, "jobs mails --json"), "text"), json!(["c", "a", "b"]));
+    assert_eq!(each(&json(&cluster, "jobs mails --json"), "text"), json!(["c", "a", "a"]));
     let top = json(&cluster, "top --json");
     assert_eq!(each(&top["troubles"], "kind"), json!(["paused"]), "{top}");
     assert_eq!(each(&top["copies"], "state"), json!(["in-step", "in-step", "in-step"]));
@@ -278,4 +278,18 @@ fn the_damaged_copy_of_a_sole_founder_is_reported_and_salvaged() {
     assert_eq!(salvaged.status.code(), Some(1), "{salvaged:?}");
     let _node = cluster.node(0).ready();
     assert_eq!(json(&cluster, "jobs mails --json")[0]["text"], "first");
+}
+
+#[test]
+fn a_change_of_founders_that_the_queues_cannot_follow_is_not_reported_as_done() {
+    let (cluster, mut nodes) = three();
+    ok(&cluster, "push mails --replicated", "a\n");
+    // The third founder keeps its vote in the membership, but cannot create a copy.
+    nodes[2].kill();
+    fs::remove_dir_all(cluster.data(2).join("replicated")).unwrap();
+    fs::write(cluster.data(2).join("replicated"), "").unwrap();
+    let _third = cluster.node(2).ready();
+    let removed = run(&cluster, &format!("founders remove {} --within 6s", cluster.founder), "");
+    assert!(removed.code == 7 && removed.err.contains("have not moved to them yet"), "{removed:?}");
+    assert!(ok(&cluster, "founders", "").out.contains("former founder, still needed"));
 }

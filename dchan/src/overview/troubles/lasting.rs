@@ -53,6 +53,11 @@ impl Debouncer {
         lasting
     }
 
+    /// Forgets the problems of this kind, so that they are only shown if they are found again.
+    pub(in crate::overview) fn forget(&mut self, kind: &str) {
+        self.troubles.retain(|(of, _), _| of != kind);
+    }
+
     /// Ends the warm-up, unless the last snapshot was incomplete and is one of the first.
     pub(in crate::overview) fn warm_up_while(&mut self, is_incomplete: bool) {
         let is_late = self.first_look.is_some_and(|first| first.elapsed() >= MAX_WARM_UP);

@@ -14,7 +14,11 @@ mod tests;
 
 #[cfg(feature = "queue")]
 pub(super) use self::absent::{stranded_unknown, with_stranded};
-pub(super) use self::{absent::is_undecided, lasting::Debouncer, replicated::hints};
+pub(super) use self::{
+    absent::is_undecided,
+    lasting::Debouncer,
+    replicated::{QUEUES_NO_LEADER, hints},
+};
 use super::{Snapshot, Trouble, parts::Parts};
 
 /// All kinds of problems. Within a level, earlier kinds are more severe.

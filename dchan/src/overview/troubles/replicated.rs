@@ -1,6 +1,6 @@
 //! Detects problems of the replicated queues and their copies, and queues that could be replicated.
 
-use super::{CRITICAL, HINT, Trouble, WARNING, list};
+use super::{CRITICAL, HINT, Trouble, WARNING, cluster::SILENT_SECONDS, list};
 use crate::overview::{
     CopyRow, CopyState, Snapshot,
     parts::{ChannelParts, Parts},
@@ -8,6 +8,7 @@ use crate::overview::{
     report::Report,
 };
 
+pub(in crate::overview) const QUEUES_NO_LEADER: &str = "queues-no-leader";
 /// The leader may need this many seconds to notice that a founder has started.
 const START_SECONDS: f64 = 10.0;
 
@@ -20,10 +21,15 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         return troubles;
     };
     troubles.extend(leader.lack_of_room.as_deref().map(full));
-    let is_explained = |copy: &CopyRow| {
-        let mut said = parts.nodes.iter().filter(|(node, _)| *node == copy.node);
-        said.any(|(_, said)| said.uptime < START_SECONDS || fault_of(said).is_some())
-    };
+    let is_explained =
+        |copy: &CopyRow| match parts.nodes.iter().find(|(node, _)| *node == copy.node) {
+            Some((_, said)) => said.uptime < START_SECONDS || fault_of(said).is_some(),
+            // A node that is starting or stopping sends no report.
+            None => snapshot
+                .nodes
+                .iter()
+                .any(|node| node.name == copy.node && node.votes && node.silent < SILENT_SECONDS),
+        };
     let lost = leader.copies.iter().filter(|copy| copy.founder && copy.state == CopyState::Missing);
     troubles
         .extend(lost.filter(|copy| !is_explained(copy)).map(|copy| missing(copy, &leader.copies)));
@@ -65,7 +71,7 @@ fn fault_of(report: &Report) -> Option<&str> {
 }
 
 fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
-    if replicated.members.is_empty() && replicated.queues.is_empty() {
+    if !replicated.lacks_leader() {
         return None;
     }
     let answers =
@@ -82,7 +88,7 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
         _ => format!("Start the founders that are down: {}.", list(&down)),
     };
     let what = "the replicated queues have no leader with a majority".into();
-    Some(Trouble::new(CRITICAL, "queues-no-leader", what).why(why).todo(todo))
+    Some(Trouble::new(CRITICAL, QUEUES_NO_LEADER, what).why(why).todo(todo))
 }
 
 fn broken(node: &str, fault: &str) -> Trouble {
