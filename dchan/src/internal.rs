@@ -1,12 +1,15 @@
 //! Code that the library shares with the command line. It is not part of the public API, and can change in any release.
 
-use std::{io, path::Path, time::Duration};
+use std::time::Duration;
 
 use dchan_core::{Namespace, NodeId};
 
-pub use crate::queue::{Export, ExportedJob, StoppedQueues};
 use crate::{
     Node, PushError, PushOutcome, QueueAt, QueueError, overview::CopyRow, queue::copy_rows,
+};
+pub use crate::{
+    owner::other_owner,
+    queue::{Export, ExportedJob, StoppedQueues},
 };
 
 /// Returns a handle for the own queues of the node `at`, without the replicated ones that it may lead.
@@ -44,18 +47,4 @@ pub async fn import(
 ) -> Result<PushOutcome, PushError<()>> {
     let client = node.queues().replicated().client();
     client.import(queue, job, remember).await.map_err(|error| error.for_push(()))
-}
-
-/// Returns the owner of a directory if this process runs as root, and the directory belongs to another user. That
-/// user's node could not open the files that this process writes there.
-#[cfg(unix)]
-pub fn other_owner(dir: &Path) -> io::Result<Option<u32>> {
-    let owner = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(dir)?);
-    Ok((owner != 0 && rustix::process::geteuid().is_root()).then_some(owner))
-}
-
-/// Returns `None`, because only Unix has such owners.
-#[cfg(not(unix))]
-pub fn other_owner(_: &Path) -> io::Result<Option<u32>> {
-    Ok(None)
 }

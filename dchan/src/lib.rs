@@ -86,6 +86,8 @@ pub mod internal;
 pub mod json;
 mod node;
 pub mod overview;
+#[cfg(feature = "queue")]
+mod owner;
 mod prebound;
 #[cfg(feature = "queue")]
 mod queue;

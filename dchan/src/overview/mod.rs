@@ -5,6 +5,7 @@
 
 mod act;
 mod channels;
+pub(crate) mod copies;
 mod gather;
 mod jitter;
 mod losses;
@@ -28,10 +29,11 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use dchan_core::{Node, NodeEntry, NodeId, NotReady, View};
 use tokio::time::{Instant, sleep_until};
 
+pub use self::copies::{CopyRow, CopyState};
 pub(crate) use self::service::offer;
 pub use self::snapshot::{
-    Act, Action, ChannelRow, CopyRow, CopyState, JobRow, LinkRow, NodeRow, ReasonRow, ServerRow,
-    ServiceRow, Snapshot, Trouble, WorkerRow,
+    Act, Action, ChannelRow, JobRow, LinkRow, NodeRow, ReasonRow, ServerRow, ServiceRow, Snapshot,
+    Trouble, WorkerRow,
 };
 use self::{gather::Known, parts::Parts, replicated::Replicated, troubles::Debouncer};
 

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use dchan_core::{JobCounts, JobId, NodeId, internal::environment};
 use serde::{Deserialize, Serialize};
 
-use super::CopyRow;
+use super::copies::CopyRow;
 
 /// Begins the fault of a queue that is intact, but whose jobs stay on its disk.
 pub(crate) const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";

@@ -534,7 +534,7 @@ impl Supervisor {
                 "the copy of the replicated queues in {path} is damaged ({reason}). It stays as it is until a \
                  majority of the founders without this one has a leader, and is then replaced. If there can be no \
                  such majority, run `dchan recover` on a founder with an intact copy. If this is the only copy, \
-                 stop the node and salvage it"
+                 stop the node and run `dchan salvage` on its data directory"
             ),
             State::Unsupported(reason) => format!(
                 "this version of dchan cannot use the copy of the replicated queues in {path} ({reason}): start \

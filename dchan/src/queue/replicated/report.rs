@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use dchan_core::ReplicaMetrics;
+use dchan_core::{NodeId, NotReady, ReplicaMetrics};
 use dchan_raft::internal::{MEMBER_TAG, Replica, ReplicaState, Status};
 
 use super::{Replicated, leader::Leader, member::Member};
 use crate::overview::{
-    CopyRow, CopyState,
+    copies::{CopyRow, CopyState},
     report::{LeaderReport, ReplicaReport, SeenQueue},
 };
 
@@ -60,10 +60,17 @@ impl Member {
             led.missing = count(|state| matches!(state, ReplicaState::Missing(_)));
             led
         });
-        let follows = status.leader.is_some_and(|leader| leader != self.node.id());
+        let follows =
+            status.leader.is_some_and(|leader| leader != self.node.id() && self.is_there(leader));
         metrics.has_leader = follows || metrics.leader.is_some();
         metrics.fault = status.fault;
         Some(metrics)
+    }
+
+    /// A follower names its last leader until another one is elected, however long ago that one has failed.
+    fn is_there(&self, leader: NodeId) -> bool {
+        let is_listed = self.node.view().borrow().nodes.contains_key(&leader);
+        is_listed && !self.node.health().reasons.contains(&NotReady::NoQuorum)
     }
 
     fn leader_with_majority(&self) -> Option<Arc<Leader>> {
@@ -80,7 +87,7 @@ impl Member {
 }
 
 /// Describes the copies that the queues depend on, in the order of their addresses.
-pub(crate) fn copy_rows(leader: dchan_core::NodeId, copies: &[Replica]) -> Vec<CopyRow> {
+pub(crate) fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
     let row = |copy: &Replica| {
         let (state, reason) = match &copy.state {
             ReplicaState::InStep => (CopyState::InStep, String::new()),

@@ -32,10 +32,11 @@ impl Client {
         join_all(asked).await.into_iter().flatten().any(|status| status.is_known)
     }
 
-    /// Returns whether the node `at` leads. Fails if it may be about to, because there is no leader.
+    /// Returns whether the node `at` leads. Fails if it has a part in the queues, and they have no leader.
     pub(crate) async fn is_leader(&self, at: NodeId) -> Result<bool, ClientError> {
         let may_lead = match self.status_of(at).await {
-            Ok(status) => status.is_known && status.leader.is_none_or(|leader| leader == at),
+            // A follower may name a leader that has failed, so only the leader itself can tell.
+            Ok(status) => status.is_known,
             Err(CallError::NoServer { .. }) => false,
             Err(_) => has_members(&self.node),
         };

@@ -13,9 +13,11 @@ fn name() -> Namespace {
     Namespace::new("q").unwrap()
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn only_the_leader_reports_a_queue_beside_its_own_of_that_name() {
-    let (cluster, queue) = start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(4).founders(3).data_dir(dir.path()).await;
+    let queue = cluster.node(CLIENT).queue("q").replicated().await.unwrap();
     let (leader, client) = (cluster.node(leader(&cluster, &queue).await), cluster.node(CLIENT));
     let own = leader.queue::<u32>("q").await.unwrap();
     let mut ids = vec![own.push(0).await.unwrap()];
@@ -88,7 +90,8 @@ async fn without_a_majority_no_change_is_confirmed_and_no_queue_is_empty() {
     );
     let status = client.queues_at(survivor.id()).try_status().await;
     assert!(matches!(status, Err(QueueError::NoQuorum(_))), "{status:?}");
-    assert!(!survivor.metrics().replica.unwrap().has_leader);
+    let knows_none = async || !survivor.metrics().replica.unwrap().has_leader;
+    Wait::at_most(LONG).until_async("the metrics show no leader", knows_none).await;
     let troubles = client.overview().next().await.troubles;
     assert!(troubles.iter().any(|trouble| trouble.kind == "queues-no-leader"), "{troubles:?}");
 }

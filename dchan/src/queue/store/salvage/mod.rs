@@ -25,7 +25,7 @@ use dchan_core::internal::files::{DirLock, LOCK, create_dir, sync_dir};
 
 use self::rebuild::{Rebuild, Tally};
 use super::{StoreError, dir, error::is_device_error, segments, watermark};
-use crate::internal::other_owner;
+use crate::owner::other_owner;
 
 /// The subdirectories of a data directory: for queues, for copies (by home), and for the original
 /// files of salvaged queues.
