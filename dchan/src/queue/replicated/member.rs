@@ -12,7 +12,7 @@ use dchan_core::{
     Node, OpenError,
     internal::{environment, queue::QueueHost},
 };
-use dchan_raft::internal::{FoundError, Group, GroupConfig};
+use dchan_raft::internal::{FoundError, Group, GroupConfig, Status};
 use tokio::{sync::watch, time::timeout};
 
 use super::{
@@ -27,6 +27,8 @@ use super::{
 
 /// How long a node that shuts down waits for its successor as the leader.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the request that has caused the birth of the group waits for its first leader.
+const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The part of a node with a data directory. It is idle unless the node is or was a founder.
 pub(crate) struct Member {
@@ -101,30 +103,42 @@ impl Member {
         if let Err(reason) = self.check(&request) {
             return Answer::Refused(reason);
         }
-        let Some(leader) = self.leader() else { return self.redirect(request.needs_group()).await };
+        let is_unborn = |status: &Status| !status.is_known && status.fault.is_none();
+        if request.needs_group() && is_unborn(&self.group.status().borrow()) {
+            match self.group.found().await {
+                // The client may have little time left, after a long wait for a node that had to answer.
+                Ok(()) => drop(timeout(FIRST_ELECTION_TIMEOUT, self.elected()).await),
+                Err(FoundError::Unable(reason)) => return Answer::Unable(reason),
+                Err(FoundError::Unanswered(reason)) => {
+                    return Answer::NotLeader { leader: None, reason };
+                }
+            }
+        }
+        let Some(leader) = self.leader() else { return self.redirect() };
         let reason = "no majority of the founders follows it".into();
         leader.answer(request).await.unwrap_or(Answer::NotLeader { leader: None, reason })
     }
 
-    /// Tells a client where to ask, and founds the group if the client needs one.
-    async fn redirect(&self, needs_group: bool) -> Answer {
-        let status = self.group.status().borrow().clone();
-        let reason = match status.fault {
-            Some(fault) => fault,
-            None if status.is_known => {
-                "it knows no leader, which a majority of the founders must elect".into()
-            }
-            None if !needs_group => "it knows no replicated queues".into(),
-            None => match self.group.found().await {
-                Ok(()) => "the founders have not elected a leader yet".into(),
-                Err(FoundError::Unanswered(reason)) => reason,
-                Err(FoundError::Unable(reason)) => return Answer::Unable(reason),
-            },
-        };
-        Answer::NotLeader {
-            leader: status.leader.filter(|leader| *leader != self.node.id()),
-            reason,
+    /// Waits until this node leads, or knows that another one does.
+    async fn elected(&self) {
+        let (mut own, mut status) = (self.leader.subscribe(), self.group.status());
+        let is_other =
+            |status: &Status| status.leader.is_some_and(|leader| leader != self.node.id());
+        tokio::select! {
+            biased;
+            _ = own.wait_for(Option::is_some) => {}
+            _ = status.wait_for(is_other) => {}
         }
+    }
+
+    /// Tells a client where to ask.
+    fn redirect(&self) -> Answer {
+        let Status { is_known, leader, fault, .. } = self.group.status().borrow().clone();
+        let reason = fault.unwrap_or_else(|| match is_known {
+            true => "it knows no leader, which a majority of the founders must elect".into(),
+            false => "it knows no replicated queues".into(),
+        });
+        Answer::NotLeader { leader: leader.filter(|leader| *leader != self.node.id()), reason }
     }
 
     /// Checks the limits that keep entries and the state small. Clients of this version stay within them.

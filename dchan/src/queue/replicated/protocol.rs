@@ -139,7 +139,7 @@ pub(super) enum Answer {
         leader: Option<NodeId>,
         reason: String,
     },
-    /// This node has lost its majority while it handled the request, which may still take effect.
+    /// This node could not commit the request, which may still take effect.
     Unconfirmed,
 }
 

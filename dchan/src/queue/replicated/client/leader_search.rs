@@ -101,7 +101,7 @@ impl LeaderSearch {
                 }
                 Ok(Answer::Unconfirmed) => {
                     attempts.may_have_run = true;
-                    "it has lost its majority".into()
+                    "it cannot commit with a majority".into()
                 }
                 Ok(Answer::Unable(reason)) => return Err(ClientError::Unable(reason)),
                 Ok(Answer::Refused(reason)) => return Err(ClientError::Refused(reason)),

@@ -36,6 +36,9 @@ use super::{
 /// How often a leader that waits looks at its lease.
 const LEASE_CHECK_PERIOD: Duration = Duration::from_millis(100);
 
+/// How long a request waits for its commit. Followers whose disks hang or are full still answer heartbeats.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// This node as the leader of the replicated queues, for one term.
 pub(crate) struct Leader {
     node: Node,
@@ -103,6 +106,7 @@ impl Leader {
             biased;
             answer = answered => answer.unwrap_or(Answer::Unconfirmed),
             () = lapsed => Answer::Unconfirmed,
+            () = sleep(COMMIT_TIMEOUT) => Answer::Unconfirmed,
         })
     }
 

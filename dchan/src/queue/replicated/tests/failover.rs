@@ -134,3 +134,12 @@ async fn without_a_majority_a_push_says_whether_the_job_may_be_stored() {
     queue.push(3).await.unwrap();
     assert_eq!(queue.state(JobId(2)).await, Ok(JobStatus::Unknown));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_queue_opens_once_a_killed_node_with_a_disk_has_left_the_view() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(4).founders(3).data_dir(dir.path()).await;
+    cluster.kill(3).await;
+    sleep(Duration::from_millis(500)).await;
+    cluster.node(0).queue::<u32>("q").replicated().await.unwrap();
+}
