@@ -10,7 +10,7 @@ use dchan_raft::internal::SeqMap;
 use hashbrown::HashTable;
 use serde::{Deserialize, Serialize};
 
-use super::QueueNumber;
+use super::{QueueNumber, number_set::NumberSet};
 use crate::queue::{
     keeper::mix,
     replicated::entry::{JobNumber, Millis},
@@ -69,7 +69,7 @@ pub(crate) struct Jobs {
     ids: Vec<HashTable<JobNumber>>,
     hasher: RandomState,
     keys: HashMap<(QueueNumber, Box<str>), JobNumber>,
-    phases: BTreeMap<(QueueNumber, Phase), BTreeSet<JobNumber>>,
+    phases: BTreeMap<(QueueNumber, Phase), NumberSet>,
     due: BTreeSet<(Millis, JobNumber)>,
 }
 
@@ -129,14 +129,11 @@ impl Jobs {
         phase: Phase,
         first: JobNumber,
     ) -> impl DoubleEndedIterator<Item = JobNumber> {
-        self.phases
-            .get(&(queue, phase))
-            .into_iter()
-            .flat_map(move |all| all.range(first..).copied())
+        self.phases.get(&(queue, phase)).into_iter().flat_map(move |all| all.iter_from(first))
     }
 
     pub(crate) fn count(&self, queue: QueueNumber, phase: Phase) -> usize {
-        self.phases.get(&(queue, phase)).map_or(0, BTreeSet::len)
+        self.phases.get(&(queue, phase)).map_or(0, NumberSet::len)
     }
 
     /// Returns a number that exceeds those of all jobs.
@@ -209,7 +206,7 @@ impl Jobs {
 
     fn leave_phase(&mut self, number: JobNumber, queue: QueueNumber, phase: Phase, time: Millis) {
         if let Some(all) = self.phases.get_mut(&(queue, phase)) {
-            all.remove(&number);
+            all.remove(number);
         }
         if phase == Phase::Delayed {
             self.due.remove(&(time, number));

@@ -7,6 +7,7 @@ mod apply;
 mod checkpoint;
 mod history;
 mod jobs;
+mod number_set;
 mod receipts;
 #[cfg(test)]
 mod recorded_tests;
