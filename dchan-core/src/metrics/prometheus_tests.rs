@@ -177,6 +177,10 @@ fn metrics() -> Metrics {
         namespaces: namespaces.into(),
         queues: [(Namespace::new("mails").unwrap(), jobs)].into(),
         queue_faults: [(Namespace::new("bills").unwrap(), "it is damaged".into())].into(),
+        replica: Some(crate::ReplicaMetrics {
+            leader: Some(Default::default()),
+            ..Default::default()
+        }),
         retained: RetainedMetrics { bytes: 16, limit: 17, waiting: 18 },
         retained_jobs: RetainedMetrics { bytes: 19, limit: 20, waiting: 21 },
         ledger,

@@ -74,8 +74,9 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
     if !replicated.lacks_leader() {
         return None;
     }
-    let answers =
-        |addr: &&str| snapshot.nodes.iter().any(|node| node.name == *addr && node.silent == 0.0);
+    let answers = |addr: &&str| {
+        snapshot.nodes.iter().any(|node| node.name == *addr && node.silent < SILENT_SECONDS)
+    };
     let down: Vec<&str> =
         replicated.members.iter().map(String::as_str).filter(|addr| !answers(addr)).collect();
     let shown =
