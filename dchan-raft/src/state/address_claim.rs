@@ -18,7 +18,8 @@ impl AddressClaim {
             "this node has founded a second cluster: the founder {claimant} of another cluster with the same name \
              expects a founder at its address. It accepts no more nodes. Stop it, move everything out of its data \
              directory except `queues` and `queue-copies`, and start it with all founders of that cluster in its list \
-             (`founders`, `--peers`)"
+             (`founders`, `--peers`). First export the jobs of any replicated queues that it has (`dchan jobs NAME \
+             --export`)"
         );
         *self.0.lock() = Some((Instant::now(), fault.clone()));
         is_new.then_some(fault)

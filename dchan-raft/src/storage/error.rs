@@ -39,7 +39,9 @@ pub enum DataDirError {
     #[error(
         "{path} is damaged: {reason}. Move everything out of the data directory except `queues` and \
          `queue-copies`, which hold jobs. For the cluster you then start the node with an empty one: it joins as \
-         a new node, which is safe for a founder as long as a majority of the founders is healthy. Do not bring back an older copy"
+         a new node, which is safe for a founder as long as a majority of the founders is healthy. Do not bring back an older copy. \
+         Keep what you have moved out: if no other founder has the replicated queues, `dchan jobs NAME --export --from \
+         DIR` reads their jobs from it"
     )]
     Damaged {
         /// The file.

@@ -127,7 +127,8 @@ impl Duties<'_> {
         has_changed || is_catching_up
     }
 
-    /// Hands over if the node is about to shut down, or if its disk holds up entries that the others have committed.
+    /// Hands over if the node is about to shut down, if its disk holds up entries that the others have committed, or if
+    /// only its own disk is full.
     async fn hand_over_if_unfit(&mut self) {
         let (applied, committed) =
             self.running.metrics(|now| (now.last_applied, now.local_committed));
@@ -144,7 +145,22 @@ impl Duties<'_> {
                 warn!(target: TARGET, "the disk of this node is too slow to lead the replicated queues");
             }
             self.term.hand_over(successor).await;
+        } else if let Some(successor) = self.successor_with_room() {
+            warn!(target: TARGET, "the disk of this node is too full to lead the replicated queues");
+            self.term.hand_over(successor).await;
         }
+    }
+
+    /// Returns a voter that could take the payloads which this leader refuses. It must have room to spare, so that the
+    /// leadership does not go round while all disks fill up together.
+    fn successor_with_room(&self) -> Option<MemberId> {
+        let followers = &self.running.followers;
+        let has_spare = |voter| {
+            let condition = followers.answering(voter).map(|follower| follower.condition);
+            condition.is_some_and(|condition| condition.free / 3 >= condition.reserve / 2)
+        };
+        let is_alone = self.term.lack_of_room().is_some() && followers.lack_of_room().is_none();
+        is_alone.then(|| self.term.successor(has_spare))?
     }
 
     /// Returns how far a member is, or `None` if it does not answer.

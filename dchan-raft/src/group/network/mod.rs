@@ -18,7 +18,7 @@ pub(crate) enum AskError {
     /// The node is not in the view, is only just starting, or cannot keep a copy.
     #[error("it does not offer replicated queues")]
     NoService,
-    #[error("it does not answer: {0}")]
+    #[error("{}", describe(.0))]
     Unanswered(CallError),
     #[error("{0}")]
     Refused(String),
@@ -46,5 +46,13 @@ pub(crate) async fn ask(
         Ok(None) => Err(AskError::Invalid("its format is unknown")),
         Err(CallError::NoServer { .. }) => Err(AskError::NoService),
         Err(error) => Err(AskError::Unanswered(error)),
+    }
+}
+
+/// Words an error for an operator, who looks at a node and not at the servers of a channel.
+fn describe(error: &CallError) -> String {
+    match error {
+        CallError::Busy { .. } | CallError::TimedOut { .. } => "it does not answer".into(),
+        error => format!("it does not answer: {error}"),
     }
 }

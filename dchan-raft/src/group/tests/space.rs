@@ -97,6 +97,18 @@ async fn one_full_follower_stops_nothing_and_returns_when_there_is_less_to_keep(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_that_alone_lacks_room_hands_over() {
+    let mut cluster = Cluster::running(3).await;
+    let (full, term) = cluster.leader().await;
+    let used = cluster.machines[&full].state().used();
+    cluster.machines[&full].state().capacity = used + 5000;
+    WAIT.soon("the term ends", term.ended()).await;
+    let (leader, term) = cluster.leader().await;
+    assert_eq!((leader == full, term.lack_of_room()), (false, None));
+    cluster.add(10..40, 500).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_member_whose_disk_is_filled_by_others_comes_back_by_itself() {
     let mut cluster = Cluster::running(1).await;
     let used = cluster.machines[&1].state().used();

@@ -105,8 +105,9 @@ fn replicated(data: &Path) -> Result<(String, Exit), Failure> {
     };
     let is_cut = queues.damage().is_some();
     let lost = queues.salvage().map_err(failure)?;
+    let count = if is_cut { "unknown".into() } else { lost.to_string() };
     let mut text = format!(
-        "{name}: rebuilt: lost={lost}\n  The damage: {damage}.\n  \
+        "{name}: rebuilt: lost={count}\n  The damage: {damage}.\n  \
          The old files are set aside in the subdirectory `replicated`.\n"
     );
     if is_cut {
