@@ -3,12 +3,12 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use dchan::{CallError, ReceiptError};
+use dchan::{CallError, JobStatus, ReceiptError};
 
 use crate::{
     history::{
-        CallMode, End, Ending, Entry, Event, Offer, Outcome, PushResult, ReceiverOptions,
-        SenderOptions, StreamEnd,
+        Answer, CallMode, Change, Effect, End, Ending, Entry, Event, Offer, Outcome, PushResult,
+        ReceiverOptions, SenderOptions, StreamEnd,
     },
     plan::FaultKind,
 };
@@ -69,6 +69,18 @@ goals! {
     "queue: retried": Event::Retried(_),
     "queue: failed": Event::LeftFailed(_),
     "queue: damaged": Event::QueueAbandoned(..),
+    "replicated: remember": Event::Offered(_, _, Offer::Replicate(push)) if !push.remember.is_zero(),
+    "replicated: job in parts": Event::Began(_, content, _) if content.len > 300_000,
+    "replicated: full": Event::Pushed(_, PushResult::Full(_)),
+    "replicated: not stored": Event::Pushed(_, PushResult::Refused(why)) if why.contains("no leader"),
+    "replicated: no leader": Event::Asked(_, _, Answer::Failed(why)) if why.contains("no leader"),
+    "replicated: moved": Event::Moved(Ok(1..)),
+    "replicated: paused": Event::Asked(_, _, Answer::IsPaused(true)),
+    "replicated: retried": Event::Changed(_, Change::Retry(_), Effect::Applied),
+    "replicated: running": Event::Asked(_, _, Answer::Status(_, JobStatus::Running)),
+    "replicated: failed": Event::Asked(_, _, Answer::Status(_, JobStatus::Failed)),
+    "replicated: cancelled": Event::Asked(_, _, Answer::Status(_, JobStatus::Cancelled)),
+    "replicated: done": Event::Asked(_, _, Answer::Status(_, JobStatus::Done)),
     "call: answered": Event::Answered(_, Ok(_)),
     "call: to all": Event::Offered(_, _, Offer::Call { mode: CallMode::All, .. }),
     "call: timed out": Event::Answered(_, Err(CallError::TimedOut { .. })),

@@ -17,5 +17,5 @@ mod world;
 
 pub use coverage::Coverage;
 pub use log::record_log;
-pub use run::{Report, operate, simulate, stress};
+pub use run::{Report, operate, replicate, simulate, stress};
 pub use sweep::sweep;

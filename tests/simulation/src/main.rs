@@ -10,7 +10,7 @@ use std::{
 };
 
 use clap::Parser;
-use dchan_simulation::{Report, operate, record_log, simulate, stress, sweep};
+use dchan_simulation::{Report, operate, record_log, replicate, simulate, stress, sweep};
 use tokio::time::Instant;
 use tracing::Level;
 
@@ -47,6 +47,9 @@ struct Args {
     /// Run only the scenario of an operator who changes the founders and recovers the cluster
     #[arg(long, conflicts_with = "stress")]
     operator: bool,
+    /// Run only the scenario of replicated queues, with all that can happen to the founders
+    #[arg(long, conflicts_with_all = ["stress", "operator"])]
+    replicated: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
@@ -57,6 +60,7 @@ impl Args {
         match self {
             Self { stress: true, .. } => stress,
             Self { operator: true, .. } => operate,
+            Self { replicated: true, .. } => replicate,
             _ => simulate,
         }
     }

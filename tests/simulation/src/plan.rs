@@ -47,6 +47,7 @@ switches! {
         Taps,
         SettleOnNext,
         Queues,
+        Replicated,
         JobIds,
         UniqueJobs,
         Delays,
@@ -87,11 +88,21 @@ switches! {
         ClockJump,
         /// An operator adds, removes or replaces a random founder.
         FounderChange,
+        /// All machines with a disk lose their power at once.
+        Blackout,
+        /// A founder's copy of the replicated queues is removed or damaged.
+        CopyDamage,
+        /// A majority of the founders is lost, and an operator recovers the cluster.
+        Disaster,
     }
 }
 
 /// The maximum size of a message, in bytes.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 150_000;
+/// The same in plans in which replicated jobs are so large that they are stored in parts.
+pub(crate) const MAX_PARTED_BYTES: usize = 700_000;
+/// From this size of the log files on, the reserve of a founder's disk covers the largest entry, as the default does.
+pub(crate) const FULL_SIZE_SEGMENT: u64 = 512 << 10;
 /// The first and the longest delay before a failed job is retried.
 pub(crate) const BACKOFF: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_millis(800));
@@ -113,6 +124,12 @@ pub(crate) struct Plan {
     pub(crate) fault_gap: u64,
     /// The longest one-way latency between two machines, in milliseconds.
     pub(crate) latency: u64,
+    /// `limits.message`.
+    pub(crate) max_message: usize,
+    /// The size of the log files of replicated queues, in bytes.
+    pub(crate) segment: u64,
+    /// The wall clocks of the machines are an hour apart from the start.
+    pub(crate) has_skewed_clocks: bool,
     /// The first `founders` machines are the founders.
     pub(crate) founders: usize,
     pub(crate) machines: Vec<MachinePlan>,
@@ -140,6 +157,8 @@ pub(crate) enum Focus {
     Contention,
     /// A slow disk makes no push fail.
     SlowDisk,
+    /// Replicated queues survive whatever happens to the founders. The program uses little else.
+    Replicated,
     /// No command and no old setting destroys or splits the cluster. The [`operator`](crate::operator) replaces the
     /// program and the faults.
     Operator,
@@ -165,6 +184,10 @@ pub(crate) struct ChannelPlan {
     /// The first `publishers` machines each have a sender with `keep_last`. Only these broadcast.
     pub(crate) publishers: usize,
     pub(crate) has_queue: bool,
+    /// The queue with this name is replicated. Then no node has one of its own.
+    pub(crate) has_replicated: bool,
+    /// The jobs of the nodes' own queues move into a replicated one during the run.
+    pub(crate) is_moving: bool,
     pub(crate) pauses: Pauses,
     pub(crate) is_keyed: bool,
     pub(crate) attempts: Option<u8>,
@@ -179,7 +202,7 @@ pub(crate) enum Pauses {
     Never,
     /// Each node pauses its own queue.
     Locally,
-    /// The first machine pauses the queue on all nodes.
+    /// One machine pauses the queue on all nodes.
     Everywhere,
 }
 
@@ -191,6 +214,8 @@ impl Plan {
             Feature::ALL.iter().copied().filter(|_| chance(share)).collect();
         let share = pick(&[0.0, 0.1, 0.25, 0.5, 0.9]);
         let mut faults: Vec<_> = FaultKind::ALL.iter().copied().filter(|_| chance(share)).collect();
+        // Only the model of replicated queues knows what a recovery may lose.
+        faults.retain(|kind| *kind != FaultKind::Disaster);
         faults.extend(chance(0.3).then_some(FaultKind::Kill));
         let founders = pick(&[1, 3, 3]);
         let machines = (0..fastrand::usize(3..=5)).map(|at| MachinePlan::draw(at, founders));
@@ -203,6 +228,9 @@ impl Plan {
             faults,
             fault_gap: pick(&[1500, 4000, 12_000]),
             latency: pick(&[1, 5, 30]),
+            max_message: MAX_MESSAGE_BYTES,
+            segment: pick(&[16 << 10, 64 << 10, FULL_SIZE_SEGMENT]),
+            has_skewed_clocks: false,
             founders,
             machines: machines.collect(),
             channels: channels.map(|names| ChannelPlan::draw(*names, &features)).collect(),
@@ -215,6 +243,7 @@ impl Plan {
             (_, 19..24) => plan.focus_on(Focus::SlowDisk),
             (_, 24..28) => plan.focus_on(Focus::Contention),
             (_, 28..34) => plan.focus_on(Focus::Operator),
+            (_, 34..40) => plan.focus_on(Focus::Replicated),
             _ => {}
         }
         plan
@@ -228,6 +257,9 @@ impl Plan {
 
     pub(crate) fn focus_on(&mut self, focus: Focus) {
         self.focus = Some(focus);
+        if focus == Focus::Replicated {
+            return self.focus_on_replicated();
+        }
         self.features.remove(&Feature::PoisonJobs);
         // The last machine has no disk, so it pushes to keepers, and has a new node id after each start.
         self.machines.truncate(self.machines.len().max(self.founders + 1) - 1);
@@ -265,8 +297,9 @@ impl Plan {
             Focus::SlowDisk => {
                 (self.faults, self.fault_gap) = (vec![FaultKind::DiskStall], 4000);
                 self.active = Duration::from_secs(18);
-                (first.has_queue, first.has_workers) = (true, true);
+                (first.has_queue, first.has_workers) = (!first.has_replicated, true);
             }
+            Focus::Replicated => {}
             Focus::Operator => {
                 let machine = |at| MachinePlan {
                     has_disk: at < NODES,
@@ -277,6 +310,67 @@ impl Plan {
                 self.channels.clear();
                 self.faults.clear();
             }
+        }
+    }
+
+    fn focus_on_replicated(&mut self) {
+        use FaultKind::*;
+        use Feature::*;
+        let features = [FailingJobs, PoisonJobs, Floods, Headers, JobIds, UniqueJobs, Delays];
+        let others = [Feature::Pauses, QueueChanges, ChangedTypes, LargeMessages, LowLimits];
+        self.features = features.into_iter().chain(others).filter(|_| chance(0.7)).collect();
+        self.features.insert(Replicated);
+        self.founders = pick(&[1, 3, 3, 3, 3, 3]);
+        let of_processes = [Kill, Kill, Shutdown, Shutdown, Freeze, Freeze, PowerLoss, Blackout];
+        let of_network = [Partition, Partition, OneWay, HalfOpen, Cut, Flaky];
+        let of_machines = [DiskFull, DiskLow, DiskStall, ClockJump];
+        let share = pick(&[0.15, 0.3, 0.7]);
+        let faults = of_processes.into_iter().chain(of_network).chain(of_machines);
+        self.faults = faults.filter(|_| chance(share)).collect();
+        (self.active, self.fault_gap) =
+            (Duration::from_secs(fastrand::u64(10..=30)), pick(&[1500, 4000, 12_000]));
+        match fastrand::u8(..12) {
+            0..3 => self.faults.extend([FounderChange, FounderChange, Partition]),
+            3..6 => self.faults.extend([CopyDamage, pick(&[CopyDamage, DiskLost])]),
+            6 => {
+                // The model can tell what the survivor must have only after a time without faults.
+                self.faults.truncate(2);
+                self.faults.push(Disaster);
+                (self.founders, self.fault_gap) = (3, 12_000);
+            }
+            7 => self.faults.push(pick(&[Kill, Shutdown, Freeze, Blackout])),
+            _ => {
+                // Leaders change, and little else happens that would excuse a repeat.
+                self.features.retain(|it| !matches!(it, PoisonJobs | Feature::Pauses));
+                self.faults = vec![pick(&[Partition, Partition, Shutdown, Shutdown, Freeze])];
+                (self.founders, self.fault_gap) = (3, 12_000);
+            }
+        }
+        let has_spares = self.faults.contains(&FounderChange);
+        let count = if has_spares { 5 } else { self.founders + pick(&[1, 2]) };
+        let machine = |at| MachinePlan {
+            has_disk: at < self.founders || (has_spares && at < count - 1),
+            is_keeper: false,
+            has_strict_names: false,
+        };
+        self.machines = (0..count).map(machine).collect();
+        let names = &[("a", "a.dead"), ("b", "b.dead")][..pick(&[1, 1, 2])];
+        self.channels =
+            names.iter().map(|names| ChannelPlan::replicated(*names, &self.features)).collect();
+        if !self.faults.contains(&Disaster) && chance(0.25) {
+            self.add_move();
+        }
+        self.max_message = pick(&[MAX_MESSAGE_BYTES, MAX_PARTED_BYTES]);
+        self.has_skewed_clocks = chance(0.5);
+    }
+
+    /// Lets the first channel begin with queues on the nodes' own disks and on keepers.
+    fn add_move(&mut self) {
+        let first = &mut self.channels[0];
+        (first.has_queue, first.has_replicated, first.is_moving) = (true, false, true);
+        first.pauses = Pauses::Never;
+        for (at, machine) in self.machines.iter_mut().enumerate() {
+            machine.is_keeper = machine.has_disk && (at == 0 || chance(0.6));
         }
     }
 
@@ -305,6 +399,11 @@ impl Plan {
         Duration::from_secs(if self.clock == Clock::Real { 300 } else { 8 })
     }
 
+    /// Returns how long a silent node stays in the membership view.
+    pub(crate) fn lease(&self) -> Duration {
+        self.lane() * 5 / 8
+    }
+
     /// Returns `limits.retained`.
     pub(crate) fn retained(&self) -> u64 {
         if self.has(Feature::LowLimits) { 64 << 10 } else { 512 << 10 }
@@ -315,7 +414,7 @@ impl Plan {
         config.strict_field_names = self.machines[machine].has_strict_names;
         config.times.lane = self.lane();
         config.times.redial.1 = Duration::from_millis(500);
-        config.limits.message = MAX_MESSAGE_BYTES as u64;
+        config.limits.message = self.max_message as u64;
         config.limits.retained = self.retained();
         if self.clock == Clock::Virtual {
             (config.times.silence, config.times.handshake) = (seconds(2), seconds(2));
@@ -328,7 +427,7 @@ impl Plan {
 
     pub(crate) fn configure_raft(&self, config: &mut RaftConfig) {
         config.times = dchan::raft::Times::for_round_trip(Duration::from_millis(150));
-        config.times.removal_after = self.lane() * 5 / 8;
+        config.times.removal_after = self.lease();
         if self.clock == Clock::Virtual {
             config.writes = dchan::raft::Writes::Inline;
         }
@@ -351,14 +450,16 @@ impl MachinePlan {
 impl ChannelPlan {
     fn draw((name, dead): (&'static str, &'static str), features: &BTreeSet<Feature>) -> Self {
         let uses = |feature, probability| features.contains(&feature) && chance(probability);
-        let has_queue = uses(Feature::Queues, 0.7);
-        let has_workers = has_queue || uses(Feature::Workers, 0.6);
+        let has_replicated = uses(Feature::Replicated, 0.3);
+        let has_queue = !has_replicated && uses(Feature::Queues, 0.7);
+        let has_jobs = has_queue || has_replicated;
+        let has_workers = has_jobs || uses(Feature::Workers, 0.6);
         let has_receivers = !has_workers || uses(Feature::Receivers, 0.4);
         let publishers =
             if has_receivers && uses(Feature::KeepLast, 0.4) { pick(&[1, 1, 2]) } else { 0 };
         let has_broadcasts = publishers == 0 && has_receivers && uses(Feature::Broadcasts, 0.8);
-        let has_other_traffic = has_queue || has_broadcasts || publishers > 0;
-        let pauses = match has_queue && uses(Feature::Pauses, 0.6) {
+        let has_other_traffic = has_jobs || has_broadcasts || publishers > 0;
+        let pauses = match has_jobs && uses(Feature::Pauses, 0.6) {
             true => pick(&[Pauses::Locally, Pauses::Everywhere]),
             false => Pauses::Never,
         };
@@ -371,11 +472,26 @@ impl ChannelPlan {
             has_broadcasts,
             publishers,
             has_queue,
+            has_replicated,
+            is_moving: false,
             pauses,
             is_keyed: uses(Feature::Keys, 0.6),
             attempts: pick(&[None, Some(1), Some(2), Some(2), Some(4)]),
             dead_letters: (has_workers && uses(Feature::DeadLetters, 0.8)).then_some(dead),
             is_prompt: chance(0.4),
+        }
+    }
+
+    /// Draws a channel that has only a replicated queue and its workers.
+    fn replicated(names: (&'static str, &'static str), features: &BTreeSet<Feature>) -> Self {
+        let is_paused = features.contains(&Feature::Pauses) && chance(0.5);
+        Self {
+            has_receivers: false,
+            has_workers: true,
+            has_sends: false,
+            has_replicated: true,
+            pauses: if is_paused { Pauses::Everywhere } else { Pauses::Never },
+            ..Self::draw(names, features)
         }
     }
 

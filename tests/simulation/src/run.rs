@@ -58,6 +58,11 @@ pub fn operate(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Operator))
 }
 
+/// Like [`simulate`], but the run always puts replicated queues through all that can happen to the founders.
+pub fn replicate(seed: u64) -> Report {
+    in_virtual_time(seed, Some(Focus::Replicated))
+}
+
 fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
     supervised(seed, move |_| {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();

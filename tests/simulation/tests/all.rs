@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dchan_simulation::{Coverage, Report, operate, simulate, stress, sweep};
+use dchan_simulation::{Coverage, Report, operate, replicate, simulate, stress, sweep};
 
 /// These seeds always run.
 const SEEDS: Range<u64> = 0..60;
@@ -10,14 +10,18 @@ const SEEDS: Range<u64> = 0..60;
 const SPARE_SEEDS: Range<u64> = 60..300;
 /// These seeds always run with the operator's scenario.
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_020;
+/// These seeds always run with the scenario of replicated queues.
+const REPLICATED_SEEDS: Range<u64> = 20_000..20_010;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     let mut coverage = run(SEEDS, simulate);
     coverage.add(&run(OPERATOR_SEEDS, operate));
+    coverage.add(&run(REPLICATED_SEEDS, replicate));
     for first in SPARE_SEEDS.step_by(10) {
         if !coverage.unreached().is_empty() {
             coverage.add(&run(first..first + 10, simulate));
+            coverage.add(&run(first..first + 4, replicate));
         }
     }
     assert_eq!(coverage.unreached(), [""; 0], "extend the program:\n{coverage}");
@@ -28,14 +32,15 @@ fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
     let coverage = sweep(seeds, 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
-    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator] --replay SEED";
+    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated] --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
     coverage
 }
 
 #[test]
 fn a_seed_repeats() {
-    let fingerprints = || (1000..1004).map(|seed| simulate(seed).fingerprint()).collect::<Vec<_>>();
+    let reports = || (1000..1003).map(simulate).chain((1000..1002).map(replicate));
+    let fingerprints = || reports().map(|report| report.fingerprint()).collect::<Vec<_>>();
     let first = fingerprints();
     assert_eq!(fingerprints(), first, "see the rules in `dchan_core::internal::environment`");
     assert_ne!(first[0], first[1]);

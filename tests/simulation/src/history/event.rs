@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use dchan::{CallError, JobCounts, JobId, NodeId, Pick, ReceiptError};
+use dchan::{CallError, JobCounts, JobId, JobStatus, NodeId, Pick, ReceiptError};
 
 use crate::plan::FaultKind;
 
@@ -72,6 +72,15 @@ pub(crate) enum Event {
     StoredWithFree(MessageId, u64),
     /// A queue that would not open was removed from the disk. The flag tells whether the overview had reported it.
     QueueAbandoned(&'static str, bool),
+
+    // Replicated queues.
+    /// A request to a queue, which began at the given time, has returned.
+    Asked(&'static str, Duration, Answer),
+    /// A change with this number begins.
+    Changing(u64, &'static str, Change),
+    Changed(u64, Change, Effect),
+    /// `replicate_queue` has returned.
+    Moved(Result<usize, String>),
 
     // Calls and private channels.
     Answered(MessageId, Result<Content, CallError>),
@@ -198,7 +207,53 @@ pub(crate) enum Offer {
     Send,
     Broadcast,
     Push { id: Option<JobId>, unique: Option<&'static str>, delay: Duration },
+    Replicate(PushOptions),
     Call { within: Duration, mode: CallMode },
+}
+
+/// The options of a push to a replicated queue.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PushOptions {
+    pub(crate) id: JobId,
+    pub(crate) unique: Option<&'static str>,
+    pub(crate) delay: Duration,
+    pub(crate) remember: Duration,
+}
+
+impl PushOptions {
+    /// The ids below this number are used by many jobs.
+    pub(crate) const SHARED_IDS: u128 = 8;
+
+    pub(crate) fn is_shared(id: JobId) -> bool {
+        id.0 < Self::SHARED_IDS
+    }
+}
+
+/// What a replicated queue has answered.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    Status(JobId, JobStatus),
+    Counts(JobCounts),
+    Read(JobId, Content),
+    IsPaused(bool),
+    Failed(String),
+}
+
+/// A change of a replicated queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Retry(JobId),
+    Discard(JobId),
+    Pause,
+    Resume,
+}
+
+/// What the result of a [`Change`] says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Applied,
+    None,
+    Unknown,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,6 +300,8 @@ pub(crate) enum PushResult {
     Known(JobId),
     Unconfirmed,
     TooLarge,
+    /// The disks of the founders are too full for a replicated job.
+    Full(String),
     Refused(String),
 }
 

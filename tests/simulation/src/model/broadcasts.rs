@@ -172,7 +172,7 @@ fn is_copied(message: &Message<'_>, options: ReceiverOptions) -> bool {
         Offer::Send => {
             options.is_tap && !(options.is_old && message.content.kind == Kind::Refunded)
         }
-        Offer::Push { .. } | Offer::Call { .. } => false,
+        Offer::Push { .. } | Offer::Replicate(_) | Offer::Call { .. } => false,
     }
 }
 

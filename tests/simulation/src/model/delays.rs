@@ -26,7 +26,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             // Jobs behind a busy key can use up the memory of the channel.
             Offer::Broadcast if channel.is_keyed && channel.has_sends && channel.has_workers => {}
             Offer::Broadcast => broadcast(run, message)?,
-            Offer::Push { .. } if channel.pauses != Pauses::Never => {}
+            Offer::Push { .. } | Offer::Replicate(_) if channel.pauses != Pauses::Never => {}
             Offer::Send if !message.options.at_least_once => {}
             // The key of a job may move to a consumer that is busy.
             Offer::Send

@@ -5,9 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 use dchan::{NodeId, ReceiptError};
 
 use super::timeline::FOREVER;
-use crate::history::{
-    Arrival, Attempt, Content, End, EndId, Entry, Event, MessageId, Offer, Outcome, ProcessId,
-    PushResult, SenderOptions,
+use crate::{
+    history::{
+        Arrival, Attempt, Change, Content, End, EndId, Entry, Event, MessageId, Offer, Outcome,
+        ProcessId, PushResult, SenderOptions,
+    },
+    plan::Plan,
 };
 
 /// A point in the history. Many events have the same time, and `line` orders them.
@@ -23,6 +26,8 @@ pub(super) struct Facts<'a> {
     pub(super) ends: BTreeMap<EndId, OpenEnd>,
     /// The id of each process's node, and when it started.
     pub(super) nodes: BTreeMap<ProcessId, (NodeId, Duration)>,
+    /// The names that become replicated during the run.
+    moving: Vec<&'static str>,
 }
 
 pub(super) struct OpenEnd {
@@ -77,8 +82,9 @@ pub(super) struct Handout {
 }
 
 impl<'a> Facts<'a> {
-    pub(super) fn of(history: &'a [Entry]) -> Self {
-        let mut facts = Self::default();
+    pub(super) fn of(plan: &Plan, history: &'a [Entry]) -> Self {
+        let moving = plan.channels.iter().filter(|it| it.is_moving).map(|it| it.name).collect();
+        let mut facts = Self { moving, ..Self::default() };
         for (line, Entry { at, process, event }) in history.iter().enumerate() {
             if let Some(process) = process {
                 facts.add(Moment { line, at: *at }, *process, event);
@@ -92,8 +98,29 @@ impl<'a> Facts<'a> {
         self.messages.values().filter(|message| matches!(message.offer, Offer::Send))
     }
 
+    /// Returns the jobs that were pushed to the nodes' own queues, and stay there.
     pub(super) fn pushed(&self) -> impl Iterator<Item = &Message<'a>> {
+        self.own_jobs().filter(|job| !self.moving.contains(&job.channel))
+    }
+
+    /// Returns the jobs that were pushed to the nodes' own queues, and may move into replicated ones.
+    pub(super) fn moving(&self) -> impl Iterator<Item = &Message<'a>> {
+        self.own_jobs().filter(|job| self.moving.contains(&job.channel))
+    }
+
+    fn own_jobs(&self) -> impl Iterator<Item = &Message<'a>> {
         self.messages.values().filter(|message| matches!(message.offer, Offer::Push { .. }))
+    }
+
+    /// Returns the jobs that were pushed to replicated queues.
+    pub(super) fn replicated(&self) -> impl Iterator<Item = &Message<'a>> {
+        self.messages.values().filter(|message| matches!(message.offer, Offer::Replicate(_)))
+    }
+
+    /// Returns the size of all jobs of all queues that were pushed by this time.
+    pub(super) fn bytes_pushed(&self, by: Duration) -> u64 {
+        let jobs = self.own_jobs().chain(self.replicated()).filter(|job| job.offered.at <= by);
+        jobs.map(|job| job.content.len as u64).sum()
     }
 
     /// Returns the receivers, workers and servers of a channel. Taps do not count.
@@ -150,6 +177,13 @@ impl<'a> Facts<'a> {
             }
             Event::Discarded(id) => self.messages.get_mut(&id)?.discarded = Some(now),
             Event::Retried(id) => self.messages.get_mut(&id)?.retried.push(now),
+            Event::Changing(_, queue, Change::Retry(id)) => {
+                let has_id = |job: &&mut Message<'_>| {
+                    job.channel == queue
+                        && matches!(job.offer, Offer::Replicate(push) if push.id == id)
+                };
+                self.messages.values_mut().filter(has_id).for_each(|job| job.retried.push(now));
+            }
             Event::LeftFailed(id) => self.messages.get_mut(&id)?.is_left_failed = true,
             _ => {}
         }

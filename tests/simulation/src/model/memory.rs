@@ -9,10 +9,7 @@ use super::{
     require,
     timeline::TRANSIT,
 };
-use crate::{
-    history::{End, Entry, Event},
-    plan::MAX_MESSAGE_BYTES,
-};
+use crate::history::{End, Entry, Event};
 
 /// What each lane may hold beyond `limits.retained`, besides one message.
 const LANE_BYTES: usize = 64 << 10;
@@ -27,7 +24,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             matches!(end.kind, End::Receiver(_)) && end.opened.at.abs_diff(*at) < TRANSIT
         };
         let lanes = run.facts.ends.values().filter(is_new).count().max(MAX_LANES);
-        let most = run.plan.retained() as usize + lanes * MAX_MESSAGE_BYTES;
+        let most = run.plan.retained() as usize + lanes * run.plan.max_message;
         // Dead letters that wait for a receiver have a limit of their own.
         let is_letter = |message: &&Message<'_>| {
             Some(message.process) == *process

@@ -13,6 +13,7 @@ mod memory;
 mod order;
 mod queues;
 mod repeats;
+mod replicated;
 mod timeline;
 mod values;
 
@@ -42,6 +43,7 @@ const PROMISES: &[Promise] = &[
     ("order", order::check),
     ("broadcasts", broadcasts::check),
     ("queues", queues::check),
+    ("replicated queues", replicated::check),
     ("calls", calls::check),
     ("memory within its limits", memory::check),
     ("failover in time", delays::check),
@@ -49,7 +51,7 @@ const PROMISES: &[Promise] = &[
 
 /// Returns the first violation of each promise that the history breaks.
 pub(crate) fn check(plan: &Plan, history: &[Entry], is_complete: bool) -> Vec<String> {
-    let (facts, timeline) = (Facts::of(history), Timeline::of(plan, history));
+    let (facts, timeline) = (Facts::of(plan, history), Timeline::of(plan, history));
     let run = Run { plan, history, facts, timeline, is_complete };
     let broken = |(promise, check): &Promise| Some(format!("{promise}: {}", check(&run).err()?));
     PROMISES.iter().filter_map(broken).collect()

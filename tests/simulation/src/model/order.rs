@@ -24,7 +24,10 @@ fn in_lanes(run: &Run<'_>) -> Verdict {
     for Entry { event, .. } in run.history {
         let Event::Received(end, content, arrival) = event else { continue };
         let Some(message) = run.facts.messages.get(&content.id) else { continue };
-        if arrival.rerouted || arrival.redelivered || matches!(message.offer, Offer::Push { .. }) {
+        if arrival.rerouted
+            || arrival.redelivered
+            || matches!(message.offer, Offer::Push { .. } | Offer::Replicate(_))
+        {
             continue;
         }
         // A keyed message may wait for its key to move, while other messages of its sender go ahead.

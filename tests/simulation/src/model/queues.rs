@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     history::{End, Entry, Event, Kind, Offer, Outcome, ProcessId, PushResult},
-    plan::{FaultKind, MAX_MESSAGE_BYTES, Pauses},
+    plan::{FaultKind, Pauses},
     world::Machine,
 };
 
@@ -51,9 +51,9 @@ fn result_of_push(run: &Run<'_>, job: &Message<'_>) -> Verdict {
             require!(!has_run || is_retried, "{id:?} runs, though its push added nothing");
         }
         PushResult::TooLarge => {
-            require!(job.content.len > MAX_MESSAGE_BYTES && !has_run, "{id:?} is not too large");
+            require!(job.content.len > run.plan.max_message && !has_run, "{id:?} is not too large");
         }
-        PushResult::Refused(why) => {
+        PushResult::Full(why) | PushResult::Refused(why) => {
             require!(!has_run, "{id:?} runs, though its push was refused: {why}");
             require!(may_fail(run, job, why), "the push of {id:?} fails without a cause: {why}");
         }
@@ -117,8 +117,7 @@ fn may_fail(run: &Run<'_>, job: &Message<'_>, why: &str) -> bool {
 
 /// Whether jobs alone may have filled the disk of a keeper during the push of this one.
 fn may_be_full(run: &Run<'_>, job: &Message<'_>) -> bool {
-    let earlier = run.facts.pushed().filter(|other| other.offered.at <= job.returned_at());
-    earlier.map(|other| other.content.len as u64).sum::<u64>() > Machine::DISK_BYTES / 2
+    run.facts.bytes_pushed(job.returned_at()) > Machine::DISK_BYTES / 2
 }
 
 /// Whether a process is a keeper that is known, running and has a healthy disk during the whole push of a job.
@@ -202,7 +201,7 @@ fn home_of(run: &Run<'_>, job: &Message<'_>) -> Option<usize> {
 }
 
 /// Whether a disk or a damaged queue that may have had the job was given up after its push.
-fn may_be_destroyed(run: &Run<'_>, job: &Message<'_>) -> bool {
+pub(super) fn may_be_destroyed(run: &Run<'_>, job: &Message<'_>) -> bool {
     let home = home_of(run, job);
     let is_home = |at: usize| home.map_or(run.plan.machines[at].is_keeper, |home| home == at);
     let since = job.offered.at..FOREVER;
@@ -303,6 +302,9 @@ fn is_everywhere(run: &Run<'_>, queue: &str) -> bool {
 fn inspections(run: &Run<'_>) -> Verdict {
     for Entry { at, process, event } in run.history {
         let Event::Inspected(queue, counts, lists) = event else { continue };
+        if run.plan.channel(queue).is_some_and(|channel| channel.is_moving) {
+            continue;
+        }
         for list in lists {
             let mut last = BTreeMap::new();
             for job in list.iter().filter_map(|id| run.facts.messages.get(id)) {

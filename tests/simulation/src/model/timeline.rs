@@ -19,13 +19,18 @@ type Period = Range<Duration>;
 pub(super) struct Timeline {
     faults: Vec<(Period, Fault)>,
     endings: BTreeMap<ProcessId, (Duration, Ending)>,
+    /// When each process has started its node.
+    starts: BTreeMap<ProcessId, Duration>,
+    /// The period whose changes to replicated queues a recovery may have undone.
+    rewound: Option<Period>,
     lane: Duration,
     clock: Clock,
 }
 
 impl Timeline {
     pub(super) fn of(plan: &Plan, history: &[Entry]) -> Self {
-        let (mut faults, mut endings) = (BTreeMap::new(), BTreeMap::new());
+        let (mut faults, mut endings, mut starts) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for Entry { at, process, event } in history {
             match (event, process) {
                 (Event::FaultBegan(id, fault), _) => {
@@ -37,15 +42,45 @@ impl Timeline {
                 (Event::Ended(ending), Some(process)) => {
                     endings.insert(*process, (*at, *ending));
                 }
+                (Event::Started(_), Some(process)) => _ = starts.insert(*process, *at),
                 _ => {}
             }
         }
-        Self {
+        let mut timeline = Self {
+            starts,
+            rewound: None,
             faults: faults.into_values().collect(),
             endings,
             lane: plan.lane(),
             clock: plan.clock,
-        }
+        };
+        timeline.rewound = timeline.find_rewound();
+        timeline
+    }
+
+    /// The survivor of a disaster has all that was committed before its last second without faults.
+    fn find_rewound(&self) -> Option<Period> {
+        let (disaster, _) =
+            self.faults.iter().find(|(_, fault)| fault.kind == FaultKind::Disaster)?;
+        let ends =
+            (0..).map_while(|back| disaster.start.checked_sub(TRANSIT * back + TRANSIT / 100));
+        let mut seconds = ends.map(|end| end.saturating_sub(TRANSIT)..end);
+        let calm = seconds.find(|second| self.is_calm(second.clone()));
+        Some(calm.map_or(Duration::ZERO, |second| second.start)..disaster.end)
+    }
+
+    /// Whether a recovery may have undone what happened to a replicated queue in the period.
+    pub(super) fn may_rewind(&self, period: &Period) -> bool {
+        self.rewound.as_ref().is_some_and(|rewound| meet(rewound, period))
+    }
+
+    /// Whether one process of the machine has had its node during the whole period, and for some time before.
+    pub(super) fn is_up(&self, machine: usize, period: Period) -> bool {
+        let mut own = self.starts.iter().filter(|(process, _)| process.machine == machine);
+        own.any(|(process, started)| {
+            (process.run == 0 || *started + RECOVERY <= period.start)
+                && period.end < self.end_of(*process)
+        })
     }
 
     /// Whether promises about time can be checked.
@@ -86,28 +121,44 @@ impl Timeline {
         period: Period,
         is_ignored: impl Fn(ProcessId, Ending) -> bool,
     ) -> bool {
-        self.is_free_of(period, disturbs, is_ignored)
+        self.is_free_of(period, |fault| disturbs(fault.kind), is_ignored)
+    }
+
+    /// Like [`is_calm`](Self::is_calm), but ignores these faults of one machine, and the ends of its processes.
+    pub(super) fn is_calm_apart_from(
+        &self,
+        period: Period,
+        machine: usize,
+        kinds: &[FaultKind],
+    ) -> bool {
+        let is_ignored = |fault: &Fault| fault.machine == machine && kinds.contains(&fault.kind);
+        let counts = |fault: &Fault| disturbs(fault.kind) && !is_ignored(fault);
+        self.is_free_of(period, counts, |process, _| process.machine == machine)
     }
 
     /// Like [`is_calm`](Self::is_calm), but ignores stalled disks, which make things slow and nothing fail.
     pub(super) fn is_healthy(&self, period: Period) -> bool {
-        self.is_free_of(period, |kind| disturbs(kind) && kind != FaultKind::DiskStall, |_, _| false)
+        self.is_free_of(
+            period,
+            |it| disturbs(it.kind) && it.kind != FaultKind::DiskStall,
+            |_, _| false,
+        )
     }
 
     /// Whether all running processes can reach each other in this period. Disks may be full or damaged.
     pub(super) fn is_connected(&self, period: Period) -> bool {
         let is_of_disk =
             |kind| matches!(kind, FaultKind::DiskFull | FaultKind::DiskLow | FaultKind::Damage);
-        self.is_free_of(period, |kind| disturbs(kind) && !is_of_disk(kind), |_, _| true)
+        self.is_free_of(period, |it| disturbs(it.kind) && !is_of_disk(it.kind), |_, _| true)
     }
 
     fn is_free_of(
         &self,
         period: Period,
-        counts: impl Fn(FaultKind) -> bool,
+        counts: impl Fn(&Fault) -> bool,
         is_ignored: impl Fn(ProcessId, Ending) -> bool,
     ) -> bool {
-        let mut faults = self.faults.iter().filter(|(_, fault)| counts(fault.kind));
+        let mut faults = self.faults.iter().filter(|(_, fault)| counts(fault));
         let mut endings = self.endings.iter().filter(|(id, (_, how))| !is_ignored(**id, *how));
         self.is_timed()
             && !faults.any(|(own, _)| meet(&(own.start..own.end + 2 * RECOVERY), &period))
@@ -138,6 +189,41 @@ impl Timeline {
         merged(outages).iter().any(|outage| is_long(outage) && meet(outage, &period))
     }
 
+    /// Whether a leader of replicated queues may have given up on the workers of a machine in the period. That takes an
+    /// outage as long as the lease of a node. With `has_spare`, it does not count that one founder alone is cut off from
+    /// all machines, because another one leads then.
+    pub(super) fn may_cut_off(
+        &self,
+        plan: &Plan,
+        worker: usize,
+        has_spare: bool,
+        period: &Period,
+    ) -> bool {
+        let separates = |(own, fault): &&(Period, Fault)| {
+            let has_disk = |at: &usize| plan.machines[*at].has_disk;
+            let is_whole = is_whole(fault.kind)
+                || (fault.kind == FaultKind::Partition
+                    && fault.peers.len() + 1 == plan.machines.len());
+            let is_alone = || {
+                let others = 0..plan.founders;
+                self.is_calm_apart_from(own.clone(), fault.machine, &[fault.kind])
+                    && others
+                        .filter(|at| *at != fault.machine)
+                        .all(|at| self.is_up(at, own.clone()))
+            };
+            match fault.machine == worker {
+                true => is_whole || fault.peers.iter().any(has_disk),
+                false if !has_disk(&fault.machine) => false,
+                false if is_whole => !(has_spare && is_alone()),
+                false => fault.peers.contains(&worker),
+            }
+        };
+        let outages =
+            self.faults.iter().filter(separates).map(|(own, _)| own.start..own.end + RECOVERY);
+        let is_long = |outage: &Period| outage.end - outage.start >= plan.lease();
+        merged(outages.collect()).iter().any(|outage| is_long(outage) && meet(outage, period))
+    }
+
     /// Whether any fault kept frames from passing between two machines in the period.
     pub(super) fn is_separated(&self, a: usize, b: usize, period: Period) -> bool {
         self.outages(a, b).iter().any(|outage| meet(outage, &period))
@@ -155,9 +241,7 @@ impl Timeline {
     fn outages(&self, a: usize, b: usize) -> Vec<Period> {
         let separates = |Fault { kind, machine, peers }: &Fault| {
             let other = if *machine == a { b } else { a };
-            let is_whole =
-                matches!(kind, FaultKind::Freeze | FaultKind::PowerLoss | FaultKind::DiskLost);
-            (*machine == a || *machine == b) && (is_whole || peers.contains(&other))
+            (*machine == a || *machine == b) && (is_whole(*kind) || peers.contains(&other))
         };
         let faults = self.faults.iter().filter(|(_, fault)| separates(fault));
         faults.map(|(period, _)| period.start..period.end + RECOVERY).collect()
@@ -169,8 +253,13 @@ fn disturbs(kind: FaultKind) -> bool {
     !matches!(kind, FaultKind::Kill | FaultKind::ClockJump)
 }
 
+/// Whether a fault cuts its machine off from all others.
+fn is_whole(kind: FaultKind) -> bool {
+    matches!(kind, FaultKind::Freeze | FaultKind::PowerLoss | FaultKind::DiskLost)
+}
+
 /// Whether two periods overlap or touch.
-fn meet(a: &Period, b: &Period) -> bool {
+pub(super) fn meet(a: &Period, b: &Period) -> bool {
     a.start <= b.end && b.start <= a.end
 }
 

@@ -57,7 +57,7 @@ fn destination(run: &Run<'_>, message: &Message<'_>, handout: &Handout) -> Verdi
     let (id, end) = (message.id, handout.end);
     let is_worker = matches!(run.facts.ends[&end].kind, End::Worker { .. });
     match message.offer {
-        Offer::Push { .. } => {
+        Offer::Push { .. } | Offer::Replicate(_) => {
             require!(is_worker, "the job {id:?} of a queue has reached the receiver {end:?}");
         }
         _ => {

@@ -1,6 +1,6 @@
 //! The round in which a majority of the founders is lost, and the operator recovers the cluster from a survivor.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use dchan::{FounderChange, Node, raft::Recovery};
 use tokio::time::{sleep, timeout};
@@ -8,13 +8,16 @@ use tokio::time::{sleep, timeout};
 use super::{Operator, Outcome, TIMEOUT, Verdict, until};
 use crate::{
     history::{Ending, Event},
-    plan::NODES,
+    plan::{Feature, NODES},
     program::describe,
     random::{chance, pick},
+    world::{Machine, World},
 };
 
 /// The number of jobs that the survivor has on its disk.
 const JOBS: u64 = 5;
+/// The time after which every founder has the jobs that a majority has stored.
+const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 
 impl Operator {
     pub(super) async fn recover_from_disaster(&mut self) -> Verdict {
@@ -24,6 +27,12 @@ impl Operator {
         let (survivor, lost) = (founders[0], &founders[1..=founders.len().div_ceil(2)]);
         let queue = format!("jobs{}", fleet.world.history.next_number());
         self.on(survivor, "pushing", |node| push(node, queue.clone())).await?;
+        let replicated = format!("{queue}.replicated");
+        let has_replicated = fleet.world.plan.has(Feature::Replicated);
+        if has_replicated {
+            self.on(survivor, "pushing", |node| push_replicated(node, replicated.clone())).await?;
+            sleep(CATCH_UP_TIME).await;
+        }
         let bystanders: Vec<usize> =
             (0..NODES).filter(|at| *at != survivor && !lost.contains(at)).collect();
         // The survivor misses these receivers, so its log is behind the views of the others.
@@ -54,6 +63,10 @@ impl Operator {
         self.on(survivor, "sending to receivers that it had missed", |node| send(node, receivers))
             .await?;
         self.on(survivor, "counting the jobs", |node| count(node, queue)).await?;
+        if has_replicated {
+            self.on(survivor, "counting the replicated jobs", |node| take(node, replicated))
+                .await?;
+        }
         self.add_founders(survivor, &bystanders).await?;
         // The lost founders return with their old options, and most have their old logs.
         self.emptied = chance(0.5).then_some(lost[0]);
@@ -71,29 +84,12 @@ impl Operator {
         Ok(())
     }
 
-    /// Stops the survivor, and recovers its directory. Some attempts are interrupted by a power failure.
+    /// Stops the survivor, and recovers its directory.
     async fn recover(&self, at: usize) -> Verdict {
         let (world, machine) = (&self.fleet.world, &self.fleet.world.machines[at]);
         let _reserved = machine.reserved.lock().await;
         self.fleet.kill(at);
-        loop {
-            sleep(Duration::from_millis(200)).await;
-            let (process, dir) = (world.boot(machine), machine.data_dir.clone());
-            let victim = process.clone();
-            let is_interrupted = chance(0.4);
-            if is_interrupted {
-                machine.disk.set_fuse(fastrand::u32(..80), move || victim.end(Ending::PowerLost));
-            }
-            let done = process.run(async move { Recovery::open(dir).await?.run().await }).await;
-            let done = done.filter(|_| process.is_alive());
-            machine.disk.blow_fuse();
-            process.stop();
-            machine.disk.lose_power();
-            if let Some(done) = done {
-                world.history.record(None, Event::Operated("recovered", format!("n{at}")));
-                return done.map_err(|error| format!("the recovery fails: {}", describe(&error)));
-            }
-        }
+        recover(world, machine).await
     }
 
     async fn add_founders(&mut self, survivor: usize, bystanders: &[usize]) -> Verdict {
@@ -123,6 +119,30 @@ impl Operator {
     }
 }
 
+/// Recovers the directory of a machine on which no process runs. Some attempts are interrupted by a power failure.
+pub(crate) async fn recover(world: &World, machine: &Arc<Machine>) -> Verdict {
+    loop {
+        sleep(Duration::from_millis(200)).await;
+        let (process, dir) = (world.boot(machine), machine.data_dir.clone());
+        let victim = process.clone();
+        let is_interrupted = chance(0.4);
+        if is_interrupted {
+            machine.disk.set_fuse(fastrand::u32(..80), move || victim.end(Ending::PowerLost));
+        }
+        let done = process.run(async move { Recovery::open(dir).await?.run().await }).await;
+        let done = done.filter(|_| process.is_alive());
+        machine.disk.blow_fuse();
+        process.stop();
+        machine.disk.lose_power();
+        if let Some(done) = done {
+            world
+                .history
+                .record(None, Event::Operated("recovered", format!("n{}", machine.number)));
+            return done.map_err(|error| format!("the recovery fails: {}", describe(&error)));
+        }
+    }
+}
+
 async fn push(node: Node, name: String) -> Verdict {
     let queue = node.queue::<u64>(&name).await.map_err(|error| describe(&error))?;
     for job in 0..JOBS {
@@ -131,8 +151,20 @@ async fn push(node: Node, name: String) -> Verdict {
     Ok(())
 }
 
+async fn push_replicated(node: Node, name: String) -> Verdict {
+    let queue = node.queue::<u64>(&name).replicated().await.map_err(|error| describe(&error))?;
+    for job in 0..JOBS {
+        queue.push(job).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
 async fn count(node: Node, name: String) -> Verdict {
     let _queue = node.queue::<u64>(&name).await.map_err(|error| describe(&error))?;
+    take(node, name).await
+}
+
+async fn take(node: Node, name: String) -> Verdict {
     let mut worker = node.worker::<u64>(&name).await.map_err(|error| describe(&error))?;
     for expected in 0..JOBS {
         match worker.recv().await.map_err(|error| describe(&error))? {

@@ -11,10 +11,13 @@ use dchan::{ClusterId, FounderChange};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::command::{Outcome, draw_change};
 use self::{
-    command::{Founders, explains},
+    command::explains,
     fleet::{Fleet, Running},
+};
+pub(crate) use self::{
+    command::{Founders, Outcome, draw_change},
+    disaster::recover,
 };
 use crate::{
     plan::{CLIENTS, NODES},

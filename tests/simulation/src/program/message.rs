@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::App;
 use crate::{
     history::{Content, Kind, MessageId},
-    plan::{Feature, MAX_MESSAGE_BYTES},
+    plan::{Feature, MAX_PARTED_BYTES},
     random::{chance, pick},
 };
 
@@ -18,7 +18,7 @@ const BODY_OFFSETS: usize = 4093;
 
 /// Each body is a part of these bytes, which makes it cheap to create and to verify.
 static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let mut noise = vec![0; BODY_OFFSETS + 2 * MAX_MESSAGE_BYTES];
+    let mut noise = vec![0; BODY_OFFSETS + 2 * MAX_PARTED_BYTES];
     fastrand::Rng::with_seed(1).fill(&mut noise);
     noise
 });
@@ -128,8 +128,8 @@ impl App {
     /// Draws the content of a message that every version can read.
     pub(super) fn draw_content(&self) -> Content {
         let len = match self.plan().uses(Feature::LargeMessages, 0.1) {
-            true if chance(0.05) => MAX_MESSAGE_BYTES + 1000,
-            true => fastrand::usize(..pick(&[8000, 40_000, MAX_MESSAGE_BYTES - 2000])),
+            true if chance(0.05) => self.plan().max_message + 1000,
+            true => fastrand::usize(..pick(&[8000, 40_000, self.plan().max_message - 2000])),
             false => fastrand::usize(..64),
         };
         let (id, key) = (self.next_id(), fastrand::u32(..4));

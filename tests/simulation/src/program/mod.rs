@@ -10,6 +10,7 @@ mod monitor;
 mod queue_admin;
 mod queues;
 mod receivers;
+mod replicated;
 mod senders;
 mod streams;
 mod subscriptions;
@@ -41,6 +42,7 @@ pub(crate) fn start(app: &App) {
         senders::start(&channel);
         receivers::start(&channel);
         workers::start(&channel);
+        replicated::start(&channel);
         start_queue(channel);
     }
     calls::start(app);
@@ -71,7 +73,10 @@ pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
             return Some(format!("channel {name} has {ledger}"));
         }
     }
-    let mut queues = node.metrics().queues.into_iter();
+    // The last inspection waits for the jobs of a replicated queue, as it may have to resume it.
+    let is_replicated = |name: &str| plan.channel(name).is_some_and(|it| it.has_replicated);
+    let queues = node.metrics().queues.into_iter();
+    let mut queues = queues.filter(|(name, _)| !is_replicated(name.as_str()));
     let (name, jobs) = queues.find(|(_, jobs)| jobs.waiting + jobs.delayed + jobs.running > 0)?;
     Some(format!("queue {name} has {jobs:?}"))
 }
@@ -81,8 +86,11 @@ pub(crate) fn conclude(app: App) {
     monitor::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
-        queues::conclude(&channel);
-        queue_admin::conclude(&channel);
+        if !channel.own().is_moving {
+            queues::conclude(&channel);
+            queue_admin::conclude(&channel);
+        }
+        replicated::conclude(&channel);
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) fn start(channel: &Channel) {
         let what = format!("opening the queue {}", own.name);
         channel.process.spawn_work(what, look_after(channel.clone()));
     }
-    if own.pauses == Pauses::Everywhere && machine == 0 {
+    if own.has_queue && own.pauses == Pauses::Everywhere && machine == 0 {
         let own = channel.clone();
         channel.repeat("a change of a queue".into(), 6000, move || pause_everywhere(own.clone()));
     }

@@ -57,8 +57,13 @@ async fn expect_none(app: &App) {
         // A connection that has dropped often within the last hour is a problem of the past, too.
         troubles.retain(|trouble| !trouble.what.ends_with("keeps dropping"));
         // Nobody sets a clock right again.
-        let has_jumps = app.plan().faults.contains(&FaultKind::ClockJump);
+        let has_jumps =
+            app.plan().has_skewed_clocks || app.plan().faults.contains(&FaultKind::ClockJump);
         troubles.retain(|trouble| trouble.kind != "clock" || !has_jumps);
+        // Nobody corrects the options of a founder that was removed.
+        let has_changes = |kind: &_| matches!(kind, FaultKind::FounderChange | FaultKind::Disaster);
+        let has_changes = app.plan().faults.iter().any(has_changes);
+        troubles.retain(|trouble| trouble.kind != "no-vote" || !has_changes);
         // A relay is replaced only by a dial, which backs off for up to a minute.
         troubles.retain(|trouble| !trouble.why.ends_with("relayed by another node."));
         let Some(Trouble { kind, what, why, .. }) = troubles.first() else { return };
@@ -70,7 +75,7 @@ async fn expect_none(app: &App) {
 }
 
 /// Gives up the jobs of lost disks, as an operator does. Without such a loss, no job may stay out of reach.
-async fn give_up_lost_jobs(app: &App) {
+pub(super) async fn give_up_lost_jobs(app: &App) {
     if !app.plan().faults.contains(&FaultKind::DiskLost) {
         return;
     }

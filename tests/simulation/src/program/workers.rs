@@ -95,6 +95,9 @@ impl<T: Message> Session<T> {
         let content = job.content(job.headers());
         let attempt = Attempt { from: job.from(), number: job.attempt(), job: Some(job.id()) };
         channel.record(Event::Began(self.style.id, content, attempt));
+        if channel.own().has_replicated && !channel.own().has_sends {
+            *channel.world.leader.lock() = Some(job.from());
+        }
         if content.kind == Kind::Poison && channel.is_active() {
             channel.process.end(Ending::Killed);
         }

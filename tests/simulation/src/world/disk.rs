@@ -118,14 +118,34 @@ impl Disk {
         state.journal.clear();
     }
 
-    /// Removes, empties, truncates or corrupts one of the segments in a queue's directory.
+    /// Removes a directory with all its content.
+    pub(crate) fn erase_dir(&self, dir: &Path) {
+        let mut state = self.0.lock();
+        state.names.retain(|path, _| !path.starts_with(dir));
+        state.journal.clear();
+    }
+
+    /// Damages one of the segments in a queue's directory.
     pub(crate) fn damage_queue(&self, dir: &Path) {
+        self.damage(|path| path.starts_with(dir) && path.extension() == Some("log".as_ref()));
+    }
+
+    /// Removes a founder's copy of the replicated queues, or damages some of its files.
+    pub(crate) fn damage_copy(&self, dir: &Path) {
+        self.0.lock().names.values().flatten().for_each(|file| file.lock().unsynced.clear());
+        match pick(&[0, 1, 1, 1, 3]) {
+            0 => self.erase_dir(dir),
+            files => (0..files).for_each(|_| self.damage(|path| path.starts_with(dir))),
+        }
+    }
+
+    /// Removes, empties, truncates or corrupts one of these files.
+    fn damage(&self, is_target: impl Fn(&Path) -> bool) {
         let mut state = self.0.lock();
         state.journal.clear();
-        let is_segment =
-            |path: &&PathBuf| path.starts_with(dir) && path.extension() == Some("log".as_ref());
-        let segments: Vec<_> = state.names.keys().filter(is_segment).cloned().collect();
-        let Some(path) = fastrand::choice(&segments) else { return };
+        let files = state.names.iter().filter(|(path, file)| file.is_some() && is_target(path));
+        let files: Vec<_> = files.map(|(path, _)| path.clone()).collect();
+        let Some(path) = fastrand::choice(&files) else { return };
         if chance(0.3) {
             state.names.remove(path);
         } else if let Some(Some(file)) = state.names.get(path) {

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use dchan::{Addr, Builder, MemoryNetwork, Node};
+use dchan::{Addr, Builder, JobId, MemoryNetwork, Node, NodeId};
 use dchan_core::Faults;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,6 +33,14 @@ pub(crate) struct World {
     pub(crate) machines: Vec<Arc<Machine>>,
     /// The process that injects the faults and ends the run. It has a machine of its own, outside the cluster.
     pub(crate) simulator: Arc<Process>,
+    /// The list of founders that new processes start with.
+    pub(crate) founders: Mutex<Vec<Addr>>,
+    /// The queue and the id of each push to a replicated queue, so that any process can ask for any job.
+    pub(crate) replicated_jobs: Mutex<Vec<(&'static str, JobId)>>,
+    /// The node that has handed out the last replicated job.
+    pub(crate) leader: Mutex<Option<NodeId>>,
+    /// The size of all replicated jobs together.
+    pub(crate) replicated_bytes: AtomicUsize,
     scheduler: Option<Arc<Scheduler>>,
     /// The latest process of each machine.
     processes: Mutex<Vec<Option<Arc<Process>>>>,
@@ -63,11 +71,21 @@ impl World {
         let outside = ProcessId { machine: count, run: 0 };
         let simulator =
             Process::new(outside, Machine::new(count, root), history.clone(), scheduler.clone());
+        let machines: Vec<_> = (0..count).map(|number| Machine::new(number, root)).collect();
+        for machine in machines.iter().filter(|_| plan.has_skewed_clocks) {
+            machine.clock_error.store(pick(&[-3_600_000, 0, 3_600_000]), Relaxed);
+        }
         let world = Self {
+            founders: Mutex::new(
+                machines[..plan.founders].iter().map(|it| it.addr.clone()).collect(),
+            ),
+            replicated_jobs: Mutex::default(),
+            leader: Mutex::default(),
+            replicated_bytes: AtomicUsize::new(0),
             plan: Arc::new(plan),
             history,
             network: MemoryNetwork::with_buffer(fastrand::u64(..), buffer),
-            machines: (0..count).map(|number| Machine::new(number, root)).collect(),
+            machines,
             simulator,
             scheduler,
             processes: Mutex::new(vec![None; count]),
@@ -106,12 +124,22 @@ impl World {
         self.processes.lock()[machine].clone().filter(|process| process.is_alive())
     }
 
+    /// Returns the machine whose node has handed out the last replicated job, if it is still running.
+    pub(crate) fn leading_machine(&self) -> Option<usize> {
+        let leader = (*self.leader.lock())?;
+        let leads = |process: Arc<Process>| {
+            process.node.lock().as_ref().is_some_and(|node| node.id() == leader)
+        };
+        (0..self.machines.len()).find(|at| self.process(*at).is_some_and(leads))
+    }
+
     /// Returns the builder for the node of a machine.
     pub(crate) fn builder(&self, machine: &Machine) -> Builder {
         let (plan, own) = (&self.plan, &self.plan.machines[machine.number]);
         let mut builder = Node::builder(&machine.addr)
             .transport(self.network.transport(&machine.addr))
-            .founders(self.machines[..plan.founders].iter().map(|founder| &founder.addr))
+            .founders(self.founders.lock().clone())
+            .replica_segment(plan.segment)
             .join_unless_founder()
             .config(|config| plan.configure(machine.number, config))
             .raft(|config| plan.configure_raft(config));
@@ -138,6 +166,11 @@ impl Machine {
             reserved: tokio::sync::Mutex::default(),
             runs: AtomicUsize::new(0),
         })
+    }
+
+    /// Returns the directory of the node's copy of the replicated queues.
+    pub(crate) fn copy_dir(&self) -> PathBuf {
+        self.data_dir.join("replicated")
     }
 
     pub(crate) fn queue_dir(&self, name: &str) -> PathBuf {

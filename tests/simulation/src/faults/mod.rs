@@ -1,20 +1,21 @@
 //! Injects random faults while the program is active (a nemesis), and ends each of them in time.
 
+mod founders;
+
 use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::{
     history::{Ending, Event, Fault},
-    operator::{Outcome, draw_change},
     plan::{FaultKind, Focus},
     random::{chance, pick},
     world::{Machine, Process, World},
@@ -22,19 +23,24 @@ use crate::{
 
 /// How long a crash waits for the disk operation that it is meant to interrupt.
 const FUSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a member of the replicated queues may take to write its watermark.
+const WATERMARK_DELAY: Duration = Duration::from_secs(1);
 
 struct Nemesis {
     world: Arc<World>,
     /// How many faults block each direction between two machines.
     blocked: Mutex<BTreeMap<(usize, usize), usize>>,
-    /// A cluster that loses the disks of two founders may lose its quorum for good.
-    has_lost_founder: AtomicBool,
+    /// The founder whose files have suffered, or `None` inside after a disaster. A cluster that loses those of a second
+    /// one may lose its quorum for good.
+    lost_founder: Mutex<Option<Option<usize>>>,
+    /// The number of changes of the founders that may still be in progress.
+    open_commands: AtomicUsize,
 }
 
 /// Injects faults until the program's active time is over. Each fault is work of the simulator's process.
 pub(crate) async fn inject(world: Arc<World>) {
-    let (blocked, has_lost_founder) = Default::default();
-    let nemesis = Arc::new(Nemesis { world: world.clone(), blocked, has_lost_founder });
+    let (blocked, lost_founder, open_commands) = Default::default();
+    let nemesis = Arc::new(Nemesis { world: world.clone(), blocked, lost_founder, open_commands });
     while let Some(kind) = fastrand::choice(&world.plan.faults).copied() {
         let next = Instant::now() + world.plan.up_to(world.plan.fault_gap);
         if next >= world.calm_at() {
@@ -44,8 +50,11 @@ pub(crate) async fn inject(world: Arc<World>) {
         // Only the last machine is sure to come back as another node at the same address.
         let count = world.machines.len();
         let is_last = world.plan.focus == Some(Focus::Failover) && chance(0.4);
-        let (nemesis, machine) =
-            (nemesis.clone(), if is_last { count - 1 } else { fastrand::usize(..count) });
+        let leader = world
+            .leading_machine()
+            .filter(|_| world.plan.focus == Some(Focus::Replicated) && chance(0.5));
+        let other = if is_last { count - 1 } else { fastrand::usize(..count) };
+        let (nemesis, machine) = (nemesis.clone(), leader.unwrap_or(other));
         world.simulator.spawn_work(format!("the fault {kind:?}"), async move {
             nemesis.inject(kind, machine).await;
         });
@@ -65,6 +74,8 @@ impl Nemesis {
             }
             FaultKind::DiskStall => self.stall_disk(machine).await,
             FaultKind::FounderChange => self.change_founders(at).await,
+            FaultKind::Blackout => self.black_out().await,
+            FaultKind::Disaster => self.lose_majority(at).await,
             FaultKind::ClockJump => {
                 let fault = self.begin(kind, at, Vec::new());
                 let millis = pick(&[300, 5000, 3_600_000]) * pick(&[-1, 1]);
@@ -103,6 +114,16 @@ impl Nemesis {
                 let queues = plan.channels.iter().filter(|channel| channel.has_queue);
                 queues.for_each(|queue| machine.disk.damage_queue(&machine.queue_dir(queue.name)));
             }
+            FaultKind::CopyDamage => {
+                // Damage to the last writes before a power failure looks like writes that were never confirmed. So the
+                // member first gets the time to record how far its log is.
+                sleep(WATERMARK_DELAY).await;
+                let has_run = process.node.lock().is_some();
+                process.end(Ending::Killed);
+                if has_run {
+                    machine.disk.damage_copy(&machine.copy_dir());
+                }
+            }
             _ => {
                 let killed = process.clone();
                 crash(process, move || killed.end(Ending::Killed)).await;
@@ -116,20 +137,36 @@ impl Nemesis {
         match kind {
             FaultKind::Damage => plan.machines[at].has_disk,
             // Any machine with a disk may be the last founder. The operator's scenario combines the two.
-            FaultKind::DiskLost if plan.faults.contains(&FaultKind::FounderChange) => false,
-            FaultKind::DiskLost if at < plan.founders => {
-                plan.founders > 1 && !self.has_lost_founder.swap(true, Relaxed)
+            FaultKind::DiskLost | FaultKind::CopyDamage
+                if plan.faults.contains(&FaultKind::FounderChange) =>
+            {
+                false
             }
+            FaultKind::CopyDamage => {
+                let has_copy =
+                    at < plan.founders && plan.channels.iter().any(|it| it.has_replicated);
+                has_copy && self.may_lose_founder(Some(at))
+            }
+            FaultKind::DiskLost if at < plan.founders => self.may_lose_founder(Some(at)),
             FaultKind::DiskLost => plan.machines[at].has_disk,
             _ => true,
         }
     }
 
+    /// Returns whether the files of this founder may suffer, or with `None`, those of a majority. Notes that they do.
+    fn may_lose_founder(&self, at: Option<usize>) -> bool {
+        let mut lost = self.lost_founder.lock();
+        let is_allowed =
+            self.world.plan.founders > 1 && lost.is_none_or(|before| at.is_some() && before == at);
+        if is_allowed {
+            *lost = Some(at);
+        }
+        is_allowed
+    }
+
     /// Ends a process without any sign to its peers, and keeps its machine off the network for a while.
     async fn cut_power(self: &Arc<Self>, process: &Arc<Process>) {
-        let at = process.machine.number;
-        let directions: Vec<_> =
-            self.others(at).flat_map(|peer| [(at, peer), (peer, at)]).collect();
+        let directions = self.directions_of(process.machine.number);
         let (nemesis, victim, blocked) = (self.clone(), process.clone(), directions.clone());
         crash(process, move || {
             nemesis.block(&blocked);
@@ -144,7 +181,12 @@ impl Nemesis {
     /// Drops the traffic between a machine and some or all of the others, in both directions or in one.
     async fn partition(&self, kind: FaultKind, at: usize) {
         let share = pick(&[0.5, 1.0]);
-        let peers: Vec<_> = self.others(at).filter(|_| chance(share)).collect();
+        // A leader that is cut off from the founders alone still reaches workers.
+        let is_of_founders = self.world.plan.focus == Some(Focus::Replicated) && chance(0.3);
+        let is_peer = |peer: &usize| {
+            if is_of_founders { *peer < self.world.plan.founders } else { chance(share) }
+        };
+        let peers: Vec<_> = self.others(at).filter(is_peer).collect();
         let (outward, inward) = match kind {
             FaultKind::OneWay => pick(&[(true, false), (false, true)]),
             _ => (true, true),
@@ -200,24 +242,6 @@ impl Nemesis {
         self.end(fault);
     }
 
-    /// Asks for a random change of the founders, through the node of a machine.
-    async fn change_founders(&self, at: usize) {
-        let Some(process) = self.world.process(at) else { return };
-        let Some(node) = process.node.lock().clone() else { return };
-        let fault = self.begin(FaultKind::FounderChange, at, Vec::new());
-        let machines: Vec<_> =
-            self.world.machines.iter().map(|machine| machine.addr.clone()).collect();
-        let recording = process.clone();
-        let command = async move {
-            let founders = node.founders().await.unwrap_or_default();
-            let change =
-                draw_change(&founders.into_iter().map(|founder| founder.addr).collect(), &machines);
-            Outcome::of(&recording, &node, change).await
-        };
-        process.run(command).await;
-        self.end(fault);
-    }
-
     /// Waits for the length of a fault.
     async fn last(&self) {
         sleep_until(self.draw_end()).await;
@@ -248,6 +272,11 @@ impl Nemesis {
         for ((from, to), _) in blocked.iter().filter(|(_, count)| **count > 0) {
             network.black_hole(addr(*from), addr(*to));
         }
+    }
+
+    /// Returns both directions between a machine and each of the others.
+    fn directions_of(&self, at: usize) -> Vec<(usize, usize)> {
+        self.others(at).flat_map(|peer| [(at, peer), (peer, at)]).collect()
     }
 
     fn others(&self, at: usize) -> impl Iterator<Item = usize> + use<> {

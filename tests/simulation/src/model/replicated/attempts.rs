@@ -1,0 +1,172 @@
+//! When a job of a replicated queue may begin. It runs again only after a failed attempt, or if its worker was killed or
+//! cut off: a new leader is no cause. A job that is over, failed, delayed or paused does not begin.
+
+use std::time::Duration;
+
+use dchan::JobStatus;
+
+use super::{
+    has_fixed_founders, may_skip_time,
+    queue::{Job, Queue},
+};
+use crate::{
+    history::{Ending, Outcome},
+    model::{
+        Run, Verdict,
+        facts::{Handout, Message},
+        require,
+        timeline::{FOREVER, TRANSIT},
+    },
+    plan::FaultKind,
+};
+
+/// How often an attempt that is not the last can begin without being counted, because the leader is lost as well.
+const MAX_MISSES: usize = 2;
+
+pub(super) fn check(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
+    repeats(queue, job)?;
+    limit(queue, job)?;
+    job.message.handouts.iter().try_for_each(|handout| start(queue, job, handout))
+}
+
+fn repeats(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
+    let (run, id, handouts) = (queue.run, job.message.id, &job.message.handouts);
+    let last = handouts.last().map_or(FOREVER, |last| last.began.at);
+    let is_forgotten = |handout: &Handout| may_be_forgotten(run, job.message, handout, last);
+    let known: Vec<_> = handouts.iter().filter(|handout| !is_forgotten(handout)).collect();
+    for pair in known.windows(2) {
+        let (first, next) = (pair[0], pair[1]);
+        let is_retried = queue.retries(job).any(|retry| retry.period.end >= first.began.at);
+        let is_released = match first.outcome {
+            Some(Outcome::HandedBack | Outcome::Failed(_)) => true,
+            Some(Outcome::Refused) => is_retried,
+            _ => false,
+        };
+        let ends = [first.end, next.end];
+        require!(
+            is_released && first.ended.is_some_and(|ended| ended < next.began),
+            "{id:?} has reached {ends:?}, and no rule allows the repeat"
+        );
+        if let Some(Outcome::Failed(delay)) = first.outcome.filter(|_| !is_retried) {
+            let is_early = next.began.at < first.ended_at() + delay;
+            require!(
+                !is_early || may_skip_time(run, next.began.at),
+                "{id:?} is retried before {delay:?} have passed"
+            );
+            let [before, after] =
+                [first, next].map(|one| one.attempt.map(|attempt| attempt.number));
+            require!(before < after, "a failed attempt of {id:?} has not counted");
+        }
+    }
+    Ok(())
+}
+
+/// Checks the number of attempts. The last one is committed before it begins, so it is never repeated.
+fn limit(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
+    let (id, most) = (job.message.id, queue.plan.max_attempts());
+    let rounds = 1 + queue.retries(job).count();
+    let used = job.message.handouts.iter().filter(|one| one.outcome != Some(Outcome::HandedBack));
+    let used = used.filter(|one| !queue.run.timeline.may_rewind(&(one.began.at..one.began.at)));
+    let numbers: Vec<_> = used.filter_map(|one| Some(one.attempt?.number as usize)).collect();
+    for number in numbers.iter().copied() {
+        require!(number <= most, "{id:?} has an attempt {number} of {most}");
+        let count = numbers.iter().filter(|other| **other == number).count();
+        let allowed = rounds * if number == most { 1 } else { 1 + MAX_MISSES };
+        require!(count <= allowed, "{id:?} has had its attempt {number} of {most} {count} times");
+    }
+    Ok(())
+}
+
+fn start(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout) -> Verdict {
+    let (run, message, began) = (queue.run, job.message, handout.began.at);
+    let (id, delay) = (message.id, job.options.delay);
+    let has_id = handout.attempt.is_some_and(|attempt| attempt.job == Some(job.options.id));
+    require!(has_id, "{id:?} has another id than its push");
+    let is_retried_after = |time| {
+        queue.retries(job).any(|retry| retry.period.end >= time && retry.period.start <= began)
+    };
+    require!(
+        began >= message.offered.at + delay
+            || is_retried_after(Duration::ZERO)
+            || may_skip_time(run, began),
+        "{id:?} begins before its delay of {delay:?} has passed"
+    );
+    pause(queue, job, handout)?;
+    // The job may have been on its way to a worker that was cut off, or to a second one when the first has reported it.
+    let is_lost =
+        |one: &Handout| one.began < handout.began && may_be_cut_off(run, message, one, began);
+    if may_be_cut_off(run, message, handout, began) || message.handouts.iter().any(is_lost) {
+        return Ok(());
+    }
+    require!(began <= job.maybe_present.end, "{id:?} begins after it was done or discarded");
+    let mut failed =
+        queue.states(job.options.id).filter(|(_, status)| *status == JobStatus::Failed);
+    let is_failed = failed.any(|(seen, _)| seen.end < began && !is_retried_after(seen.start));
+    require!(!is_failed, "{id:?} begins after it has failed for good");
+    Ok(())
+}
+
+/// Checks that a paused queue starts no job, apart from those that were on their way.
+fn pause(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout) -> Verdict {
+    let (run, began) = (queue.run, handout.began.at);
+    let Some(since) = queue.paused_since(&(began..began)) else { return Ok(()) };
+    let (timeline, way) = (&run.timeline, since.saturating_sub(TRANSIT)..since + TRANSIT);
+    let is_held_up = run.facts.processes_of(handout.from).any(|leader| {
+        timeline.is_separated(leader.machine, handout.process.machine, way.clone())
+            || timeline.has_fault(FaultKind::DiskStall, Some(leader.machine), way.clone())
+    });
+    let is_on_its_way =
+        job.message.offered.at <= since && (began <= way.end || is_held_up || !timeline.is_timed());
+    require!(is_on_its_way, "{:?} begins in a queue that is paused", job.message.id);
+    Ok(())
+}
+
+/// Whether the job can have failed for good by this time. An attempt also counts if its worker or, for the last one, its
+/// leader is lost before the job begins.
+pub(super) fn may_be_failed(queue: &Queue<'_>, job: &Job<'_>, by: Duration) -> bool {
+    let ended = job.message.handouts.iter().filter(|handout| handout.ended_at() <= by);
+    ended.clone().any(|handout| handout.outcome == Some(Outcome::Refused))
+        || ended.filter(|handout| handout.has_failed()).count() >= queue.plan.max_attempts()
+        || !queue.run.timeline.is_calm(job.message.offered.at..by)
+}
+
+/// Whether the queue may have gone on, by the time `until`, without knowing the outcome of this handout.
+pub(super) fn may_be_forgotten(
+    run: &Run<'_>,
+    job: &Message<'_>,
+    handout: &Handout,
+    until: Duration,
+) -> bool {
+    let ended = handout.ended_at().min(run.timeline.end_of(handout.process));
+    run.timeline.may_rewind(&(handout.began.at..ended + TRANSIT))
+        || is_killed(run, handout, until)
+        || may_be_cut_off(run, job, handout, until)
+}
+
+/// Whether the process of the worker has ended before a leader has certainly committed the outcome.
+fn is_killed(run: &Run<'_>, handout: &Handout, until: Duration) -> bool {
+    let timeline = &run.timeline;
+    let Some((death, ending)) = timeline.ending(handout.process) else { return false };
+    let (ended, machine) = (handout.ended_at(), handout.process.machine);
+    if ending == (Ending::ShutDown { is_clean: false }) && death <= ended.saturating_add(TRANSIT) {
+        // A shutdown that runs out of time gives up its jobs before the process ends.
+        return true;
+    }
+    let is_clean = ending == Ending::ShutDown { is_clean: true };
+    let reporting = handout.began.at..ended + TRANSIT;
+    let is_reported = match is_clean {
+        true => timeline.is_calm_apart_from(reporting, machine, &[FaultKind::Shutdown]),
+        false => timeline.is_calm(reporting),
+    };
+    let has_leader =
+        (0..run.plan.machines.len()).all(|at| at == machine || timeline.is_up(at, ended..ended));
+    // A node that shuts down is asked in vain shortly before its process ends.
+    death <= until + TRANSIT && (handout.outcome.is_none() || !is_reported || !has_leader)
+}
+
+/// Whether a leader may have given up on the worker between the push and the time `until`.
+fn may_be_cut_off(run: &Run<'_>, job: &Message<'_>, handout: &Handout, until: Duration) -> bool {
+    let has_spare = run.plan.founders > 1 && has_fixed_founders(run);
+    let period = job.offered.at..until;
+    run.timeline.may_cut_off(run.plan, handout.process.machine, has_spare, &period)
+}

@@ -1,0 +1,162 @@
+//! A replicated queue is one queue, whatever happens to a minority of the founders. A job whose push has returned is done,
+//! failed or discarded in the end, and a push that has stored nothing never runs (`docs/work-queues-reference.md`).
+
+mod answers;
+mod attempts;
+mod moving;
+mod queue;
+
+use std::{ops::Range, time::Duration};
+
+use self::queue::{Job, Queue};
+use super::{
+    Run, Verdict, require,
+    timeline::{FOREVER, RECOVERY, meet},
+};
+use crate::{
+    history::{ProcessId, PushResult},
+    plan::FaultKind,
+    world::Machine,
+};
+
+type Period = Range<Duration>;
+
+pub(super) fn check(run: &Run<'_>) -> Verdict {
+    for channel in run.plan.channels.iter().filter(|channel| channel.has_replicated) {
+        let queue = Queue::of(run, channel);
+        for job in &queue.jobs {
+            result_of_push(&queue, job)?;
+            attempts::check(&queue, job)?;
+            if run.is_complete && job.is_stored {
+                fate(&queue, job)?;
+            }
+        }
+        answers::check(&queue)?;
+    }
+    let mut moving = run.plan.channels.iter().filter(|channel| channel.is_moving);
+    moving.try_for_each(|channel| moving::check(run, channel))
+}
+
+fn result_of_push(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
+    let (run, message) = (queue.run, job.message);
+    let (id, Some(result)) = (message.id, message.push) else { return Ok(()) };
+    let period = message.offered.at..message.returned_at();
+    require!(job.may_be_stored || message.handouts.is_empty(), "{id:?} runs despite {result:?}");
+    let mut rivals = queue.jobs.iter().filter(|other| other.message.id != id);
+    match result {
+        PushResult::Added(added) => {
+            require!(*added == job.options.id, "the push of {id:?} returns another id");
+            let holder = rivals.find(|other| must_hold(run, other, job, &period));
+            require!(
+                holder.is_none(),
+                "{id:?} is added beside {:?}",
+                holder.map(|it| it.message.id)
+            );
+        }
+        PushResult::Known(known) => {
+            let is_holder =
+                |other: &Job<'_>| other.options.id == *known && may_hold(run, other, job, &period);
+            require!(rivals.any(is_holder), "{id:?} is known as {known}, which no job has");
+        }
+        PushResult::TooLarge => {
+            require!(message.content.len > run.plan.max_message, "{id:?} is not too large");
+        }
+        PushResult::Full(why) => {
+            require!(may_be_full(run, &period), "{id:?} is refused, though there is room: {why}");
+        }
+        PushResult::Refused(_) | PushResult::Unconfirmed => {
+            let is_due = must_answer(run, message.process, &period);
+            require!(!is_due, "the push of {id:?} fails without a cause: {result:?}");
+        }
+    }
+    Ok(())
+}
+
+/// Whether `holder` certainly had the id or the key of `job` during the whole period.
+fn must_hold(run: &Run<'_>, holder: &Job<'_>, job: &Job<'_>, period: &Period) -> bool {
+    let (same_id, same_key) = holder.collides(job);
+    let is_remembered = same_id && !may_skip_time(run, period.end);
+    let extra = if is_remembered { holder.options.remember } else { Duration::ZERO };
+    (same_id || same_key)
+        && holder.surely_present.start < period.start
+        && period.end < holder.surely_present.end + extra
+}
+
+/// Whether `holder` can have had the id or the key of `job` at some time in the period.
+fn may_hold(run: &Run<'_>, holder: &Job<'_>, job: &Job<'_>, period: &Period) -> bool {
+    let ((same_id, same_key), present) = (holder.collides(job), &holder.maybe_present);
+    // The clock of the group can fall behind during a fault.
+    let is_remembered = same_id
+        && !holder.options.remember.is_zero()
+        && present.start <= period.end
+        && (period.start <= present.end + holder.options.remember + Duration::from_millis(10)
+            || !run.timeline.is_calm(present.end..period.end));
+    holder.may_be_stored && (((same_id || same_key) && meet(present, period)) || is_remembered)
+}
+
+fn fate(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
+    let (id, message) = (job.message.id, job.message);
+    let may_be_discarded = queue.discards(job).next().is_some();
+    let is_over = message.done().is_some() || may_be_discarded || message.is_left_failed;
+    require!(is_over, "{id:?} was stored, and is lost");
+    let may_be_failed = attempts::may_be_failed(queue, job, FOREVER);
+    require!(!message.is_left_failed || may_be_failed, "{id:?} has failed with attempts left");
+    Ok(())
+}
+
+/// Whether a request of this process must succeed: there is no fault, or only one machine fails, and it is not the
+/// only founder.
+fn must_answer(run: &Run<'_>, process: ProcessId, period: &Period) -> bool {
+    use FaultKind::{CopyDamage, DiskFull, DiskLost, Freeze, PowerLoss, Shutdown};
+    let (plan, timeline) = (run.plan, &run.timeline);
+    let is_spare = |at: &usize| {
+        *at != process.machine && has_fixed_founders(run) && (plan.founders > 1 || *at > 0)
+    };
+    let kinds = [Shutdown, Freeze, PowerLoss, DiskLost, CopyDamage];
+    // The first request needs all founders.
+    let is_born = run.facts.replicated().any(|job| {
+        matches!(job.push, Some(PushResult::Added(_))) && job.returned_at() < period.start
+    });
+    let mut spares = (0..plan.machines.len()).filter(is_spare).filter(|_| is_born);
+    let is_up = |at: usize| timeline.is_up(at, period.clone());
+    let is_served = |spare: usize| {
+        timeline.is_calm_apart_from(period.clone(), spare, &kinds)
+            && (0..plan.machines.len()).all(|at| at == spare || is_up(at))
+    };
+    // A member whose write has failed stops until it is restarted.
+    !timeline.has_fault(DiskFull, None, Duration::ZERO..period.end)
+        && ((timeline.is_calm(period.clone()) && (0..plan.machines.len()).all(is_up))
+            || spares.any(is_served))
+}
+
+/// Whether the founders are those of the plan during the whole run.
+fn has_fixed_founders(run: &Run<'_>) -> bool {
+    !run.plan
+        .faults
+        .iter()
+        .any(|kind| matches!(kind, FaultKind::FounderChange | FaultKind::Disaster))
+}
+
+fn may_be_full(run: &Run<'_>, period: &Period) -> bool {
+    let recently = period.start.saturating_sub(RECOVERY)..period.end;
+    let has_fault = |kind| run.timeline.has_fault(kind, None, recently.clone());
+    // The leader goes by the last report of a member that it cannot reach.
+    let is_stale = !run.timeline.is_calm(recently.clone())
+        && [FaultKind::DiskFull, FaultKind::DiskLow]
+            .into_iter()
+            .any(|kind| run.timeline.has_fault(kind, None, Duration::ZERO..period.end));
+    has_fault(FaultKind::DiskFull)
+        || has_fault(FaultKind::DiskLow)
+        || is_stale
+        || run.facts.bytes_pushed(period.end) > Machine::DISK_BYTES / 3
+}
+
+/// Whether the clock of the group may have run ahead by this time. A wall clock measures the time during which the
+/// founders were down.
+fn may_skip_time(run: &Run<'_>, until: Duration) -> bool {
+    let has_restarted = |process: &ProcessId| {
+        run.plan.machines[process.machine].has_disk && run.timeline.end_of(*process) <= until
+    };
+    run.timeline.has_fault(FaultKind::ClockJump, None, Duration::ZERO..until)
+        && run.facts.nodes.keys().any(has_restarted)
+}
