@@ -101,6 +101,12 @@ impl QueueHost<'_> {
         listed != Some(process) || self.0.inner().peers.has_lost(node, process)
     }
 
+    /// Returns whether a node has been silent for a second, and its port is closed. That shows the end of its process
+    /// only if other nodes are able to dial it.
+    pub fn is_presumed_gone(self, node: NodeId) -> bool {
+        self.0.inner().peers.get(node).is_some_and(|peer| peer.is_presumed_gone())
+    }
+
     pub(super) async fn ask_for_jobs(
         self,
         node: NodeId,

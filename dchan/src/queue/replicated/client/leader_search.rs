@@ -97,7 +97,11 @@ impl LeaderSearch {
             {
                 Ok(Answer::NotLeader { leader, reason }) => {
                     next = leader;
-                    if leader.is_some() { "it follows another founder".into() } else { reason }
+                    if leader.is_some() {
+                        "its last leader was another founder".into()
+                    } else {
+                        reason
+                    }
                 }
                 Ok(Answer::Unconfirmed) => {
                     attempts.may_have_run = true;

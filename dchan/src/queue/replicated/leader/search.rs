@@ -15,6 +15,7 @@ use dchan_core::{
         retry::Failure,
     },
 };
+use dchan_raft::internal::MEMBER_TAG;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::info;
@@ -139,7 +140,10 @@ impl<'a> Search<'a> {
         for (&(node, boot), process) in
             self.processes.iter_mut().filter(|(_, process)| process.is_open())
         {
-            if host.has_ended(node, boot) {
+            // Founders can dial each other, so a closed port counts even if this node has never seen it open.
+            let is_member =
+                view.nodes.get(&node).is_some_and(|entry| entry.tags.contains_key(MEMBER_TAG));
+            if host.has_ended(node, boot) || (is_member && host.is_presumed_gone(node)) {
                 process.is_known = true;
                 for job in std::mem::take(&mut process.in_hand) {
                     self.failures.entry(job).or_insert(Failure::Lost);

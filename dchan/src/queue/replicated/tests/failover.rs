@@ -76,6 +76,27 @@ async fn a_job_on_a_leader_that_shuts_down_runs_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_job_of_a_killed_leader_does_not_wait_for_its_removal_from_the_view() {
+    let (cluster, queue) = start().await;
+    for n in 0..4 {
+        let leader = leader(&cluster, &queue).await;
+        let mut own = worker(&cluster.node(leader), 1).await;
+        queue.push(n).await.unwrap();
+        let _running = next(&mut own).await;
+        let (mut other, killed) = (worker(&cluster.node(WORKER), 1).await, Instant::now());
+        cluster.kill(leader).await;
+        next(&mut other).await.done();
+        assert!(
+            killed.elapsed() < Duration::from_secs(5),
+            "{:?} of virtual time",
+            killed.elapsed()
+        );
+        cluster.restart(leader).await;
+        sleep(Duration::from_secs(5)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_job_that_kills_each_leader_fails_in_the_end() {
     let (cluster, queue) = start().await;
     cluster.node(CLIENT).queue::<u32>("q").replicated().attempts(2).await.unwrap();
