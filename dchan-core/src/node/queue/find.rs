@@ -104,7 +104,7 @@ impl QueueHost<'_> {
     /// Returns whether a node has been silent for a second, and its port is closed. That shows the end of its process
     /// only if other nodes are able to dial it.
     pub fn is_presumed_gone(self, node: NodeId) -> bool {
-        self.0.inner().peers.get(node).is_some_and(|peer| peer.is_presumed_gone())
+        self.0.inner().peers.known(node).is_some_and(|peer| peer.is_presumed_gone())
     }
 
     pub(super) async fn ask_for_jobs(
