@@ -311,6 +311,7 @@ async fn shut_down(process: &Arc<Process>) {
     let Some(node) = process.node.lock().take() else { return };
     let (exiting, began) = (process.clone(), Instant::now());
     let within = Duration::from_millis(pick(&[300, 10_000, 10_000]));
+    process.record(Event::ShuttingDown(within));
     process.spawn(async move {
         let is_ok = node.shutdown_within(within).await.is_ok();
         // Jobs and handlers are cut off after 80 % of the time.

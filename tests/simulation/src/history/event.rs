@@ -15,6 +15,8 @@ pub(crate) enum Event {
     Booted,
     StartFailed(String),
     Started(NodeId),
+    /// A graceful shutdown begins, which may take this long.
+    ShuttingDown(Duration),
     Ended(Ending),
     /// A line of the library's log.
     Logged(String),

@@ -21,6 +21,7 @@ pub(super) struct Timeline {
     endings: BTreeMap<ProcessId, (Duration, Ending)>,
     /// When each process has started its node.
     starts: BTreeMap<ProcessId, Duration>,
+    hasty: Vec<ProcessId>,
     /// The period whose changes to replicated queues a recovery may have undone.
     rewound: Option<Period>,
     lane: Duration,
@@ -46,8 +47,10 @@ impl Timeline {
                 _ => {}
             }
         }
+        let is_hasty = |entry: &&Entry| matches!(entry.event, Event::ShuttingDown(within) if within < RECOVERY);
         let mut timeline = Self {
             starts,
+            hasty: history.iter().filter(is_hasty).filter_map(|entry| entry.process).collect(),
             rewound: None,
             faults: faults.into_values().collect(),
             endings,
@@ -145,6 +148,20 @@ impl Timeline {
         )
     }
 
+    /// Whether nothing disturbs the period but that processes end.
+    pub(super) fn has_only_shutdowns(&self, period: Period) -> bool {
+        self.is_free_of(
+            period,
+            |it| disturbs(it.kind) && it.kind != FaultKind::Shutdown,
+            |_, _| true,
+        )
+    }
+
+    /// Whether a process has had too little time for its shutdown to wait for an election.
+    pub(super) fn is_hasty(&self, process: ProcessId) -> bool {
+        self.hasty.contains(&process)
+    }
+
     /// Whether all running processes can reach each other in this period. Disks may be full or damaged.
     pub(super) fn is_connected(&self, period: Period) -> bool {
         let is_of_disk =
@@ -191,7 +208,7 @@ impl Timeline {
 
     /// Whether a leader of replicated queues may have given up on the workers of a machine in the period. That takes an
     /// outage as long as the lease of a node. With `has_spare`, it does not count that one founder alone is cut off from
-    /// all machines, because another one leads then.
+    /// the others, because another one leads then.
     pub(super) fn may_cut_off(
         &self,
         plan: &Plan,
@@ -201,9 +218,10 @@ impl Timeline {
     ) -> bool {
         let separates = |(own, fault): &&(Period, Fault)| {
             let has_disk = |at: &usize| plan.machines[*at].has_disk;
-            let is_whole = is_whole(fault.kind)
+            let mut founders = (0..plan.founders).filter(|at| *at != fault.machine);
+            let is_deposed = is_whole(fault.kind)
                 || (fault.kind == FaultKind::Partition
-                    && fault.peers.len() + 1 == plan.machines.len());
+                    && founders.all(|at| fault.peers.contains(&at)));
             let is_alone = || {
                 let others = 0..plan.founders;
                 self.is_calm_apart_from(own.clone(), fault.machine, &[fault.kind])
@@ -212,10 +230,10 @@ impl Timeline {
                         .all(|at| self.is_up(at, own.clone()))
             };
             match fault.machine == worker {
-                true => is_whole || fault.peers.iter().any(has_disk),
+                true => is_whole(fault.kind) || fault.peers.iter().any(has_disk),
                 false if !has_disk(&fault.machine) => false,
-                false if is_whole => !(has_spare && is_alone()),
-                false => fault.peers.contains(&worker),
+                false if is_deposed && has_spare && is_alone() => false,
+                false => is_whole(fault.kind) || fault.peers.contains(&worker),
             }
         };
         let outages =

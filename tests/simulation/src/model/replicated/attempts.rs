@@ -152,16 +152,18 @@ fn is_killed(run: &Run<'_>, handout: &Handout, until: Duration) -> bool {
         // A shutdown that runs out of time gives up its jobs before the process ends.
         return true;
     }
-    let is_clean = ending == Ending::ShutDown { is_clean: true };
-    let reporting = handout.began.at..ended + TRANSIT;
-    let is_reported = match is_clean {
-        true => timeline.is_calm_apart_from(reporting, machine, &[FaultKind::Shutdown]),
-        false => timeline.is_calm(reporting),
-    };
-    let has_leader =
-        (0..run.plan.machines.len()).all(|at| at == machine || timeline.is_up(at, ended..ended));
+    // A node that shuts down in good time reports its outcomes. Otherwise that takes a moment.
+    let is_patient =
+        ending == (Ending::ShutDown { is_clean: true }) && !timeline.is_hasty(handout.process);
+    let last_report = ended.min(death).saturating_sub(TRANSIT)..death.min(ended + TRANSIT);
+    let has_disk = |at: &usize| run.plan.machines[*at].has_disk && *at != machine;
+    let is_reported = (is_patient || death > ended + TRANSIT)
+        && timeline.has_only_shutdowns(last_report.clone())
+        && (0..run.plan.machines.len())
+            .filter(has_disk)
+            .all(|at| timeline.is_up(at, last_report.clone()));
     // A node that shuts down is asked in vain shortly before its process ends.
-    death <= until + TRANSIT && (handout.outcome.is_none() || !is_reported || !has_leader)
+    death <= until + TRANSIT && (handout.outcome.is_none() || !is_reported)
 }
 
 /// Whether a leader may have given up on the worker between the push and the time `until`.
