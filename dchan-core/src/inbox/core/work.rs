@@ -393,7 +393,8 @@ impl Core {
     /// waiting, a sender with unused slots keeps them, and nothing is recorded. The `reserved` slots that permits hold
     /// stay in any case. Returns whether any lane was waiting.
     pub(crate) fn return_local_places(&mut self, slot: SlotId, reserved: u64) -> bool {
-        let is_needed = self.window.has_credit_waiters();
+        // A job that was admitted without a slot waits for one, too.
+        let is_needed = self.window.has_credit_waiters() || self.window.excess() > 0;
         if is_needed || self.window.unused(slot) == 0 {
             self.window.return_credit(slot, reserved, false);
             self.balance(None);

@@ -256,3 +256,16 @@ async fn a_service_of_a_node_is_found_by_those_that_have_asked_too_early() {
     serving.serve_nodes(16, async |number: u32| number + 1).unwrap();
     assert_eq!(ask().await.unwrap(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_that_a_queue_no_longer_needs_goes_to_a_keyed_job_of_the_same_process() {
+    let Cluster { a: node, .. } = Cluster::start().await;
+    let mut worker = node.worker::<u64>("jobs").await.unwrap();
+    let queue = QueueHost(&node).lender("jobs").unwrap();
+    let slot = soon("a slot", queue.keep_place()).await;
+    let sender = node.sender::<u64>("jobs").keyed(|number| *number).await.unwrap();
+    sender.send(7).await.unwrap();
+    assert!(timeout(SECOND, worker.recv()).await.is_err(), "the queue has the only slot");
+    drop(slot);
+    assert_eq!(*next(&mut worker).await, 7);
+}
