@@ -10,8 +10,8 @@ const SEEDS: Range<u64> = 0..60;
 const SPARE_SEEDS: Range<u64> = 60..300;
 /// These seeds always run with the operator's scenario.
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_020;
-/// These seeds always run with the scenario of replicated queues.
-const REPLICATED_SEEDS: Range<u64> = 20_000..20_010;
+/// These seeds always run with the scenario of replicated queues. Their plans include a recovery, which is rare.
+const REPLICATED_SEEDS: Range<u64> = 174..190;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
