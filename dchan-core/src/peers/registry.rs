@@ -106,6 +106,12 @@ impl Peers {
         process == self.shared.me.boot || peer.is_some_and(may_live)
     }
 
+    /// Whether `process` is the last process of its node that this node was connected to, and is presumed gone.
+    pub(crate) fn is_presumed_gone(&self, node: NodeId, process: Boot) -> bool {
+        let Some(peer) = self.known(node) else { return false };
+        peer.is_presumed_gone() && peer.info().is_some_and(|info| info.boot == process)
+    }
+
     /// Waits until a process is presumed gone or has been replaced. A process that was never connected may still start.
     pub(crate) async fn replaced_or_gone(&self, node: NodeId, process: Boot) {
         let is_gone = |peer: Arc<Peer>| {

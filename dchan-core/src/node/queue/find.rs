@@ -101,10 +101,10 @@ impl QueueHost<'_> {
         listed != Some(process) || self.0.inner().peers.has_lost(node, process)
     }
 
-    /// Returns whether a node has been silent for a second, and its port is closed. That shows the end of its process
-    /// only if other nodes are able to dial it.
-    pub fn is_presumed_gone(self, node: NodeId) -> bool {
-        self.0.inner().peers.known(node).is_some_and(|peer| peer.is_presumed_gone())
+    /// Returns whether a process has been silent for a second, and its port is closed. That shows its end only if other
+    /// nodes are able to dial it.
+    pub fn is_presumed_gone(self, node: NodeId, process: Boot) -> bool {
+        self.0.inner().peers.is_presumed_gone(node, process)
     }
 
     pub(super) async fn ask_for_jobs(

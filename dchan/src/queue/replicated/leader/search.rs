@@ -143,7 +143,7 @@ impl<'a> Search<'a> {
             // Founders can dial each other, so a closed port counts even if this node has never seen it open.
             let is_member =
                 view.nodes.get(&node).is_some_and(|entry| entry.tags.contains_key(MEMBER_TAG));
-            if host.has_ended(node, boot) || (is_member && host.is_presumed_gone(node)) {
+            if host.has_ended(node, boot) || (is_member && host.is_presumed_gone(node, boot)) {
                 process.is_known = true;
                 for job in std::mem::take(&mut process.in_hand) {
                     self.failures.entry(job).or_insert(Failure::Lost);
