@@ -63,12 +63,15 @@ async fn a_removed_node_comes_back(cluster: Arc<Cluster>) {
     for _ in 0..2 {
         oracle.send(&sender, 0, next..next + 500, |_| 50).await.unwrap();
         next += 500;
-        // Parted from the leader only: it is taken off the list, and what it has goes on.
-        cluster.black_hole(leads, on);
-        cluster.black_hole(on, leads);
+        // Any founder would pass its lease on to the leader, so it is parted from both.
+        for other in [leads, from] {
+            cluster.black_hole(other, on);
+            cluster.black_hole(on, other);
+        }
         let view = nodes[from].view();
         until("it is off the list", || !view.borrow().nodes.contains_key(&id)).await;
         cluster.heal(leads, on);
+        cluster.heal(from, on);
         let back = || view.borrow().receivers.values().any(|node| *node == id);
         until("it is on the list again", back).await;
         oracle.send(&sender, 0, next..next + 500, |_| 50).await.unwrap();
