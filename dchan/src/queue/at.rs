@@ -5,7 +5,6 @@ use std::{fmt, sync::Arc, time::Duration};
 use dchan_core::{
     CallError, JobId, Namespace, Node, NodeId, StoredMessage, internal::queue::QueueHost,
 };
-use dchan_raft::internal::MEMBER_TAG;
 use futures::future::join_all;
 use tracing::warn;
 
@@ -15,7 +14,7 @@ use super::{
     keeper::{FOR_ALL, QUEUES_TAG},
     merged::merge,
     queues::Queues,
-    replicated::{Client, Replicated},
+    replicated::{Client, Replicated, members},
     service::{Answer, OPERATIONS, QueueChange, QueueStatus, Request, Timeouts, ask, ask_only},
 };
 
@@ -143,7 +142,7 @@ async fn change_replicated(
         Ok(copies) => copies.leader,
         Err(error) => {
             let view = node.view().borrow().clone();
-            let member = view.nodes.iter().find(|(_, entry)| entry.tags.contains_key(MEMBER_TAG));
+            let member = members(&view).next();
             return Some((member.map_or(node.id(), |(id, _)| *id), Err(error.into())));
         }
     };

@@ -82,3 +82,9 @@ impl From<JobInfo> for QueueJob {
         }
     }
 }
+
+/// Truncates the reason of a failure to at most `max_len` bytes, at a character boundary.
+pub(super) fn truncated(reason: &str, max_len: usize) -> &str {
+    let is_end = |at: &usize| reason.is_char_boundary(*at);
+    &reason[..(0..=reason.len().min(max_len)).rev().find(is_end).unwrap_or_default()]
+}

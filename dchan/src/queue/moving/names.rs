@@ -12,7 +12,6 @@ use dchan_core::{
     LogLimit, Namespace, View,
     internal::{environment, fs},
 };
-use dchan_raft::internal::MEMBER_TAG;
 use futures::future::join;
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -20,7 +19,7 @@ use tracing::{debug, warn};
 
 use crate::queue::{
     queues::Queues,
-    replicated::{client::ClientError, entry::Settings},
+    replicated::{client::ClientError, entry::Settings, members},
     store::write_file,
 };
 
@@ -132,8 +131,7 @@ impl Queues {
     /// Waits, without a timer, until the view shows a node with a copy of replicated queues. Returns `false` if the
     /// node stops.
     async fn has_members(&self) -> bool {
-        let has_any =
-            |view: &Arc<View>| view.nodes.values().any(|entry| entry.tags.contains_key(MEMBER_TAG));
+        let has_any = |view: &Arc<View>| members(view).next().is_some();
         self.node().view().wait_for(has_any).await.is_ok() && !self.is_stopping()
     }
 }

@@ -24,13 +24,13 @@ mod tests;
 use std::sync::{Arc, OnceLock};
 
 use dchan_core::{
-    Node,
+    Node, NodeEntry, NodeId, View,
     internal::{
         environment,
         queue::{Farewell, QueueHost},
     },
 };
-use dchan_raft::internal::GroupConfig;
+use dchan_raft::internal::{GroupConfig, MEMBER_TAG};
 use tokio::runtime::Handle;
 use tracing::{debug, warn};
 
@@ -110,4 +110,9 @@ impl Replicated {
             member.group().closed().await;
         }
     }
+}
+
+/// Iterates over the nodes that the view shows with a copy of the replicated queues.
+pub(crate) fn members(view: &View) -> impl Iterator<Item = (&NodeId, &NodeEntry)> {
+    view.nodes.iter().filter(|(_, entry)| entry.tags.contains_key(MEMBER_TAG))
 }

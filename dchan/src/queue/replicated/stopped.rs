@@ -11,7 +11,7 @@ use super::{
     leader::describe,
     state::{Job, Phase, State, group_time},
 };
-use crate::queue::{ExportedJob, JobState};
+use crate::queue::ExportedJob;
 
 /// The replicated queues as one copy has them, including entries that may not be committed. Its methods block.
 #[expect(missing_debug_implementations, reason = "it holds all jobs")]
@@ -80,8 +80,8 @@ impl StoppedQueues {
 
     fn numbers(&self, queue: &Namespace) -> Vec<JobNumber> {
         let (jobs, queue) = (self.0.state().jobs(), self.0.state().number_of(queue));
-        let phases = [Phase::Waiting, Phase::Delayed, Phase::Lent, Phase::Failed];
-        let of = |queue| phases.into_iter().flat_map(move |phase| jobs.in_phase(queue, phase, 0));
+        let of =
+            |queue| Phase::ALL.into_iter().flat_map(move |phase| jobs.in_phase(queue, phase, 0));
         let mut numbers: Vec<_> = queue.into_iter().flat_map(of).collect();
         numbers.sort_unstable();
         numbers
@@ -96,13 +96,8 @@ impl StoppedQueues {
         }
         let (headers, message) = content::decode(&whole.into())
             .ok_or_else(|| io::Error::other("its content is malformed"))?;
-        let state = match job.phase {
-            Phase::Waiting | Phase::Lent => JobState::Waiting,
-            Phase::Delayed => JobState::Delayed,
-            Phase::Failed => JobState::Failed,
-        };
         Ok(ExportedJob::new(
-            describe(number, job, state, group_time(self.0.now())),
+            describe(number, job, job.phase.idle_state(), group_time(self.0.now())),
             headers,
             message,
         ))

@@ -22,6 +22,7 @@ use super::{
     tail::Tail,
     watermark::Synced,
 };
+use crate::queue::info::truncated;
 
 /// The maximum number of segment files that are kept open for reading.
 const MAX_OPEN_FILES: usize = 8;
@@ -113,7 +114,7 @@ impl Log {
         let Some(job) = self.index.get(id).filter(|job| job.status != Status::Unsynced) else {
             return;
         };
-        let (id_bytes, reason) = (job.id, shorten(reason));
+        let (id_bytes, reason) = (job.id, truncated(reason, MAX_REASON_LEN));
         let uncounted = u32::from(!counts && job.status == Status::Running);
         let attempts = job.attempts.saturating_sub(uncounted);
         let delay = Delay::new(len, now);
@@ -131,7 +132,7 @@ impl Log {
         let Some(job) = self.index.get(id).filter(|job| job.status != Status::Unsynced) else {
             return;
         };
-        let (attempts, reason) = (job.attempts, shorten(reason));
+        let (attempts, reason) = (job.attempts, truncated(reason, MAX_REASON_LEN));
         self.append(&[Record::Failed { id: job.id, attempts, reason }]);
         self.statistics.failed += 1;
         self.index.update(id, |job, details| {
@@ -311,10 +312,4 @@ pub(super) fn seconds(millis: u64) -> u32 {
 
 pub(super) fn some_reason(reason: &str) -> Option<Box<str>> {
     (!reason.is_empty()).then(|| reason.into())
-}
-
-/// Truncates a reason to the maximum length, at a character boundary.
-fn shorten(reason: &str) -> &str {
-    let is_end = |at: &usize| reason.is_char_boundary(*at);
-    &reason[..(0..=reason.len().min(MAX_REASON_LEN)).rev().find(is_end).unwrap_or_default()]
 }

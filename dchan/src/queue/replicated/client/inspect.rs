@@ -10,7 +10,7 @@ use super::{Client, ClientError, leader_search::has_members};
 use crate::queue::{
     JobState, PushOutcome,
     export::ExportedJob,
-    info::JobPage,
+    info::{JobPage, truncated},
     replicated::{
         entry::{NewJob, Outcome, Past, millis},
         protocol::{Answer, Copies, MAX_TEXT_LEN, Query, STATUS},
@@ -86,15 +86,14 @@ impl Client {
         job: ExportedJob,
         remember: Duration,
     ) -> Result<PushOutcome, ClientError> {
-        let ExportedJob { id, state, attempts, mut reason, unique, headers, message, .. } = job;
-        reason.iter_mut().for_each(shorten);
+        let ExportedJob { id, state, attempts, reason, unique, headers, message, .. } = job;
         let pushed_at = job.pushed_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         // An attempt that was running has no outcome here, so it does not count.
         let attempts = attempts.saturating_sub(u32::from(state == JobState::Running));
         let past = Past {
             pushed_at: pushed_at.try_into().unwrap_or(u32::MAX),
             attempts: attempts.try_into().unwrap_or(u8::MAX),
-            reason: reason.map(Into::into),
+            reason: reason.map(|reason| truncated(&reason, MAX_TEXT_LEN).into()),
             is_failed: state == JobState::Failed,
         };
         let new = NewJob {
@@ -110,10 +109,4 @@ impl Client {
             _ => Err(ClientError::unexpected()),
         }
     }
-}
-
-/// Cuts the reason of a failure to the length that the group keeps.
-fn shorten(reason: &mut String) {
-    let end = (0..=MAX_TEXT_LEN).rev().find(|end| reason.is_char_boundary(*end));
-    reason.truncate(end.unwrap_or(0));
 }

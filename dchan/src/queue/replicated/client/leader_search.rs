@@ -3,14 +3,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use dchan_core::{CallError, Founder, MembershipError, Node, NodeId};
-use dchan_raft::internal::MEMBER_TAG;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::ClientError;
 use crate::queue::{
     keeper::{QUEUES_TAG, time_limit},
-    replicated::protocol::{Answer, Request},
+    replicated::{
+        members,
+        protocol::{Answer, Request},
+    },
 };
 
 /// How long a request is repeated while no leader answers.
@@ -156,12 +158,7 @@ impl LeaderSearch {
     async fn candidates(&self) -> Result<Vec<NodeId>, ClientError> {
         let mut all: Vec<_> = self.founders().await?.iter().map(|founder| founder.id).collect();
         let view = self.node.view().borrow().clone();
-        all.extend(
-            view.nodes
-                .iter()
-                .filter(|(_, entry)| entry.tags.contains_key(MEMBER_TAG))
-                .map(|(id, _)| *id),
-        );
+        all.extend(members(&view).map(|(id, _)| *id));
         if !all.iter().all(|at| self.is_avoided(*at)) {
             all.retain(|at| !self.is_avoided(*at));
         }
@@ -203,5 +200,5 @@ impl LeaderSearch {
 
 /// Returns whether the view shows a node with a copy of replicated queues.
 pub(super) fn has_members(node: &Node) -> bool {
-    node.view().borrow().nodes.values().any(|entry| entry.tags.contains_key(MEMBER_TAG))
+    members(&node.view().borrow()).next().is_some()
 }

@@ -10,10 +10,13 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 
 use super::lending::Lending;
-use crate::queue::replicated::{
-    entry::{JobNumber, Op, Return, millis},
-    protocol::{Answer, MAX_TEXT_LEN, Request},
-    state::{Phase, QueueNumber, State},
+use crate::queue::{
+    info::truncated,
+    replicated::{
+        entry::{JobNumber, Op, Return, millis},
+        protocol::{Answer, MAX_TEXT_LEN, Request},
+        state::{Phase, QueueNumber, State},
+    },
 };
 
 /// With more requests than the services have slots, some belong to calls that have ended.
@@ -86,7 +89,8 @@ impl Agenda {
     ) {
         let Some(job) = state.jobs().get(number) else { return };
         let Some(queue) = state.queue(job.queue) else { return };
-        let (attempt, reason) = (u32::from(job.attempts) + 1, shortened(failure.reason()));
+        let (attempt, reason) =
+            (u32::from(job.attempts) + 1, truncated(failure.reason(), MAX_TEXT_LEN));
         let back = match queue.settings.retry_policy().decide(failure, attempt, fastrand::f64()) {
             Retry::After(delay) => Return::Retry { delay: millis(delay), reason: reason.into() },
             Retry::GiveUp => {
@@ -134,10 +138,4 @@ impl Settlement {
             _ => 32,
         }
     }
-}
-
-/// Cuts a text to the length that the state accepts.
-pub(crate) fn shortened(text: &str) -> &str {
-    let end = (0..=text.len().min(MAX_TEXT_LEN)).rev().find(|end| text.is_char_boundary(*end));
-    &text[..end.unwrap_or_default()]
 }

@@ -122,9 +122,7 @@ impl Lending {
     pub(super) fn state_of(&self, number: JobNumber, job: &Job) -> JobState {
         match job.phase {
             Phase::Lent if self.running.contains(&number) => JobState::Running,
-            Phase::Waiting | Phase::Lent => JobState::Waiting,
-            Phase::Delayed => JobState::Delayed,
-            Phase::Failed => JobState::Failed,
+            phase => phase.idle_state(),
         }
     }
 

@@ -6,12 +6,9 @@ use dchan_core::Namespace;
 use dchan_raft::internal::Blobs;
 
 use super::{End, Job, Phase, Queue, QueueNumber, State, Verdict, jobs::Details};
-use crate::queue::{
-    JobState,
-    replicated::entry::{
-        Arrival, BatchId, Cursor, Entry, JobNumber, Millis, NewJob, Op, Origin, Outcome, Return,
-        Settings, Step,
-    },
+use crate::queue::replicated::entry::{
+    Arrival, BatchId, Cursor, Entry, JobNumber, Millis, NewJob, Op, Origin, Outcome, Return,
+    Settings, Step,
 };
 
 pub(crate) const MAX_QUEUES: usize = 10_000;
@@ -159,8 +156,7 @@ impl Applier<'_> {
 
     fn delete(&mut self, name: &Namespace) -> Outcome {
         let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
-        let phases = [Phase::Waiting, Phase::Delayed, Phase::Lent, Phase::Failed];
-        if phases.into_iter().any(|phase| self.state.jobs.count(number, phase) > 0) {
+        if Phase::ALL.into_iter().any(|phase| self.state.jobs.count(number, phase) > 0) {
             return Outcome::HasJobs;
         }
         self.state.names.remove(name);
@@ -221,13 +217,9 @@ impl Applier<'_> {
 
     fn find_duplicate(&self, queue: QueueNumber, new: &NewJob) -> Option<Outcome> {
         let State { jobs, remembered, now, .. } = &*self.state;
-        let known = |(_, job): (JobNumber, &Job)| {
-            let state = match job.phase {
-                Phase::Waiting | Phase::Lent => JobState::Waiting,
-                Phase::Delayed => JobState::Delayed,
-                Phase::Failed => JobState::Failed,
-            };
-            Outcome::Known { id: job.id(), state: Some(state) }
+        let known = |(_, job): (JobNumber, &Job)| Outcome::Known {
+            id: job.id(),
+            state: Some(job.phase.idle_state()),
         };
         let is_over = Outcome::Known { id: new.id, state: None };
         let by_id = jobs.by_id(queue, new.id).map(known);

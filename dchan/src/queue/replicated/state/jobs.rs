@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{QueueNumber, number_set::NumberSet};
 use crate::queue::{
+    JobState,
     keeper::mix,
     replicated::entry::{JobNumber, Millis},
 };
@@ -71,6 +72,19 @@ pub(crate) struct Jobs {
     keys: HashMap<(QueueNumber, Box<str>), JobNumber>,
     phases: BTreeMap<(QueueNumber, Phase), NumberSet>,
     due: BTreeSet<(Millis, JobNumber)>,
+}
+
+impl Phase {
+    pub(crate) const ALL: [Self; 4] = [Self::Waiting, Self::Delayed, Self::Lent, Self::Failed];
+
+    /// Returns the state that users see for a job that is not running.
+    pub(crate) fn idle_state(self) -> JobState {
+        match self {
+            Self::Waiting | Self::Lent => JobState::Waiting,
+            Self::Delayed => JobState::Delayed,
+            Self::Failed => JobState::Failed,
+        }
+    }
 }
 
 impl Job {
