@@ -31,8 +31,9 @@ pub(crate) async fn connect(
     let config = security.client_config("dial", to)?;
     to.reach(async |at| {
         tokio::select! {
-            connected = connect_to(at, to, sockets, config.clone()) => connected,
+            biased;
             error = port_unreachable(at) => Err(TransportError::io("dial", to, error)),
+            connected = connect_to(at, to, sockets, config.clone()) => connected,
         }
     })
     .await

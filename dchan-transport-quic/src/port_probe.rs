@@ -26,17 +26,22 @@ const FAST_PROBE_DURATION: Duration = Duration::from_millis(1500);
 /// quinn does not see these ICMP messages and ignores send errors, so it would keep dialling until its timeout. This
 /// function therefore sends empty datagrams, which QUIC ignores, from a separate socket. It sends them repeatedly,
 /// because they can be lost and the port can close later.
+///
+/// The first probe is sent in the first poll. Poll this future before the handshake begins: its first packet would use
+/// up the host's one report of this second, and its retransmission a second later that of the next.
 pub(crate) async fn port_unreachable(at: SocketAddr) -> io::Error {
     let probing = async {
         let any: IpAddr = match at {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
-        let socket = UdpSocket::bind((any, 0)).await?;
-        socket.connect(at).await?;
-        let began = Instant::now();
+        // A new socket of tokio would wait for the reactor before it sends.
+        let socket = std::net::UdpSocket::bind((any, 0))?;
+        socket.set_nonblocking(true)?;
+        socket.connect(at)?;
+        socket.send(&[])?;
+        let (socket, began) = (UdpSocket::from_std(socket)?, Instant::now());
         loop {
-            socket.send(&[]).await?;
             let interval = if began.elapsed() < FAST_PROBE_DURATION {
                 FAST_PROBE_INTERVAL
             } else {
@@ -45,6 +50,7 @@ pub(crate) async fn port_unreachable(at: SocketAddr) -> io::Error {
             if let Ok(answered) = timeout(interval, socket.recv(&mut [0])).await {
                 return answered;
             }
+            socket.send(&[]).await?;
         }
     };
     match probing.await {
@@ -68,7 +74,21 @@ fn is_without_route(kind: io::ErrorKind) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        pin::pin,
+        task::{Context, Waker},
+    };
+
     use super::*;
+
+    #[tokio::test]
+    async fn the_first_poll_sends_a_probe() {
+        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        silent.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        let probing = pin!(port_unreachable(silent.local_addr().unwrap()));
+        assert!(probing.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert_eq!(silent.recv(&mut [0]).unwrap(), 0);
+    }
 
     #[test]
     fn a_closed_port_is_known_on_each_system() {
