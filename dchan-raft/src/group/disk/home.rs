@@ -43,7 +43,7 @@ const MAX_DAMAGED: usize = 2;
 pub(crate) enum Knowledge {
     /// The node has promised to take part in no birth with a lower ballot. No copy has had the id `member` yet.
     Promised { ballot: u64, group: GroupId, member: MemberId },
-    /// The node is a first voter of a group that may not be established yet.
+    /// The node is or was a voter of a group that may not be established yet.
     Founding(GroupId),
     /// The group exists, so the node never helps to found another in this epoch.
     Known(GroupId),
@@ -79,8 +79,10 @@ impl Home {
         Self { path, fsync, segment: config.segment, lock: Mutex::new(None) }
     }
 
-    /// Returns what the node knows, and whether it has a copy. If damage has left that open, the node knows an unnamed
-    /// group of the epoch `epoch`.
+    /// Returns what the node knows, and whether it has a copy.
+    ///
+    /// Damage never makes a group known, because nobody may be able to finish its birth. If no file names the group, it
+    /// is an unnamed one of the epoch `epoch`.
     pub(crate) fn open(&self, epoch: u32) -> io::Result<(Option<Knowledge>, bool)> {
         if !fs::try_exists(&self.path)? {
             return Ok((None, false));
@@ -95,18 +97,13 @@ impl Home {
         let has_copy = self.has_copy()?;
         let of_copy = split_damage(Meta::read(&self.path.join(COPY)))?.ok().map(|meta| meta.group);
         let knowledge = match (stored, of_copy) {
-            (Some(Knowledge::Promised { .. }), Some(group)) => Knowledge::Founding(group),
-            (Some(stored), Some(group)) if stored.group() == group => stored,
-            (_, Some(group)) => Knowledge::Known(group),
-            (Some(stored @ Knowledge::Promised { .. }), None) if !has_copy => stored,
-            // Damage must not make a group known whose birth nobody else can finish.
-            (Some(Knowledge::Promised { group, .. } | Knowledge::Founding(group)), None)
-                if has_copy =>
-            {
+            (None | Some(Knowledge::Promised { .. }), Some(group)) => Knowledge::Founding(group),
+            (Some(stored), Some(group)) if stored.group() != group => Knowledge::Known(group),
+            (Some(Knowledge::Promised { group, .. }), None) if has_copy => {
                 Knowledge::Founding(group)
             }
-            (Some(stored), None) => Knowledge::Known(stored.group()),
-            (None, None) if is_stored || has_copy => Knowledge::Known(GroupId::unnamed(epoch)),
+            (Some(stored), _) => stored,
+            (None, None) if is_stored || has_copy => Knowledge::Founding(GroupId::unnamed(epoch)),
             (None, None) => return Ok((None, false)),
         };
         if stored != Some(knowledge) {

@@ -206,6 +206,11 @@ fn judge(
 
 /// Returns whether an unfinished birth may have had a leader, or can still elect one.
 fn can_finish(reports: &[(Party, Report)]) -> bool {
+    // A node whose copy is gone has nothing that a birth could destroy. It prevents one only if no founder is free, so
+    // that a sole founder reports its loss.
+    let has_free_founder = reports.iter().any(|(party, report)| {
+        party.is_founder && matches!(report.standing, Standing::Free { .. })
+    });
     let reports = || reports.iter().map(|(_, report)| report);
     let alive: BTreeSet<_> = reports().map(|report| report.member).collect();
     // No job is stored before each founder has an entry, so one without any shows that a damaged copy has no jobs.
@@ -217,6 +222,9 @@ fn can_finish(reports: &[(Party, Report)]) -> bool {
     });
     reports().any(|report| match &report.standing {
         Standing::Founding { .. } if report.copy == CopyState::Unusable => !has_no_jobs,
+        Standing::Founding { .. } if report.copy == CopyState::Absent => {
+            !has_no_jobs && !has_free_founder
+        }
         Standing::Founding { is_blank, voters, .. } => {
             !is_blank
                 || voters.iter().filter(|voter| alive.contains(voter)).count() > voters.len() / 2

@@ -312,7 +312,7 @@ impl Duties<'_> {
     /// Tells the nodes that still have a copy, and are no members, that it is not needed.
     async fn dismiss_others(&self, members: &StoredMembership) {
         let (group, mut others) = (self.running.store.group, self.engine.tagged());
-        others.retain(|(node, of)| of.may_be(group) && members_on(members, *node).next().is_none());
+        others.retain(|(node, of)| *of == group && members_on(members, *node).next().is_none());
         let Some(since) = members.log_id().filter(|_| !others.is_empty()) else { return };
         if self.term.confirm().await.is_ok() {
             let asked =

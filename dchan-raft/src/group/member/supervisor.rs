@@ -50,7 +50,7 @@ type Outcome = io::Result<Result<(), &'static str>>;
 enum State {
     /// The directory is to be read at this time. Nothing is known of it until then.
     Unread(Instant),
-    /// There is no copy. If this node is a founder that knows the group, it has been waiting since then.
+    /// There is no copy. If this node is a founder that has had one or knows the group, it has been waiting since then.
     Absent(Option<Instant>),
     /// The copy is not open yet, or belongs to a later epoch than the view.
     Closed,
@@ -159,8 +159,9 @@ impl Supervisor {
         }
         self.learn_from_tags().await?;
         if let State::Absent(since) = self.state {
-            let waits =
-                matches!(self.knowledge, Some(Knowledge::Known(_))) && self.is_founder().await;
+            let has_group =
+                matches!(self.knowledge, Some(Knowledge::Founding(_) | Knowledge::Known(_)));
+            let waits = has_group && self.is_founder().await;
             self.state = State::Absent(waits.then(|| since.unwrap_or_else(Instant::now)));
         }
         Ok(())
@@ -258,6 +259,7 @@ impl Supervisor {
         let Bind { ballot, group, votes, replaces } = bind;
         let knowledge = self.knowledge;
         let is_damaged = matches!(self.state, State::Damaged(_));
+        let is_lost = is_damaged || matches!(self.state, State::Absent(_));
         let is_replaced = match knowledge {
             None if !votes => return Ok(Ok(())),
             None => false,
@@ -268,7 +270,7 @@ impl Supervisor {
                 false
             }
             Some(Knowledge::Founding(of))
-                if replaces == Some(of) && (is_damaged || self.stop_if_blank().await) =>
+                if replaces == Some(of) && (is_lost || self.stop_if_blank().await) =>
             {
                 true
             }
@@ -328,7 +330,7 @@ impl Supervisor {
     }
 
     async fn dismiss(&mut self, group: GroupId, since: LogId) -> Outcome {
-        let is_known = matches!(self.knowledge, Some(Knowledge::Known(of)) if of.may_be(group));
+        let is_known = self.knowledge == Some(Knowledge::Known(group));
         if !is_known || self.is_founder().await {
             return Ok(Err("it is a founder, or knows another group"));
         }
@@ -351,11 +353,12 @@ impl Supervisor {
 
     /// Stores that a group exists, unless the node has a copy of another one.
     async fn learn(&mut self, group: GroupId) -> io::Result<()> {
+        let has_copy = !matches!(self.state, State::Absent(_));
         match self.knowledge {
             Some(Knowledge::Known(_)) => Ok(()),
-            Some(Knowledge::Founding(of)) if of != group => Ok(()),
+            Some(Knowledge::Founding(of)) if has_copy && !of.may_be(group) => Ok(()),
             // The group may need this first voter for a majority, even if it has promised a later ballot since.
-            Some(Knowledge::Promised { .. }) if matches!(self.state, State::Absent(_)) => {
+            Some(Knowledge::Promised { .. }) if !has_copy => {
                 self.create_copy(Knowledge::Known(group), None).await.map(drop)
             }
             _ => self.store(Knowledge::Known(group)).await,

@@ -143,7 +143,8 @@ pub(crate) enum Standing {
         epoch: u32,
         ballot: u64,
     },
-    /// It is a first voter. It is blank until it has had an entry of a leader, and may not know the voters till then.
+    /// It is a first voter, or damage has left open whether its group exists. It is blank until it has had an entry of
+    /// a leader, and may not know the voters till then.
     Founding {
         group: GroupId,
         is_blank: bool,

@@ -1,12 +1,15 @@
 //! A cluster gets exactly one group, whatever happens during its birth.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use dchan_core::Faults;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::cluster::{Cluster, WAIT, addr, secs};
+use super::{
+    cluster::{Cluster, WAIT, addr, secs},
+    machine::Files,
+};
 use crate::group::{FoundError, Status};
 
 #[tokio::test(start_paused = true)]
@@ -184,4 +187,75 @@ async fn a_hasty_replacement_founds_no_second_group() {
     cluster.start(1).await;
     cluster.check().await;
     assert_eq!(cluster.status(3).fault, None);
+}
+
+/// Returns the files of three founders that have all lost their power after this many changes of one disk during a
+/// birth, or `None` if that founder knew the group by then.
+async fn files_of_a_birth(victim: u64, changes: u64) -> Option<Vec<Files>> {
+    let mut cluster = Cluster::new(3, changes);
+    cluster.start_all(1..=3).await;
+    cluster.machines[&victim].state().fuse = Some(changes);
+    let has_failed = || cluster.members[&victim].process.is_dead();
+    let founding = async {
+        let _may_fail = cluster.found(1).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        () = WAIT.every(Duration::from_millis(1)).until("the end", || has_failed() || cluster.status(victim).is_known) => {}
+        () = founding => {}
+    }
+    if !has_failed() {
+        return None;
+    }
+    cluster.machines.values().for_each(|machine| machine.state().lose_power());
+    for number in 1..=3 {
+        cluster.kill(number).await;
+    }
+    Some((1..=3).map(|number| cluster.machines[&number].files()).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_birth_ends_with_a_group_whatever_one_founder_has_lost() {
+    let losses: [(&[&str], &[&str]); 7] = [
+        (&["group"], &[]),
+        (&["meta"], &[]),
+        (&["group", "meta"], &[]),
+        (&["group", "mark"], &[]),
+        (&[], &["copy"]),
+        (&["group"], &["copy"]),
+        (&[], &["replicated"]),
+    ];
+    let mut births = 0;
+    for victim in [1, 2] {
+        for changes in (0..).step_by(5) {
+            let Some(files) = files_of_a_birth(victim, changes).await else { break };
+            births += 1;
+            for (damaged, (emptied, removed)) in
+                (1..=2).flat_map(|it| losses.map(|loss| (it, loss)))
+            {
+                // With the same seed, new members would draw the ids of the old ones.
+                let mut cluster = Cluster::new(3, !changes);
+                for (number, mut files) in (1..).zip(files.clone()) {
+                    let is_in = |path: &Path, names: &[&str]| {
+                        number == damaged
+                            && path.iter().any(|part| names.iter().any(|it| part == *it))
+                    };
+                    files.retain(|path, _| !is_in(path, removed));
+                    files
+                        .iter_mut()
+                        .filter(|(path, _)| is_in(path, emptied))
+                        .for_each(|(_, bytes)| bytes.clear());
+                    cluster.machines[&number].set_files(files);
+                }
+                println!(
+                    "{changes} changes on {victim}; {damaged} has lost {emptied:?} and {removed:?}"
+                );
+                cluster.start_all(1..=3).await;
+                cluster.add(0..1, 10).await;
+                cluster.check().await;
+            }
+        }
+    }
+    assert!(births > 10, "only {births} births were interrupted");
 }

@@ -206,3 +206,20 @@ async fn one_copy_of_several_is_not_salvaged() {
         cluster.machines[&1].process().enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
     assert!(refused.unwrap_err().to_string().contains("other voters"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_copy_that_cannot_name_its_group_prevents_a_birth_on_empty_disks() {
+    let mut cluster = Cluster::running(3).await;
+    for number in 1..=3 {
+        cluster.kill(number).await;
+        let mut files = cluster.machines[&number].files();
+        files.retain(|path, _| number == 1 && !path.ends_with("meta") && !path.ends_with("group"));
+        cluster.machines[&number].set_files(files);
+        cluster.list.remove(number);
+    }
+    cluster.start_all(1..=3).await;
+    cluster.fault(1, "is damaged").await;
+    cluster.found(2).await.unwrap();
+    cluster.assert_no_leader().await;
+    cluster.assert_none_set_aside();
+}
