@@ -7,8 +7,8 @@
 mod admission;
 mod ahead;
 mod connection_slot;
+mod events;
 mod load;
-mod woken;
 
 use std::{
     fmt,
@@ -24,7 +24,7 @@ use super::{Peer, Source, shared::ViewSync};
 use crate::{
     LaneId, NodeId, ReceiverId,
     budget::{Allowance, Budget},
-    lane::{Copied, Epoch, Outbound, ReceiptCell, Returned},
+    lane::{Copied, Outbound, ReceiptCell, Returned},
     link::Outbox,
     wire::ReceiverKind,
 };
@@ -143,7 +143,7 @@ impl OutLaneState {
 }
 
 impl OutLane {
-    /// Creates a lane without a connection: [`on_connected`](Self::on_connected) attaches it.
+    /// Creates a lane without a connection: [`attach`](Self::attach) attaches it.
     pub(super) fn new(lane: Outbound, peer: &Arc<Peer>, owner: Weak<dyn LaneOwner>) -> Arc<Self> {
         let (id, receiver, node) = (lane.id, lane.receiver, peer.id);
         let shared = &peer.shared;
@@ -295,8 +295,8 @@ impl OutLane {
         }
     }
 
-    /// Attaches the lane to a new connection of its peer.
-    pub(super) fn on_connected(self: &Arc<Self>, outbox: &Arc<Outbox>) {
+    /// Attaches the lane to a connection of its peer.
+    pub(super) fn attach(self: &Arc<Self>, outbox: &Arc<Outbox>) {
         let mut state = self.lock();
         if state.slot.epoch == outbox.epoch {
             // The lane was opened while the connection was established.
@@ -324,22 +324,6 @@ impl OutLane {
                 peer.give_up_lane(&lane);
             }
         });
-    }
-
-    /// Detaches the lane from its connection, which has ended.
-    pub(super) fn on_disconnected(&self) {
-        let mut state = self.lock();
-        state.lane.detach();
-        state.slot = ConnectionSlot::default();
-    }
-
-    /// Suspends the lane while the peer is silent in the connection `epoch`, or resumes it. Does nothing if the lane is
-    /// attached to a newer connection.
-    pub(super) fn suspend(&self, epoch: Epoch, suspended: bool) {
-        let mut state = self.lock();
-        if state.slot.epoch == epoch {
-            state.slot.suspended = suspended;
-        }
     }
 }
 

@@ -112,9 +112,6 @@ impl Peer {
         for lane in lanes {
             if Some(lane.receiver.boot) == boot {
                 lane.on_connected(outbox);
-                if let Some(owner) = lane.owner() {
-                    owner.changed(&lane);
-                }
             } else {
                 // The lane may also lead to a later process than this one.
                 self.abort_and_replace_lane(&lane);
@@ -222,9 +219,6 @@ impl Peer {
         self.log_disconnected(cause, has_left);
         for lane in lanes {
             lane.on_disconnected();
-            if let Some(owner) = lane.owner() {
-                owner.changed(&lane);
-            }
         }
         self.detach_incoming();
         self.drop_followers(epoch);

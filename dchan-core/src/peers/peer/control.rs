@@ -40,10 +40,9 @@ impl Peer {
             }
             Control::Kind(id, kind) => {
                 if let Some(lane) = self.out_lane(id) {
-                    lane.update(|out| out.lane.set_kind(kind));
-                    // Broadcasts and messages with keys may wait for this.
-                    let owner = lane.owner().inspect(|owner| owner.changed(&lane));
-                    if kind == ReceiverKind::Worker || owner.is_some_and(|it| it.has_broadcast()) {
+                    lane.on_kind(kind);
+                    let has_broadcast = || lane.owner().is_some_and(|it| it.has_broadcast());
+                    if kind == ReceiverKind::Worker || has_broadcast() {
                         self.watch_port();
                     }
                 }
@@ -200,9 +199,6 @@ impl Endpoint for Arc<Peer> {
             drop(state);
             for lane in lanes {
                 lane.suspend(epoch, suspect);
-                if let Some(owner) = lane.owner() {
-                    owner.changed(&lane);
-                }
             }
             self.publish();
         } else {

@@ -29,7 +29,7 @@ impl Peer {
         let up = state.connection.is_some()
             && state.hello.as_ref().is_some_and(|hello| hello.boot == receiver.boot);
         if up && let Some(outbox) = self.outbox() {
-            lane.on_connected(&outbox);
+            lane.attach(&outbox);
         }
         drop(state);
         self.on_used();
@@ -41,27 +41,22 @@ impl Peer {
         self.state.lock().outs.get(&id).cloned()
     }
 
-    /// Applies `change` to a lane, and notifies its owner of new credit and of settled messages. Does nothing if the
-    /// lane was removed. If `change` fails, aborts the lane, which its owner may replace, and returns the error.
+    /// Applies `change` to a lane, unless it was removed. If `change` fails, aborts the lane, which its owner may
+    /// replace, and returns the error.
     pub(super) fn update_out_lane(
         &self,
         id: LaneId,
         change: impl FnOnce(&mut Outbound) -> Result<(), crate::lane::LaneFault>,
     ) -> Result<(), ProtocolError> {
         let Some(lane) = self.out_lane(id) else { return Ok(()) };
-        let (changed, rests, is_stranded) = lane.update(|out| {
+        let (changed, rests) = lane.on_control(|out| {
             let changed = change(&mut out.lane);
             out.on_less();
-            let rests = out.lane.has_spare_memory() && !std::mem::replace(&mut out.resting, true);
-            (changed, rests, out.lane.has_stranded_jobs())
+            (changed, out.lane.has_spare_memory() && !std::mem::replace(&mut out.resting, true))
         });
-        if is_stranded {
-            stop_lane(&lane);
-        }
         if rests {
             self.idle_lanes.lock().push(Arc::downgrade(&lane));
         }
-        lane.owner().inspect(|owner| owner.changed(&lane));
         changed.map_err(|fault| {
             self.abort_and_replace_lane(&lane);
             ProtocolError::in_lane(id, &fault)
@@ -118,8 +113,7 @@ impl Peer {
                 heard = lane.on_report(epoch, report, &mut nacked);
                 nacked
             };
-            lane.take_back(&mut take, false);
-            lane.owner().inspect(|owner| owner.changed(&lane));
+            lane.on_returned_jobs(&mut take);
         }
         match heard {
             Ok(true) if number > 0 => {

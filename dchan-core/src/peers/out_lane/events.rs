@@ -1,0 +1,117 @@
+//! The events that reach a lane from its peer, its connection and the memory budget.
+//!
+//! Each one that may unblock the router also notifies it, so no caller has to. The caller holds no lock of a lane, of a
+//! router or of the peer's state.
+
+use std::sync::Arc;
+
+use super::{ConnectionSlot, Missing, OutLane, OutLaneState, TakeBack};
+use crate::{
+    FrameBatch,
+    budget::{BudgetWaiter, MemoryReservation},
+    lane::Epoch,
+    link::{Outbox, Polled, ReadyLane},
+    peers::stop_lane,
+    wire::ReceiverKind,
+};
+
+impl OutLane {
+    /// Applies a control message of the receiver, which may settle messages or grant credit.
+    pub(in crate::peers) fn on_control<R>(
+        self: &Arc<Self>,
+        apply: impl FnOnce(&mut OutLaneState) -> R,
+    ) -> R {
+        let (result, is_stranded) = self.update(|out| (apply(out), out.lane.has_stranded_jobs()));
+        if is_stranded {
+            stop_lane(self);
+        }
+        self.tell_owner();
+        result
+    }
+
+    /// Applies a worker's report with `take`, which removes the unfinished jobs. The owner sends them again.
+    pub(in crate::peers) fn on_returned_jobs(self: &Arc<Self>, take: TakeBack<'_>) {
+        self.take_back(take, false);
+        self.tell_owner();
+    }
+
+    /// Records the kind of the receiver, for which broadcasts and messages with keys may wait.
+    pub(in crate::peers) fn on_kind(self: &Arc<Self>, kind: ReceiverKind) {
+        self.update(|out| out.lane.set_kind(kind));
+        self.tell_owner();
+    }
+
+    /// Attaches the lane to a new connection of its peer.
+    pub(in crate::peers) fn on_connected(self: &Arc<Self>, outbox: &Arc<Outbox>) {
+        self.attach(outbox);
+        self.tell_owner();
+    }
+
+    /// Detaches the lane from its connection, which has ended.
+    pub(in crate::peers) fn on_disconnected(self: &Arc<Self>) {
+        let mut state = self.lock();
+        state.lane.detach();
+        state.slot = ConnectionSlot::default();
+        drop(state);
+        self.tell_owner();
+    }
+
+    /// Suspends the lane while the peer is silent in the connection `epoch`, or resumes it. A lane that is attached to
+    /// a newer connection stays as it is.
+    pub(in crate::peers) fn suspend(self: &Arc<Self>, epoch: Epoch, suspended: bool) {
+        let mut state = self.lock();
+        if state.slot.epoch == epoch {
+            state.slot.suspended = suspended;
+        }
+        drop(state);
+        self.tell_owner();
+    }
+
+    fn tell_owner(self: &Arc<Self>) {
+        self.owner().inspect(|owner| owner.changed(self));
+    }
+}
+
+impl BudgetWaiter for OutLane {
+    fn on_reserved(self: Arc<Self>, memory: MemoryReservation) {
+        let mut state = self.lock();
+        let needed = state.admission() == Err(Missing::Memory);
+        state.allowance.on_turn(memory, needed);
+        drop(state);
+        self.tell_owner();
+    }
+}
+
+impl ReadyLane for OutLane {
+    fn poll(&self, epoch: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled {
+        let mut state = self.lock();
+        if state.slot.epoch != epoch {
+            return Polled::default();
+        }
+        if state.lane.is_attached()
+            && state.lane.unsent().messages > 0
+            && let Some(notice) = state.slot.view_notice(self.id, self.view_sync.opened())
+        {
+            batch.push(notice);
+        }
+        if state.is_unlisted
+            && state.lane.is_attached()
+            && let Some(notice) = state.slot.unlisted_notice(self.id)
+        {
+            batch.push(notice);
+        }
+        let before = state.lane.sent();
+        let OutLaneState { lane, source, me, .. } = &mut *state;
+        let mut carrier = source.as_ref().map(|source| source.carrier(self, me, epoch));
+        let more = lane.poll_with(epoch, batch, budget, &mut carrier);
+        drop(carrier);
+        let waits = if more { state.lane.unsent_bytes() } else { 0 };
+        let waited = state.slot.on_polled(more, waits);
+        Polled { more, messages: state.lane.sent() - before, waited, waits }
+    }
+
+    fn on_room(self: Arc<Self>) {
+        self.lock().slot.on_room();
+        self.tell_owner();
+    }
+}
