@@ -90,7 +90,7 @@ impl Node {
             #[cfg(feature = "queue")]
             queues: Arc::downgrade(&self.queues),
         };
-        server.attach(&self.core, backend);
+        server.attach(backend);
         self.http = Some(server);
         self
     }

@@ -220,17 +220,13 @@ impl Tls {
     /// The peer must present a certificate from a trusted CA, for any host. Call this method for each connection, so
     /// that renewed certificates take effect.
     pub fn server(&self, protocol: &[u8]) -> ServerConfig {
-        let mut server = self.material().server.clone();
-        server.alpn_protocols = vec![protocol.to_vec()];
-        server
+        with_protocol(&self.material().server, protocol)
     }
 
     /// Like [`server`](Self::server), but a client may present no certificate. It must then prove its identity otherwise.
     #[doc(hidden)]
     pub fn open_server(&self, protocol: &[u8]) -> ServerConfig {
-        let mut server = self.material().open_server.clone();
-        server.alpn_protocols = vec![protocol.to_vec()];
-        server
+        with_protocol(&self.material().open_server, protocol)
     }
 
     /// Returns the current certificates. Checks the files first if that was not done recently.
@@ -288,6 +284,12 @@ impl Contents {
 }
 
 /// Reads a file. The error has its path.
+fn with_protocol(server: &ServerConfig, protocol: &[u8]) -> ServerConfig {
+    let mut server = server.clone();
+    server.alpn_protocols = vec![protocol.to_vec()];
+    server
+}
+
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(path).map_err(|source| TlsError::Read { path: path.into(), source })
 }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::{
     api::Api,
-    guard::{Access, Refusal, check_own_origin, is_json},
+    guard::{Access, Refusal, is_json},
     page,
     site::Site,
 };
@@ -29,6 +29,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
+pub(super) const WRONG_METHOD: &str = "expected another method";
 const TEXT: &str = "text/plain; charset=utf-8";
 /// The version of the format is required.
 const METRICS: &str = "text/plain; version=0.0.4";
@@ -36,7 +37,8 @@ const METRICS: &str = "text/plain; version=0.0.4";
 impl Site {
     /// Answers a request on a connection with this `access`.
     pub(super) async fn answer(&self, request: Request<Incoming>, access: &Access) -> Answer {
-        let mut answer = self.route(request, access).await;
+        let proxy = self.api.auth.filter(|it| it.is_behind_proxy).map(|it| Access::Proxy(it.token));
+        let mut answer = self.route(request, proxy.as_ref().unwrap_or(access)).await;
         page::forbid_other_uses(answer.headers_mut());
         answer
     }
@@ -49,26 +51,16 @@ impl Site {
         let allowed =
             if path == "/act" { &[Method::POST][..] } else { &[Method::GET, Method::HEAD] };
         if !allowed.contains(request.method()) {
-            return method_not_allowed(allowed);
+            return allowing(allowed, text(StatusCode::METHOD_NOT_ALLOWED, WRONG_METHOD));
         }
         let headers = request.headers();
-        // Behind a proxy, the token takes the place of the checks of the connection and of the host name.
-        let token = self.api.auth.filter(|auth| auth.is_behind_proxy).map(|auth| auth.token);
-        let check_origin =
-            || token.map_or_else(|| access.check_origin(headers), |_| check_own_origin(headers));
         match &*path {
             "/live" | "/ready" => self.probe(&path),
             "/metrics" => self.metrics().map_or_else(starting, |text| ok(METRICS, text)),
-            "/" | "/events" | "/act"
-                if token
-                    .is_some_and(|it| it.check(headers).is_err() && !it.is_password(headers)) =>
-            {
-                ask_for_password()
-            }
-            "/" if token.is_some() => page::page(),
+            "/" | "/events" | "/act" if access.lacks_password(headers) => ask_for_password(),
             "/" => access.check_host(headers).map_or_else(forbidden, |()| page::page()),
-            "/events" => check_origin().map_or_else(forbidden, |()| self.stream()),
-            "/act" => match check_origin() {
+            "/events" => access.check_origin(headers).map_or_else(forbidden, |()| self.stream()),
+            "/act" => match access.check_origin(headers) {
                 Ok(()) => self.act(request).await,
                 Err(refusal) => forbidden(refusal),
             },
@@ -169,8 +161,8 @@ fn starting() -> Answer {
     text(StatusCode::SERVICE_UNAVAILABLE, "the node is starting")
 }
 
-fn method_not_allowed(allowed: &[Method]) -> Answer {
-    let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "expected another method");
+/// Adds the methods that a path has to a response.
+pub(super) fn allowing(allowed: &[Method], mut answer: Answer) -> Answer {
     let allowed = allowed.iter().filter_map(|method| HeaderValue::from_str(method.as_str()).ok());
     allowed.for_each(|method| _ = answer.headers_mut().append(ALLOW, method));
     answer

@@ -11,6 +11,8 @@ use hyper::{
     header::{CONTENT_TYPE, HOST, HeaderName, ORIGIN},
 };
 
+use super::Token;
+
 /// Who may use a connection.
 #[derive(Clone, Debug)]
 pub(super) enum Access {
@@ -20,6 +22,9 @@ pub(super) enum Access {
     Certificate(Tls),
     /// A client that uses TLS without such a certificate. It may use the API with the token.
     Encrypted,
+    /// Any client of a proxy that terminates TLS. The token takes the place of the checks of the connection and of the
+    /// host name.
+    Proxy(Token),
     /// Everyone: there is nothing but probes and metrics.
     Everyone,
 }
@@ -37,20 +42,22 @@ impl Access {
         }
     }
 
+    /// Returns whether the client must give the token before it sees the page, and has not.
+    pub(super) fn lacks_password(&self, headers: &HeaderMap) -> bool {
+        matches!(self, Self::Proxy(token) if token.check(headers).is_err() && !token.is_password(headers))
+    }
+
     /// Checks that the client may see the page, and that the `Host` header names this node. This prevents DNS
     /// rebinding, in which a third party points its own name at this address to share an origin with this server.
     pub(super) fn check_host(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let is_for_all = "only probes and metrics are here: the page needs a loopback address, or https and a \
                           certificate of the cluster";
         let host = only(headers, HOST).and_then(host_of);
-        let is_known = |host: &Addr| match self {
-            Self::Machine => host.is_loopback(),
-            Self::Certificate(tls) => host.is_loopback() || is_own_host(tls, host.host()),
-            Self::Encrypted | Self::Everyone => false,
-        };
-        match host {
-            _ if matches!(self, Self::Encrypted | Self::Everyone) => Err(is_for_all),
-            Some(host) if is_known(&host) => Ok(()),
+        match (self, host) {
+            (Self::Encrypted | Self::Everyone, _) => Err(is_for_all),
+            (Self::Proxy(_), _) => Ok(()),
+            (_, Some(host)) if host.is_loopback() => Ok(()),
+            (Self::Certificate(tls), Some(host)) if is_own_host(tls, host.host()) => Ok(()),
             _ => {
                 Err("this server has another name: open the page by its address, such as localhost")
             }

@@ -3,7 +3,7 @@ use std::{
 };
 
 use dchan_core::{
-    Addr, Node,
+    Addr,
     tls::{Tls, identity_of},
 };
 use futures::stream;
@@ -82,13 +82,13 @@ impl Server {
     }
 
     /// Starts serving the health, metrics, dashboard and API of this node. Call it only once.
-    pub(crate) fn attach(&self, node: &Node, backend: Backend) {
-        self.site.attach(node);
+    pub(crate) fn attach(&self, backend: Backend) {
+        let overview = Overview::new(&backend.node);
+        self.site.attach(&backend.node);
         self.site.api.attach(backend);
         let (site, stop) = (self.site.clone(), self.stop.clone());
-        let snapshots = stream::unfold(Overview::new(node), async |mut overview| {
-            Some((overview.next().await, overview))
-        });
+        let snapshots =
+            stream::unfold(overview, async |mut overview| Some((overview.next().await, overview)));
         self.tasks.spawn(async move {
             stop.run_until_cancelled(site.events.publish(snapshots)).await;
         });

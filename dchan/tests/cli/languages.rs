@@ -4,10 +4,12 @@ use std::{
     fs,
     net::{IpAddr, SocketAddr},
     process::{Command, Stdio},
+    time::{Duration, SystemTime},
 };
 
 use dchan::Node;
-use serde::Serialize;
+use dchan_test_support::soon;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -37,6 +39,15 @@ fn worker_with_api(cluster: &Cluster, command: &[&str]) -> (Process, String) {
     (worker.ready(), format!("http://{http}"))
 }
 
+/// Returns whether a program is missing, and says so.
+fn is_missing(program: &str) -> bool {
+    let runs = Command::new(program).arg("--version").output().is_ok_and(|it| it.status.success());
+    if !runs {
+        plainly(&format!("{program} is missing, so a test with it is left out"));
+    }
+    !runs
+}
+
 fn run_examples(interpreter: &str, extension: &str) {
     let page = fs::read_to_string(format!("{EXAMPLES}/../../../docs/other-languages.md")).unwrap();
     let [worker, producer] =
@@ -44,8 +55,8 @@ fn run_examples(interpreter: &str, extension: &str) {
     for file in [&worker, &producer] {
         assert!(page.contains(&fs::read_to_string(file).unwrap()), "the page differs from {file}");
     }
-    if !Command::new(interpreter).arg("--version").output().is_ok_and(|it| it.status.success()) {
-        return plainly(&format!("{interpreter} is missing, so its examples are not tested"));
+    if is_missing(interpreter) {
+        return;
     }
     let (cluster, _node) = one();
     let (mut worker, url) = worker_with_api(&cluster, &[interpreter, &worker]);
@@ -81,6 +92,16 @@ fn a_command_does_not_inherit_the_token() {
     until("it says so", || worker.stderr().contains("the token is unset"));
 }
 
+#[test]
+fn an_address_at_which_the_api_refuses_everyone_is_warned_of() {
+    let (cluster, _node) = one();
+    let mut program = cluster.program();
+    program.args(["recv", "c", "--listen", "127.0.0.1:0", "--http", "0.0.0.0:0"]);
+    program.args(["--peers", &cluster.founders.join(",")]).env("DCHAN_HTTP_TOKEN", TOKEN);
+    let receiver = cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready();
+    assert!(receiver.stderr().contains("the HTTP API refuses all requests"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_of_a_rust_program_is_shown_as_serde_json_writes_it() {
     #[derive(Clone, Serialize)]
@@ -113,5 +134,46 @@ async fn a_job_of_a_rust_program_is_shown_as_serde_json_writes_it() {
     assert_eq!(next_line(&["q", "--keep-running", "--", "cat"])["job"], json!(visit));
     node.queue("r").replicated().await.unwrap().push(visit.clone()).await.unwrap();
     assert_eq!(next_line(&["r", "--text-forms", "--", "cat"]), json!(visit));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_uuid_and_a_timestamp_pass_from_curl_through_rust_to_python() {
+    const ECHO: &str =
+        "import json; print('got', json.dumps(json.loads(input())['job']), flush=True)";
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Order {
+        id: Uuid,
+        at: SystemTime,
+    }
+    if is_missing("curl") || is_missing("python3") {
+        return;
+    }
+    let at = SystemTime::UNIX_EPOCH + Duration::from_millis(1_800_000_000_123);
+    let order = Order { id: Uuid::from_u128(0x4602_a2f1 << 90), at };
+    let (cluster, _node) = one();
+    let (_api, url) = worker_with_api(&cluster, &["cat"]);
+    let mut curl = Command::new("curl");
+    curl.args(["-fsS", "--noproxy", "*", "-H", &format!("Authorization: Bearer {TOKEN}")]);
+    curl.args(["-H", "Content-Type: application/json", "-d", &json!(order).to_string()]);
+    let pushed = curl.arg(format!("{url}/queues/orders/jobs")).output().unwrap();
+    assert!(pushed.status.success(), "{pushed:?}");
+
+    let node = Node::builder("127.0.0.1:0").peers(&cluster.founders).join().start().await.unwrap();
+    let mut worker = node.worker::<Order>("orders").await.unwrap();
+    let job = soon("the job", worker.recv()).await.unwrap().unwrap();
+    assert_eq!(*job, order);
+    node.queue("checked").replicated().await.unwrap().push(job.clone()).await.unwrap();
+    job.done();
+
+    let (out, args) =
+        (cluster.path("out"), ["checked", "--keep-running", "--", "python3", "-c", ECHO]);
+    let _python = work(&cluster, &args, fs::File::create(&out).unwrap().into());
+    let got = || {
+        let text = fs::read_to_string(&out).ok()?;
+        serde_json::from_str::<Value>(text.lines().next()?.strip_prefix("got ")?).ok()
+    };
+    until("Python has the job", || got().is_some());
+    assert_eq!(got(), Some(json!(order)));
     node.shutdown().await.unwrap();
 }

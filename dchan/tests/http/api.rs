@@ -8,13 +8,14 @@ use std::{
 };
 
 use dchan::{Builder, Node, StartError, tls::Authority};
-use dchan_test_support::soon;
+use dchan_test_support::{PATIENCE, soon, until};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::{JoinHandle, block_in_place, spawn_blocking},
+    time::Instant,
 };
 use tokio_rustls::{
     TlsConnector,
@@ -114,7 +115,7 @@ async fn a_job_is_pushed_inspected_and_cancelled() {
     let job = soon("the job", worker.recv()).await.unwrap().unwrap();
     assert_eq!((&*job, job.headers().get("shop")), (&order(), Some("eu")));
     job.refuse("sold out");
-    dchan_test_support::until("it has failed", || state()["reason"] == "sold out").await;
+    until("it has failed", || state()["reason"] == "sold out").await;
     assert_eq!(served.json(&format!("DELETE {path}"), "").1["state"], "cancelled");
 
     let first = served.json("POST /queues/q/jobs?after=1h&unique=k", "1").1;
@@ -161,11 +162,50 @@ async fn a_message_is_confirmed_only_once_it_is_taken() {
         tokio::spawn(async move { (receiver.recv().await, receiver.recv().await, receiver) });
     assert_refused(served.json("POST /channels/c", "1"), 422, "could not decode");
     assert_eq!(served.json("POST /channels/c", &body), (200, json!({"receivers": 1})));
-    assert_eq!(served.json("POST /channels/c/broadcast", &body), (200, json!({"receivers": 1})));
+    assert_eq!(
+        served.json("POST /channels/c/broadcast", &body),
+        (200, json!({"receivers": 1, "unreached": 0}))
+    );
     let (sent, broadcast, _receiver) = soon("both", taking).await.unwrap();
     assert_eq!([sent.unwrap(), broadcast.unwrap()], [Some(order()), Some(order())]);
-    assert_eq!(served.json("POST /channels/d/broadcast", "1"), (200, json!({"receivers": 0})));
+    assert_eq!(
+        served.json("POST /channels/d/broadcast", "1"),
+        (200, json!({"receivers": 0, "unreached": 0}))
+    );
     served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broadcast_counts_the_receivers_that_it_cannot_reach() {
+    let served = Served::with(|builder| {
+        let builder = builder.raft(|raft| raft.times.removal_after = PATIENCE);
+        builder.http("127.0.0.1:0").http_token(TOKEN)
+    })
+    .await;
+    let lost = Node::builder("127.0.0.1:0").founders([served.node.addr()]).join();
+    let lost = lost.start().await.unwrap();
+    let _receiver = lost.receiver::<u8>("c").await.unwrap();
+    let _near = served.node.receiver::<u8>("c").may_miss().await.unwrap();
+    lost.abort();
+    until("it is silent", || !served.node.metrics().peers.values().any(|peer| peer.up)).await;
+    let answer = served.json("POST /channels/c/broadcast", "1");
+    assert_eq!(answer, (200, json!({"receivers": 1, "unreached": 1})));
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_is_not_called_unknown_while_its_founder_is_shut_down() {
+    let founder = Served::start().await;
+    let at = founder.node.addr();
+    let served =
+        Served::with(|it| it.founders([at]).join().http("127.0.0.1:0").http_token(TOKEN)).await;
+    let (status, pushed) = served.json("POST /queues/q/jobs", "1");
+    assert_eq!(status, 201);
+    founder.node.shutdown().await.unwrap();
+    for method in ["GET", "DELETE"] {
+        let request = format!("{method} /queues/q/jobs/{}", pushed["id"].as_str().unwrap());
+        assert_refused(served.json(&request, ""), 503, "");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,6 +252,30 @@ async fn a_listener_gets_json_and_one_that_never_reads_holds_up_nobody() {
     for _ in 0..200 {
         soon("a broadcast", texts.broadcast("x".repeat(100 << 10))).await.unwrap();
     }
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_listener_is_told_of_all_that_it_has_missed_even_at_the_end() {
+    const COUNT: u64 = 200;
+    let served = Served::start().await;
+    let mut stream = send(served.at, "GET /channels/c/events", &[HOST, BEARER], "");
+    block_in_place(|| read_head(&mut stream));
+    let texts = served.node.sender("c").await.unwrap();
+    for _ in 0..COUNT {
+        soon("a broadcast", texts.broadcast("x".repeat(100 << 10))).await.unwrap();
+    }
+    let (mut lines, mut got, mut missed) = (stream.lines(), 0, 0);
+    let deadline = Instant::now() + PATIENCE;
+    while got + missed < COUNT {
+        assert!(Instant::now() < deadline, "{got} have arrived, and {missed} are reported");
+        match block_in_place(|| lines.next()).unwrap().unwrap().strip_prefix("data: ") {
+            Some(text) if text.starts_with('"') => got += 1,
+            Some(count) => missed += count.parse::<u64>().unwrap(),
+            None => {}
+        }
+    }
+    assert!(missed > 0 && got + missed == COUNT, "{got} and {missed}");
     served.node.shutdown().await.unwrap();
 }
 

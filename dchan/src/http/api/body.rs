@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use hyper::{HeaderMap, StatusCode, body::Incoming};
 use serde::{Serialize, Serializer, ser::Error};
+use serde_json::Value;
 
 use super::Problem;
 use crate::{
@@ -33,6 +34,10 @@ impl JsonBody {
 
 impl Serialize for JsonBody {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        // A binary format refuses every value, so the text need not be parsed for it.
+        if !to.is_human_readable() {
+            return Json::from(Value::Null).serialize(to);
+        }
         Json::read(&self.0).map_err(S::Error::custom)?.serialize(to)
     }
 }

@@ -4,7 +4,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{Namespace, Node, ReceiptError, Receiver, RecvError, SendError};
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use hyper::StatusCode;
 use serde_json::json;
 use tokio::{
@@ -68,13 +68,18 @@ pub(super) async fn broadcast(
     params.finish()?;
     let (sender, deadline) = (node.sender(name.as_str()).await?, Instant::now() + within);
     let listed = node.view().borrow().receivers_of(name).count();
-    // The answer counts only those that are reached.
+    // A receiver whose node is down must not hold up the others, so the answer counts it as unreached.
     let _late = timeout(CONNECT_TIMEOUT.min(within / 2), sender.wait_for_receivers(listed)).await;
-    let unsent = format!("a receiver had no room within {within:?}; the message is not sent");
+    let unsent =
+        format!("a receiver was silent or had no room for {within:?}; the message is not sent");
     let sending = timeout_at(deadline, sender.broadcast_with(headers, message));
     let receivers = sending.await.map_err(|_| Problem::unavailable(unsent))??;
+    let is_unreached = |count: &usize| sender.wait_for_receivers(*count).now_or_never().is_none();
+    let unreached = (1..=listed).rev().take_while(is_unreached).count();
     match timeout_at(deadline, sender.flush()).await {
-        Ok(Ok(())) => Ok(json(StatusCode::OK, &json!({"receivers": receivers}))),
+        Ok(Ok(())) => {
+            Ok(json(StatusCode::OK, &json!({"receivers": receivers, "unreached": unreached})))
+        }
         Ok(Err(error)) => Err(Problem::new(StatusCode::BAD_GATEWAY, error)),
         Err(_) => Err(Problem::unconfirmed(format!(
             "the message is sent, and not all receivers have taken it within {within:?}; they may still"

@@ -89,7 +89,7 @@ impl Api {
             Problem::check_method(&head.method, &[Method::GET])?;
             return Ok(ok(JSON, DESCRIPTION.into()));
         }
-        if matches!(access, Access::Everyone) && !auth.is_behind_proxy {
+        if matches!(access, Access::Everyone) {
             let advice = "beyond loopback the API needs https, or --http-behind-proxy if a proxy does the TLS";
             return Err(Problem::new(StatusCode::FORBIDDEN, advice));
         }

@@ -5,11 +5,11 @@ use std::fmt::Display;
 use dchan_core::OpenError;
 use hyper::{
     Method, StatusCode,
-    header::{ALLOW, HeaderValue, WWW_AUTHENTICATE},
+    header::{HeaderValue, WWW_AUTHENTICATE},
 };
 use serde_json::json;
 
-use crate::http::answers::{Answer, whole};
+use crate::http::answers::{Answer, WRONG_METHOD, allowing, whole};
 
 /// Why a request has failed. Only with the statuses 502 and 504 may it have had an effect.
 #[derive(Debug)]
@@ -48,24 +48,17 @@ impl Problem {
         if allowed.contains(method) {
             return Ok(());
         }
-        Err(Self {
-            allowed,
-            ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "expected another method")
-        })
+        Err(Self { allowed, ..Self::new(StatusCode::METHOD_NOT_ALLOWED, WRONG_METHOD) })
     }
 
     pub(super) fn into_answer(self) -> Answer {
         let Self { status, detail, allowed } = self;
         let body = json!({"title": status.canonical_reason(), "status": status.as_u16(), "detail": detail});
         let mut answer = whole(status, "application/problem+json", format!("{body}\n"));
-        let allowed = allowed.iter().map(Method::as_str).collect::<Vec<_>>().join(", ");
-        if let Some(allowed) = HeaderValue::from_str(&allowed).ok().filter(|it| !it.is_empty()) {
-            answer.headers_mut().insert(ALLOW, allowed);
-        }
         if status == StatusCode::UNAUTHORIZED {
             answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        answer
+        allowing(allowed, answer)
     }
 }
 

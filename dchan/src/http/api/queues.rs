@@ -89,12 +89,10 @@ fn with_options(
 }
 
 fn priority(text: &str) -> Result<Priority, &'static str> {
-    match text {
-        "high" => Ok(Priority::High),
-        "normal" => Ok(Priority::Normal),
-        "low" => Ok(Priority::Low),
-        _ => Err("expected high, normal or low"),
-    }
+    Priority::ALL
+        .into_iter()
+        .find(|it| it.to_string() == text)
+        .ok_or("expected high, normal or low")
 }
 
 /// Returns the state of a job, after cancelling it if the method is `DELETE`.
@@ -109,7 +107,7 @@ pub(super) async fn job(
     let id = job_id(id).map_err(|why| Problem::invalid(format!("the id of the job: {why}")))?;
     let queues = queues(backend)?;
     let client = queues.replicated().client();
-    let status = match client.is_in_use().await? {
+    let status = match client.may_have_jobs().await? {
         false => JobStatus::Unknown,
         true if method == Method::DELETE => client.cancel(queue, id).await?,
         true => client.job_status(queue, id).await?,

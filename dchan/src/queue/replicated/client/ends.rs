@@ -67,7 +67,8 @@ impl EndWatcher {
         let (mut waiters, mut pause) = (Vec::new(), MIN_PAUSE);
         while self.take_new(&mut waiters) {
             let began = Instant::now();
-            match self.ask(&waiters).await {
+            let jobs: Vec<_> = waiters.iter().map(|it| it.job.clone()).collect();
+            match self.ask(&jobs).await {
                 Ok(ends) => waiters = waiters.into_iter().zip(ends).filter_map(answer).collect(),
                 // A caller may have stopped waiting.
                 Err(error) => {
@@ -91,12 +92,14 @@ impl EndWatcher {
         new.is_some()
     }
 
-    /// Returns an answer for each waiter.
-    async fn ask(&self, waiters: &[Waiter]) -> Result<Vec<Option<JobEnd>>, ClientError> {
+    /// Returns how each job has ended, or `None` if it has not.
+    pub(super) async fn ask(
+        &self,
+        jobs: &[(Namespace, JobId)],
+    ) -> Result<Vec<Option<JobEnd>>, ClientError> {
         let mut all = Vec::new();
-        for page in waiters.chunks(MAX_ENDS) {
-            let request =
-                Request::Query(Query::Ends(page.iter().map(|it| it.job.clone()).collect()));
+        for page in jobs.chunks(MAX_ENDS) {
+            let request = Request::Query(Query::Ends(page.to_vec()));
             match self.search.ask(&request, &mut Attempts::since(Instant::now())).await? {
                 Answer::Ends(ends) if ends.len() == page.len() => all.extend(ends),
                 _ => return Err(ClientError::unexpected()),

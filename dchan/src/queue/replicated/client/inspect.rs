@@ -33,6 +33,21 @@ impl Client {
         }
     }
 
+    /// Like [`is_in_use`](Self::is_in_use), but also fails if most founders have shut down or left the view.
+    pub(crate) async fn may_have_jobs(&self) -> Result<bool, ClientError> {
+        if self.is_in_use().await? {
+            return Ok(true);
+        }
+        let founders = self.node.founders().await.unwrap_or_default();
+        match founders.iter().filter(|founder| !founder.listed).count() {
+            down if down > founders.len() / 2 => Err(ClientError::NoQuorum(format!(
+                "{down} of {} founders are down",
+                founders.len()
+            ))),
+            _ => Ok(false),
+        }
+    }
+
     async fn ask_if_in_use(&self, within: Duration) -> Result<bool, ClientError> {
         if has_members(&self.node) {
             return Ok(true);

@@ -377,10 +377,7 @@ impl Client {
         queue: &Namespace,
         job: JobId,
     ) -> Result<Option<JobEnd>, ClientError> {
-        match self.query(Query::Ends(vec![(queue.clone(), job)])).await? {
-            Answer::Ends(mut ends) if ends.len() == 1 => Ok(ends.remove(0)),
-            _ => Err(ClientError::unexpected()),
-        }
+        Ok(self.ends.ask(&[(queue.clone(), job)]).await?.pop().flatten())
     }
 
     /// Returns the schedules of a queue, in the order of their names.
