@@ -1,6 +1,6 @@
 //! Two versions of the message type, and their conversion to and from the [`Content`] in the history.
 
-use std::sync::LazyLock;
+use std::{net::SocketAddr, sync::LazyLock};
 
 use dchan::Headers;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -34,10 +34,15 @@ pub(super) trait Message:
     /// Returns the id, the key, the kind and the body.
     fn parts(&self) -> (u64, u32, Kind, &[u8]);
 
+    /// Returns the address in the message, if it is one.
+    fn address(&self) -> Option<SocketAddr>;
+
     fn content(&self, headers: &Headers) -> Content {
         let ((id, key, kind, body), header) = (self.parts(), headers.get(HEADER));
         let (id, len) = (MessageId(id), body.len());
-        let is_intact = body == body_of(id, len) && header.is_none_or(|text| text == header_of(id));
+        let is_intact = body == body_of(id, len)
+            && self.address() == Some(address_of(id))
+            && header.is_none_or(|text| text == header_of(id));
         Content { id, key, kind, len, has_header: header.is_some(), is_intact }
     }
 }
@@ -47,17 +52,20 @@ pub(super) struct Old {
     id: u32,
     key: u32,
     status: OldStatus,
+    from: SocketAddr,
     #[serde(with = "serde_bytes")]
     body: Vec<u8>,
 }
 
-/// Compared with [`Old`], fields are reordered, one is added, a number is wider, and a variant is inserted.
+/// Compared with [`Old`], fields are reordered, one is added, a number is wider, a variant is inserted, and an
+/// address is a text.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct New {
     key: u32,
     id: u64,
     note: Option<String>,
     status: NewStatus,
+    from: String,
     #[serde(with = "serde_bytes")]
     body: Vec<u8>,
 }
@@ -86,7 +94,11 @@ impl Message for Old {
             Kind::Declined => OldStatus::Declined,
             Kind::Poison => OldStatus::Poison,
         };
-        Self { id: id.0 as u32, key, status, body: body_of(id, len).to_vec() }
+        Self { id: id.0 as u32, key, status, from: address_of(id), body: body_of(id, len).to_vec() }
+    }
+
+    fn address(&self) -> Option<SocketAddr> {
+        Some(self.from)
     }
 
     fn parts(&self) -> (u64, u32, Kind, &[u8]) {
@@ -110,7 +122,12 @@ impl Message for New {
             Kind::Poison => NewStatus::Poison,
         };
         let note = (id.0 % 7 == 0).then(|| "a note".into());
-        Self { key, id: id.0, note, status, body: body_of(id, len).to_vec() }
+        let from = address_of(id).to_string();
+        Self { key, id: id.0, note, status, from, body: body_of(id, len).to_vec() }
+    }
+
+    fn address(&self) -> Option<SocketAddr> {
+        self.from.parse().ok()
     }
 
     fn parts(&self) -> (u64, u32, Kind, &[u8]) {
@@ -156,6 +173,14 @@ pub(super) fn headers_of(content: Content) -> Headers {
 
 pub(super) fn header_of(id: MessageId) -> String {
     id.0.to_string()
+}
+
+/// Both variants occur, as a schema learns each from its first value.
+fn address_of(MessageId(id): MessageId) -> SocketAddr {
+    match id % 5 {
+        0 => (u128::from(id).to_be_bytes(), id as u16).into(),
+        _ => ((id as u32).to_be_bytes(), id as u16).into(),
+    }
 }
 
 fn body_of(id: MessageId, len: usize) -> &'static [u8] {
