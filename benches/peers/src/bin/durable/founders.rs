@@ -7,7 +7,7 @@ use dchan::{Node, ReplicatedQueue};
 use tempfile::TempDir;
 use tokio::process::Child;
 
-use crate::{dchan::Mail, server, system};
+use crate::{dchan::Mail, http, server, system};
 
 /// What the process of a founder was started for.
 #[derive(clap::Args)]
@@ -36,10 +36,14 @@ pub(crate) struct Founders {
 }
 
 impl Founders {
-    /// Starts one founder, in the process that pushes.
-    pub(crate) async fn one() -> anyhow::Result<Self> {
+    /// Starts one founder, in the process that pushes. With a token, the pushes go through its HTTP API.
+    pub(crate) async fn one(token: Option<&str>) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let node = Node::builder("127.0.0.1:0").data_dir(dir.path()).start().await?;
+        let mut builder = Node::builder("127.0.0.1:0").data_dir(dir.path());
+        if let Some(token) = token {
+            builder = builder.http("127.0.0.1:0").http_token(token);
+        }
+        let node = builder.start().await?;
         Ok(Self { at: node.addr().to_string(), node, processes: Vec::new(), _dir: dir })
     }
 
@@ -64,7 +68,11 @@ impl system::System for Founders {
     }
 
     async fn queue(&self, name: &str) -> anyhow::Result<Arc<dyn system::Queue>> {
-        Ok(Arc::new(Mails(self.node.queue(name).replicated().await?)))
+        let queue = Arc::new(Mails(self.node.queue(name).replicated().await?));
+        Ok(match self.node.http_addr() {
+            Some(at) => Arc::new(http::Pusher::new(at, name, queue)),
+            None => queue,
+        })
     }
 
     async fn stop(mut self: Box<Self>) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@
 mod dchan;
 mod disk;
 mod founders;
+mod http;
 mod measure;
 mod nats;
 mod rabbitmq;

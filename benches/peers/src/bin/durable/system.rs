@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use crate::{
     dchan,
     founders::Founders,
-    nats, rabbitmq, redis,
+    http, nats, rabbitmq, redis,
     server::{is_on_path, rabbitmq::RabbitMqServer},
 };
 
@@ -62,6 +62,8 @@ pub(crate) enum Name {
     /// A replicated queue whose only founder is in the process that pushes
     #[value(name = "dchan-1")]
     Dchan1,
+    /// The same, with pushes over HTTP
+    DchanHttp,
     /// A replicated queue with three founders
     #[value(name = "dchan-3")]
     Dchan3,
@@ -83,7 +85,7 @@ impl Name {
         let missing =
             |server| (!is_on_path(server)).then(|| format!("there is no {server} on the PATH"));
         match self {
-            Self::Dchan | Self::Dchan1 | Self::Dchan3 => None,
+            Self::Dchan | Self::Dchan1 | Self::DchanHttp | Self::Dchan3 => None,
             Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => RabbitMqServer::lacks(),
             Self::Nats | Self::Nats3 => missing(nats::SERVER),
             Self::Redis => missing(redis::SERVER),
@@ -98,7 +100,8 @@ impl Name {
             Self::Rabbitmq3 => Box::new(rabbitmq::Broker::start("quorum", 3).await?),
             Self::Nats => Box::new(nats::Server::start(1).await?),
             Self::Nats3 => Box::new(nats::Server::start(3).await?),
-            Self::Dchan1 => Box::new(Founders::one().await?),
+            Self::Dchan1 => Box::new(Founders::one(None).await?),
+            Self::DchanHttp => Box::new(Founders::one(Some(http::TOKEN)).await?),
             Self::Dchan3 => Box::new(Founders::three().await?),
             Self::Redis => Box::new(redis::Server::start().await?),
         })
@@ -107,7 +110,7 @@ impl Name {
     /// Opens a worker of a queue.
     pub(crate) async fn worker(self, at: &str, queue: &str) -> anyhow::Result<Box<dyn Worker>> {
         Ok(match self {
-            Self::Dchan | Self::Dchan1 | Self::Dchan3 => {
+            Self::Dchan | Self::Dchan1 | Self::DchanHttp | Self::Dchan3 => {
                 Box::new(dchan::Worker::open(at, queue).await?)
             }
             Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => {
