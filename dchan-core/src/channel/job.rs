@@ -128,7 +128,8 @@ impl<T: Send + 'static> Job<T> {
         self.fail("its worker asked for another attempt");
     }
 
-    /// Fails this attempt and returns the job for a retry after the delay `time`, which is capped at one day.
+    /// Fails this attempt and returns the job for a retry after the delay `time`. A sender, unlike a queue, caps that
+    /// at one day.
     ///
     /// This overrides the backoff that the sender has set with [`retry_after`](crate::OpenSender::retry_after). Nodes
     /// older than version 0.3 retry without a delay.
