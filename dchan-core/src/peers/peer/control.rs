@@ -35,9 +35,7 @@ impl Peer {
                     return Err(ProtocolError::new(Breach::Future, what));
                 }
             }
-            Control::Credit(credit) => {
-                self.update_out_lane(credit.lane, |lane| lane.on_credit(epoch, &credit))?;
-            }
+            Control::Credit(credit) => self.on_credit(epoch, &credit)?,
             Control::Kind(id, kind) => {
                 if let Some(lane) = self.out_lane(id) {
                     lane.on_kind(kind);

@@ -12,7 +12,7 @@ use crate::{
     link::{exchange_hello, expect_hello, welcome},
     node::tests::{node as start, two},
     router::Router,
-    wire::Hello,
+    wire::{Credit, Hello, Resumed},
 };
 
 const WAIT: Wait = Wait::at_most(Duration::from_secs(5)).every(Duration::from_millis(1));
@@ -30,7 +30,7 @@ struct Pair {
     node: Node,
     peer: Arc<Peer>,
     /// Makes the node dial the peer.
-    _lane: Arc<OutLane>,
+    lane: Arc<OutLane>,
     hello: Hello,
 }
 
@@ -43,7 +43,7 @@ impl Pair {
         let peer = node.inner().peers.peer(id, Some(&addr));
         let receiver = ReceiverId { boot, counter: 1 };
         let lane = peer.open(&Namespace::new("n").unwrap(), receiver, Weak::<Router>::new());
-        Self { network, node, peer, _lane: lane, hello }
+        Self { network, node, peer, lane, hello }
     }
 
     /// Connects the two, and waits for the first control message of the node.
@@ -155,4 +155,29 @@ async fn both_ends_know_each_other_before_the_second_heartbeat() {
     drop((sender, receiver));
     a.shutdown().await.unwrap();
     b.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_in_earlier_releases_may_credit_overtake_older_credit() {
+    for (features, is_ignored) in [(Features::WORK, true), (Features::OURS, false)] {
+        let mut pair = Pair::start().await;
+        let mut raw = pair.connect(true).await;
+        let heartbeat = Heartbeat::new(7, features, None, Default::default());
+        say(&mut raw.connection, &Control::Heartbeat(heartbeat)).await;
+        WAIT.until("the peer is known", || pair.settles_by_number()).await;
+        let (lane, epoch) = (&pair.lane, pair.peer.epoch());
+        lane.update(|out| out.lane.request_credit());
+        WAIT.until("the lane is announced", || lane.read(|out| out.lane.was_announced())).await;
+        let credit = |limit_messages| Credit {
+            lane: lane.id,
+            settled: 0,
+            limit_messages,
+            limit_bytes: 1000,
+            skipped: Default::default(),
+        };
+        let resumed = Resumed { largest: 1000, next_frame: 0, credit: credit(9) };
+        lane.update(|out| out.lane.on_resumed(epoch, &resumed)).unwrap();
+        assert_eq!(pair.peer.on_credit(epoch, &credit(8)).is_ok(), is_ignored);
+        assert_eq!(pair.peer.out_lane(lane.id).is_some(), is_ignored);
+    }
 }

@@ -5,10 +5,10 @@ use std::sync::{Arc, Weak};
 use super::Peer;
 use crate::{
     Frame, LaneId, Namespace, ReceiverId,
-    lane::{Epoch, Outbound},
+    lane::{Epoch, LaneFault, Outbound},
     link::ProtocolError,
     peers::{LaneOwner, OutLane},
-    wire::{Closed, Control, LaneFrame, Report, ReportAck},
+    wire::{Closed, Control, Credit, Features, LaneFrame, Report, ReportAck, Skipped},
 };
 
 impl Peer {
@@ -46,7 +46,7 @@ impl Peer {
     pub(super) fn update_out_lane(
         &self,
         id: LaneId,
-        change: impl FnOnce(&mut Outbound) -> Result<(), crate::lane::LaneFault>,
+        change: impl FnOnce(&mut Outbound) -> Result<(), LaneFault>,
     ) -> Result<(), ProtocolError> {
         let Some(lane) = self.out_lane(id) else { return Ok(()) };
         let (changed, rests) = lane.on_control(|out| {
@@ -60,6 +60,25 @@ impl Peer {
         changed.map_err(|fault| {
             self.abort_and_replace_lane(&lane);
             ProtocolError::in_lane(id, &fault)
+        })
+    }
+
+    /// Applies the credit and the acknowledgements of a lane's receiver.
+    ///
+    /// In releases 0.2 and 0.3, credit can overtake older credit. That is ignored, unless it names undecodable
+    /// messages: aborting the lane would run its jobs twice.
+    pub(super) fn on_credit(&self, epoch: Epoch, credit: &Credit) -> Result<(), ProtocolError> {
+        let is_old = || {
+            let features = self.features_in(epoch);
+            features.has(Features::WORK) && !features.has(Features::NOTICES)
+        };
+        self.update_out_lane(credit.lane, |lane| match lane.on_credit(epoch, credit) {
+            Err(LaneFault::Backwards { .. })
+                if is_old() && credit.skipped == Skipped::default() =>
+            {
+                Ok(())
+            }
+            applied => applied,
         })
     }
 
