@@ -283,13 +283,13 @@ impl Contents {
     }
 }
 
-/// Reads a file. The error has its path.
 fn with_protocol(server: &ServerConfig, protocol: &[u8]) -> ServerConfig {
     let mut server = server.clone();
     server.alpn_protocols = vec![protocol.to_vec()];
     server
 }
 
+/// Reads a file. The error has its path.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(path).map_err(|source| TlsError::Read { path: path.into(), source })
 }
