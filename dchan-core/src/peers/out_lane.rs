@@ -24,7 +24,7 @@ use super::{Peer, Source, shared::ViewSync};
 use crate::{
     LaneId, NodeId, ReceiverId,
     budget::{Allowance, Budget},
-    lane::{Copied, Outbound, ReceiptCell, Returned},
+    lane::{Copied, Outbound, ReceiptCell, Returned, Volume},
     link::Outbox,
     wire::ReceiverKind,
 };
@@ -88,6 +88,8 @@ pub(crate) struct OutLaneState {
     allowance: Allowance,
     me: Weak<OutLane>,
     copied: Copied,
+    /// The limit that the receiver had granted when the last connection ended.
+    lapsed_limit: Volume,
     /// The source of the shared broadcasts in the lane, once it has had one.
     pub(crate) source: Option<Arc<Source>>,
     /// The lane is in the list of idle lanes, whose memory is released at the next heartbeat.
@@ -135,6 +137,15 @@ impl OutLaneState {
         std::mem::take(&mut self.slot.waits_for_room)
     }
 
+    /// Takes the lane out of its connection, and puts it into `slot`.
+    fn move_to(&mut self, slot: ConnectionSlot) {
+        if self.lane.is_attached() {
+            self.lapsed_limit = self.lane.limit();
+        }
+        self.lane.detach();
+        self.slot = slot;
+    }
+
     /// Whether the lane has a connection and frames to send, and is not in the queue of that connection.
     #[inline]
     fn is_to_be_queued(&self) -> bool {
@@ -159,6 +170,7 @@ impl OutLane {
                 allowance,
                 me: me.clone(),
                 copied,
+                lapsed_limit: Volume::default(),
                 source,
                 resting,
                 is_unlisted: false,
@@ -302,8 +314,7 @@ impl OutLane {
             // The lane was opened while the connection was established.
             return;
         }
-        state.lane.detach();
-        state.slot = ConnectionSlot::at(outbox);
+        state.move_to(ConnectionSlot::at(outbox));
         self.queue(&mut state);
     }
 

@@ -438,6 +438,9 @@ impl Route {
                 lane.ahead.has_missed.store(true, Ordering::Release);
                 Admission::LeftOut
             }
+            (_, Self::Remote(lane)) if lane.read(OutLaneState::may_hold_copy) => {
+                Admission::Admitted
+            }
             _ => Admission::Wait,
         }
     }

@@ -33,6 +33,11 @@ impl Outbound {
         total.messages.saturating_sub(self.accepted.messages + self.limits.reserved)
     }
 
+    /// How much the credit of this connection lets the lane accept, counted from the lane's beginning.
+    pub(crate) fn limit(&self) -> Volume {
+        self.limits.total()
+    }
+
     /// Whether accepted messages wait for credit that the lane does not have.
     pub(crate) fn is_overdrawn(&self) -> bool {
         let total = self.limits.total();

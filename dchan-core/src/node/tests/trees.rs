@@ -5,6 +5,7 @@ mod tampering;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
+use dchan_test_support::Wait;
 use serde::{Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
@@ -258,20 +259,42 @@ async fn a_relay_that_shuts_down_holds_up_nobody() {
     leaving.await.unwrap().unwrap();
 }
 
+/// The longer silence outlasts the relay's connections.
 #[tokio::test(start_paused = true)]
 async fn a_relay_that_is_silent_for_a_while_is_bypassed_and_catches_up() {
-    let (mut fleet, relay) = running_tree().await;
-    for other in fleet.nodes.iter().chain([&fleet.origin]) {
-        fleet.network.partition(fleet.nodes[relay].addr(), other.addr());
+    for (silence, count) in [(PAUSE, 300), (PAUSE * 4, 900)] {
+        let (mut fleet, relay) = running_tree().await;
+        fleet.isolate(relay);
+        let healing = fleet.network.clone();
+        tokio::spawn(async move {
+            sleep(silence).await;
+            healing.heal_all();
+        });
+        fleet.pace(count, 4096, INTERVAL).await;
+        let pause = fleet.arrived(&[relay]).await;
+        assert!(pause < PAUSE, "a pause of {pause:?} in a silence of {silence:?}");
+        fleet.arrived(&[]).await;
+        assert_eq!(fleet.logs[relay].lock().missed, 0);
     }
-    let healing = fleet.network.clone();
-    tokio::spawn(async move {
-        sleep(PAUSE).await;
-        healing.heal_all();
-    });
-    fleet.pace(300, 4096, INTERVAL).await;
-    assert!(fleet.arrived(&[relay]).await < PAUSE);
-    fleet.arrived(&[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn broadcasts_wait_for_a_disconnected_receiver_at_its_capacity_or_at_the_memory_limit() {
+    for (capacity, retained, expected) in [(20, 1 << 30, 10..=21), (1000, 400_000, 50..=125)] {
+        let mut fleet = Fleet::start(0, |config| config.limits.retained = retained).await;
+        let node = fleet.idle_node(|_| {}).await;
+        fleet.check(node.receiver("c").capacity(capacity).await.unwrap()).await;
+        fleet.measure(1, 4096).await;
+        fleet.isolate(0);
+        let is_down = || !fleet.origin.metrics().peers[&node.id()].up;
+        Wait::at_most(PAUSE * 4).until("the connection ends", is_down).await;
+        assert!(tokio::time::timeout(PAUSE, fleet.flood(2000, 4096)).await.is_err());
+        let held = fleet.sender.ledger().in_flight;
+        assert!(expected.contains(&held), "{held} copies for a capacity of {capacity}");
+        fleet.network.heal_all();
+        fleet.measure(100, 4096).await;
+        assert_eq!(fleet.logs[0].lock().missed, 0);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -283,9 +306,7 @@ async fn a_relay_whose_receivers_may_miss_can_be_silent_for_long() {
     }
     fleet.pace(100, 4096, INTERVAL).await;
     let relay = fleet.top_relay();
-    for other in fleet.nodes.iter().chain([&fleet.origin]) {
-        fleet.network.partition(fleet.nodes[relay].addr(), other.addr());
-    }
+    fleet.isolate(relay);
     fleet.pace(500, 4096, INTERVAL).await;
     fleet.network.heal_all();
     fleet.pace(500, 4096, INTERVAL).await;

@@ -84,6 +84,16 @@ impl OutLaneState {
         self.admit_or_ask()
     }
 
+    /// Returns whether the lane may hold a copy of a broadcast until it is attached again: its receiver had room for that
+    /// when the last connection ended, and this node has the memory. The copy is sent with the next connection's credit.
+    pub(crate) fn may_hold_copy(&self) -> bool {
+        let (accepted, limit) = (self.lane.accepted(), self.lapsed_limit);
+        !self.lane.is_attached()
+            && accepted.messages < limit.messages
+            && accepted.bytes < limit.bytes
+            && self.allowance.has_room(self.lane.held())
+    }
+
     /// As [`admit_or_ask`](Self::admit_or_ask), for a copy that the receiver may miss. Some may wait for credit: another
     /// lane may have all of it, and return it when asked.
     pub(crate) fn admit_missable_or_ask(&mut self) -> bool {

@@ -49,10 +49,7 @@ impl OutLane {
 
     /// Detaches the lane from its connection, which has ended.
     pub(in crate::peers) fn on_disconnected(self: &Arc<Self>) {
-        let mut state = self.lock();
-        state.lane.detach();
-        state.slot = ConnectionSlot::default();
-        drop(state);
+        self.lock().move_to(ConnectionSlot::default());
         self.tell_owner();
     }
 

@@ -86,6 +86,13 @@ impl Fleet {
         self.sender.wait_for_receivers(self.logs.len()).await.unwrap();
     }
 
+    /// Cuts a node off from the sender and from all other nodes.
+    pub(super) fn isolate(&self, at: usize) {
+        for other in self.nodes.iter().chain([&self.origin]) {
+            self.network.partition(self.nodes[at].addr(), other.addr());
+        }
+    }
+
     /// Broadcasts `count` messages as fast as possible.
     pub(super) async fn flood(&mut self, count: u64, size: usize) {
         self.pace(count, size, Duration::ZERO).await;
