@@ -239,9 +239,8 @@ impl InLanes {
     /// be added from now on in that process's last connection, `last`, or in older ones.
     pub(super) fn retire_epoch(&mut self, last: Epoch) -> Vec<(Arc<Inbox>, SlotId)> {
         let live = self.live();
-        // `Bye` can overtake the frames of lanes that are closed, or were removed.
-        let closed = self.entries.iter().filter(|(_, entry)| matches!(entry, InEntry::Over(_)));
-        let removed = closed.map(|(id, _)| id).rev().chain(&self.removed);
+        // `Bye` can overtake the frames of any lane. Open ones have frames in flight if the shutdown ran out of time.
+        let removed = self.entries.keys().rev().chain(&self.removed);
         let removed = removed.copied().take(MAX_REMOVED_LANES).collect();
         *self = Self { retired_epoch: last, removed, ..Self::default() };
         live

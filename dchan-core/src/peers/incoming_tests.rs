@@ -79,14 +79,18 @@ async fn a_request_for_credit_that_the_goodbye_has_overtaken_is_no_violation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_of_a_closed_lane_that_the_goodbye_has_overtaken_are_no_violation() {
+async fn messages_that_the_goodbye_has_overtaken_are_no_violation() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let node = start(&network, &list, "a:1").await;
-    let peer = linked(&node);
+    let mut receiver = node.receiver::<u8>("n").await.unwrap();
+    let (peer, open) = (linked(&node), LaneId(19));
+    peer.open_incoming(1, open, &attach_to(&receiver));
     peer.closed(1, Closed { lane: LANE, settled: 0, skipped: Skipped::default() });
     let goodbye = Control::Bye.encode(Vec::new()).into();
     peer.on_frame(1, Frame::new(LaneId::CONTROL, goodbye)).unwrap();
     peer.on_lane_frame(1, LANE, frame(0, 0, &[1])).unwrap();
+    peer.on_lane_frame(1, open, frame(0, 0, &[1])).unwrap();
+    assert_eq!(receiver.try_recv(), Err(crate::TryRecvError::Empty));
     let error = peer.on_lane_frame(1, LaneId(18), frame(0, 0, &[1])).unwrap_err();
     assert_eq!(error.kind, Breach::UnknownLane, "this lane was never opened");
 }

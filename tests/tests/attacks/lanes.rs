@@ -285,8 +285,9 @@ async fn goodbye_in_the_midst(cluster: Arc<Cluster>) {
     assert_eq!(receiver.recv().await, Ok(Some(1)));
     adversary.say(&[Control::Bye]).await;
     assert!(matches!(receiver.recv().await, Err(dchan_core::RecvError::SenderLost { .. })));
-    // Nothing more comes of it.
-    adversary.frames([data(1, 1, &[vec![2]])]).await;
+    // The goodbye may have overtaken a message of this lane, but not one of a lane that was never opened.
+    let late = data(1, 1, &[vec![2]]);
+    adversary.frames([late.clone(), (LANE + 1, late.1)]).await;
     adversary.cut().await;
     pair.sees(Breach::UnknownLane, 1).await;
     assert_eq!(receiver.try_recv(), Err(dchan_core::TryRecvError::Empty));
