@@ -2,14 +2,14 @@
 
 use std::{fmt, time::Duration};
 
-use dchan_core::{Addr, ClusterId, ErrorKind, MembershipError, NodeId, RequestError};
+use dchan_core::{Addr, ClusterId, ErrorKind, MembershipError, NodeId, PeerInfo, RequestError};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use crate::{
     FounderError, MissingFounders,
     network::{CallError, ClusterStatus},
     state::Shared,
-    types::InitialCluster,
+    types::{InitialCluster, PastVoters},
 };
 
 /// The longest pause between two probes of the founders, so that the cluster forms soon after the last one has started.
@@ -30,12 +30,12 @@ pub(super) struct FounderStatus {
 /// Whether a founder's cluster can be the one that this node's list of founders means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// A majority of the list has founded the cluster or votes in it, or its voters have changed.
+    /// A majority of the list has had a vote in the cluster, or the cluster has no record of its past voters.
     Established,
-    /// The voters of the cluster are a minority of the list, and the node does not know that they ever changed. Either
-    /// the list is ahead of the cluster, or these voters have lost their directories and founded a second cluster.
+    /// No majority of the list has had a vote in the cluster, as far as the node knows. Either the list is ahead of the
+    /// cluster, or this is a second cluster, which a founder has founded after it lost its directory.
     Doubtful,
-    /// The node has no cluster, is of release 0.3 or earlier, or knows only voters outside of the list.
+    /// The node has no cluster, is of release 0.3 or earlier, or the list uses other names than the cluster does.
     Unknown,
 }
 
@@ -196,20 +196,21 @@ pub(super) fn note_offer(shared: &Shared, addr: &Addr, founder: &FounderStatus) 
 
 /// Asks the node at a founder's address for its id, and which cluster it belongs to.
 async fn probe(shared: &Shared, addr: &Addr) -> Result<FounderStatus, ProbeError> {
-    let id = identify(shared, addr).await?;
+    let PeerInfo { id, addr: advertised, .. } = identify(shared, addr).await?;
     let (status, serves_views) = shared.peers.status_of(id, addr, timeout(shared)).await?;
     let mut founder = FounderStatus { id, status, serves_views, standing: Standing::Unknown };
     if founder.cluster().is_some() && shared.peers.cluster().is_none() {
-        founder.standing = standing(shared, addr, &founder).await?;
+        founder.standing = standing(shared, addr, &advertised, &founder).await?;
     }
     note_offer(shared, addr, &founder);
     Ok(founder)
 }
 
-/// Judges the cluster of a founder. Asks for its profile unless its status is enough.
+/// Judges the cluster of the founder at `addr`, which calls itself `advertised`. Asks for its profile unless its status is enough.
 async fn standing(
     shared: &Shared,
     addr: &Addr,
+    advertised: &Addr,
     founder: &FounderStatus,
 ) -> Result<Standing, CallError> {
     let founders = &shared.config.founders;
@@ -220,22 +221,24 @@ async fn standing(
     let Some(profile) = shared.peers.profile_of(founder.id, addr, timeout(shared)).await? else {
         return Ok(Standing::Unknown);
     };
-    let listed = founders.iter().filter(|addr| profile.voters.contains(addr)).count();
-    Ok(if profile.has_changed_voters || is_majority(listed) {
+    let PastVoters::Known(past) = &profile.past_voters else { return Ok(Standing::Established) };
+    let has_voted = |addr: &&Addr| profile.voters.contains(addr) || past.contains(addr);
+    let listed = founders.iter().filter(has_voted).count();
+    Ok(if is_majority(listed) {
         Standing::Established
-    } else if listed == 0 && !profile.voters.is_empty() {
+    } else if listed == 0 && !profile.voters.is_empty() && advertised != addr {
         Standing::Unknown
     } else {
         Standing::Doubtful
     })
 }
 
-/// Returns the id of the node at an address, or an error if it is the id of this node.
-async fn identify(shared: &Shared, addr: &Addr) -> Result<NodeId, ProbeError> {
+/// Identifies the node at an address. Fails if it has the id of this node.
+async fn identify(shared: &Shared, addr: &Addr) -> Result<PeerInfo, ProbeError> {
     let info = shared.peers.requests.identify(addr, timeout(shared)).await;
     let info = info.map_err(CallError::from)?;
     match info.id == shared.me.id {
-        false => Ok(info.id),
+        false => Ok(info),
         true if info.boot == shared.me.boot => Err(ProbeError::SameProcess),
         true => Err(ProbeError::SameIdentity),
     }

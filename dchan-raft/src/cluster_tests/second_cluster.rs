@@ -1,6 +1,6 @@
 //! A first founder that returns empty with its old list, and the cluster that it founds.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use dchan_core::{FounderChange, Membership};
 use tokio::time::sleep;
@@ -12,7 +12,13 @@ use super::{
 
 /// Begins to start a node whose list has the ports from 1 to `listed`.
 async fn spawn(cluster: &Cluster, port: u16, listed: u16) -> Node {
-    Node::spawn(&cluster.net, port, &cluster.path(port), config(listed)).await
+    spawn_with(cluster, port, 1..=listed).await
+}
+
+async fn spawn_with(cluster: &Cluster, port: u16, listed: RangeInclusive<u16>) -> Node {
+    let mut config = config(1);
+    config.founders = listed.map(addr).collect();
+    Node::spawn(&cluster.net, port, &cluster.path(port), config).await
 }
 
 async fn start(cluster: &Cluster, port: u16, listed: u16) -> Node {
@@ -80,6 +86,45 @@ async fn a_node_with_the_right_list_does_not_join_it_through_a_watcher() {
     let _watcher = start(&cluster, 2, 1).await;
     cluster.net.part(6, [1, 3, 4, 5]);
     assert_waits_for(&cluster, spawn(&cluster, 6, 5).await, &real[0]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_its_founders_does_not_make_it_trustworthy() {
+    let (add, replace) = (FounderChange::add(addr(2)), FounderChange::replace(addr(1), addr(2)));
+    // The new node reaches only the new founder, or only the former one.
+    for (mistake, hidden) in [(add, 1), (replace, 2)] {
+        let (cluster, real, second) = second_beside_five().await;
+        let _added = start(&cluster, 2, 1).await;
+        change(&second, mistake).await.unwrap();
+        cluster.net.part(6, [hidden, 3, 4, 5]);
+        assert_waits_for(&cluster, spawn(&cluster, 6, 5).await, &real[0]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_does_not_lead_to_it_if_its_founder_is_no_longer_in_the_list() {
+    let (cluster, real, _second) = second_beside_five().await;
+    change(&real[0], FounderChange::remove(addr(1))).await.unwrap();
+    let _watcher = start(&cluster, 2, 1).await;
+    cluster.net.part(6, 3..=5);
+    assert_waits_for(&cluster, spawn_with(&cluster, 6, 2..=5).await, &real[0]).await;
+}
+
+/// The founder at port 3 has lost its disk since the list was right, so the leader must have told it of that time.
+#[tokio::test(start_paused = true)]
+async fn an_outdated_list_leads_to_the_cluster_that_it_once_named() {
+    let (cluster, mut nodes) = grow_to(5).await;
+    for port in [1, 2] {
+        change(&nodes[4], FounderChange::remove(addr(port))).await.unwrap();
+    }
+    nodes.drain(..2).for_each(Node::kill);
+    wipe(&cluster, nodes.remove(0)).await;
+    let mut emptied = spawn_with(&cluster, 3, 3..=5).await;
+    emptied.wait_until_started().await;
+    change(&emptied, FounderChange::replace(addr(3), addr(3))).await.unwrap();
+    let mut outdated = spawn(&cluster, 6, 3).await;
+    outdated.wait_until_started().await;
+    assert_eq!(outdated.view().cluster, emptied.view().cluster);
 }
 
 /// This network refuses no node of another cluster, like a connection that was made before that cluster was founded.

@@ -1,6 +1,4 @@
-//! Lists the founders (Raft voters), asks the leader to change them, and records that they have changed.
-
-use std::sync::Arc;
+//! Lists the founders (Raft voters), and asks the leader to change them.
 
 use dchan_core::{Addr, Founder, FounderChange, MembershipError, NodeId, RequestError};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -112,23 +110,4 @@ async fn learn(shared: &Shared, VoterChange { added, removed, .. }: &VoterChange
     let is_known = || added.iter().all(votes) && (removed == added || !removed.iter().any(votes));
     let mut metrics = raft.metrics();
     while !is_known() && metrics.changed().await.is_ok() {}
-}
-
-/// Records the first change of the voters, so that a cluster that shrinks again is not taken for a second one.
-pub(super) async fn record_first_change(shared: Arc<Shared>) {
-    let mut metrics = shared.raft.wait().await.metrics();
-    loop {
-        let seen = *metrics.borrow_watched().membership_config.log_id();
-        if shared.has_changed_voters() {
-            break;
-        }
-        while *metrics.borrow_watched().membership_config.log_id() == seen {
-            if metrics.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-    if let Err(error) = shared.store.record_changed_voters().await {
-        tracing::warn!(target: targets::MEMBERSHIP, %error, "cannot record that the founders have changed");
-    }
 }

@@ -5,6 +5,7 @@ mod founders;
 mod leave;
 mod lookout;
 mod maintenance;
+mod past_voters;
 mod registration;
 mod remaining_quorum;
 mod server;
@@ -195,7 +196,7 @@ impl Membership for RaftMembership {
         shared.spawn(Box::pin(leadership::run(shared.clone())));
         shared.spawn(Box::pin(maintenance::run(shared.clone())));
         shared.spawn(Box::pin(lookout::run(shared.clone())));
-        shared.spawn(Box::pin(founders::record_first_change(shared.clone())));
+        shared.spawn(Box::pin(past_voters::record(shared.clone())));
         tokio::select! {
             biased;
             registered = start::wait_until_registered(&shared) => registered?,

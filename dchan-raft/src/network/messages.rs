@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ViewRequest, ViewUpdate};
 use crate::types::{
-    Command, Epoch, InitialCluster, SnapshotMeta, TypeConfig, Vote, decode, encode,
+    Command, Epoch, InitialCluster, PastVoters, SnapshotMeta, TypeConfig, Vote, decode, encode,
 };
 
 /// A request with the cluster of its sender.
@@ -74,8 +74,8 @@ pub(crate) struct Profile {
     pub(crate) is_durable: bool,
     /// Whether Raft runs on the node, with a log of the current epoch.
     pub(crate) can_vote: bool,
-    /// Whether the node knows that the voters have changed since the cluster was founded.
-    pub(crate) has_changed_voters: bool,
+    /// The addresses that have had a vote, as far as the node knows them.
+    pub(crate) past_voters: PastVoters,
     /// The addresses of the voters; empty until the node knows them.
     pub(crate) voters: Vec<Addr>,
 }

@@ -1,5 +1,4 @@
 use std::{
-    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -25,7 +24,7 @@ use crate::{
     network::{PeerClient, ProcessInstance, Profile, RecoveryNotice, SnapshotAssembly},
     storage::{Raft, Store},
     telemetry::{LogBackoff, StartReporter, Telemetry, targets},
-    types::{Metrics, runtime},
+    types::{Metrics, PastVoters, runtime},
 };
 
 /// The upper bound of the first delay in the exponential backoff.
@@ -227,7 +226,7 @@ impl Shared {
         Profile {
             is_durable: self.store.dir().is_durable(),
             can_vote: self.current_raft().is_some(),
-            has_changed_voters: self.has_changed_voters(),
+            past_voters: self.past_voters().unwrap_or(PastVoters::Known(Vec::new())),
             voters: self.voter_addrs(),
         }
     }
@@ -295,16 +294,14 @@ impl Shared {
         if known.is_empty() { self.config.founders.clone() } else { known }
     }
 
-    /// Whether this node knows that the cluster has had other voters than its first ones. Learners do not count.
-    pub(crate) fn has_changed_voters(&self) -> bool {
-        let voters: BTreeSet<NodeId> = self.voters().into_iter().map(|(id, _)| id).collect();
-        let differ = match self.store.cluster().initial {
-            Some(initial) => {
-                !voters.is_empty() && voters != initial.founders.into_values().collect()
-            }
-            None => voters.contains(&self.me.id),
-        };
-        differ || self.store.has_changed_voters() || self.peers.epoch().is_recovered()
+    /// The addresses that have had a vote. `None` if this node has to ask the leader for them.
+    pub(crate) fn past_voters(&self) -> Option<PastVoters> {
+        if self.peers.epoch().is_recovered() {
+            return Some(PastVoters::Unrecorded);
+        }
+        let leads = || self.leader().is_some_and(|(id, _)| id == self.me.id);
+        let should_know = || self.store.cluster().initial.is_some() || leads();
+        self.store.past_voters().or_else(|| should_know().then_some(PastVoters::Unrecorded))
     }
 
     /// Whether this node has no vote, although its settings name it among more founders than the cluster has.

@@ -2,7 +2,7 @@ use std::{collections::BTreeMap, ops::RangeBounds};
 
 use dchan_core::{Addr, ClusterId};
 
-use crate::types::{Entry, Epoch, InitialCluster, LogId, Vote};
+use crate::types::{Entry, Epoch, InitialCluster, LogId, PastVoters, Vote};
 
 /// The content of the database, which is also kept in memory.
 #[derive(Debug, Default)]
@@ -24,8 +24,8 @@ pub(super) struct Contents {
     pub(super) voters: Vec<Addr>,
     /// Whether a leader has asked the node to run Raft, in order to make it a voter.
     pub(super) is_promoted: bool,
-    /// Whether the node has seen other voters than the first ones.
-    pub(super) has_changed_voters: bool,
+    /// `None` unless the node has founded the cluster, or has asked a leader.
+    pub(super) past_voters: Option<PastVoters>,
     /// The latest epoch that the node has learned of.
     pub(super) epoch: Epoch,
 }

@@ -17,8 +17,8 @@ use super::{
     contents::Contents,
     files, snapshot,
     tables::{
-        ADDR, CHANGED_VOTERS, CLUSTER, COMMITTED, EPOCH, INITIAL_CLUSTER, LOG, META, PROMOTED,
-        PURGED, TRANSACTION, VOTE, VOTERS, verify_entry, verify_value,
+        ADDR, CLUSTER, COMMITTED, EPOCH, INITIAL_CLUSTER, LOG, META, PAST_VOTERS, PROMOTED, PURGED,
+        TRANSACTION, VOTE, VOTERS, verify_entry, verify_value,
     },
     watermark::AckWatermark,
 };
@@ -131,7 +131,7 @@ fn read(path: &Path, database: &Database) -> Result<Contents> {
         addr: get(path, &meta, ADDR)?,
         voters: get(path, &meta, VOTERS)?.unwrap_or_default(),
         is_promoted: get(path, &meta, PROMOTED)?.unwrap_or_default(),
-        has_changed_voters: get(path, &meta, CHANGED_VOTERS)?.unwrap_or_default(),
+        past_voters: get(path, &meta, PAST_VOTERS)?,
         epoch: get(path, &meta, EPOCH)?.unwrap_or_default(),
         ..Contents::default()
     };

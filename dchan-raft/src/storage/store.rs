@@ -10,14 +10,12 @@ use super::{
     contents::Contents,
     open,
     snapshot::SnapshotStore,
-    tables::{
-        ADDR, CHANGED_VOTERS, CLUSTER, EPOCH, INITIAL_CLUSTER, PROMOTED, VOTERS, encode_value,
-    },
+    tables::{ADDR, CLUSTER, EPOCH, INITIAL_CLUSTER, PAST_VOTERS, PROMOTED, VOTERS, encode_value},
     writer::{WriteOp, Writer},
 };
 use crate::{
     Writes,
-    types::{Entry, Epoch, InitialCluster, LogId},
+    types::{Entry, Epoch, InitialCluster, LogId, PastVoters},
 };
 
 /// A node's log, vote and cluster. They are stored on disk and cached in memory, so reads never wait for the disk.
@@ -180,17 +178,19 @@ impl Store {
         Ok(())
     }
 
-    /// Whether [`record_changed_voters`](Self::record_changed_voters) was called, perhaps in an earlier process.
-    pub(crate) fn has_changed_voters(&self) -> bool {
-        self.inner.contents.lock().has_changed_voters
+    /// The addresses that have had a vote, as they were recorded last, perhaps in an earlier process.
+    pub(crate) fn past_voters(&self) -> Option<PastVoters> {
+        self.inner.contents.lock().past_voters.clone()
     }
 
-    /// Records that the voters have changed, which the log no longer shows if they become the first ones again.
-    pub(crate) async fn record_changed_voters(&self) -> io::Result<()> {
-        if !self.has_changed_voters() {
-            let changed = vec![(CHANGED_VOTERS, encode_value(&true)?)];
-            self.inner.writer.write(WriteOp::Put(changed)).await?;
-            self.inner.contents.lock().has_changed_voters = true;
+    /// Records the addresses that have had a vote, which the log no longer shows after a snapshot.
+    pub(crate) async fn record_past_voters(&self, past: PastVoters) -> io::Result<()> {
+        if self.past_voters().as_ref() != Some(&past) {
+            self.inner
+                .writer
+                .write(WriteOp::Put(vec![(PAST_VOTERS, encode_value(&past)?)]))
+                .await?;
+            self.inner.contents.lock().past_voters = Some(past);
         }
         Ok(())
     }
@@ -235,9 +235,14 @@ impl Store {
             return Ok(known);
         }
         let (id, initial) = (encode_value(&wanted.id)?, encode_value(&wanted.initial)?);
-        let op = WriteOp::Put(vec![(CLUSTER, id), (INITIAL_CLUSTER, initial)]);
-        self.inner.writer.write(op).await?;
-        self.inner.contents.lock().cluster = wanted.clone();
+        let mut values = vec![(CLUSTER, id), (INITIAL_CLUSTER, initial)];
+        let past = wanted.initial.as_ref().map(PastVoters::first);
+        if let Some(past) = &past {
+            values.push((PAST_VOTERS, encode_value(past)?));
+        }
+        self.inner.writer.write(WriteOp::Put(values)).await?;
+        let mut contents = self.inner.contents.lock();
+        (contents.cluster, contents.past_voters) = (wanted.clone(), past);
         Ok(wanted)
     }
 

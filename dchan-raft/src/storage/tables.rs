@@ -28,8 +28,8 @@ pub(super) const ADDR: &str = "addr";
 pub(super) const VOTERS: &str = "voters";
 /// Set once a leader has asked the node to run Raft.
 pub(super) const PROMOTED: &str = "promoted";
-/// Set once the node has seen other voters than the first ones.
-pub(super) const CHANGED_VOTERS: &str = "changed";
+/// The addresses that have had a vote.
+pub(super) const PAST_VOTERS: &str = "past";
 /// The latest epoch that the node has learned of.
 pub(super) const EPOCH: &str = "epoch";
 

@@ -2,6 +2,7 @@
 
 mod command;
 mod epoch;
+mod past_voters;
 pub(crate) mod runtime;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub(crate) use command::{Command, CommandId};
 pub(crate) use epoch::Epoch;
+pub(crate) use past_voters::PastVoters;
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft.

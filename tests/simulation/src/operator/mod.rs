@@ -193,6 +193,7 @@ impl Operator {
 
     /// Starts clients with the right list while a node returns empty with its old options. Some reach only that node.
     async fn look_for_second_cluster(&self, wiped: usize) -> Verdict {
+        let has_grown = chance(0.5) && self.grow_second_cluster(wiped).await;
         for _ in 0..3 {
             if chance(0.5) {
                 self.fleet.cut_off(NODES, (0..NODES).filter(|at| *at != wiped));
@@ -202,15 +203,37 @@ impl Operator {
             self.fleet.kill(NODES);
             self.fleet.heal();
         }
+        self.fleet.kill(NODES + 1);
         let is_second =
             self.fleet.running(wiped).is_some_and(|node| self.check_cluster(&node).is_err());
-        if !is_second || !self.is_founder(wiped) {
+        // Only a lone founder reports a fault.
+        if !is_second || has_grown || !self.is_founder(wiped) {
             return Ok(());
         }
         self.fleet.note("second cluster", wiped);
         let has_fault = |(_, node): Running| node.health().to_string().contains("second cluster");
         let is_reported = || self.fleet.running(wiped).is_some_and(has_fault).then_some(());
         until(|| is_reported().ok_or("a second cluster reports no fault".into())).await
+    }
+
+    /// Changes the founders through a client with an old list, if that leads it to a second cluster. Returns whether
+    /// they may have changed.
+    async fn grow_second_cluster(&self, wiped: usize) -> bool {
+        let (first, added) = (self.fleet.addr(wiped).clone(), self.fleet.addr(NODES + 1).clone());
+        let client = self.fleet.client(1, &[first.clone()].into(), Duration::from_secs(3)).await;
+        let Some((process, node)) = client.filter(|it| self.check_cluster(it).is_err()) else {
+            return false;
+        };
+        self.fleet.note("second cluster changed", wiped);
+        let change = if chance(0.5) {
+            FounderChange::add(added)
+        } else {
+            FounderChange::replace(first, added)
+        };
+        let (recording, change) = (process.clone(), change.without_data_dir());
+        let outcome =
+            process.run(async move { Outcome::of(&recording, &node, change).await }).await;
+        outcome != Some(Outcome::Refused)
     }
 
     /// Waits until all nodes are ready and agree on the founders, all of which vote and have their copies. If the node that
