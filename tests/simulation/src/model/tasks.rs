@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     history::{Entry, Event, ProcessId, TaskEnding, TaskEvent, TaskOptions, Tick},
-    plan::{FaultKind, TaskPlan},
+    plan::{FaultKind, Feature, TaskPlan},
     world::WALL_CLOCK_START,
 };
 
@@ -276,9 +276,12 @@ impl<'a> Tasks<'a> {
 
     fn check_rate(&self) -> Verdict {
         let Some(most) = self.plan.rate else { return Ok(()) };
+        // The limit counts hand-outs. A job can then wait for some round trips behind large messages of other channels.
+        let round_trips = if self.run.plan.has(Feature::LargeMessages) { 4 } else { 0 };
+        let slack = self.slack() + Duration::from_millis(2 * round_trips * self.run.plan.latency);
         for all in self.attempts.windows(most as usize + 1) {
             let period = all[0].period.start..all[most as usize].period.start;
-            let is_dense = period.end - period.start + self.slack() < TaskPlan::PERIOD
+            let is_dense = period.end - period.start + slack < TaskPlan::PERIOD
                 && !all.iter().any(|it| self.may_be_rewound(it.job, period.end));
             require!(
                 !is_dense || !self.run.timeline.is_calm(period.clone()),
