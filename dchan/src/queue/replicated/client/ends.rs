@@ -67,8 +67,7 @@ impl EndWatcher {
         let (mut waiters, mut pause) = (Vec::new(), MIN_PAUSE);
         while self.take_new(&mut waiters) {
             let began = Instant::now();
-            let jobs: Vec<_> = waiters.iter().map(|it| it.job.clone()).collect();
-            match self.ask(&jobs).await {
+            match self.ask(waiters.iter().map(|it| it.job.clone()).collect()).await {
                 Ok(ends) => waiters = waiters.into_iter().zip(ends).filter_map(answer).collect(),
                 // A caller may have stopped waiting.
                 Err(error) => {
@@ -95,13 +94,13 @@ impl EndWatcher {
     /// Returns how each job has ended, or `None` if it has not.
     pub(super) async fn ask(
         &self,
-        jobs: &[(Namespace, JobId)],
+        jobs: Vec<(Namespace, JobId)>,
     ) -> Result<Vec<Option<JobEnd>>, ClientError> {
-        let mut all = Vec::new();
-        for page in jobs.chunks(MAX_ENDS) {
-            let request = Request::Query(Query::Ends(page.to_vec()));
+        let (mut all, mut jobs) = (Vec::new(), jobs.into_iter());
+        while let count @ 1.. = jobs.len().min(MAX_ENDS) {
+            let request = Request::Query(Query::Ends(jobs.by_ref().take(count).collect()));
             match self.search.ask(&request, &mut Attempts::since(Instant::now())).await? {
-                Answer::Ends(ends) if ends.len() == page.len() => all.extend(ends),
+                Answer::Ends(ends) if ends.len() == count => all.extend(ends),
                 _ => return Err(ClientError::unexpected()),
             }
         }

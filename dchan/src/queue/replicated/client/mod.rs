@@ -377,7 +377,7 @@ impl Client {
         queue: &Namespace,
         job: JobId,
     ) -> Result<Option<JobEnd>, ClientError> {
-        Ok(self.ends.ask(&[(queue.clone(), job)]).await?.pop().flatten())
+        Ok(self.ends.ask(vec![(queue.clone(), job)]).await?.pop().flatten())
     }
 
     /// Returns the schedules of a queue, in the order of their names.
