@@ -64,7 +64,7 @@ mod queues {
         let job = job.ok_or_else(|| ActError::NotFound("the action names no job".into()))?;
         let (client, no_answer) =
             (Client::new(node), |error: ClientError| ActError::NoAnswer(error.to_string()));
-        if !client.may_have_jobs().await.map_err(no_answer)? {
+        if !client.is_in_use().await.map_err(no_answer)? {
             return Err(ActError::NotFound(
                 "only jobs of replicated queues can be cancelled".into(),
             ));

@@ -107,7 +107,7 @@ pub(super) async fn job(
     let id = job_id(id).map_err(|why| Problem::invalid(format!("the id of the job: {why}")))?;
     let queues = queues(backend)?;
     let client = queues.replicated().client();
-    let status = match client.may_have_jobs().await? {
+    let status = match client.is_in_use().await? {
         false => JobStatus::Unknown,
         true if method == Method::DELETE => client.cancel(queue, id).await?,
         true => client.job_status(queue, id).await?,

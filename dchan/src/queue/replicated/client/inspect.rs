@@ -25,26 +25,11 @@ const LATE_STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 impl Client {
     /// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
     ///
-    /// Fails if no node is known to have them, and most founders are silent or cannot read their files.
+    /// Fails if no node is known to have them, and most founders are down, silent or unable to read their files.
     pub(crate) async fn is_in_use(&self) -> Result<bool, ClientError> {
         match self.ask_if_in_use(STATUS_TIMEOUT).await {
             Err(_) => self.ask_if_in_use(LATE_STATUS_TIMEOUT).await,
             known => known,
-        }
-    }
-
-    /// Like [`is_in_use`](Self::is_in_use), but also fails if most founders have shut down or left the view.
-    pub(crate) async fn may_have_jobs(&self) -> Result<bool, ClientError> {
-        if self.is_in_use().await? {
-            return Ok(true);
-        }
-        let founders = self.node.founders().await.unwrap_or_default();
-        match founders.iter().filter(|founder| !founder.listed).count() {
-            down if down > founders.len() / 2 => Err(ClientError::NoQuorum(format!(
-                "{down} of {} founders are down",
-                founders.len()
-            ))),
-            _ => Ok(false),
         }
     }
 
@@ -53,14 +38,15 @@ impl Client {
             return Ok(true);
         }
         // The view shows the members a moment after their birth or their start. A membership without votes has no
-        // founders, and those that have left the view are reported as down.
-        let mut founders = self.node.founders().await.unwrap_or_default();
-        founders.retain(|founder| founder.listed);
-        let asked = founders
+        // founders.
+        let founders = self.node.founders().await.unwrap_or_default();
+        let (listed, down): (Vec<_>, Vec<_>) = founders.iter().partition(|founder| founder.listed);
+        let asked = listed
             .iter()
             .map(|founder| self.node.ask_live_node(founder.id, STATUS, (), within, within));
-        let mut doubts = Vec::new();
-        for (founder, answer) in founders.iter().zip(join_all(asked).await) {
+        let mut doubts: Vec<_> =
+            down.iter().map(|founder| format!("{}: it is down", founder.addr)).collect();
+        for (founder, answer) in listed.iter().zip(join_all(asked).await) {
             let doubt = match answer {
                 Ok(Status { is_known: true, .. }) => return Ok(true),
                 Ok(Status { fault, .. }) => fault,
