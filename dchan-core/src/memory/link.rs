@@ -167,7 +167,7 @@ impl State {
             let Some(frame) = batch.pop() else { break };
             if !only_blocked && blocked(&frame) {
                 kept.push(frame);
-            } else if self.pipes[side].fits(&frame, limit) {
+            } else if self.pipes[side].admits(&frame, limit) {
                 self.send_frame(side, frame);
                 taken = true;
             } else {

@@ -12,6 +12,10 @@ pub(super) struct Pipe {
     /// For each lane with frames in flight, the arrival time of its last frame and the number of frames.
     lanes: HashMap<LaneId, Tail>,
     cost: usize,
+    /// The cost of all frames that were ever sent.
+    total: u64,
+    /// The lanes whose next frame did not fit, each with the `total` at that time.
+    refused: HashMap<LaneId, u64>,
     next: u64,
     /// The writer has closed its direction: the stream ends after the last frame.
     pub(super) closed: bool,
@@ -40,9 +44,14 @@ impl Pipe {
     const FRAME_COST: usize = 64;
 
     /// Returns whether this frame and the frames in flight fit into `limit` bytes. An empty pipe always accepts one
-    /// frame.
-    pub(super) fn fits(&self, frame: &Frame, limit: usize) -> bool {
-        self.cost == 0 || self.cost + cost(frame) <= limit
+    /// frame. So does one that is not full, once `limit` bytes have overtaken the frame: small frames could otherwise
+    /// starve a large one.
+    pub(super) fn admits(&mut self, frame: &Frame, limit: usize) -> bool {
+        if self.cost == 0 || self.cost + cost(frame) <= limit {
+            return true;
+        }
+        let overtaken = self.total - *self.refused.entry(frame.lane).or_insert(self.total);
+        overtaken > limit as u64 && self.cost < limit
     }
 
     /// Adds a frame that arrives at `at`, or later if earlier frames of its lane do. Its order among frames of other
@@ -55,6 +64,8 @@ impl Pipe {
         }
         tail.frames += 1;
         self.cost += cost(&frame);
+        self.total += cost(&frame) as u64;
+        self.refused.remove(&frame.lane);
         self.frames.insert((tail.at.0, tail.at.1, self.next), frame);
         self.next += 1;
     }
@@ -122,6 +133,25 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn small_frames_do_not_starve_one_that_is_larger_than_the_buffer() {
+        const LIMIT: usize = 1000;
+        let (mut pipe, mut rng) = (Pipe::default(), fastrand::Rng::with_seed(1));
+        let small = || Frame::new(LaneId::CONTROL, Bytes::from_static(&[0; 36]));
+        let large = Frame::new(LaneId(16), Bytes::from_static(&[0; 2 * LIMIT]));
+        pipe.push(small(), Instant::now(), &mut rng);
+        // One small frame is always in flight.
+        let overtakers = (0..100).position(|_| {
+            let is_admitted = pipe.admits(&large, LIMIT);
+            pipe.push(small(), Instant::now(), &mut rng);
+            pipe.pull(Instant::now(), 1, &mut FrameBatch::new());
+            is_admitted
+        });
+        assert_eq!(overtakers, Some(LIMIT / cost(&small()) + 1));
+        pipe.push(large.clone(), Instant::now(), &mut rng);
+        assert!(!pipe.admits(&large, LIMIT) && !pipe.admits(&small(), LIMIT));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn lanes_overtake_each_other_but_never_themselves() {
