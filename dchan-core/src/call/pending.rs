@@ -128,7 +128,7 @@ impl<Req: Clone, Resp> PendingCall<Req, Resp> {
     /// answer arrives first. Implies [`idempotent`](Self::idempotent).
     ///
     /// If no server has accepted the request when `time` expires, the delay starts again. The second request is not
-    /// sent if the client's retry budget is exhausted.
+    /// sent if the client's retry budget is exhausted. Each retry is hedged too.
     pub fn hedge_after(self, time: Duration) -> Self {
         self.set(|options| {
             options.copy = Some(Req::clone);

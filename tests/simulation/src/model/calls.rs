@@ -51,7 +51,7 @@ fn runs(request: &Message<'_>, mode: CallMode) -> Verdict {
     let most = match mode {
         CallMode::Once | CallMode::ToCompletion => 1,
         CallMode::Idempotent => 3,
-        CallMode::Hedged => 4,
+        CallMode::Hedged => 6,
         CallMode::All => {
             request.handouts.iter().map(|one| one.process).collect::<BTreeSet<_>>().len()
         }
