@@ -122,11 +122,15 @@ pub(super) fn may_be_forgotten(run: &Run<'_>, message: &Message<'_>, handout: &H
 }
 
 /// Returns how often a push may have added its job again after this handout. A restarted keeper does not remember a push
-/// whose job is done, and the pusher may still retry it.
+/// whose job is done, or which seems old after a jump of its wall clock, and the pusher may still retry it.
 fn repeats_of_push(run: &Run<'_>, job: &Message<'_>, handout: &Handout) -> usize {
-    let pushing = handout.began.at..job.returned_at().min(run.timeline.end_of(job.process));
+    let returned = job.returned_at().min(run.timeline.end_of(job.process));
     let ends_meanwhile = |home: &ProcessId| {
-        home.machine != job.process.machine && pushing.contains(&run.timeline.end_of(*home))
+        let before = job.offered.at..handout.began.at;
+        let has_jumped = run.timeline.has_fault(FaultKind::ClockJump, Some(home.machine), before);
+        let since = if has_jumped { job.offered.at } else { handout.began.at };
+        home.machine != job.process.machine
+            && (since..returned).contains(&run.timeline.end_of(*home))
     };
     run.facts.processes_of(handout.from).filter(ends_meanwhile).count()
 }
