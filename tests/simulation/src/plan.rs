@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use dchan::{Config, raft::RaftConfig};
+use dchan::{Config, MemoryNetwork, raft::RaftConfig};
 
 use crate::random::{chance, pick};
 
@@ -430,6 +430,17 @@ impl Plan {
 
     pub(crate) fn channel(&self, name: &str) -> Option<&ChannelPlan> {
         self.channels.iter().find(|channel| channel.name == name)
+    }
+
+    /// Returns how many bytes a connection can have in flight.
+    pub(crate) fn network_buffer(&self) -> usize {
+        if self.has(Feature::LowLimits) { 16 << 10 } else { MemoryNetwork::BUFFER }
+    }
+
+    /// Returns how much longer a job can take to its worker if it is large, or shares the connection with a large message.
+    pub(crate) fn transfer_time(&self) -> Duration {
+        let bytes = if self.has(Feature::LargeMessages) { MAX_MESSAGE_BYTES } else { 0 };
+        Duration::from_millis(self.latency * (bytes / self.network_buffer()) as u64)
     }
 
     /// Returns `times.lane`. In virtual time it is short, so that faults outlast it. In real time it is long, so that

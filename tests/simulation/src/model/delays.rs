@@ -83,14 +83,18 @@ fn job(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) ->
             && run.timeline.end_of(end.process) > next.began.at
     });
     let is_own = run.facts.processes_of(first.from).any(|home| home == first.process);
-    let is_due = has_worker
-        && !is_own
-        && message.content.kind != Kind::Refunded
-        && !follows_last_attempt(run, message, next);
-    let is_calm = is_calm_but_for_kill(run, first.process, first.began.at..killed + FAILOVER);
+    let is_due = has_worker && !is_own && message.content.kind != Kind::Refunded;
+    // A further fault can hit the job while it waits for its turn.
+    let next_turn = |due: Duration, other: Duration| {
+        if other <= due { due.max(other + TRANSIT / 2) } else { due }
+    };
+    let turns = last_attempts_before(run, message, next);
+    let due = turns.iter().copied().fold(killed + FAILOVER, next_turn);
+    let has_waited_for_turn = turns.last().is_some_and(|last| next.began.at <= *last + TRANSIT / 2);
+    let is_calm = is_calm_but_for_kill(run, first.process, first.began.at..due);
     let late = next.began.at - killed;
     require!(
-        !(is_due && is_calm),
+        !(is_due && is_calm) || has_waited_for_turn,
         "{:?} begins again {late:?} after its worker was killed",
         message.id
     );
@@ -98,15 +102,17 @@ fn job(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) ->
 }
 
 /// A known limit: the last attempts of a replicated queue begin one after another, each after a commit of its own
-/// (`docs/replicated-queues.md`). Returns whether this one has begun right after another one.
-fn follows_last_attempt(run: &Run<'_>, message: &Message<'_>, next: &Handout) -> bool {
+/// (`docs/replicated-queues.md`). If `next` is one of them, returns when the earlier ones began, in order.
+fn last_attempts_before(run: &Run<'_>, message: &Message<'_>, next: &Handout) -> Vec<Duration> {
     let most = run.plan.channel(message.channel).map(|channel| channel.max_attempts());
     let is_last = |one: &Handout| one.attempt.map(|attempt| attempt.number as usize) == most;
     let jobs = run.facts.replicated().filter(|job| job.channel == message.channel);
-    let mut others = jobs.flat_map(|job| &job.handouts).filter(|one| one.began < next.began);
-    matches!(message.offer, Offer::Replicate(_))
-        && is_last(next)
-        && others.any(|one| is_last(one) && next.began.at <= one.began.at + TRANSIT / 2)
+    let has_turn = matches!(message.offer, Offer::Replicate(_)) && is_last(next);
+    let is_ahead = |one: &&Handout| has_turn && is_last(one) && one.began < next.began;
+    let mut times: Vec<_> =
+        jobs.flat_map(|job| &job.handouts).filter(is_ahead).map(|one| one.began.at).collect();
+    times.sort();
+    times
 }
 
 fn is_calm_but_for_kill(run: &Run<'_>, killed: ProcessId, period: Range<Duration>) -> bool {

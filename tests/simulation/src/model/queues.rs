@@ -292,7 +292,7 @@ fn pauses(run: &Run<'_>) -> Verdict {
                 let has_waited = run.plan.channel(job.channel).is_some_and(|it| it.is_keyed)
                     && home.machine != process.machine
                     && freed.get(worker) == Some(at);
-                let is_late = *at > since + TRANSIT / 4 && !has_waited;
+                let is_late = *at > since + TRANSIT / 4 + run.plan.transfer_time() && !has_waited;
                 require!(!(is_calm && is_late), "{:?} begins in a queue that is paused", job.id);
             }
             _ => {}

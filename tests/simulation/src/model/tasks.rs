@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     history::{Entry, Event, ProcessId, TaskEnding, TaskEvent, TaskOptions, Tick},
-    plan::{FaultKind, Feature, TaskPlan},
+    plan::{FaultKind, TaskPlan},
     world::WALL_CLOCK_START,
 };
 
@@ -244,7 +244,7 @@ impl<'a> Tasks<'a> {
     /// How much the order and the times of the starts may differ from those of the leader's hand-outs, as jobs take
     /// different times to their workers.
     fn slack(&self) -> Duration {
-        Duration::from_millis(4 * self.run.plan.latency + 50)
+        Duration::from_millis(4 * self.run.plan.latency + 50) + self.run.plan.transfer_time()
     }
 
     /// Checks that no task with a lower priority has begun while this one was waiting for its first attempt.
@@ -276,12 +276,9 @@ impl<'a> Tasks<'a> {
 
     fn check_rate(&self) -> Verdict {
         let Some(most) = self.plan.rate else { return Ok(()) };
-        // The limit counts hand-outs. A job can then wait for some round trips behind large messages of other channels.
-        let round_trips = if self.run.plan.has(Feature::LargeMessages) { 4 } else { 0 };
-        let slack = self.slack() + Duration::from_millis(2 * round_trips * self.run.plan.latency);
         for all in self.attempts.windows(most as usize + 1) {
             let period = all[0].period.start..all[most as usize].period.start;
-            let is_dense = period.end - period.start + slack < TaskPlan::PERIOD
+            let is_dense = period.end - period.start + self.slack() < TaskPlan::PERIOD
                 && !all.iter().any(|it| self.may_be_rewound(it.job, period.end));
             require!(
                 !is_dense || !self.run.timeline.is_calm(period.clone()),

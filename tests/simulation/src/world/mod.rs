@@ -25,7 +25,7 @@ pub(crate) use self::{
 };
 use crate::{
     history::{Event, History, ProcessId},
-    plan::{Feature, Plan},
+    plan::Plan,
     random::pick,
 };
 
@@ -70,7 +70,7 @@ impl World {
     /// Creates a world in which no process runs yet. The data directories are in `root`.
     pub(crate) fn new(plan: Plan, scheduler: Option<Arc<Scheduler>>, root: &Path) -> Arc<Self> {
         let (count, history) = (plan.machines.len(), Arc::new(History::new()));
-        let buffer = if plan.has(Feature::LowLimits) { 16 << 10 } else { MemoryNetwork::BUFFER };
+        let buffer = plan.network_buffer();
         let outside = ProcessId { machine: count, run: 0 };
         let simulator =
             Process::new(outside, Machine::new(count, root), history.clone(), scheduler.clone());

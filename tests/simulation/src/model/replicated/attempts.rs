@@ -115,7 +115,10 @@ fn pause(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout) -> Verdict {
         timeline.is_separated(leader.machine, handout.process.machine, way.clone())
             || timeline.has_fault(FaultKind::DiskStall, Some(leader.machine), way.clone())
     });
-    let is_in_inbox = began <= last_inbox(queue, job, handout, way.end);
+    // A worker gets jobs once it is registered, but a fault can delay the answer that its opening waits for.
+    let was_opening =
+        run.facts.ends[&handout.end].opened.at == began && !timeline.is_calm(way.start..began);
+    let is_in_inbox = was_opening || began <= last_inbox(queue, job, handout, way.end);
     let is_on_its_way = job.message.offered.at <= since
         && (began <= way.end || is_held_up || is_in_inbox || !timeline.is_timed());
     require!(is_on_its_way, "{:?} begins in a queue that is paused", job.message.id);
