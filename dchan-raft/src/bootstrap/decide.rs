@@ -102,7 +102,8 @@ fn choose_cluster(founders: &[Addr], is_founder: bool, probes: &ProbeResults) ->
         return wait(
             other,
             format!(
-                "it is in another cluster than {addr}, and neither has a majority of this node's list of founders"
+                "it is in another cluster than {addr}, and neither has a majority of this node's list of founders. \
+                 Start the founders that are down, or correct the list (`founders`, `--peers`)"
             ),
         );
     }

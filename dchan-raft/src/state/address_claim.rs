@@ -16,10 +16,10 @@ impl AddressClaim {
         let is_new = self.fault().is_none();
         let fault = format!(
             "this node has founded a second cluster: the founder {claimant} of another cluster with the same name \
-             expects a founder at its address. It accepts no more nodes. Stop it, move everything out of its data \
+             expects a founder at its address. It accepts no more nodes. Stop it, and export the jobs of any \
+             replicated queues that it has (`dchan jobs NAME --export --from DIR`). Then move everything out of its data \
              directory except `queues` and `queue-copies`, and start it with all founders of that cluster in its list \
-             (`founders`, `--peers`). First export the jobs of any replicated queues that it has (`dchan jobs NAME \
-             --export`)"
+             (`founders`, `--peers`)"
         );
         *self.0.lock() = Some((Instant::now(), fault.clone()));
         is_new.then_some(fault)

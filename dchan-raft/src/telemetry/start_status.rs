@@ -89,7 +89,9 @@ impl fmt::Display for StartStatus {
             Self::Connecting => f.write_str("the node is contacting the founders"),
             Self::FoundersMissing(missing) => write_missing(f, "founders are missing", missing),
             Self::AwaitingProposal(by) => write!(f, "all founders are there: {by} proposes"),
-            Self::NoCluster(missing) => write_missing(f, "no founder is in a cluster yet", missing),
+            Self::NoCluster(missing) => {
+                write_missing(f, "no founder admits this node yet", missing)
+            }
             Self::Rejoining(missing) => {
                 write_missing(f, "no founder of this node's cluster answers", missing)
             }
