@@ -26,6 +26,30 @@ fn a_broadcast_reaches_all_receivers_and_no_worker() {
 }
 
 #[test]
+fn copies_for_a_receiver_that_has_left_are_no_error_but_a_warning() {
+    let cluster = Cluster::start();
+    let [mut leaving, mut staying] = ["2", "3"].map(|count| {
+        let to = fs::File::create(cluster.path(count)).unwrap();
+        cluster.run(&["recv", "jobs", "--count", count], Stdio::null(), to.into()).ready()
+    });
+    let args = ["send", "jobs", "--broadcast"];
+    let mut sender = cluster.run(&args, Stdio::piped(), Stdio::null()).ready();
+    let mut input = sender.child.stdin.take().unwrap();
+    input.write_all(b"first\n").unwrap();
+    let has_first = |name| fs::read_to_string(cluster.path(name)).unwrap() == "first\n";
+    until("both have the first line", || has_first("2") && has_first("3"));
+    leaving.signal("-STOP");
+    input.write_all(b"second\nthird\n").unwrap();
+    drop(input);
+    staying.ends_with(0);
+    leaving.signal("-CONT");
+    leaving.ends_with(0);
+    sender.ends_with(0);
+    let log = sender.stderr();
+    assert!(log.contains("copies were dropped") && log.contains("copies=1"), "{log}");
+}
+
+#[test]
 fn a_tap_shows_what_others_send_and_takes_nothing() {
     let cluster = Cluster::start();
     let (seen, taken) = (cluster.path("seen"), cluster.path("taken"));

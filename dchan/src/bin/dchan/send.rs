@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, ensure};
 use dchan::{Headers, Node, OpenError, SendError, Sender};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::{
     args::SendArgs,
@@ -259,7 +259,11 @@ impl SendSession {
         let read = self.counts.read.load(Ordering::Relaxed);
         let returned = read.saturating_sub(self.broadcast.unwrap_or(ledger.accepted));
         // A receiver that leaves takes the copies for it along.
-        let all_taken = ledger.taken + ledger.dropped.left == ledger.accepted && returned == 0;
+        let left = ledger.dropped.left;
+        if left > 0 {
+            warn!(target: TARGET, copies = left, "copies were dropped, because their receivers have closed or were removed from the view");
+        }
+        let all_taken = ledger.taken + left == ledger.accepted && returned == 0;
         let exit = match copied {
             Ok(InputRead::All) if all_taken => Exit::Done,
             Ok(_) => Exit::NotAllTaken,

@@ -7,7 +7,7 @@ macro_rules! with_exit_codes {
             $before,
             "\
 Exit codes:
-  0    success; for `send`, every message was acknowledged
+  0    success; for `send`, every message was acknowledged, apart from broadcasts to receivers that have left
   1    `send`: some messages were not acknowledged, or their outcome is unknown; the ledger has the counts
        `push`: some jobs were not enqueued
        `jobs`, `schedule`: the queue, job or schedule does not exist, or the change was refused
