@@ -85,17 +85,8 @@ impl QueueHost<'_> {
         fence: u64,
         jobs: &[(JobId, u64)],
     ) -> Result<Vec<(JobId, u64, JobState)>, CallError> {
-        let found = match self.ask_fenced(node, fence, jobs, false).await {
-            Err(CallError::NoServer { .. }) if self.processes().contains_key(&node) => {
-                let by_ids = self.ask_by_ids(node, jobs).await?;
-                // A lane that was given up looks like a missing service, so one refusal does not prove the release.
-                match self.ask_fenced(node, fence, jobs, false).await {
-                    Err(CallError::NoServer { .. }) => by_ids,
-                    found => found?,
-                }
-            }
-            found => found?,
-        };
+        let by_stamps = || self.ask_fenced(node, fence, jobs, false);
+        let found = self.ask_any_release(node, by_stamps, self.ask_by_ids(node, jobs)).await?;
         Ok(found.into_iter().map(|((id, stamp), state)| (id, stamp, state)).collect())
     }
 

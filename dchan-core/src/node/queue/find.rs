@@ -131,16 +131,36 @@ impl QueueHost<'_> {
         queue: Option<&Namespace>,
         jobs: &[(JobId, Option<u64>)],
     ) -> Result<JobsHere, CallError> {
-        if let Some(queue) = queue {
-            let asked = JobsOfQueue { queue: queue.clone(), jobs: jobs.to_vec() };
-            match self.0.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER_TIMEOUT).await {
-                // The node runs release 0.3, or has no worker.
-                Err(CallError::NoServer { .. }) => {}
-                answer => return answer,
-            }
-        }
         let ids: Vec<JobId> = jobs.iter().map(|(job, _)| *job).collect();
-        self.0.inner().ask_node(node, JOBS, ids, ANSWER_TIMEOUT).await
+        let by_ids = self.0.inner().ask_node(node, JOBS, ids, ANSWER_TIMEOUT);
+        let Some(queue) = queue else { return by_ids.await };
+        let by_stamps = || {
+            let asked = JobsOfQueue { queue: queue.clone(), jobs: jobs.to_vec() };
+            self.0.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER_TIMEOUT)
+        };
+        self.ask_any_release(node, by_stamps, by_ids).await
+    }
+
+    /// Asks a node with `by_stamps`, or with `by_ids` if it runs release 0.3. An answer by ids can be about other jobs.
+    pub(super) async fn ask_any_release<T, F: Future<Output = Result<T, CallError>>>(
+        self,
+        node: NodeId,
+        by_stamps: impl Fn() -> F,
+        by_ids: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        match by_stamps().await {
+            Err(CallError::NoServer { .. }) if self.processes().contains_key(&node) => {}
+            answer => return answer,
+        }
+        let by_ids = by_ids.await?;
+        // A lane that was given up looks like a missing service, so only a refusal from a node that answers proves the
+        // release.
+        match by_stamps().await {
+            Err(CallError::NoServer { .. }) if self.0.inner().peers.silence_of(node).is_zero() => {
+                Ok(by_ids)
+            }
+            answer => answer,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
     cluster::{Cluster, kill, remove},
@@ -202,6 +202,35 @@ async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
     assert_eq!(find("mails", None).await, both);
     assert_eq!(find("thumbs", Some(1)).await, [], "another queue");
     assert_eq!(find("mails", Some(2)).await, [], "later jobs");
+}
+
+/// A lane that is given up looks like the missing service of release 0.3, whose nodes compare only the ids.
+#[tokio::test(start_paused = true)]
+async fn a_long_partition_does_not_make_a_done_job_count_for_another_one() {
+    for healed_after in 28..38 {
+        let Cluster { network, a: home, b: other, c: asking, .. } = Cluster::start().await;
+        let queue = QueueHost(&home).lender("mails").unwrap();
+        let mut worker = other.worker::<u64>("mails").await.unwrap();
+        assert!(soon("room", queue.has_room()).await);
+        let _lent = queue.lend(job(7, 0), Some(1), None);
+        assert!(next(&mut worker).await.done().await);
+        // Both, because either could relay.
+        [&home, &other].iter().for_each(|node| network.partition(asking.addr(), node.addr()));
+        let heal = async {
+            sleep(healed_after * SECOND).await;
+            network.heal_all();
+        };
+        let find = async {
+            let (name, jobs) = (crate::Namespace::new("mails").unwrap(), [(JobId(7), Some(2))]);
+            let mut processes = asking.processes();
+            let on_found = |_, state| panic!("{state:?}, if healed after {healed_after} s");
+            while !QueueHost(&asking).find_jobs(&mut processes, Some(&name), &jobs, on_found).await
+            {
+                sleep(SECOND / 10).await;
+            }
+        };
+        tokio::join!(heal, find);
+    }
 }
 
 #[tokio::test(start_paused = true)]
