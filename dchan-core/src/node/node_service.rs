@@ -64,7 +64,8 @@ impl Node {
     /// # Errors
     ///
     /// Returns the same errors as [`Client::call`]. [`CallError::NoServer`] means that the node does not offer the
-    /// service, for example because it runs an earlier version.
+    /// service, for example because it runs an earlier version. [`CallError::Busy`] means that the node was unreachable
+    /// and did not receive the request.
     #[doc(hidden)]
     pub async fn ask_node<Req, Resp>(
         &self,
@@ -84,10 +85,6 @@ impl Node {
     ///
     /// The call also fails once the node has been silent for `silence`, so `within` can be long. No request is sent to
     /// a node that does not answer heartbeats.
-    ///
-    /// # Errors
-    ///
-    /// [`CallError::Busy`] means that the node was unreachable and did not receive the request.
     #[doc(hidden)]
     pub async fn ask_live_node<Req, Resp>(
         &self,
@@ -103,18 +100,13 @@ impl Node {
     {
         let inner = self.inner();
         let (process, client) = inner.client_of::<Req, Resp>(to, number)?;
-        let out_of_reach = || CallError::Busy { name: format!("node {to}"), within: silence };
-        let no_service = || match inner.peers.silence_of(to) {
-            _ if inner.is_closing() => CallError::NodeStopped { may_have_run: false },
-            Duration::ZERO if inner.peers.may_live(to, process) => no_server(to),
-            // The lane was given up, which does not show that the node lacks the service.
-            _ => out_of_reach(),
-        };
         tokio::select! {
             biased;
-            () = inner.peers.found_gone(to, process) => return Err(out_of_reach()),
-            answered = client.wait_for_servers(1) => answered.map_err(|_| no_service())?,
-            () = sleep(silence) => return Err(out_of_reach()),
+            () = inner.peers.found_gone(to, process) => return Err(unreachable(to, silence)),
+            answered = client.wait_for_servers(1) => {
+                answered.map_err(|_| inner.why_channel_ended(to, process, silence))?;
+            }
+            () = sleep(silence) => return Err(unreachable(to, silence)),
         }
         let silent = async {
             loop {
@@ -131,7 +123,7 @@ impl Node {
             () = silent => Err(CallError::TimedOut { within: silence }),
         };
         match answer {
-            Err(CallError::NoServer { .. }) => Err(no_service()),
+            Err(CallError::NoServer { .. }) => Err(inner.why_channel_ended(to, process, silence)),
             answer => answer,
         }
     }
@@ -197,7 +189,20 @@ impl Inner {
         Resp: DeserializeOwned + Send + 'static,
     {
         let (process, client) = self.client_of(to, number)?;
-        self.call_node(to, process, &client, request, within).await
+        match self.call_node(to, process, &client, request, within).await {
+            Err(CallError::NoServer { .. }) => Err(self.why_channel_ended(to, process, within)),
+            answer => answer,
+        }
+    }
+
+    /// Returns the error for a request that was not delivered because the channel to a service has ended.
+    fn why_channel_ended(&self, to: NodeId, process: Boot, waited: Duration) -> CallError {
+        match self.peers.silence_of(to) {
+            _ if self.is_closing() => CallError::NodeStopped { may_have_run: false },
+            Duration::ZERO if self.peers.may_live(to, process) => no_server(to),
+            // The lane was given up, which does not show that the node lacks the service.
+            _ => unreachable(to, waited),
+        }
     }
 
     /// Returns the boot id of a node in the view, and a client for one of its services.
@@ -291,6 +296,10 @@ pub(super) struct NodeClient {
 
 fn no_server(node: NodeId) -> CallError {
     CallError::NoServer { name: format!("node {node}") }
+}
+
+fn unreachable(node: NodeId, within: Duration) -> CallError {
+    CallError::Busy { name: format!("node {node}"), within }
 }
 
 /// Returns the channel and the receiver id of a service of the given process.

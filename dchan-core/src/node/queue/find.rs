@@ -153,12 +153,10 @@ impl QueueHost<'_> {
             answer => return answer,
         }
         let by_ids = by_ids.await?;
-        // A lane that was given up looks like a missing service, so only a refusal from a node that answers proves the
-        // release.
+        // Only a second refusal proves the release. Since the first one, the node may have opened its first worker, or a
+        // lane may have been given up just as a partition healed.
         match by_stamps().await {
-            Err(CallError::NoServer { .. }) if self.0.inner().peers.silence_of(node).is_zero() => {
-                Ok(by_ids)
-            }
+            Err(CallError::NoServer { .. }) => Ok(by_ids),
             answer => answer,
         }
     }

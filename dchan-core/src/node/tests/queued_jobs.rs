@@ -234,6 +234,28 @@ async fn a_long_partition_does_not_make_a_done_job_count_for_another_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_partition_does_not_prove_that_a_worker_lacks_a_job() {
+    let Cluster { network, a: home, b: other, c: asking, .. } = Cluster::start().await;
+    let queue = QueueHost(&home).lender("mails").unwrap();
+    let mut worker = other.worker::<u64>("mails").await.unwrap();
+    assert!(soon("room", queue.has_room()).await);
+    let _lent = queue.lend(job(7, 0), Some(1), None);
+    let _running = next(&mut worker).await;
+    [&home, &other].iter().for_each(|node| network.partition(asking.addr(), node.addr()));
+
+    let mut processes = asking.processes();
+    processes.retain(|node, _| *node == other.id());
+    let ask_all_the_time = async {
+        while !QueueHost(&asking)
+            .find_jobs(&mut processes, None, &[(JobId(7), None)], |_, _| {})
+            .await
+        {}
+    };
+    let answered = timeout(100 * SECOND, ask_all_the_time).await;
+    assert!(answered.is_err(), "the job counts as missing");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lender_gets_back_what_a_worker_has_lost_and_hears_of_a_late_done() {
     let Cluster { network, a: home, b: first, c: second, .. } = Cluster::start().await;
     let queue = QueueHost(&home).lender("jobs").unwrap();
