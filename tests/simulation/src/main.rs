@@ -4,12 +4,13 @@
 
 use std::{
     io::{self, Write},
+    num::{NonZeroU64, NonZeroUsize},
     process::ExitCode,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-use clap::Parser;
+use clap::{Parser, value_parser};
 use dchan_simulation::{Report, operate, record_log, replicate, simulate, stress, sweep};
 use tokio::time::Instant;
 use tracing::Level;
@@ -17,30 +18,37 @@ use tracing::Level;
 /// A line of progress is printed after this many seeds.
 const PROGRESS_SEEDS: u64 = 500;
 
+/// The limit of `--from` and of `--seeds`, so that their sum cannot overflow.
+const MAX_SEEDS: u64 = u64::MAX / 2;
+
+/// The options that have no effect on a replay.
+const BATCH_OPTIONS: [&str; 7] =
+    ["stress", "from", "seeds", "time", "max_failures", "threads", "coverage"];
+
 /// Simulates clusters from seeds, and checks their histories. Exits with code 1 if a seed fails, or none runs.
 #[derive(Parser)]
 struct Args {
     /// Print the plan, the history and the failures of this seed, and run no others
-    #[arg(long, conflicts_with_all = ["stress", "seeds", "time"])]
+    #[arg(long, conflicts_with_all = BATCH_OPTIONS)]
     replay: Option<u64>,
     /// The lowest level of the log lines in a replayed history
-    #[arg(long, default_value = "warn")]
+    #[arg(long, default_value = "warn", requires = "replay", conflicts_with_all = BATCH_OPTIONS)]
     log: Level,
     /// The first seed
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=MAX_SEEDS))]
     from: u64,
     /// The number of seeds [default: no limit]
-    #[arg(long)]
+    #[arg(long, value_parser = value_parser!(u64).range(1..=MAX_SEEDS))]
     seeds: Option<u64>,
     /// Start no further seed after this time, such as 2h
     #[arg(long, value_parser = humantime::parse_duration)]
     time: Option<Duration>,
     /// Start no further seed after this many have failed
     #[arg(long)]
-    max_failures: Option<u64>,
+    max_failures: Option<NonZeroU64>,
     /// The number of seeds that run at a time [default: the number of cores]
     #[arg(long)]
-    threads: Option<usize>,
+    threads: Option<NonZeroUsize>,
     /// Run in real time on several threads. A failure prints its history, because it does not repeat
     #[arg(long)]
     stress: bool,
@@ -87,27 +95,26 @@ fn replay(args: &Args, seed: u64) -> bool {
 
 fn run_many(args: &Args) -> bool {
     let (began, failed, mut count) = (Instant::now(), AtomicU64::new(0), 0);
-    let seeds = (args.from..args.from.saturating_add(args.seeds.unwrap_or(u64::MAX)))
+    let seeds = (args.from..args.from + args.seeds.unwrap_or(MAX_SEEDS))
         .take_while(|_| args.time.is_none_or(|time| began.elapsed() < time))
-        .take_while(|_| args.max_failures.is_none_or(|most| failed.load(Relaxed) < most));
-    let cores = || std::thread::available_parallelism().map_or(1, usize::from);
+        .take_while(|_| args.max_failures.is_none_or(|most| failed.load(Relaxed) < most.get()));
+    let threads = args.threads.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
     let progress = |count: u64| {
         println!("{count} seeds in {:.1?}, {} failed", began.elapsed(), failed.load(Relaxed));
     };
-    let coverage =
-        sweep(seeds, args.threads.unwrap_or_else(cores), args.scenario(), |seed, report| {
-            if let Some(first) = report.failures.first() {
-                failed.fetch_add(1, Relaxed);
-                if args.stress {
-                    print!("{report}");
-                }
-                println!("seed {seed}: {first}");
+    let coverage = sweep(seeds, threads, args.scenario(), |seed, report| {
+        if let Some(first) = report.failures.first() {
+            failed.fetch_add(1, Relaxed);
+            if args.stress {
+                print!("{report}");
             }
-            count += 1;
-            if count % PROGRESS_SEEDS == 0 {
-                progress(count);
-            }
-        });
+            println!("seed {seed}: {first}");
+        }
+        count += 1;
+        if count % PROGRESS_SEEDS == 0 {
+            progress(count);
+        }
+    });
     if args.coverage {
         print!("{coverage}");
     }

@@ -1,6 +1,6 @@
-//! The fixed seeds that every change must pass, and the stress test.
+//! The fixed seeds that every change must pass, the stress test, and the command line.
 
-use std::ops::Range;
+use std::{ops::Range, process::Command};
 
 use dchan_simulation::{Coverage, Report, operate, replicate, simulate, stress, sweep};
 
@@ -51,5 +51,23 @@ fn all_features_keep_their_promises_on_several_threads() {
     for seed in 0..2 {
         let report: Report = stress(seed);
         assert!(report.failures.is_empty(), "{report}");
+    }
+}
+
+#[test]
+fn options_that_would_have_no_effect_are_refused() {
+    for args in [
+        "--replay 1 --coverage",
+        "--replay 1 --from 3",
+        "--replay 1 --max-failures 1",
+        "--replay 1 --threads 1",
+        "--seeds 1 --log info",
+        "--seeds 1 --max-failures 0",
+        "--seeds 1 --threads 0",
+        "--seeds 3 --from 18446744073709551614",
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dchan-simulation"));
+        let output = command.args(args.split(' ')).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{args}");
     }
 }

@@ -91,6 +91,7 @@ impl Nemesis {
                 let fault = self.begin(kind, at, Vec::new());
                 let millis = pick(&[300, 5000, 3_600_000]) * pick(&[-1, 1]);
                 machine.clock_error.fetch_add(millis, Relaxed);
+                self.world.history.record(None, Event::ClockJumped { millis });
                 self.end(fault);
             }
             _ => _ = self.strike(kind, machine).await,

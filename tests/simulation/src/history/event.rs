@@ -13,6 +13,11 @@ pub(crate) enum Event {
     // Processes and faults.
     FaultBegan(u64, Fault),
     FaultEnded(u64),
+    /// The wall clock of the machine in the preceding fault has jumped.
+    ClockJumped {
+        #[expect(dead_code, reason = "for the reader of a history")]
+        millis: i64,
+    },
     Booted,
     StartFailed(String),
     Started(NodeId),
