@@ -76,7 +76,10 @@ fn handler(
         let is_cancelled = handout.outcome == Some(Outcome::Cancelled);
         require!(!is_cancelled || is_stopped, "the handler of {id:?} does not run to completion");
     } else if handout.ended.is_some() && timeline.is_calm(period) {
-        let deadline = request.offered.at + within + TRANSIT / 4;
+        // The cancellation shares its connection with other messages.
+        let is_remote = handout.process != request.process;
+        let transfer = if is_remote { run.plan.transfer_time() } else { Duration::ZERO };
+        let deadline = request.offered.at + within + TRANSIT / 4 + transfer;
         require!(handout.ended_at() <= deadline, "the handler of {id:?} outlasts its deadline");
     }
     Ok(())
