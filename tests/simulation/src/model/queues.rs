@@ -19,6 +19,8 @@ use crate::{
 
 /// How long a keeper treats the id of a stored job as taken, even if the job is done.
 const ID_WINDOW: Duration = Duration::from_secs(11);
+/// How long a job that a worker cannot decode stays running, while it waits for another worker.
+const UNREADABLE_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for job in run.facts.pushed() {
@@ -292,13 +294,27 @@ fn pauses(run: &Run<'_>) -> Verdict {
                 let has_waited = run.plan.channel(job.channel).is_some_and(|it| it.is_keyed)
                     && home.machine != process.machine
                     && freed.get(worker) == Some(at);
-                let is_late = *at > since + TRANSIT / 4 + run.plan.transfer_time() && !has_waited;
+                let is_late = *at > last_start(run, job, since) && !has_waited;
                 require!(!(is_calm && is_late), "{:?} begins in a queue that is paused", job.id);
             }
             _ => {}
         }
     }
     Ok(())
+}
+
+/// Returns the latest time at which a job can begin if it was running when its queue was paused.
+fn last_start(run: &Run<'_>, job: &Message<'_>, paused: Duration) -> Duration {
+    let arrived = paused + TRANSIT / 4 + run.plan.transfer_time();
+    let is_unreadable = job.content.kind == Kind::Refunded
+        && job.offered.at <= paused
+        && run.facts.consumers(job.channel).any(|end| {
+            end.is_old()
+                && matches!(end.kind, End::Worker { .. })
+                && end.opened.at <= arrived
+                && end.closing_at() + TRANSIT / 4 >= paused
+        });
+    if is_unreadable { arrived + UNREADABLE_WAIT } else { arrived }
 }
 
 fn is_everywhere(run: &Run<'_>, queue: &str) -> bool {
