@@ -357,6 +357,10 @@ pub(crate) enum Conversion {
     Flattened,
     /// The field `small` has another name.
     Renamed,
+    /// The enum has a further variant before the one that is sent.
+    MovedVariant,
+    /// The receiver's enum lacks the variant that is sent, and has another one at its index.
+    UnknownVariant,
     NoCommonField,
     TextForList,
     NumberTooLarge,

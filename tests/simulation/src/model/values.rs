@@ -92,10 +92,14 @@ fn conversions(run: &Run<'_>) -> Verdict {
         // The fields `from`, `to` and `small`, or `None` if the message does not fit.
         let expected = |conversion: Option<&Conversion>| match conversion? {
             Conversion::Renamed if is_strict => Some((1, 2, 0)),
-            Conversion::Reordered | Conversion::Flattened | Conversion::Renamed => Some((1, 2, 3)),
-            Conversion::NoCommonField | Conversion::TextForList | Conversion::NumberTooLarge => {
-                None
-            }
+            Conversion::Reordered
+            | Conversion::Flattened
+            | Conversion::Renamed
+            | Conversion::MovedVariant => Some((1, 2, 3)),
+            Conversion::UnknownVariant
+            | Conversion::NoCommonField
+            | Conversion::TextForList
+            | Conversion::NumberTooLarge => None,
         };
         match event {
             Event::Converting(id, conversion) => _ = sent.insert(*id, *conversion),

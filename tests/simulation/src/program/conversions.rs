@@ -25,6 +25,20 @@ struct Transfer {
     _list: Vec<u64>,
     #[serde(default)]
     small: i8,
+    #[serde(rename = "status")]
+    _status: Status,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Status {
+    Paid,
+}
+
+/// `Declined` has the index that `Paid` has in [`Status`].
+#[derive(Serialize)]
+enum LaterStatus {
+    Declined,
+    Paid,
 }
 
 /// Each `N` makes another type. Without its schema, `from` and `to` would be swapped.
@@ -35,6 +49,7 @@ struct Reordered<const N: usize, List = Vec<u64>, Small = i8> {
     to: u64,
     list: List,
     small: Small,
+    status: Status,
 }
 
 #[derive(Serialize)]
@@ -50,6 +65,18 @@ struct Renamed {
     from: u64,
     list: Vec<u64>,
     tiny: i8,
+    status: Status,
+}
+
+/// Differs from [`Transfer`] only in its enum, so that plain postcard decodes it without an error.
+#[derive(Serialize)]
+struct Extended {
+    id: u64,
+    to: u64,
+    from: u64,
+    list: Vec<u64>,
+    small: i8,
+    status: LaterStatus,
 }
 
 #[derive(Serialize)]
@@ -59,6 +86,7 @@ struct Stranger {
     c: u64,
     d: Vec<u64>,
     e: i8,
+    f: Status,
 }
 
 pub(super) fn start(app: &App) {
@@ -95,7 +123,10 @@ async fn receive_json(app: App) {
 
 async fn send_all(app: App) -> Option<()> {
     fn reordered<const N: usize>(id: u64) -> Reordered<N> {
-        Reordered { id, from: 1, to: 2, list: vec![7], small: 3 }
+        Reordered { id, from: 1, to: 2, list: vec![7], small: 3, status: Status::Paid }
+    }
+    fn extended(id: u64, status: LaterStatus) -> Extended {
+        Extended { id, to: 2, from: 1, list: vec![7], small: 3, status }
     }
     let mut sends = vec![
         send(&app, Conversion::Reordered, reordered::<0>),
@@ -111,14 +142,25 @@ async fn send_all(app: App) -> Option<()> {
             from: 1,
             list: vec![7],
             tiny: 3,
+            status: Status::Paid,
         }),
-        send(&app, Conversion::NoCommonField, |a| Stranger { a, b: 2, c: 1, d: vec![7], e: 3 }),
+        send(&app, Conversion::MovedVariant, |id| extended(id, LaterStatus::Paid)),
+        send(&app, Conversion::UnknownVariant, |id| extended(id, LaterStatus::Declined)),
+        send(&app, Conversion::NoCommonField, |a| Stranger {
+            a,
+            b: 2,
+            c: 1,
+            d: vec![7],
+            e: 3,
+            f: Status::Paid,
+        }),
         send(&app, Conversion::TextForList, |id| Reordered::<0, _> {
             id,
             from: 1,
             to: 2,
             list: "1,2",
             small: 3,
+            status: Status::Paid,
         }),
         send(&app, Conversion::NumberTooLarge, |id| Reordered::<0, _, u8> {
             id,
@@ -126,6 +168,7 @@ async fn send_all(app: App) -> Option<()> {
             to: 2,
             list: vec![7u64],
             small: 200,
+            status: Status::Paid,
         }),
     ];
     fastrand::shuffle(&mut sends);
