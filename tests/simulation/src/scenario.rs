@@ -8,8 +8,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::{
     faults,
     history::{Ending, Event},
+    plan::Focus,
     program::{self, App},
-    random::pick,
+    random::{chance, pick},
     world::{Machine, Process, World},
 };
 
@@ -50,7 +51,10 @@ async fn supervise(world: Arc<World>, machine: Arc<Machine>) {
         };
         process.spawn(start(world.clone(), process.clone()));
         process.ended().await;
-        let restart = Instant::now() + world.plan.up_to(pick(&[300, 3000, 14_000]));
+        // If the successor takes the address at once, peers may never see the closed port.
+        let is_at_once = world.plan.focus == Some(Focus::Failover) && chance(0.4);
+        let longest = if is_at_once { 1 } else { pick(&[300, 3000, 14_000]) };
+        let restart = Instant::now() + world.plan.up_to(longest);
         sleep_until(restart.min(world.calm_at())).await;
         sleep(Duration::from_millis(50)).await;
     }
