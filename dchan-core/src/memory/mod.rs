@@ -84,8 +84,8 @@ impl MemoryNetwork {
     /// Creates a network with a buffer of `buffer` bytes for each direction of a connection.
     ///
     /// Writers wait while the buffer is full. Each frame uses 64 bytes in addition to its payload, and a single frame
-    /// always fits into an empty buffer. A large frame also exceeds the buffer once smaller ones of that many bytes have
-    /// overtaken it.
+    /// always fits into an empty buffer. A large frame also exceeds the buffer if smaller ones have overtaken it, and
+    /// those that were ahead of it have arrived.
     pub fn with_buffer(seed: u64, buffer: usize) -> Self {
         let state = State {
             rng: fastrand::Rng::with_seed(seed),

@@ -44,14 +44,15 @@ impl Pipe {
     const FRAME_COST: usize = 64;
 
     /// Returns whether this frame and the frames in flight fit into `limit` bytes. An empty pipe always accepts one
-    /// frame. So does one that is not full, once `limit` bytes have overtaken the frame: small frames could otherwise
-    /// starve a large one.
+    /// frame. So does one that is not full, once as many bytes have arrived as were in flight when it first refused the
+    /// frame: a trickle of small frames could otherwise starve a large one.
     pub(super) fn admits(&mut self, frame: &Frame, limit: usize) -> bool {
         if self.cost == 0 || self.cost + cost(frame) <= limit {
             return true;
         }
-        let overtaken = self.total - *self.refused.entry(frame.lane).or_insert(self.total);
-        overtaken > limit as u64 && self.cost < limit
+        let ahead = *self.refused.entry(frame.lane).or_insert(self.total);
+        let arrived = self.total - self.cost as u64;
+        arrived >= ahead && self.cost < limit
     }
 
     /// Adds a frame that arrives at `at`, or later if earlier frames of its lane do. Its order among frames of other
@@ -148,7 +149,7 @@ mod tests {
             pipe.pull(Instant::now(), 1, &mut FrameBatch::new());
             is_admitted
         });
-        assert_eq!(overtakers, Some(LIMIT / cost(&small()) + 1));
+        assert_eq!(overtakers, Some(1), "it waits only for the frame that was ahead of it");
         pipe.push(large.clone(), Instant::now(), &mut rng);
         assert!(!pipe.admits(&large, LIMIT) && !pipe.admits(&small(), LIMIT));
     }
