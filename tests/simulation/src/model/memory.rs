@@ -24,7 +24,11 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     for Entry { at, process, event } in run.history {
         let Event::Measured(seen) = event else { continue };
         let is_new = |end: &&OpenEnd| {
-            matches!(end.kind, End::Receiver(_)) && end.opened.at.abs_diff(*at) < TRANSIT
+            // The lanes to a process that has ended in a churn keep their messages until they are given up.
+            let ended = run.timeline.end_of(end.process);
+            let is_awaited = at.checked_sub(ended).is_some_and(|since| since <= run.plan.lane());
+            let last_seen = if is_awaited { ended } else { *at };
+            matches!(end.kind, End::Receiver(_)) && end.opened.at.abs_diff(last_seen) < TRANSIT
         };
         let lanes = run.facts.ends.values().filter(is_new).count().max(MAX_LANES);
         let may_lead = run.plan.channels.iter().any(|channel| channel.has_replicated)
