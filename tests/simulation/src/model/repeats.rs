@@ -146,15 +146,16 @@ fn may_be_unrecorded(run: &Run<'_>, handout: &Handout, at: Duration) -> bool {
             since.start..at + TRANSIT,
         );
         let is_unsynced = end <= at + TRANSIT + SYNC_DELAY || is_late;
+        let [has_lost_power, is_damaged] = [FaultKind::PowerLoss, FaultKind::Damage]
+            .map(|kind| run.timeline.has_fault(kind, machine, end..FOREVER));
         // What a killed process has not fsynced is still lost in a later power failure.
-        // On a full or stalled disk, outcomes stay in memory. Damage can remove records that the watermark does not cover yet.
+        // On a full or stalled disk, outcomes stay in memory. Damage can remove records that the watermark does not cover
+        // yet, or no longer covers after a power failure (`docs/queue-files.md`).
         end >= since.start
-            && ((is_unsynced
-                && run.timeline.has_fault(FaultKind::PowerLoss, machine, end..FOREVER))
+            && ((is_unsynced && (has_lost_power || is_damaged))
+                || (has_lost_power && is_damaged)
                 || run.timeline.has_fault(FaultKind::DiskStall, machine, since.clone())
-                || run.timeline.has_fault(FaultKind::DiskFull, machine, since)
-                || (is_unsynced
-                    && run.timeline.has_fault(FaultKind::Damage, machine, end..FOREVER)))
+                || run.timeline.has_fault(FaultKind::DiskFull, machine, since))
     })
 }
 
