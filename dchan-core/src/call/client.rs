@@ -48,6 +48,13 @@ pub(super) struct Service<Req, Resp> {
     answer: PhantomData<fn() -> Resp>,
 }
 
+impl<Req, Resp> Client<Req, Resp> {
+    /// Whether this node or a peer has given up a lane to a server.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.service.sender.router().has_given_up()
+    }
+}
+
 impl<Req, Resp> Clone for Client<Req, Resp> {
     fn clone(&self) -> Self {
         Self { service: self.service.clone() }

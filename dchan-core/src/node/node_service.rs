@@ -104,7 +104,7 @@ impl Node {
             biased;
             () = inner.peers.found_gone(to, process) => return Err(unreachable(to, silence)),
             answered = client.wait_for_servers(1) => {
-                answered.map_err(|_| inner.why_channel_ended(to, process, silence))?;
+                answered.map_err(|_| inner.why_channel_ended(to, process, &client, silence))?;
             }
             () = sleep(silence) => return Err(unreachable(to, silence)),
         }
@@ -123,7 +123,9 @@ impl Node {
             () = silent => Err(CallError::TimedOut { within: silence }),
         };
         match answer {
-            Err(CallError::NoServer { .. }) => Err(inner.why_channel_ended(to, process, silence)),
+            Err(CallError::NoServer { .. }) => {
+                Err(inner.why_channel_ended(to, process, &client, silence))
+            }
             answer => answer,
         }
     }
@@ -190,17 +192,27 @@ impl Inner {
     {
         let (process, client) = self.client_of(to, number)?;
         match self.call_node(to, process, &client, request, within).await {
-            Err(CallError::NoServer { .. }) => Err(self.why_channel_ended(to, process, within)),
+            Err(CallError::NoServer { .. }) => {
+                Err(self.why_channel_ended(to, process, &client, within))
+            }
             answer => answer,
         }
     }
 
     /// Returns the error for a request that was not delivered because the channel to a service has ended.
-    fn why_channel_ended(&self, to: NodeId, process: Boot, waited: Duration) -> CallError {
+    fn why_channel_ended<Req, Resp>(
+        &self,
+        to: NodeId,
+        process: Boot,
+        client: &Client<Req, Resp>,
+        waited: Duration,
+    ) -> CallError {
         match self.peers.silence_of(to) {
             _ if self.is_closing() => CallError::NodeStopped { may_have_run: false },
-            Duration::ZERO if self.peers.may_live(to, process) => no_server(to),
-            // The lane was given up, which does not show that the node lacks the service.
+            Duration::ZERO if !client.has_given_up() && self.peers.may_live(to, process) => {
+                no_server(to)
+            }
+            // The lane was given up or the process is gone, which does not show that the node lacks the service.
             _ => unreachable(to, waited),
         }
     }

@@ -42,6 +42,8 @@ pub(crate) trait LaneOwner: Send + Sync {
     /// Called when workers have finished jobs after their lane had ended. `receipts`: those of the jobs, which may have
     /// gone to other workers. Settles each, and returns whether it was not settled before.
     fn done_late(&self, receipts: &[Arc<ReceiptCell>]) -> Vec<bool>;
+    /// Called before a lane is removed that either node has given up. Its end says nothing about its receiver.
+    fn giving_up(&self) {}
     /// Called when the lane has ended although its receiver may still be there: the owner may open another one.
     fn lost(&self, lane: &OutLane);
     /// Called on the first failed dial of the receiver's node since the last connection.

@@ -145,6 +145,10 @@ impl LaneOwner for Router {
         })
     }
 
+    fn giving_up(&self) {
+        self.has_given_up.store(true, Ordering::Release);
+    }
+
     /// Opens another lane if the membership view still has the receiver.
     fn lost(&self, lane: &OutLane) {
         self.reopen(lane.receiver);

@@ -147,6 +147,8 @@ pub(crate) struct Router {
     pub(crate) policy: OnceLock<Policy>,
     /// The router has logged that it drops dead letters.
     has_dropped_letters: AtomicBool,
+    /// A lane has ended although its receiver may still exist.
+    has_given_up: AtomicBool,
     timer: Timer,
 }
 
@@ -257,6 +259,7 @@ impl Router {
             has_workers: AtomicBool::new(false),
             policy: OnceLock::new(),
             has_dropped_letters: AtomicBool::new(false),
+            has_given_up: AtomicBool::new(false),
             timer: Timer::default(),
             max_message,
         })
@@ -272,6 +275,11 @@ impl Router {
     /// Whether the router accepts no more messages, so that senders must return an error.
     pub(crate) fn is_closed(&self) -> bool {
         self.gate.is_closed()
+    }
+
+    /// Whether this node or a peer has given up any lane of the router.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.has_given_up.load(Ordering::Acquire)
     }
 
     /// Waits until the router is closed.

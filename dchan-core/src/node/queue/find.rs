@@ -153,8 +153,7 @@ impl QueueHost<'_> {
             answer => return answer,
         }
         let by_ids = by_ids.await?;
-        // Only a second refusal proves the release. Since the first one, the node may have opened its first worker, or a
-        // lane may have been given up just as a partition healed.
+        // Only a second refusal proves the release. Since the first one, the node may have opened its first worker.
         match by_stamps().await {
             Err(CallError::NoServer { .. }) => Ok(by_ids),
             answer => answer,

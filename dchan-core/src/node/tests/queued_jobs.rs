@@ -332,6 +332,22 @@ async fn a_service_of_a_node_is_found_by_those_that_have_asked_too_early() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lane_that_the_other_node_has_given_up_does_not_prove_that_it_lacks_a_service() {
+    let Cluster { network, a: asking, b: serving, .. } = Cluster::start().await;
+    serving.serve_nodes(16, async |number: u32| number + 1).unwrap();
+    let ask = || asking.ask_node::<u32, u32>(serving.id(), 16, 1, 20 * SECOND);
+    assert_eq!(ask().await.unwrap(), 2);
+    network.partition(asking.addr(), serving.addr());
+    network.cut(asking.addr(), serving.addr());
+    sleep(SECOND).await;
+    serving.inner().peers.peer(asking.id(), None).give_up();
+    network.heal_all();
+    let answer = ask().await;
+    assert!(matches!(answer, Err(CallError::Busy { .. })), "{answer:?}");
+    assert_eq!(ask().await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slot_that_a_queue_no_longer_needs_goes_to_a_keyed_job_of_the_same_process() {
     let Cluster { a: node, .. } = Cluster::start().await;
     let mut worker = node.worker::<u64>("jobs").await.unwrap();

@@ -316,6 +316,7 @@ impl Peer {
         }
         let boot = state.hello.as_ref().map(|hello| hello.boot);
         drop(state);
+        lane.owner().inspect(|owner| owner.giving_up());
         self.abort_lane(lane);
         if is_known
             && boot == Some(lane.receiver.boot)

@@ -73,6 +73,10 @@ impl Peer {
                 // In a newer connection the peer answers again.
                 if self.outbox_of(epoch).is_some() {
                     if let Some(lane) = self.out_lane(id) {
+                        // The peer has known the lane before, and has forgotten it.
+                        if lane.kind().is_some() {
+                            lane.owner().inspect(|owner| owner.giving_up());
+                        }
                         self.abort_lane(&lane);
                         self.not_found.lock().push(lane);
                     }

@@ -193,6 +193,7 @@ impl Peer {
     /// As [`abort_lane`](Self::abort_lane), but the receiver may still exist: it gets a new lane if the membership view
     /// has it.
     pub(super) fn abort_and_replace_lane(&self, lane: &Arc<OutLane>) {
+        lane.owner().inspect(|owner| owner.giving_up());
         self.abort_lane(lane);
         if let Some(owner) = lane.owner() {
             owner.lost(lane);
@@ -203,15 +204,16 @@ impl Peer {
     /// has not taken. Opens another lane if the receiver may still exist.
     pub(super) fn on_closed(&self, epoch: Epoch, closed: &Closed) -> Result<(), ProtocolError> {
         if let Some(lane) = self.remove_out_lane(closed.lane) {
-            let (mut fault, mut given_up) = (None, false);
-            let take = |lane: &mut Outbound| {
-                given_up = lane.may_have_live_receiver(epoch);
-                match lane.on_closed(closed.settled, &closed.skipped) {
-                    Ok(messages) => messages,
-                    Err(found) => {
-                        fault = Some(found);
-                        lane.abort()
-                    }
+            let given_up = lane.read(|out| out.lane.may_have_live_receiver(epoch));
+            if given_up {
+                lane.owner().inspect(|owner| owner.giving_up());
+            }
+            let mut fault = None;
+            let take = |lane: &mut Outbound| match lane.on_closed(closed.settled, &closed.skipped) {
+                Ok(messages) => messages,
+                Err(found) => {
+                    fault = Some(found);
+                    lane.abort()
                 }
             };
             self.take_back_all(&lane, take);
