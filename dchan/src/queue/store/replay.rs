@@ -72,6 +72,24 @@ pub(super) fn open(
     is_kept: bool,
     now: Now,
 ) -> Result<(Log, Watermark)> {
+    let opened = replay_all(dir, disk.clone(), sizes, is_kept, now);
+    // The watermark may be the only proof of the damage, and a power failure could set it back.
+    if matches!(opened, Err(StoreError::Damaged { .. }))
+        && let Err(error) = disk.open(watermark::FILE).and_then(|file| file.sync())
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        warn!(%error, ?dir, "cannot fsync the watermark of a damaged queue: a power failure may hide the damage");
+    }
+    opened
+}
+
+fn replay_all(
+    dir: &Path,
+    disk: Arc<dyn Disk>,
+    sizes: Sizes,
+    is_kept: bool,
+    now: Now,
+) -> Result<(Log, Watermark)> {
     let (numbers, synced) = find_segments(dir, &*disk, is_kept)?;
     let (index, segments) = (Index::default(), Segments::default());
     let last_done = Vec::new();

@@ -5,7 +5,7 @@
 //! or a truncated end. The watermark is written after each fsync and before the pushes are
 //! answered, without an fsync of its own. It survives a process crash. After a power failure it may
 //! have an older value, which detects less but is still correct. It is only required to be durable
-//! before the oldest segment is removed.
+//! before the oldest segment is removed, and once it has revealed damage.
 //!
 //! The segments do not depend on the watermark, so a missing or damaged watermark is recreated.
 

@@ -4,7 +4,7 @@ use super::{
     disk::{FaultyDisk, write_all},
     *,
 };
-use crate::queue::store::clock::Now;
+use crate::queue::store::{clock::Now, disk::Disk};
 
 /// Pushes jobs without a thread, in batches of ten.
 fn push(store: &Store, ids: std::ops::Range<u128>) {
@@ -55,6 +55,24 @@ fn one_damaged_byte_is_found_or_does_no_harm() {
         }
     }
     assert!(harmless < 15, "{harmless} damaged bytes were not found");
+}
+
+#[test]
+fn a_log_that_was_refused_stays_refused_after_a_power_failure() {
+    for seed in 0..10 {
+        let disk = FaultyDisk::new(seed);
+        let store = disk::open(&disk).unwrap();
+        let empty = store.shared.log.lock().tail.len;
+        push(&store, 0..10);
+        disk.end_in(0);
+        drop(store);
+        disk.restart();
+        let log = disk.open("0000000001.log").unwrap();
+        log.set_len(empty).and_then(|()| log.sync()).unwrap();
+        assert!(matches!(disk::open(&disk), Err(StoreError::Damaged { .. })));
+        disk.lose_power();
+        assert!(matches!(disk::open(&disk), Err(StoreError::Damaged { .. })), "seed {seed}");
+    }
 }
 
 #[tokio::test]
