@@ -47,7 +47,7 @@ pub(super) struct Agenda {
     is_closed: bool,
 }
 
-/// The outcome of a job, which counts as running until this is committed.
+/// The end of a loan. A job that a worker has got counts as running until this is committed.
 pub(super) struct Settlement {
     pub(super) queue: QueueNumber,
     pub(super) job: JobNumber,
@@ -90,8 +90,20 @@ impl Agenda {
         let Some(lending) = self.queues.get_mut(&queue) else { return };
         lending.held.remove(job);
         lending.running.insert(job);
-        lending.settling.extend(lending.limits.per_group.map(|_| job));
         self.sought.remove(&job);
+        self.add_outcome(queue, job, back);
+    }
+
+    /// Ends the loan of a job that no worker has got. It counts as waiting throughout.
+    pub(super) fn give_back(&mut self, state: &State, queue: QueueNumber, job: JobNumber) {
+        let Some(lending) = self.queues.get_mut(&queue) else { return };
+        lending.returning.insert(job, state.jobs().options(job));
+        self.add_outcome(queue, job, Some(Return::Unbegun));
+    }
+
+    fn add_outcome(&mut self, queue: QueueNumber, job: JobNumber, back: Option<Return>) {
+        let Some(lending) = self.queues.get_mut(&queue) else { return };
+        lending.settling.extend(lending.limits.per_group.map(|_| job));
         let is_awaited = lending.limits.at_once.or(lending.limits.per_group).is_some();
         let due = Instant::now() + if is_awaited { Duration::ZERO } else { OUTCOME_LINGER };
         self.outcomes.push_back(Settlement { queue, job, back, due });

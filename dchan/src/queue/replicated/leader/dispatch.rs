@@ -117,9 +117,11 @@ impl Lending {
         now: Millis,
     ) -> (usize, Duration) {
         let (count, first) = state.jobs().ready().waiting(queue, priority);
-        let first = first.into_iter().chain(self.held.oldest(priority)).min();
+        let lent = [&self.held, &self.returning];
+        let first = lent.iter().filter_map(|jobs| jobs.oldest(priority)).chain(first).min();
+        let count = count + lent.iter().map(|jobs| jobs.count(priority)).sum::<usize>();
         let since = first.and_then(|job| state.jobs().get(job)).map_or(now, |job| job.time);
-        (count + self.held.count(priority), Duration::from_millis(now.saturating_sub(since)))
+        (count, Duration::from_millis(now.saturating_sub(since)))
     }
 
     /// Returns the limit that keeps all waiting jobs from beginning, and their number.

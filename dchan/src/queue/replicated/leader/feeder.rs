@@ -162,7 +162,7 @@ impl Feeder {
             return lending.is_suspended;
         }
         let held = lending.held.retain(|_| None);
-        self.give_back(agenda, held);
+        self.give_back(agenda, state, held);
         true
     }
 
@@ -175,16 +175,16 @@ impl Feeder {
             let kept =
                 |job| Some(state.jobs().options(job)).filter(|it| !has_changed && it.expires > now);
             let outdated = lending.held.retain(kept);
-            self.give_back(agenda, outdated);
+            self.give_back(agenda, state, outdated);
         }
         let outranked =
             agenda.queues.get_mut(&self.queue).map(|it| it.take_outranked(state, self.queue));
-        self.give_back(agenda, outranked.unwrap_or_default());
+        self.give_back(agenda, state, outranked.unwrap_or_default());
     }
 
-    fn give_back(&self, agenda: &mut Agenda, jobs: Vec<JobNumber>) {
+    fn give_back(&self, agenda: &mut Agenda, state: &State, jobs: Vec<JobNumber>) {
         for job in jobs {
-            agenda.settle(self.queue, job, Some(Return::Unbegun));
+            agenda.give_back(state, self.queue, job);
             self.leader.has_news.notify_one();
         }
     }

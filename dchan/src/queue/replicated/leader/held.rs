@@ -78,11 +78,12 @@ impl Held {
         Some(job)
     }
 
-    pub(super) fn remove(&mut self, job: JobNumber) {
-        if let Some((priority, group)) = self.places.remove(&job) {
-            self.order.remove(&(priority, group, job));
-            self.counts[priority as usize] -= 1;
-        }
+    /// Removes a job, and returns its priority if it was there.
+    pub(super) fn remove(&mut self, job: JobNumber) -> Option<Priority> {
+        let (priority, group) = self.places.remove(&job)?;
+        self.order.remove(&(priority, group, job));
+        self.counts[priority as usize] -= 1;
+        Some(priority)
     }
 
     /// Removes and returns the jobs for which `kept` returns no options.
@@ -98,7 +99,7 @@ impl Held {
                 None => removed.push(job),
             }
         }
-        removed.iter().for_each(|job| self.remove(*job));
+        removed.iter().for_each(|job| _ = self.remove(*job));
         removed
     }
 

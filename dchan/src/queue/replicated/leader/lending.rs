@@ -42,6 +42,8 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Lending {
     /// The lent jobs that no worker has.
     pub(super) held: Held,
+    /// The jobs that were held, and whose return is not committed yet.
+    pub(super) returning: Held,
     /// The jobs that workers have or may have, and those whose outcome is not committed yet.
     pub(super) running: BTreeSet<JobNumber>,
     /// Those whose outcome is not committed yet, if that may make room in their groups.
@@ -66,6 +68,8 @@ pub(super) struct Lending {
     last_lent: [GroupKey; 3],
     /// The highest priority of the jobs that the last entry had no room for. Lower ones must not overtake them.
     left: Option<Priority>,
+    /// The same for the jobs that have returned, until a job with the lowest priority has had its turn.
+    returned: Option<Priority>,
 }
 
 /// For each priority, how many new jobs can be lent in the entry of their push.
@@ -180,9 +184,11 @@ impl Lending {
         now: Duration,
     ) -> Option<(JobNumber, &'a Job)> {
         loop {
-            if self.would_overtake(state, queue, self.held.best()?) {
+            let best = self.held.best()?;
+            if self.would_overtake(state, queue, best) {
                 return None;
             }
+            self.returned.take_if(|_| best == Priority::Low);
             let number = self.held.pop()?;
             // A worker that was considered lost may have completed the job since it was lent.
             if let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) {
@@ -199,8 +205,12 @@ impl Lending {
     fn would_overtake(&self, state: &State, queue: QueueNumber, best: Priority) -> bool {
         let (jobs, ready) = (state.jobs(), state.jobs().ready());
         let is_higher = |priority: Option<Priority>| priority.is_some_and(|it| it < best);
+        if is_higher(self.returning.best()) {
+            return true;
+        }
         if self.limits.per_group.is_none() {
-            return is_higher(self.left) && is_higher(ready.best(queue));
+            return (is_higher(self.left) || is_higher(self.returned))
+                && is_higher(ready.best(queue));
         }
         let makes_room =
             |job: &JobNumber| is_higher(ready.best_of_group(queue, jobs.options(*job).group_key()));
@@ -227,6 +237,17 @@ impl Lending {
     pub(super) fn on_starved(&mut self) {
         if !std::mem::replace(&mut self.is_starved, true) {
             self.window.size = (self.window.size * 2).min(MAX_WINDOW);
+        }
+    }
+
+    /// Notes that the end of a job's loan is committed.
+    pub(super) fn on_settled(&mut self, job: JobNumber) {
+        self.running.remove(&job);
+        self.settling.remove(&job);
+        if let Some(priority) = self.returning.remove(job) {
+            self.returned = Some(self.returned.map_or(priority, |other| other.min(priority)));
+            // If the job was discarded meanwhile, this commit has not changed the queue.
+            self.wake_feeder();
         }
     }
 

@@ -115,8 +115,7 @@ fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Ap
     }
     for (queue, job) in &proposal.settled {
         if let Some(lending) = agenda.queues.get_mut(queue) {
-            lending.running.remove(job);
-            lending.settling.remove(job);
+            lending.on_settled(*job);
         }
     }
     for (queue, job) in &applied.lent {

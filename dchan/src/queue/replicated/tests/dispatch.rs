@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::{OpenQueueError, Priority};
+use crate::{OpenQueueError, Priority, queue::replicated::limits::Limits};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -209,4 +209,40 @@ async fn a_rate_holds_for_twenty_workers_while_leaders_are_killed() {
     assert!(begun.len() > calm + 150, "{} jobs", begun.len());
     let shortest = begun.windows(11).map(|all| all[10] - all[0]).min().unwrap();
     assert!(shortest >= SECOND, "11 jobs have begun in {shortest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_a_pause_or_new_limits_take_back_stay_waiting() {
+    for is_pause in [true, false] {
+        let (cluster, queue) = start().await;
+        let first = queue.push(0).await.unwrap().id();
+        queue.push_all([1, 2]).await.unwrap();
+        let client = queue.client();
+        match is_pause {
+            true => queue.pause().await.unwrap(),
+            false => client.limit(queue.name(), at_once(5), false).await.unwrap(),
+        }
+        let counts = queue.counts().await.unwrap();
+        assert_eq!((counts.running, counts.waiting), (0, 3));
+        assert_eq!(queue.discard(first).await, Ok(true));
+        queue.resume().await.unwrap();
+        assert_eq!(finish(&mut worker(&cluster.node(WORKER), 1).await, 2).await, [1, 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn low_jobs_do_not_overtake_the_high_ones_that_new_limits_take_back() {
+    let (cluster, queue) = start().await;
+    queue.client().limit(queue.name(), at_once(1), false).await.unwrap();
+    queue.push_all([1; 4]).priority(Priority::High).await.unwrap();
+    queue.push_all([3; 40]).priority(Priority::Low).await.unwrap();
+    let mut worker = worker(&cluster.node(WORKER), 4).await;
+    let _running = next(&mut worker).await;
+    sleep(SECOND).await;
+    queue.client().limit(queue.name(), at_once(2), false).await.unwrap();
+    assert_eq!(finish(&mut worker, 4).await, [1, 1, 1, 3]);
+}
+
+fn at_once(jobs: u32) -> Limits {
+    Limits { at_once: Some(jobs), ..Limits::default() }
 }

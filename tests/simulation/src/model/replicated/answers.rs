@@ -117,8 +117,6 @@ fn may_be_running(queue: &Queue<'_>, job: &Job<'_>, period: &Period) -> bool {
     message.content.kind == Kind::Refunded
         || message.handouts.iter().any(|one| meet(&(one.began.at..one.ended_at()), &near))
         || queue.run.facts.consumers(queue.plan.name).any(may_hold)
-        // A known limit: a pause returns the jobs that were lent ahead, which count as running until that is committed.
-        || queue.requests(Change::Pause, Duration::ZERO).any(|pause| meet(&pause.period, &near))
         || !queue.run.timeline.is_calm(near)
 }
 
