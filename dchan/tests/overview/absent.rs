@@ -202,3 +202,18 @@ async fn the_warm_up_lasts_until_a_node_that_does_not_answer_is_reported() {
     }
     assert_eq!(snapshot.troubles.iter().map(|one| &one.kind).collect::<Vec<_>>(), ["silent"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_short_job_that_ends_during_the_shutdown_of_its_home_is_not_stranded() {
+    let (_dir, cluster) = keepers().await;
+    push(&cluster.node(4), "pictures", 2).await;
+    push(&cluster.node(4), "mails", 1).await;
+    let mut worker = cluster.node(3).worker::<u32>("mails").await.unwrap();
+    let job = worker.recv().await.unwrap().unwrap();
+    let work = async {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        job.done();
+    };
+    tokio::join!(cluster.node(4).shutdown(), work).0.unwrap();
+    until_stranded(&cluster.node(3), &[("pictures", 2)]).await;
+}

@@ -23,8 +23,9 @@ use crate::queue::{Queues, home::Home};
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
 /// A node without jobs announces its first ones after this time already, so that an early crash does not hide them all.
 const FIRST_JOBS_DELAY: Duration = Duration::from_millis(50);
-/// How long a shutdown waits for the feeders to record the outcomes of the last jobs.
-const LAST_OUTCOMES_DELAY: Duration = Duration::from_millis(50);
+/// How often, and how many times, a shutdown looks whether the last jobs have ended.
+const LAST_OUTCOMES_PERIOD: Duration = Duration::from_millis(50);
+const LAST_OUTCOMES_CHECKS: usize = 6;
 /// The delays before a witness that has not answered is called again.
 const RETRY_BACKOFF: ExponentialBackoff =
     ExponentialBackoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
@@ -85,13 +86,18 @@ impl Announcer {
         let calls = async move {
             let is_busy =
                 |home: &Arc<Home>| home.store.try_counts().is_none_or(|it| it.running > 0);
-            if this.queues.all().iter().any(is_busy) {
-                sleep(LAST_OUTCOMES_DELAY).await;
-            }
             let mut others = witnesses::choose(this.node()).await;
             others.retain(|witness| *witness != this.node().id());
             this.deliveries.lock().values_mut().for_each(|delivery| delivery.not_before = None);
-            this.announce(&others).await;
+            // Each round announces, because a short shutdown may leave no time for the next one.
+            for checks_left in (0..=LAST_OUTCOMES_CHECKS).rev() {
+                let is_final = checks_left == 0 || !this.queues.all().iter().any(is_busy);
+                this.announce(&others).await;
+                if is_final {
+                    break;
+                }
+                sleep(LAST_OUTCOMES_PERIOD).await;
+            }
         };
         Farewell { share: 0.05, calls: calls.boxed() }
     }
