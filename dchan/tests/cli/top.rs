@@ -154,6 +154,13 @@ fn jobs_on_a_stopped_keeper_are_shown_until_they_are_forgotten() {
     assert!(table.contains(addr) && table.ends_with("out of reach\n"), "{table}");
     let rows: Value = serde_json::from_str(&output(&cluster, &["jobs", "--json"], 0)).unwrap();
     assert!(rows[0]["out_of_reach"] == true && rows[0]["waiting"] == 3, "{rows}");
+    let mut listing = cluster.run(&["jobs", "q"], Stdio::null(), Stdio::null());
+    listing.ends_with(1);
+    assert!(
+        listing.stderr().contains("only on nodes that are out of reach"),
+        "{}",
+        listing.stderr()
+    );
 
     output(&cluster, &["jobs", "other", "--forget", addr], 1);
     assert_eq!(output(&cluster, &["jobs", "--forget", addr], 0), "3 jobs forgotten\n");

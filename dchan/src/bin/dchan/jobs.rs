@@ -159,7 +159,11 @@ impl<'a> QueueQuery<'a> {
         }
         let Some(queue) = &args.queue else { return Ok(self.overview(&found, args.json)) };
         if found.is_empty() {
-            let error = anyhow!("no node has a queue {}", Quoted(queue.as_str()));
+            let queue = Quoted(queue.as_str());
+            let error = match self.stranded.is_empty() {
+                true => anyhow!("no node has a queue {queue}"),
+                false => anyhow!("the queue {queue} is only on nodes that are out of reach"),
+            };
             return Err(Failure::new(Exit::NotAllTaken, error));
         }
         if args.delete {
