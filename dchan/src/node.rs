@@ -89,6 +89,8 @@ impl Node {
             node: self.core.that_lets_stop(),
             #[cfg(feature = "queue")]
             queues: Arc::downgrade(&self.queues),
+            #[cfg(feature = "queue")]
+            known_queues: Default::default(),
         };
         server.attach(backend);
         self.http = Some(server);

@@ -8,7 +8,7 @@ use std::{
 };
 
 use dchan_core::{
-    JobCounts, Namespace, Node,
+    Namespace, Node,
     internal::{fs, queue::QueueHost},
 };
 use tokio::time::Instant;
@@ -84,16 +84,9 @@ impl Faults {
     /// Returns the status of the queues that failed to open.
     pub(super) fn status(&self) -> impl Iterator<Item = QueueStatus> {
         self.closed.iter().map(|(name, closed)| QueueStatus {
-            name: name.clone(),
-            jobs: JobCounts::default(),
-            is_paused: false,
-            attempts: None,
             fault: Some(closed.reason.clone()),
             is_closed: true,
-            is_replicated: false,
-            limits: String::new(),
-            schedules: 0,
-            is_paused_everywhere: false,
+            ..QueueStatus::empty(name.clone())
         })
     }
 

@@ -40,6 +40,8 @@ use crate::overview::reasons::matches;
 const PAUSED_FILE: &str = "paused";
 /// The content of that file for a cluster-wide pause. For a local pause, the file is empty.
 const PAUSED_EVERYWHERE: &[u8] = b"everywhere\n";
+/// The content of that file for a pause that ends with that of the replicated queue.
+const PAUSED_WITH_REPLICATED: &[u8] = b"replicated\n";
 /// The file with the queue's settings. It holds a [`StoredMessage`], so that the type can evolve.
 const SETTINGS_FILE: &str = "settings";
 
@@ -77,9 +79,12 @@ pub(crate) struct Home {
     pub(super) has_ended: tokio::sync::watch::Sender<bool>,
 }
 
-/// The scope of a pause.
+/// The scope of a pause. A later variant replaces an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pause {
+    /// Until the replicated queue of this name is resumed, which was paused when this queue was
+    /// created.
+    WithReplicated,
     /// This node only, as requested by its own program.
     Here,
     /// All nodes, including nodes that create the queue later.
@@ -294,14 +299,25 @@ impl Home {
 
     /// Like [`set_paused`](Self::set_paused), but returns the error.
     pub(super) fn try_set_paused(&self, pause: Option<Pause>) -> io::Result<()> {
+        self.change_pause(|now| pause.and(pause.max(now)))
+    }
+
+    /// Replaces the pause atomically, and writes it. Blocks.
+    pub(super) fn change_pause(
+        &self,
+        change: impl FnOnce(Option<Pause>) -> Option<Pause>,
+    ) -> io::Result<()> {
         let mut now = self.pause.lock();
-        *now = pause.and(pause.max(*now));
+        *now = change(*now);
         self.is_paused.store(now.is_some(), Ordering::SeqCst);
         self.changed.notify_one();
         match *now {
             // This compares with the file rather than with memory, because an earlier write may
             // have failed.
             pause if pause == read_pause(&self.dir) => Ok(()),
+            Some(Pause::WithReplicated) => {
+                write_file(&self.dir, PAUSED_FILE, PAUSED_WITH_REPLICATED)
+            }
             Some(Pause::Here) => write_file(&self.dir, PAUSED_FILE, &[]),
             Some(Pause::Everywhere) => write_file(&self.dir, PAUSED_FILE, PAUSED_EVERYWHERE),
             None => remove(&self.dir, PAUSED_FILE),
@@ -379,6 +395,7 @@ fn read_pause(dir: &Path) -> Option<Pause> {
     match fs::read(&dir.join(PAUSED_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Ok(content) if content == PAUSED_EVERYWHERE => Some(Pause::Everywhere),
+        Ok(content) if content == PAUSED_WITH_REPLICATED => Some(Pause::WithReplicated),
         _ => Some(Pause::Here),
     }
 }

@@ -25,6 +25,7 @@ mod kept_copies;
 mod merged;
 mod moving;
 mod open;
+pub(crate) mod pauses;
 mod priority;
 mod push;
 mod queues;

@@ -15,7 +15,6 @@ use dchan_core::{
     Namespace, Node, NodeId, OpenError,
     internal::{environment, fs, queue::QueueHost},
 };
-use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -27,7 +26,6 @@ use tracing::{debug, error, info, warn};
 
 use super::{
     Backend, answer,
-    at::nodes_with_queues,
     faults::Faults,
     feeder::Feeder,
     history::Runs,
@@ -36,9 +34,10 @@ use super::{
     kept_copies::KeptCopies,
     moving::ReplicatedNames,
     open::{OpenQueueError, Settings, dir_of, name_of},
+    pauses,
     recent::RecentPushes,
     replicated::Replicated,
-    service::{Answer, BETWEEN_KEEPERS, QueueStatus, Request, Timeouts, ask_only},
+    service::QueueStatus,
     store::Store,
 };
 
@@ -49,9 +48,6 @@ pub(super) const MAX_QUEUES: usize = 1000;
 const FAULT_PERIOD: Duration = Duration::from_secs(1);
 /// Copies that failed to open are retried after this many fault periods.
 const REOPEN_COPIES_PERIODS: u32 = 30;
-/// How long a new queue waits for other nodes to report whether it is paused.
-const PAUSE_QUERY_TIMEOUTS: Timeouts =
-    Timeouts { silence: Duration::from_secs(1), total: Duration::from_secs(2) };
 
 /// The queues of a node. Each queue is opened once, and shared by all its users.
 pub(crate) struct Queues {
@@ -66,6 +62,9 @@ pub(crate) struct Queues {
     faults: Mutex<Faults>,
     /// Held while a queue is opened or deleted, because a directory can only be opened once.
     opening: tokio::sync::Mutex<()>,
+    /// The queue that is being created. It is listed already, so that a pause of all queues with
+    /// its name does not miss it.
+    creating: Mutex<Option<Namespace>>,
     /// The copies of other nodes' jobs.
     copies: Option<KeptCopies>,
     replicated: Arc<Replicated>,
@@ -98,6 +97,7 @@ impl Queues {
             open: Mutex::default(),
             faults: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
+            creating: Mutex::default(),
             copies: data_dir.map(|dir| KeptCopies::new(dir, takeover_delay)),
             replicated: Replicated::new(node),
             replicated_names: ReplicatedNames::load(data_dir),
@@ -198,6 +198,7 @@ impl Queues {
                 true
             }
         };
+        *self.creating.lock() = None;
         if has_news {
             self.publish_faults();
         }
@@ -215,49 +216,32 @@ impl Queues {
             return Err(OpenQueueError::TooMany { most: MAX_QUEUES });
         }
         let sender = QueueHost(&self.node).lender(name.as_str())?;
-        let is_paused = !fs::exists(&dir) && self.is_paused_elsewhere(name).await;
+        let mut pause = None;
+        if !fs::exists(&dir) {
+            *self.creating.lock() = Some(name.clone());
+            pause = pauses::of_new_queue(&self.node, self.replicated.client(), name).await;
+        }
         let (node, opened, recent) = (self.node.clone(), name.clone(), self.recent.clone());
         let (limit, lasting_id, news) = (sender.max_message(), self.lasting_id, self.news.clone());
         let opening = environment::spawn_blocking(move || {
             let home = Home::open(node, opened, dir, limit, recent, lasting_id, news)?;
             home.set(&settings);
-            if is_paused {
-                home.set_paused(Some(Pause::Everywhere));
+            if pause.is_some() {
+                home.set_paused(pause);
             }
             Ok::<_, OpenQueueError>(Arc::new(home))
         });
         let home = opening.await.map_err(io::Error::from).map_err(OpenQueueError::io)??;
         self.spawn(home.clone().recover(self.node.clone()));
         self.spawn(home.clone().keep_copies());
+        if home.pause() == Some(Pause::WithReplicated) {
+            let (node, replicated) = (self.node.clone(), self.replicated.clone());
+            self.spawn(pauses::resume_with_replicated(node, replicated, home.clone()));
+        }
         self.spawn(Feeder::new(home.clone(), sender).run());
         QueueHost(&self.node).count_jobs(name.clone(), while_open(&home, Home::counts));
         QueueHost(&self.node).report_activity(name.clone(), while_open(&home, Home::activity));
         Ok(home)
-    }
-
-    /// Returns whether another node reports a cluster-wide pause of the queue. One such answer is
-    /// enough, because a pause is sent to every keeper.
-    async fn is_paused_elsewhere(&self, name: &Namespace) -> bool {
-        let others = nodes_with_queues(&self.node).into_iter().filter(|at| *at != self.node.id());
-        let ask = async |at| match ask_only(
-            &self.node,
-            at,
-            BETWEEN_KEEPERS,
-            Request::Status,
-            PAUSE_QUERY_TIMEOUTS,
-        )
-        .await
-        {
-            Ok(Answer::Status(queues)) => {
-                queues.iter().any(|queue| queue.name == *name && queue.is_paused_everywhere)
-            }
-            Ok(_) | Err(dchan_core::CallError::NoServer { .. }) => false,
-            Err(error) => {
-                info!(queue = %name, peer = %at, %error, "a node does not say whether a new queue is paused");
-                false
-            }
-        };
-        join_all(others.map(ask)).await.contains(&true)
     }
 
     /// Starts acting as a keeper. Opens all queues on this node's disk, so that their jobs are
@@ -379,8 +363,11 @@ impl Queues {
 
     /// Returns the status of all queues, including queues that failed to open.
     pub(super) fn status(&self) -> Vec<QueueStatus> {
+        let creating = self.creating.lock().clone();
         let mut all: Vec<_> = self.all().iter().map(|home| home.status()).collect();
         all.extend(self.faults.lock().status());
+        let creating = creating.filter(|name| all.iter().all(|queue| queue.name != *name));
+        all.extend(creating.map(QueueStatus::empty));
         all
     }
 

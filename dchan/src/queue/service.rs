@@ -205,6 +205,24 @@ pub struct QueueStatus {
     pub schedules: usize,
 }
 
+impl QueueStatus {
+    /// Returns the status of a queue that is not open yet.
+    pub(super) fn empty(name: Namespace) -> Self {
+        Self {
+            name,
+            jobs: JobCounts::default(),
+            is_paused: false,
+            attempts: None,
+            fault: None,
+            is_closed: false,
+            is_replicated: false,
+            limits: String::new(),
+            schedules: 0,
+            is_paused_everywhere: false,
+        }
+    }
+}
+
 /// An administrative change to a queue, for [`Node::change_queue`](crate::Node::change_queue) and
 /// [`QueueAt::try_change`](super::QueueAt::try_change).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

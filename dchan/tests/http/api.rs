@@ -128,6 +128,17 @@ async fn a_job_is_pushed_inspected_and_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_push_that_creates_the_replicated_queue_keeps_the_pause_of_its_name() {
+    let served = Served::start().await;
+    let own = served.node.queue::<u8>("q").await.unwrap();
+    served.node.change_queue(own.name(), dchan::QueueChange::Pause).await;
+    assert_eq!(served.json("POST /queues/q/jobs", "1").0, 201);
+    let queues = served.node.queues_at(served.node.id()).try_status().await.unwrap();
+    assert!(queues.iter().any(|queue| queue.is_replicated && queue.is_paused), "{queues:?}");
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_idempotency_key_adds_one_job_to_each_queue_even_after_its_end() {
     let served = Served::start().await;
     let push = |queue: &str| {

@@ -44,6 +44,8 @@ pub(crate) struct Backend {
     pub(crate) node: Node,
     #[cfg(feature = "queue")]
     pub(crate) queues: std::sync::Weak<crate::queue::Queues>,
+    #[cfg(feature = "queue")]
+    pub(crate) known_queues: queues::KnownQueues,
 }
 
 /// What the path of a request means, apart from the name in it.

@@ -1,10 +1,12 @@
 //! Pushes, inspects and cancels the jobs of replicated queues.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
 use dchan_core::{JobId, Namespace};
 use hyper::{HeaderMap, Method, StatusCode};
+use parking_lot::Mutex;
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::{Backend, JsonBody, Params, Problem, json};
 use crate::{
@@ -12,7 +14,7 @@ use crate::{
     parse::{delay, duration, job_id},
     queue::{
         ClientError, JobEnd, JobStatus, Priority, PushError, PushOutcome, Queues, ReplicatedPush,
-        ReplicatedQueue,
+        ReplicatedQueue, pauses,
     },
 };
 
@@ -20,6 +22,20 @@ use crate::{
 const REMEMBER_KEYS: Duration = Duration::from_secs(24 * 3600);
 /// The context of the hash that derives a job's id from an idempotency key. All nodes and releases must agree on it.
 const KEY_CONTEXT: &str = "dchan 2026-12-27 job id of an idempotency key";
+/// How long a queue is assumed to exist after a check. It may be deleted at any time.
+const KNOWN_QUEUE_TTL: Duration = Duration::from_secs(1);
+
+/// A cache of the queues that were checked recently. A push to any other name may create its queue.
+#[derive(Debug, Default)]
+pub(crate) struct KnownQueues(Mutex<Option<(Instant, BTreeSet<Namespace>)>>);
+
+impl KnownQueues {
+    fn with<T>(&self, access: impl FnOnce(&mut BTreeSet<Namespace>) -> T) -> T {
+        let mut known = self.0.lock();
+        known.take_if(|(since, _)| since.elapsed() >= KNOWN_QUEUE_TTL);
+        access(&mut known.get_or_insert_with(|| (Instant::now(), BTreeSet::new())).1)
+    }
+}
 
 pub(super) async fn push(
     backend: &Backend,
@@ -29,9 +45,14 @@ pub(super) async fn push(
     job: JsonBody,
 ) -> Result<Answer, Problem> {
     let keyed = id_of_key(&name, headers)?;
-    let queue = ReplicatedQueue::new(name, backend.node.clone(), queues(backend)?);
-    let push = with_id(queue.push(job), &mut params, keyed)?;
-    match with_options(push, params)?.await? {
+    let queues = queues(backend)?;
+    let queue = ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.clone());
+    let push = with_options(with_id(queue.push(job), &mut params, keyed)?, params)?;
+    if !backend.known_queues.with(|names| names.contains(&name)) {
+        pauses::carry_over(&backend.node, queues.replicated().client(), &name).await?;
+        backend.known_queues.with(|names| names.insert(name));
+    }
+    match push.await? {
         PushOutcome::Added(id) => {
             Ok(json(StatusCode::CREATED, &json!({"id": id.to_string(), "added": true})))
         }

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use super::{
     departure::{Moved, Plan, Reply, Request},
-    transfer::{Fate, Outgoing, Transfer, origin_of, origin_of_pause},
+    transfer::{Fate, Outgoing, Transfer, origin_of},
 };
 use crate::queue::{
     JobState,
@@ -41,8 +41,6 @@ const HOLDERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a receipt outlasts the removal of a job without copies. Another node may have the same job, after a
 /// failover of its push or in a copy of the directory.
 const RECEIPT_RETENTION: Duration = Duration::from_secs(600);
-/// The id of a cluster-wide pause. All nodes share it, so that a late one does not undo a resume.
-const PAUSE_EVERYWHERE: u64 = 0;
 
 struct Mover {
     queues: Arc<Queues>,
@@ -182,10 +180,11 @@ impl Mover {
         // A push that began meanwhile may have a lower number, and not be fsynced or copied yet.
         home.departure.earlier_pushes().await;
         let earlier = home.departure.plan.lock().and_then(|plan| plan.pause);
-        let pause = home.pause().map(|pause| match pause {
-            Pause::Here => earlier.unwrap_or_else(environment::unpredictable),
-            Pause::Everywhere => earlier.unwrap_or(PAUSE_EVERYWHERE),
-        });
+        let pause = match home.pause() {
+            Some(Pause::Here) => Some(earlier.unwrap_or_else(environment::unpredictable)),
+            Some(Pause::Everywhere) => Some(earlier.unwrap_or(Origin::PAUSE_EVERYWHERE)),
+            Some(Pause::WithReplicated) | None => None,
+        };
         home.set_plan(Some(Plan { end, pause })).await?;
         self.is_adopted = false;
         self.refused.clear();
@@ -225,7 +224,7 @@ impl Mover {
     async fn adopt(&mut self, plan: Plan) -> Result<(), String> {
         let (home, client) = (&self.home, self.queues.replicated().client());
         let pause = plan.pause.filter(|_| home.is_paused());
-        let pause = pause.map(|pause| origin_of_pause(&home.name, pause));
+        let pause = pause.map(|pause| Origin::of_pause(&home.name, pause));
         let adopted = client.adopt(&home.name, (&home.settings()).into(), pause).await;
         adopted.map_err(|error| error.to_string())?;
         self.is_adopted = true;

@@ -12,6 +12,7 @@ use super::departure::{Moved, Reply, Request};
 use crate::queue::{
     FOR_ALL, OpenQueueError, QUEUES_TAG, QueueAt, QueueError, nodes_with_queues,
     open::Settings,
+    pauses,
     queues::{Queues, describe},
     stranded_jobs,
 };
@@ -35,6 +36,7 @@ pub(crate) async fn replicate_everywhere(
     queue: &Namespace,
 ) -> Result<usize, QueueError> {
     let node = queues.node();
+    pauses::carry_over(node, queues.replicated().client(), queue).await?;
     queues.replicated().client().open(queue, Default::default()).await?;
     let ask = async |at| (at, ask_to_move(node, at, queue).await);
     let (mut moved, mut problems) = (0_usize, Vec::new());

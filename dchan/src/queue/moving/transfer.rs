@@ -201,12 +201,6 @@ pub(super) fn origin_of(queue: &Namespace, job: &Unstored) -> Origin {
     Origin { queue, id: job.id, content, number: None, pushed_at: None }
 }
 
-/// Returns the origin under which the group remembers a pause. The inverted checksum keeps it apart from the jobs.
-pub(super) fn origin_of_pause(queue: &Namespace, pause: u64) -> Origin {
-    let queue = !crc32fast::hash(queue.as_str().as_bytes());
-    Origin { queue, id: JobId(pause.into()), content: 0, number: None, pushed_at: None }
-}
-
 /// Returns the id for a job whose id is taken.
 fn other_id(taken: JobId, origin: Origin) -> JobId {
     let high = mix((taken.0 >> 64) as u64 ^ u64::from(origin.content) ^ (1 << 63));

@@ -142,6 +142,8 @@ pub(super) enum Step {
     /// Creates a queue unless it exists, and adds or replaces its schedule with this name.
     Schedule(Namespace, Box<str>, Box<Recurring>),
     Unschedule(Namespace, Box<str>),
+    /// Ends a pause, and adds the receipt of the cluster-wide one, so that no node brings that back with its jobs.
+    Resume(Namespace),
 }
 
 /// When a job may begin, and whether it replaces another one.
@@ -219,6 +221,17 @@ pub(crate) struct Origin {
     /// `None` matches every value.
     pub(crate) number: Option<u64>,
     pub(crate) pushed_at: Option<u32>,
+}
+
+impl Origin {
+    /// The id of a cluster-wide pause. All nodes share it, so that a late one does not undo a resume.
+    pub(crate) const PAUSE_EVERYWHERE: u64 = 0;
+
+    /// Returns the origin under which the group remembers a pause. The inverted checksum keeps it apart from the jobs.
+    pub(crate) fn of_pause(queue: &Namespace, pause: u64) -> Self {
+        let queue = !crc32fast::hash(queue.as_str().as_bytes());
+        Self { queue, id: JobId(pause.into()), content: 0, number: None, pushed_at: None }
+    }
 }
 
 /// The settings of a replicated queue. A field is `None` if no program has set it.

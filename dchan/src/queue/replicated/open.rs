@@ -8,7 +8,7 @@ use super::{
     entry::Settings,
     limits::{Limits, Rate},
 };
-use crate::queue::{OpenQueue, OpenQueueError};
+use crate::queue::{OpenQueue, OpenQueueError, pauses};
 
 /// A builder for a [`ReplicatedQueue`], returned by [`OpenQueue::replicated`]. Await it to open the queue.
 ///
@@ -113,8 +113,9 @@ impl<T: 'static> IntoFuture for OpenReplicatedQueue<T> {
         let settings = Settings { keep_outcomes: self.keep_outcomes, ..Settings::from(&settings) };
         Box::pin(async move {
             let name = Namespace::new(&name)?;
+            self.limits.check().map_err(OpenQueueError::Limit)?;
+            pauses::carry_over(&node, queues.replicated().client(), &name).await?;
             if self.clears_limits || self.limits != Limits::default() {
-                self.limits.check().map_err(OpenQueueError::Limit)?;
                 queues.replicated().client().limit(&name, self.limits, self.clears_limits).await?;
             }
             queues.replicated().client().open(&name, settings).await?;

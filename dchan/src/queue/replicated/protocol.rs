@@ -239,7 +239,11 @@ impl Request {
         let creates = |command: &Command| {
             matches!(
                 command.action,
-                Action::Open(_) | Action::Push { .. } | Action::Limit(..) | Action::Schedule(..)
+                Action::Open(_)
+                    | Action::Adopt(_, Some(_))
+                    | Action::Push { .. }
+                    | Action::Limit(..)
+                    | Action::Schedule(..)
             )
         };
         match self {

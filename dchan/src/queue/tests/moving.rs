@@ -65,6 +65,11 @@ impl World {
         self.client.replicate_queue(&name("q")).await.unwrap()
     }
 
+    async fn change(&self, change: QueueChange) {
+        let results = self.client.change_queue(&name("q"), change).await;
+        assert!(results.iter().all(|(_, result)| result.is_ok()), "{results:?}");
+    }
+
     async fn worker(&self) -> Worker<u32> {
         self.client.worker("q").at_once(16).await.unwrap()
     }
@@ -268,6 +273,69 @@ async fn a_pause_moves_once_and_the_replicated_queue_keeps_its_settings() {
     assert_eq!(drain(&mut worker).await, [3, 4]);
     let client = world.client.queues().replicated().client();
     assert_eq!(client.status(&name("q")).await.unwrap().unwrap().attempts, Some(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_replicated_queue_starts_with_the_pause_of_the_keepers_also_after_a_deletion() {
+    let world = World::start().await;
+    let mut worker = world.worker().await;
+    for round in 0..2 {
+        world.change(QueueChange::Pause).await;
+        let queue = world.replicated().await;
+        queue.push(round).await.unwrap();
+        assert_eq!(drain(&mut worker).await, [0; 0], "round {round}");
+        queue.resume().await.unwrap();
+        assert_eq!(drain(&mut worker).await, [round]);
+        world.client.queues().replicated().client().delete(&name("q")).await.unwrap();
+        let knows = |at| world.cluster.node(at).queues().replicated_names.contains(&name("q"));
+        WAIT.until("the keepers forget the name", || !(0..5).any(knows)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_keeper_that_has_missed_a_resume_does_not_pause_the_replicated_queue_again() {
+    let world = World::start().await;
+    world.fill(HOME, 0..1).await;
+    let queue = world.replicated().await;
+    world.change(QueueChange::Pause).await;
+    assert!(world.home(HOME).unwrap().is_paused());
+    world.cluster.kill(HOME).await;
+    queue.resume().await.unwrap();
+    world.cluster.restart(HOME).await;
+    world.emptied(HOME).await;
+    assert_eq!(drain(&mut world.worker().await).await, [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_queue_on_a_disk_is_paused_until_the_replicated_queue_is_resumed() {
+    let world = World::start().await;
+    let (queue, mut worker) = (world.replicated().await, world.worker().await);
+    queue.pause().await.unwrap();
+    for at in [0, HOME, OTHER] {
+        world.cluster.node(at).queue::<u32>("q").await.unwrap().push(at as u32).await.unwrap();
+    }
+    world.cluster.node(0).queue::<u32>("q").await.unwrap().pause();
+    world.cluster.restart(HOME).await;
+    assert_eq!(drain(&mut worker).await, [0; 0]);
+    world.cluster.kill(OTHER).await;
+    queue.resume().await.unwrap();
+    assert_eq!(drain(&mut worker).await, [3]);
+    world.cluster.restart(OTHER).await.queue::<u32>("q").replicated().await.unwrap();
+    assert_eq!(drain(&mut worker).await, [4], "only the pause of a program remains");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_reaches_a_queue_that_is_being_created() {
+    let world = World::start().await;
+    world.replicated().await;
+    // The new queue waits for the answer of this node.
+    world.cluster.partition(HOME, OTHER);
+    let pause = async {
+        sleep(Duration::from_millis(300)).await;
+        world.change(QueueChange::Pause).await;
+    };
+    let (own, ()) = tokio::join!(world.cluster.node(HOME).queue::<u32>("q").into_future(), pause);
+    assert!(own.unwrap().is_paused());
 }
 
 #[tokio::test(start_paused = true)]

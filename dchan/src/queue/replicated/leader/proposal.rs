@@ -309,7 +309,7 @@ impl Builder<'_> {
             failed_until: Millis::MAX,
         });
         let (jobs, rest) = match &change {
-            QueueChange::Resume => return Step::SetPaused(name, false),
+            QueueChange::Resume => return Step::Resume(name),
             QueueChange::Pause => {
                 self.suspend(queue);
                 return Step::SetPaused(name, true);

@@ -118,10 +118,8 @@ impl Applier<'_> {
                 upload.inspect(|upload| self.state.uploads.abandon(upload.id, self.blobs));
                 outcome
             }
-            Step::SetPaused(name, is_paused) => match self.state.number_of(&name) {
-                Some(number) => self.change_queue(number, |queue| queue.is_paused = is_paused),
-                None => Outcome::NoQueue,
-            },
+            Step::SetPaused(name, is_paused) => self.set_paused(&name, is_paused),
+            Step::Resume(name) => self.resume(&name),
             Step::Retry(jobs, rest) => changed(jobs, rest, |job| self.retry(job)),
             Step::Discard(jobs, rest) => {
                 changed(jobs, rest, |job| self.finish(job, End::Cancelled))
@@ -177,6 +175,20 @@ impl Applier<'_> {
         })
     }
 
+    fn set_paused(&mut self, name: &Namespace, is_paused: bool) -> Outcome {
+        let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
+        self.change_queue(number, |queue| queue.is_paused = is_paused)
+    }
+
+    fn resume(&mut self, name: &Namespace) -> Outcome {
+        let queue = self.state.number_of(name).and_then(|number| self.state.queue(number));
+        if queue.is_some_and(|queue| queue.is_paused) {
+            let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
+            self.state.receipts.add(pause, self.state.now, Millis::MAX);
+        }
+        self.set_paused(name, false)
+    }
+
     fn change_queue(&mut self, number: QueueNumber, change: impl FnOnce(&mut Queue)) -> Outcome {
         self.state.queues.get_mut(&number).map(change);
         self.tally(number);
@@ -203,6 +215,9 @@ impl Applier<'_> {
         if Phase::ALL.into_iter().any(|phase| self.state.jobs.count(number, phase) > 0) {
             return Outcome::HasJobs;
         }
+        // A later queue of this name can inherit a pause again.
+        let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
+        self.state.receipts.release(pause, self.state.now, 0);
         self.state.names.remove(name);
         self.state.queues.remove(&number);
         self.state.jobs.forget_queue(number);

@@ -261,6 +261,7 @@ fn random_op(rng: &mut fastrand::Rng, sequence: u64, blobs: u64) -> Op {
         7 => Step::Retry(vec![number], rest),
         8 => Step::Discard((0..=blobs).collect(), None),
         9 => Step::Delete(queue),
+        10 if rng.bool() => Step::Resume(queue),
         10 => Step::SetPaused(queue, rng.bool()),
         11 => Step::Open(queue, Settings { attempts: Some(rng.u32(..)), ..Settings::default() }),
         _ => Step::Push { queue, job: new, payload: 0, lend: rng.bool() },
