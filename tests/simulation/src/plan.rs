@@ -407,7 +407,11 @@ impl Plan {
     fn add_move(&mut self) {
         let first = &mut self.channels[0];
         (first.has_queue, first.has_replicated, first.is_moving) = (true, false, true);
-        first.pauses = Pauses::Never;
+        if chance(0.4) {
+            // The model checks a pause only between faults.
+            (first.pauses, self.fault_gap) = (Pauses::Everywhere, 12_000);
+            self.features.remove(&Feature::PoisonJobs);
+        }
         for (at, machine) in self.machines.iter_mut().enumerate() {
             machine.is_keeper = machine.has_disk && (at == 0 || chance(0.6));
         }

@@ -89,6 +89,8 @@ pub(crate) enum Event {
     /// A change with this number begins.
     Changing(u64, &'static str, Change),
     Changed(u64, Change, Effect),
+    /// A request that makes the name of a moving queue replicated, which began at the given time, has succeeded.
+    Replicated(Duration),
     /// `replicate_queue` has returned.
     Moved(Result<usize, String>),
     /// The operator has enlarged all disks, because they were still reported as full after all other work.

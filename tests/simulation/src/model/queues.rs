@@ -280,6 +280,7 @@ fn pauses(run: &Run<'_>) -> Verdict {
             }),
             Event::Began(worker, content, attempt) if *at < run.plan.active => {
                 let job = run.facts.messages.get(&content.id).filter(|job| job.push.is_some());
+                let job = job.filter(|job| !is_moving(run, job.channel));
                 let (Some(job), Some(home)) = (job, run.facts.processes_of(attempt.from).next())
                 else {
                     continue;
@@ -317,6 +318,10 @@ fn last_start(run: &Run<'_>, job: &Message<'_>, paused: Duration) -> Duration {
     if is_unreadable { arrived + UNREADABLE_WAIT } else { arrived }
 }
 
+fn is_moving(run: &Run<'_>, queue: &str) -> bool {
+    run.plan.channel(queue).is_some_and(|channel| channel.is_moving)
+}
+
 fn is_everywhere(run: &Run<'_>, queue: &str) -> bool {
     run.plan.channel(queue).is_some_and(|channel| channel.pauses == Pauses::Everywhere)
 }
@@ -325,7 +330,7 @@ fn is_everywhere(run: &Run<'_>, queue: &str) -> bool {
 fn inspections(run: &Run<'_>) -> Verdict {
     for Entry { at, process, event } in run.history {
         let Event::Inspected(queue, counts, lists) = event else { continue };
-        if run.plan.channel(queue).is_some_and(|channel| channel.is_moving) {
+        if is_moving(run, queue) {
             continue;
         }
         for list in lists {

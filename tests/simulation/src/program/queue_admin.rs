@@ -135,7 +135,7 @@ async fn pause_everywhere(channel: Channel) -> Option<()> {
     if answers.iter().all(|(_, answer)| answer.is_ok()) {
         channel.record(Event::Paused(channel.name()));
     }
-    channel.pause(4000).await;
+    channel.pause(if channel.own().is_moving { 15_000 } else { 4000 }).await;
     channel.record(Event::Resuming(channel.name()));
     // Nodes that miss this resume their queues when the active time ends.
     channel.node.change_queue(&name, QueueChange::Resume).await;

@@ -1,15 +1,17 @@
 //! A job that moves from a node's own queue into a replicated one is neither lost nor added twice, and keeps its attempts
-//! and its delay (`docs/moving-queues.md`).
+//! and its delay. A pause of all nodes holds for both kinds of queue (`docs/moving-queues.md`).
+
+use std::time::Duration;
 
 use super::{attempts, may_skip_time};
 use crate::{
-    history::{Offer, Outcome, PushResult},
+    history::{Event, Offer, Outcome, PushResult},
     model::{
         Run, Verdict,
         facts::{Handout, Message},
         queues::may_be_destroyed,
         repeats, require,
-        timeline::FOREVER,
+        timeline::{FOREVER, TRANSIT},
     },
     plan::{ChannelPlan, FaultKind},
 };
@@ -17,7 +19,10 @@ use crate::{
 pub(super) fn check(run: &Run<'_>, channel: &ChannelPlan) -> Verdict {
     for job in run.facts.moving().filter(|job| job.channel == channel.name) {
         let id = job.id;
-        let is_refused = matches!(job.push, Some(PushResult::Refused(_) | PushResult::TooLarge));
+        let is_refused = matches!(
+            job.push,
+            Some(PushResult::Refused(_) | PushResult::Full(_) | PushResult::TooLarge)
+        );
         require!(
             !is_refused || job.handouts.is_empty(),
             "{id:?} runs, though its push was refused"
@@ -26,6 +31,7 @@ pub(super) fn check(run: &Run<'_>, channel: &ChannelPlan) -> Verdict {
         let is_due = run.is_complete && matches!(job.push, Some(PushResult::Added(_)));
         require!(!is_due || is_over || may_be_destroyed(run, job), "{id:?} is lost in a move");
         delay(run, job)?;
+        pause(run, job)?;
         // A push that is repeated at another keeper adds its job there, too.
         if run.timeline.is_healthy(job.offered.at..job.returned_at())
             || run.plan.machines[job.process.machine].has_disk
@@ -50,6 +56,32 @@ fn delay(run: &Run<'_>, job: &Message<'_>) -> Verdict {
         job.id
     );
     Ok(())
+}
+
+/// Checks that a job which is pushed during a pause does not begin in it, whichever queue has the job.
+fn pause(run: &Run<'_>, job: &Message<'_>) -> Verdict {
+    let Some(began) = job.handouts.first().map(|first| first.began) else { return Ok(()) };
+    let last_change = run.history[..began.line].iter().rev().find_map(|entry| match entry.event {
+        Event::Paused(queue) if queue == job.channel => Some(Some(entry.at)),
+        Event::Resuming(queue) if queue == job.channel => Some(None),
+        _ => None,
+    });
+    let Some(since) = last_change.flatten() else { return Ok(()) };
+    let must_wait = since < job.offered.at
+        && run.timeline.is_calm(since.saturating_sub(TRANSIT)..began.at)
+        && !is_being_created(run, since);
+    require!(!must_wait, "{:?} begins in a moving queue that is paused", job.id);
+    Ok(())
+}
+
+/// Whether the request that has created the replicated queue can have overlapped the pause that returned at this time.
+fn is_being_created(run: &Run<'_>, paused: Duration) -> bool {
+    let mut requests = run.history.iter().filter_map(|entry| match entry.event {
+        Event::Replicated(since) => Some(since..entry.at),
+        _ => None,
+    });
+    requests.clone().any(|request| request.start <= paused)
+        && requests.all(|request| paused <= request.end + TRANSIT)
 }
 
 fn repeats(run: &Run<'_>, job: &Message<'_>, channel: &ChannelPlan) -> Verdict {

@@ -129,16 +129,19 @@ async fn push<T: Message>(
         true => timeout(channel.plan().up_to(50), push).await.ok()?,
         false => push.await,
     };
-    let result = match &outcome {
+    channel.record(Event::Pushed(content.id, result_of(&outcome)));
+    Some(outcome)
+}
+
+fn result_of<T>(outcome: &Result<PushOutcome, PushError<T>>) -> PushResult {
+    match outcome {
         Ok(PushOutcome::Added(id)) => PushResult::Added(*id),
         Ok(PushOutcome::Known { id, .. }) => PushResult::Known(*id),
         Err(PushError::Unconfirmed { .. }) => PushResult::Unconfirmed,
         Err(PushError::TooLarge { .. }) => PushResult::TooLarge,
         Err(PushError::Disk { reason, .. }) => PushResult::Full(reason.clone()),
         Err(error) => PushResult::Refused(error.to_string()),
-    };
-    channel.record(Event::Pushed(content.id, result));
-    Some(outcome)
+    }
 }
 
 impl Channel {

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use dchan::Namespace;
-use tokio::time::{Instant, sleep};
+use dchan::{Namespace, QueueChange};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{admin, open};
+use super::{admin, open, result_of};
 use crate::{
-    history::Event,
+    history::{End, Event, Offer},
+    plan::Pauses,
     program::{
         Channel, describe,
-        message::New,
+        message::{Message, New, headers_of},
         troubles::{give_up_lost_jobs, make_room},
     },
     random::chance,
@@ -22,16 +23,38 @@ const FULL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn start(channel: &Channel) {
     let own = channel.clone();
-    channel.repeat(format!("the move of {}", channel.name()), 25_000, move || {
-        let channel = own.clone();
-        async move {
-            if chance(0.5) {
-                replicate(&channel).await?.ok().map(drop)
-            } else {
-                open::<New>(&channel).await.map(drop)
-            }
-        }
-    });
+    channel.repeat(format!("the move of {}", channel.name()), 25_000, move || session(own.clone()));
+    if channel.own().pauses != Pauses::Never && channel.process.id.machine == 0 {
+        channel.process.spawn(keep_resuming(channel.clone()));
+    }
+}
+
+/// Makes the name replicated, as an operator or as a program that then pushes a job.
+async fn session(channel: Channel) -> Option<()> {
+    let replicated = Event::Replicated(channel.world.history.now());
+    if chance(0.5) {
+        return replicate(&channel).await?.ok().map(|_| channel.record(replicated));
+    }
+    let queue = open::<New>(&channel).await?;
+    channel.record(replicated);
+    let end = channel.opened(channel.name(), End::Queue);
+    let content = channel.fit_to_disks(channel.draw_content());
+    let offer = Offer::Push { id: None, unique: None, delay: Duration::ZERO };
+    channel.record(Event::Offered(end, content, offer));
+    let outcome = queue.push(New::new(content)).headers(headers_of(content)).await;
+    channel.record(Event::Pushed(content.id, result_of(&outcome)));
+    Some(())
+}
+
+/// Ends the pauses whose resume a fault has prevented.
+async fn keep_resuming(channel: Channel) {
+    let Some(name) = channel.expect("a name", Namespace::new(channel.name())) else { return };
+    sleep_until(channel.world.calm_at()).await;
+    channel.record(Event::Resuming(channel.name()));
+    loop {
+        channel.node.change_queue(&name, QueueChange::Resume).await;
+        sleep(RETRY_DELAY).await;
+    }
 }
 
 /// Moves the jobs that are left, and waits until they are over.
