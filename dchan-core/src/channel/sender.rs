@@ -4,7 +4,7 @@ mod failures;
 use std::{fmt, marker::PhantomData, pin::pin, sync::Arc, time::Duration};
 
 use serde::Serialize;
-use tokio::task::yield_now;
+use tokio::{task::yield_now, time::timeout};
 
 use self::failures::FailureCursor;
 use super::{
@@ -361,24 +361,19 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     ///
     /// If the future is dropped before it completes, the message is dropped and not sent.
     pub async fn send_timeout(&self, value: T, time: Duration) -> Result<(), SendTimeoutError<T>> {
-        let reserved = async { tokio::time::timeout(time, self.reserve()).await };
-        let permit = match in_runtime(self.host().runtime(), pin!(reserved)).await {
-            Err(_) => return Err(SendTimeoutError::Timeout(value)),
-            Ok(Err(PermitError::Closed)) => {
-                return Err(SendTimeoutError::Never(SendError::Closed(value)));
-            }
-            Ok(Err(error @ PermitError::Encoding)) => {
-                let reason = error.to_string();
-                return Err(SendTimeoutError::Never(SendError::Encode { value, reason }));
-            }
-            Ok(Ok(permit)) => permit,
-        };
-        permit.send(value).map_err(|error| match error {
-            TrySendError::Full(value) | TrySendError::NoReceiver(value) => {
-                SendTimeoutError::Timeout(value)
-            }
-            TrySendError::Never(error) => SendTimeoutError::Never(error),
-        })
+        if must_yield() {
+            yield_now().await;
+        }
+        let mut message = Outgoing::new(value, self.flags, None);
+        self.find_key(&mut message);
+        // A permit would not do: it holds no slot of a worker, so a later broadcast could overtake its message.
+        let routed = async { timeout(time, route(self.router(), &mut message, None)).await };
+        let routed = in_runtime(self.host().runtime(), pin!(routed)).await;
+        match routed {
+            Ok(true) => Ok(()),
+            Ok(false) => self.send_result(message).map_err(SendTimeoutError::Never),
+            Err(_) => message.value.map_or(Ok(()), |value| Err(SendTimeoutError::Timeout(value))),
+        }
     }
 
     /// Sends a message from synchronous code. This is the blocking version of [`send`](Self::send).
