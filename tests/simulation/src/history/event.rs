@@ -224,10 +224,23 @@ pub(crate) enum Kind {
     Poison,
 }
 
+/// The method of a sender that takes a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Method {
+    Plain,
+    WithHeaders,
+    Permit,
+    Try,
+    Timeout,
+    /// A plain send that is cancelled if it waits too long.
+    Impatient,
+    Tracked,
+}
+
 /// How a message is offered to the library.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Offer {
-    Send,
+    Send(Method),
     Broadcast,
     Push { id: Option<JobId>, unique: Option<&'static str>, delay: Duration },
     Replicate(PushOptions),

@@ -61,7 +61,7 @@ fn totals(run: &Run<'_>) -> Verdict {
         let is_untaken = |message: &&Message<'_>| {
             let is_taken =
                 message.done().is_some_and(|done| done.line < line || !run.timeline.is_timed());
-            matches!(message.offer, Offer::Send) && message.is_accepted && !is_taken
+            matches!(message.offer, Offer::Send(_)) && message.is_accepted && !is_taken
         };
         let (reported, untaken): (_, Vec<_>) = match event {
             Event::Flushed(end, failed) => {

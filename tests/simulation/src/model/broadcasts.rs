@@ -169,7 +169,7 @@ fn copies<'a>(
 fn is_copied(message: &Message<'_>, options: ReceiverOptions) -> bool {
     match message.offer {
         Offer::Broadcast => options.is_tap || !message.options.only_tagged,
-        Offer::Send => {
+        Offer::Send(_) => {
             options.is_tap && !(options.is_old && message.content.kind == Kind::Refunded)
         }
         Offer::Push { .. } | Offer::Replicate(_) | Offer::Call { .. } => false,

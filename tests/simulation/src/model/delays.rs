@@ -27,9 +27,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             Offer::Broadcast if channel.is_keyed && channel.has_sends && channel.has_workers => {}
             Offer::Broadcast => broadcast(run, message)?,
             Offer::Push { .. } | Offer::Replicate(_) if channel.pauses != Pauses::Never => {}
-            Offer::Send if !message.options.at_least_once => {}
+            Offer::Send(_) if !message.options.at_least_once => {}
             // The key of a job may move to a consumer that is busy.
-            Offer::Send
+            Offer::Send(_)
                 if message.options.is_keyed
                     && (channel.has_changing_workers || channel.has_receivers) => {}
             _ => message

@@ -97,7 +97,7 @@ impl<'a> Facts<'a> {
 
     /// Returns the messages that were offered with `send` or one of its variants.
     pub(super) fn sent(&self) -> impl Iterator<Item = &Message<'a>> {
-        self.messages.values().filter(|message| matches!(message.offer, Offer::Send))
+        self.messages.values().filter(|message| matches!(message.offer, Offer::Send(_)))
     }
 
     /// Returns the jobs that were pushed to the nodes' own queues, and stay there.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Run, Verdict, facts::Message, repeats::may_be_forgotten, require, timeline::FOREVER};
-use crate::history::{Entry, Event, Kind, Offer};
+use crate::history::{Entry, Event, Kind, Method, Offer};
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     in_lanes(run)?;
@@ -31,12 +31,11 @@ fn in_lanes(run: &Run<'_>) -> Verdict {
             continue;
         }
         // A keyed message may wait for its key to move, while other messages of its sender go ahead.
-        let is_keyed = message.options.is_keyed && matches!(message.offer, Offer::Send);
+        let is_keyed = message.options.is_keyed && matches!(message.offer, Offer::Send(_));
         let key = is_keyed.then_some(content.key);
         if let Some(before) = last.insert((end, message.origin, key), content.id) {
-            // A worker reserves nothing for a permit. Its message, which has a header here, may wait for credit.
-            let may_have_waited = matches!(message.offer, Offer::Send)
-                && content.has_header
+            // A worker reserves nothing for a permit, so its message may wait for credit.
+            let may_have_waited = matches!(message.offer, Offer::Send(Method::Permit))
                 && run.plan.channel(message.channel).is_some_and(|channel| channel.has_workers)
                 && matches!(run.facts.messages[&before].offer, Offer::Broadcast);
             let is_in_order = before < content.id || may_have_waited;

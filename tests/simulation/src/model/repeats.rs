@@ -174,7 +174,7 @@ fn slots_and_winners(run: &Run<'_>) -> Verdict {
                 }
             }
             Event::Settled(end, ..) => _ = held.entry(end).and_modify(|count| *count -= 1),
-            Event::DoneCounted(id) if matches!(run.facts.messages[id].offer, Offer::Send) => {
+            Event::DoneCounted(id) if matches!(run.facts.messages[id].offer, Offer::Send(_)) => {
                 let count = winners.entry(id).or_default();
                 *count += 1;
                 require!(*count == 1, "two workers are told that their `done` of {id:?} counts");

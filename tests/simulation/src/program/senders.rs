@@ -11,7 +11,7 @@ use super::{
     tags::TAG,
 };
 use crate::{
-    history::{Content, End, EndId, Event, Offer, SenderOptions},
+    history::{Content, End, EndId, Event, Method, Offer, SenderOptions},
     plan::{BACKOFF, Feature, MAX_MESSAGE_BYTES},
     random::{chance, pick},
 };
@@ -162,20 +162,31 @@ impl<T: Message> Session<T> {
     }
 
     async fn send(&self, content: Content) {
-        self.channel.record(Event::Offered(self.id, content, Offer::Send));
         let (sender, value) = (&self.sender, T::new(content));
         let patience = self.channel.plan().up_to(300);
-        let sent = match (content.has_header, fastrand::u8(..8)) {
-            (true, 0..2) => self.send_with_permit(content).await,
-            (true, _) => sender.send_with(headers_of(content), value).await.map_err(why),
-            (false, 0) => sender.try_send(value).map_err(why_not_now),
-            (false, 1) => sender.send_timeout(value, patience).await.map_err(|error| match error {
-                SendTimeoutError::Never(error) => why(error),
-                _ => "timeout",
-            }),
-            (false, 2) => cancel_after(patience, sender.send(value)).await,
-            (false, 3..6) => self.send_tracked(content).await,
-            (false, _) => sender.send(value).await.map_err(why),
+        let method = match (content.has_header, fastrand::u8(..8)) {
+            (true, 0..2) => Method::Permit,
+            (true, _) => Method::WithHeaders,
+            (false, 0) => Method::Try,
+            (false, 1) => Method::Timeout,
+            (false, 2) => Method::Impatient,
+            (false, 3..6) => Method::Tracked,
+            (false, _) => Method::Plain,
+        };
+        self.channel.record(Event::Offered(self.id, content, Offer::Send(method)));
+        let sent = match method {
+            Method::Permit => self.send_with_permit(content).await,
+            Method::WithHeaders => sender.send_with(headers_of(content), value).await.map_err(why),
+            Method::Try => sender.try_send(value).map_err(why_not_now),
+            Method::Timeout => {
+                sender.send_timeout(value, patience).await.map_err(|error| match error {
+                    SendTimeoutError::Never(error) => why(error),
+                    _ => "timeout",
+                })
+            }
+            Method::Impatient => cancel_after(patience, sender.send(value)).await,
+            Method::Tracked => self.send_tracked(content).await,
+            Method::Plain => sender.send(value).await.map_err(why),
         };
         self.on_result(content, sent);
     }
