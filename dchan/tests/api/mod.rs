@@ -4,6 +4,7 @@ mod handbook;
 mod identity;
 mod metrics;
 mod node;
+mod order;
 mod queue;
 mod relays;
 mod slow_handshakes;
