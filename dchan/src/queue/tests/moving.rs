@@ -307,6 +307,35 @@ async fn a_keeper_that_has_missed_a_resume_does_not_pause_the_replicated_queue_a
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_resume_also_ends_a_pause_that_the_replicated_queue_has_not_inherited_yet() {
+    let world = World::start().await;
+    world.fill(HOME, 0..1).await;
+    world.change(QueueChange::Pause).await;
+    world.cluster.kill(HOME).await;
+    world.client.change_queue(&name("q"), QueueChange::Resume).await;
+    world.replicated().await.resume().await.unwrap();
+    world.cluster.restart(HOME).await;
+    world.emptied(HOME).await;
+    assert_eq!(drain(&mut world.worker().await).await, [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_inherited_pause_outlasts_a_restart_without_founders() {
+    let world = World::start().await;
+    world.replicated().await.pause().await.unwrap();
+    world.cluster.node(HOME).queue::<u32>("q").await.unwrap().push(0).await.unwrap();
+    for at in 0..3 {
+        world.cluster.kill(at).await;
+    }
+    let founders = async {
+        sleep(Duration::from_secs(10)).await;
+        futures::future::join_all((0..3).map(|at| world.cluster.restart(at))).await;
+    };
+    tokio::join!(world.cluster.restart(HOME), founders);
+    assert_eq!(drain(&mut world.worker().await).await, [0; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_queue_on_a_disk_is_paused_until_the_replicated_queue_is_resumed() {
     let world = World::start().await;
     let (queue, mut worker) = (world.replicated().await, world.worker().await);

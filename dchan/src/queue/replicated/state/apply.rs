@@ -181,8 +181,7 @@ impl Applier<'_> {
     }
 
     fn resume(&mut self, name: &Namespace) -> Outcome {
-        let queue = self.state.number_of(name).and_then(|number| self.state.queue(number));
-        if queue.is_some_and(|queue| queue.is_paused) {
+        if self.state.number_of(name).is_some() {
             let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
             self.state.receipts.add(pause, self.state.now, Millis::MAX);
         }
