@@ -14,7 +14,7 @@ use super::{
     replicated::{
         Replicated,
         entry::{Origin, Settings},
-        members,
+        has_members,
     },
     service::{Answer, BETWEEN_KEEPERS, Request, Timeouts, ask_only},
 };
@@ -48,8 +48,7 @@ pub(crate) async fn carry_over(
     name: &Namespace,
 ) -> Result<(), ClientError> {
     // This only saves asking all nodes. If no leader answers, the caller's command reports that.
-    let has_group = members(&node.view().borrow()).next().is_some();
-    let exists = has_group
+    let exists = has_members(node)
         && matches!(timeout(QUERY_TIMEOUTS.silence, client.status(name)).await, Ok(Ok(Some(_))));
     if exists || !is_paused_at(node, nodes_with_queues(node), name).await {
         return Ok(());

@@ -143,3 +143,8 @@ impl Replicated {
 pub(crate) fn members(view: &View) -> impl Iterator<Item = (&NodeId, &NodeEntry)> {
     view.nodes.iter().filter(|(_, entry)| entry.tags.contains_key(MEMBER_TAG))
 }
+
+/// Returns whether the view shows a node with a copy of replicated queues.
+pub(super) fn has_members(node: &Node) -> bool {
+    members(&node.view().borrow()).next().is_some()
+}

@@ -6,13 +6,14 @@ use dchan_core::{CallError, JobId, Namespace, NodeId};
 use dchan_raft::internal::Status;
 use futures::future::join_all;
 
-use super::{Client, ClientError, leader_search::has_members};
+use super::{Client, ClientError};
 use crate::queue::{
     JobState, PushOutcome,
     export::ExportedJob,
     info::{JobPage, truncated},
     replicated::{
         entry::{NewJob, Outcome, Past, PushOptions, millis},
+        has_members,
         protocol::{Answer, Copies, MAX_TEXT_LEN, Query, STATUS},
     },
 };

@@ -10,7 +10,7 @@ use super::ClientError;
 use crate::queue::{
     keeper::{QUEUES_TAG, time_limit},
     replicated::{
-        members,
+        has_members, members,
         protocol::{Answer, Request},
     },
 };
@@ -209,9 +209,4 @@ impl LeaderSearch {
             reasons.join("; ")
         ))
     }
-}
-
-/// Returns whether the view shows a node with a copy of replicated queues.
-pub(super) fn has_members(node: &Node) -> bool {
-    members(&node.view().borrow()).next().is_some()
 }
