@@ -8,3 +8,4 @@ mod api;
 mod cli;
 mod http;
 mod overview;
+mod ports;

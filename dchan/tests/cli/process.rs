@@ -3,15 +3,15 @@
 use std::{
     fs::{self, File},
     io::Write as _,
-    net::{TcpListener, UdpSocket},
-    ops::{Deref, DerefMut, Range},
+    ops::{Deref, DerefMut},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{LazyLock, Mutex},
 };
 
 use dchan_test_support::{ClusterDir, VIOLATION};
 pub(crate) use dchan_test_support::{PATIENCE, soon, until_blocking as until};
+
+pub(crate) use crate::ports::free_addresses;
 
 /// Says why something is not tested here. Unlike what is printed, that is always shown.
 pub(crate) fn plainly(why: &str) {
@@ -228,22 +228,6 @@ impl Cluster {
     pub(crate) fn spawn_with(&self, command: &mut Command, stdin: Stdio, stdout: Stdio) -> Process {
         self.spawn(command.stdin(stdin).stdout(stdout))
     }
-}
-
-/// Addresses that nobody uses, and nobody is given before their node listens there or while it is down: they
-/// are below the ports that systems choose from, and no two calls in this process return the same.
-pub(crate) fn free_addresses<const N: usize>() -> Vec<String> {
-    const PORTS: Range<u16> = 10_000..32_000;
-    // Another process of tests begins elsewhere.
-    static NEXT: LazyLock<Mutex<u16>> = LazyLock::new(|| Mutex::new(fastrand::u16(PORTS)));
-    let mut next = NEXT.lock().unwrap();
-    let turns = std::iter::from_fn(|| {
-        *next = if *next + 1 < PORTS.end { *next + 1 } else { PORTS.start };
-        Some(format!("127.0.0.1:{next}"))
-    });
-    // For either transport.
-    let is_free = |at: &String| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
-    turns.take(PORTS.len()).filter(is_free).take(N).collect()
 }
 
 #[test]

@@ -21,8 +21,7 @@ async fn a_node_tells_its_health_and_metrics_until_it_has_stopped() {
     assert_eq!(get(at, "/nothing").status, 404);
 
     node.shutdown().await.unwrap();
-    // Nothing listens there any more.
-    TcpListener::bind(at).unwrap();
+    released(at).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +31,7 @@ async fn a_founder_that_waits_for_others_is_live_and_not_ready() {
     let builder = |at: SocketAddr| Node::builder(at).founders(founders);
     let waiting = tokio::spawn(builder(first).http(http).start());
     until("it listens", || TcpStream::connect(http).is_ok() || waiting.is_finished()).await;
-    assert!(!waiting.is_finished());
+    assert!(!waiting.is_finished(), "{:?}", waiting.await);
     assert_eq!(get(http, "/live").status, 200);
     let ready = get(http, "/ready");
     assert_eq!((ready.status, ready.text()), (503, "not ready: it is starting"));
@@ -55,7 +54,7 @@ async fn an_address_in_use_is_an_error_that_leaves_nothing_behind() {
     assert!(
         matches!(error, StartError::Http { source, .. } if source.kind() == std::io::ErrorKind::AddrInUse)
     );
-    TcpListener::bind(listen).unwrap();
+    released(listen).await;
 
     let error = Node::builder(listen).http("8080").start().await.unwrap_err();
     assert!(error.to_string().starts_with("http: \"8080\" is not an address"), "{error}");
@@ -70,15 +69,18 @@ async fn the_server_ends_with_a_node_that_fails_or_is_dropped() {
     // The directory is in use, which is known only once the server listens.
     let [other] = free_addresses();
     builder().http(other).start().await.unwrap_err();
-    TcpListener::bind(other).unwrap();
+    released(other).await;
 
     drop(node);
-    until("it no longer listens", || TcpListener::bind(http).is_ok()).await;
+    released(http).await;
 }
 
-/// Addresses that are free now, and not given to anybody who asks for port 0 for a while.
 fn free_addresses<const N: usize>() -> [SocketAddr; N] {
-    let taken: [TcpListener; N] =
-        std::array::from_fn(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-    taken.map(|listener| listener.local_addr().unwrap())
+    let free = crate::ports::free_addresses::<N>();
+    std::array::from_fn(|at| free[at].parse().unwrap())
+}
+
+/// Waits until nothing listens at an address. A child that another test has just forked holds all sockets for a moment.
+async fn released(at: SocketAddr) {
+    until("it no longer listens", || TcpListener::bind(at).is_ok()).await;
 }
