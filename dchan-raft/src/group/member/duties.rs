@@ -17,7 +17,6 @@ use super::{
 use crate::group::{
     network::{
         AskError, ask,
-        followers::describe_lack,
         messages::{CopyState, Report, Request, Response},
     },
     status::{Replica, ReplicaState},
@@ -26,6 +25,9 @@ use crate::group::{
 
 /// For how long a leader may apply no committed entry before it hands over, because its disk hangs.
 const MAX_STALL: Duration = Duration::from_secs(5);
+
+/// Why a copy is missing, if no more is known.
+const SILENT: &str = "it does not answer";
 
 /// Runs for as long as the term lasts.
 pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadership>) -> Infallible {
@@ -38,12 +40,39 @@ pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadershi
     };
     let rounds = async {
         loop {
-            let pause = if duties.round().await { 1 } else { 8 };
+            let pause = tokio::select! {
+                biased;
+                is_busy = duties.round() => if is_busy { 1 } else { 8 },
+                never = report_silent_copies(engine, running) => match never {},
+            };
             engine.timers.sleep(engine.timing.heartbeat / 4 * pause).await;
         }
     };
     let ((), never) = tokio::join!(opening, rounds);
     never
+}
+
+/// Keeps the published copies true during a round, which can wait for seconds on a slow disk or node. An operator who
+/// sees all copies in step may destroy one.
+async fn report_silent_copies(engine: &Engine, running: &Running) -> Infallible {
+    loop {
+        engine.timers.sleep(engine.timing.heartbeat).await;
+        let copies = engine.status.borrow().copies.clone();
+        publish(engine, running, copies);
+    }
+}
+
+/// Publishes the copies. Those that were in step, and have stopped answering since, are missing.
+fn publish(engine: &Engine, running: &Running, mut copies: Vec<Replica>) {
+    let members = running.metrics(|now| now.membership_config.clone());
+    let answers =
+        |member| member == running.store.member || running.followers.answering(member).is_some();
+    for copy in &mut copies {
+        if copy.state == ReplicaState::InStep && !members_on(&members, copy.node).any(answers) {
+            copy.state = ReplicaState::Missing(SILENT.into());
+        }
+    }
+    engine.update_status(|status| status.copies = copies);
 }
 
 /// Offers the term to the user, once the state has all earlier entries and the group is established.
@@ -116,7 +145,7 @@ impl Duties<'_> {
         });
         let copies = self.copies(&seats, states, &members, &committed);
         let is_catching_up = copies.iter().any(|copy| copy.state == ReplicaState::CatchingUp);
-        self.engine.update_status(|status| status.copies = copies);
+        publish(self.engine, self.running, copies);
         let may_change = members.log_id() == committed.log_id()
             && self.term.has_lease()
             && has_applied_own_entry(self.running, self.term);
@@ -169,14 +198,9 @@ impl Duties<'_> {
             return Some(ReplicaState::InStep);
         }
         let follower = self.running.followers.answering(member)?;
-        let (matched, condition) = (follower.matched(self.term.term()), follower.condition);
-        Some(if follower.is_full && condition.free >= condition.reserve {
-            ReplicaState::Missing(format!(
-                "the disk of the node has {} bytes free, which is too little for a snapshot beside its old copy",
-                condition.free
-            ))
-        } else if follower.is_full {
-            ReplicaState::Missing(describe_lack("the node", condition.free, condition.reserve))
+        let matched = follower.matched(self.term.term());
+        Some(if follower.is_full {
+            ReplicaState::Missing(follower.describe_lack("the node"))
         } else if matched.is_some() && matched >= self.committed {
             ReplicaState::InStep
         } else {
@@ -265,7 +289,7 @@ impl Duties<'_> {
         others.retain(|member, _| seats.iter().all(|seat| seat.member != Some(**member)));
         let others = others.into_iter().map(|(member, host)| {
             let is_lost = seats.iter().any(|seat| seat.host.node == host.node);
-            let reason = if is_lost { "the node has lost this copy" } else { "it does not answer" };
+            let reason = if is_lost { "the node has lost this copy" } else { SILENT };
             let state =
                 self.state_of(*member).unwrap_or_else(|| ReplicaState::Missing(reason.into()));
             describe(host, Some(*member), false, state)

@@ -19,8 +19,7 @@ use crate::{
     group::{
         clock::Clock,
         config::Timing,
-        disk::Disk,
-        network::followers::{Followers, describe_lack},
+        network::followers::Followers,
         status::Deposed,
         store::raft_storage::Raft,
         types::{Batch, Data, MAX_ENTRY, MemberId, Output, TypeConfig, Vote, log_id},
@@ -43,7 +42,6 @@ pub(crate) struct Leadership {
     pub(super) timing: Timing,
     pub(super) timers: Timers,
     pub(super) clock: Arc<Clock>,
-    pub(super) disk: Arc<Disk>,
     pub(super) followers: Arc<Followers>,
     /// Held while an entry is on its way.
     pub(super) turn: tokio::sync::Mutex<()>,
@@ -125,8 +123,7 @@ impl Leadership {
     }
 
     pub(crate) fn lack_of_room(&self) -> Option<String> {
-        let (free, needed) = (self.disk.free(), self.disk.reserve());
-        let own = || (free < needed).then(|| describe_lack(self.addr.as_str(), free, needed));
+        let own = || self.followers.own_lack_of_room(self.addr.as_str());
         self.followers.lack_of_room().or_else(own)
     }
 

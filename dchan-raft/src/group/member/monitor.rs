@@ -127,7 +127,6 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
         timing: engine.timing,
         timers: engine.timers.clone(),
         clock: engine.clock.clone(),
-        disk: running.store.disk.clone(),
         followers: running.followers.clone(),
         turn: tokio::sync::Mutex::new(()),
         successor: OnceLock::new(),

@@ -132,25 +132,30 @@ impl Followers {
     /// Names the voters without room, if that leaves no majority that answers and has room.
     pub(crate) fn lack_of_room(&self) -> Option<String> {
         let state = self.state.lock();
-        let space = |member: &MemberId| match state.followers.get(member) {
-            _ if *member == self.me => Some((self.disk.free(), self.disk.reserve())),
-            Some(follower) if self.answers(follower) => {
-                Some((follower.condition.free, follower.condition.reserve))
-            }
-            _ => None,
+        let answering = |member| state.followers.get(&member).filter(|it| self.answers(it));
+        let has_room = |member: &&MemberId| match **member {
+            me if me == self.me => !self.disk.lacks_room(),
+            other => answering(other).is_some_and(Follower::has_room),
         };
-        let has_room =
-            |member: &&MemberId| space(member).is_some_and(|(free, needed)| free >= needed);
         let has_majority =
             |voters: &BTreeSet<_>| voters.iter().filter(has_room).count() > voters.len() / 2;
         if state.members.get_joint_config().iter().all(has_majority) {
             return None;
         }
         let described = state.members.voter_ids().filter_map(|voter| {
-            let (free, needed) = space(&voter).filter(|(free, needed)| free < needed)?;
-            Some(describe_lack(&state.members.get_node(&voter)?.addr, free, needed))
+            let addr = &state.members.get_node(&voter)?.addr;
+            if voter == self.me {
+                return self.own_lack_of_room(addr);
+            }
+            answering(voter).filter(|it| !it.has_room()).map(|it| it.describe_lack(addr))
         });
         described.reduce(|all, next| format!("{all}; {next}"))
+    }
+
+    /// Describes the disk of this member, which has the address `addr`, if it lacks the reserve.
+    pub(crate) fn own_lack_of_room(&self, addr: &str) -> Option<String> {
+        let (free, needed) = (self.disk.free(), self.disk.reserve());
+        (free < needed).then(|| describe_lack(addr, free, needed))
     }
 
     pub(crate) fn needed_from(&self) -> u64 {
@@ -187,8 +192,24 @@ impl Follower {
     pub(crate) fn matched(&self, term: u64) -> Option<LogId> {
         self.matched.filter(|(of, _)| *of == term).map(|(_, last)| last)
     }
+
+    /// Returns whether it can take payloads. Its reserve is of no use while it has no room for what it has missed.
+    fn has_room(&self) -> bool {
+        !self.is_full && self.condition.free >= self.condition.reserve
+    }
+
+    /// Describes the disk of a follower without room, whose node is called `name`.
+    pub(crate) fn describe_lack(&self, name: &str) -> String {
+        let Condition { free, reserve, .. } = self.condition;
+        if free < reserve {
+            return describe_lack(name, free, reserve);
+        }
+        format!(
+            "the disk of {name} has {free} bytes free, which is too little for a snapshot beside its old copy"
+        )
+    }
 }
 
-pub(crate) fn describe_lack(addr: &str, free: u64, needed: u64) -> String {
+fn describe_lack(addr: &str, free: u64, needed: u64) -> String {
     format!("the disk of {addr} has {free} bytes free, and must keep {needed} free")
 }

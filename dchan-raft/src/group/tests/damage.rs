@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     cluster::{Cluster, DIR, WAIT, secs},
     machine::Files,
-    toy::{Toy, payload},
+    toy::{Command, Toy, payload},
 };
 use crate::group::{ReplicaState, StoppedCopy, disk::record};
 
@@ -222,4 +222,18 @@ async fn a_damaged_copy_that_cannot_name_its_group_prevents_a_birth_on_empty_dis
     cluster.found(2).await.unwrap();
     cluster.assert_no_leader().await;
     cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_hangs_does_not_show_a_lost_copy_in_step() {
+    let mut cluster = Cluster::running(3).await;
+    let ((leader, _), lost) = (cluster.leader().await, cluster.followers().await[0]);
+    cluster.machines[&leader].state().latency = secs(1000);
+    let command = Command { add: vec![10], remove: vec![] };
+    timeout(secs(1), cluster.try_commit(&command, 10)).await.unwrap_err();
+    let state = |cluster: &Cluster| cluster.status(leader).copies.remove(lost as usize - 1).state;
+    assert_eq!(state(&cluster), ReplicaState::InStep);
+    cluster.wipe(lost).await;
+    sleep(secs(2)).await;
+    assert!(matches!(state(&cluster), ReplicaState::Missing(_)), "{:?}", state(&cluster));
 }

@@ -97,6 +97,28 @@ async fn one_full_follower_stops_nothing_and_returns_when_there_is_less_to_keep(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_follower_without_room_for_its_snapshot_is_not_counted_on() {
+    let mut cluster = Cluster::running(3).await;
+    let ((_, term), followers) = (cluster.leader().await, cluster.followers().await);
+    cluster.machines[&followers[0]].state().capacity = 40_000;
+    sleep(secs(1)).await;
+    cluster.add(10..200, 500).await;
+    sleep(secs(10)).await;
+    // The first has its reserve again. The second only has room for payloads that it must not refuse.
+    for (follower, free) in followers.iter().zip([30_000, 8000]) {
+        let mut machine = cluster.machines[follower].state();
+        machine.capacity = machine.used() + free;
+    }
+    sleep(secs(1)).await;
+    cluster.add(200..201, 500).await;
+    let reason = term.lack_of_room().unwrap();
+    assert!(reason.contains("for a snapshot") && reason.contains("must keep"), "{reason}");
+    cluster.remove(0..201).await;
+    cluster.check().await;
+    WAIT.until("there is room", || term.lack_of_room().is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_alone_lacks_room_hands_over() {
     let mut cluster = Cluster::running(3).await;
     let (full, term) = cluster.leader().await;
