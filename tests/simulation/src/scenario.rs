@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan::{Node, NotReady};
+use dchan::{Node, NotReady, overview::CopyState};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
@@ -26,7 +26,11 @@ pub(crate) async fn play(world: Arc<World>) -> Result<(), String> {
     wait_until(|| started(&world).map(drop)).await?;
     faults::inject(world.clone()).await;
     sleep_until(world.calm_at()).await;
-    wait_until(|| settled(&world)).await?;
+    let first_wait = wait_until(|| settled(&world)).await;
+    match make_room_for_majority(&world).await {
+        Some(()) => wait_until(|| settled(&world)).await?,
+        None => first_wait?,
+    }
     // Counts of missed broadcasts, and the last values of `keep_last`, follow within a heartbeat and a round trip.
     sleep(program::QUIET_TIME).await;
     for (process, node) in started(&world)? {
@@ -73,6 +77,20 @@ async fn start(world: Arc<World>, process: Arc<Process>) {
             process.end(Ending::Killed);
         }
     }
+}
+
+/// Enlarges the disks if one copy of the replicated queues is lost and another is full, as the manual tells an operator
+/// to. No majority is left that could admit a new copy.
+async fn make_room_for_majority(world: &World) -> Option<()> {
+    let process = world.process(world.leading_machine()?)?;
+    let node = process.node.lock().clone()?;
+    node.metrics().replica?.leader.filter(|leader| leader.full && leader.missing > 0)?;
+    let copies = process.run(async move { node.overview().next().await.copies }).await?;
+    let lost =
+        copies.iter().find(|it| it.votes && !it.founder && it.state == CopyState::Missing)?;
+    process.record(Event::Operated("make room", format!("{} has lost its copy", lost.node)));
+    world.enlarge_disks();
+    Some(())
 }
 
 async fn wait_until(condition: impl Fn() -> Result<(), String>) -> Result<(), String> {

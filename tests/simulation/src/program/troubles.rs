@@ -14,7 +14,6 @@ use super::{
 use crate::{
     history::{Content, Event, Kind},
     plan::{Clock, FaultKind, Feature},
-    world::Machine,
 };
 
 /// How long the overview may take to show a problem, or to drop it.
@@ -81,7 +80,7 @@ async fn expect_none(app: &App) {
 /// Enlarges the disks if a problem says that one is full, as an operator does. The model demands a cause for that.
 pub(super) fn make_room(app: &App, problem: &str) {
     if problem.contains("bytes free") {
-        app.world.machines.iter().for_each(|machine| machine.disk.resize(4 * Machine::DISK_BYTES));
+        app.world.enlarge_disks();
         app.record(Event::DisksEnlarged);
     }
 }

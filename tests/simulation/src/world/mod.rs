@@ -136,6 +136,10 @@ impl World {
         (0..self.machines.len()).find(|at| self.process(*at).is_some_and(leads))
     }
 
+    pub(crate) fn enlarge_disks(&self) {
+        self.machines.iter().for_each(|machine| machine.disk.resize(4 * Machine::DISK_BYTES));
+    }
+
     /// Returns the builder for the node of a machine.
     pub(crate) fn builder(&self, machine: &Machine) -> Builder {
         let (plan, own) = (&self.plan, &self.plan.machines[machine.number]);
