@@ -35,6 +35,8 @@ pub(crate) enum Event {
     Operated(&'static str, String),
 
     // Ends of channels.
+    /// A receiver or a worker of this channel begins to open. It can get messages before it is open.
+    ConsumerOpening(&'static str),
     Opened(EndId, &'static str, End),
     /// The end is about to be closed or dropped.
     Closing(EndId),

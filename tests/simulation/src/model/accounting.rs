@@ -125,9 +125,8 @@ fn lost_attempts(run: &Run<'_>, message: &Message<'_>) -> usize {
 
 /// Returns the processes with consumers that the sender may have given up on while they had the message.
 fn lost_consumers(run: &Run<'_>, message: &Message<'_>, until: Duration) -> BTreeSet<ProcessId> {
-    let consumers = run.facts.consumers(message.channel);
-    let processes: BTreeSet<_> = consumers.map(|end| end.process).collect();
+    let processes = run.facts.consuming.get(message.channel).into_iter().flatten();
     let period = message.offered.at..until;
     let is_lost = |at: &ProcessId| run.timeline.may_lose(message.process, *at, period.clone());
-    processes.into_iter().filter(is_lost).collect()
+    processes.copied().filter(is_lost).collect()
 }

@@ -1,6 +1,10 @@
 //! An index of the history: what happened to each message and each end.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
 
 use dchan::{NodeId, ReceiptError};
 
@@ -24,6 +28,8 @@ pub(super) struct Moment {
 pub(super) struct Facts<'a> {
     pub(super) messages: BTreeMap<MessageId, Message<'a>>,
     pub(super) ends: BTreeMap<EndId, OpenEnd>,
+    /// The processes that have begun to open a receiver or a worker, by channel.
+    pub(super) consuming: BTreeMap<&'static str, BTreeSet<ProcessId>>,
     /// The id of each process's node, and when it started.
     pub(super) nodes: BTreeMap<ProcessId, (NodeId, Duration)>,
     /// The names that become replicated during the run.
@@ -139,6 +145,9 @@ impl<'a> Facts<'a> {
     fn add(&mut self, now: Moment, process: ProcessId, event: &'a Event) -> Option<()> {
         match *event {
             Event::Started(node) => _ = self.nodes.insert(process, (node, now.at)),
+            Event::ConsumerOpening(channel) => {
+                self.consuming.entry(channel).or_default().insert(process);
+            }
             Event::Opened(id, channel, kind) => {
                 let (closing, is_drained, idle, messages) = Default::default();
                 let end = OpenEnd {

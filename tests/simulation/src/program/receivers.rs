@@ -144,6 +144,9 @@ impl<T: Message> Session<T> {
         if options.settles_on_next {
             open = open.settle_on_next();
         }
+        if !options.is_tap {
+            channel.record(Event::ConsumerOpening(name));
+        }
         let receiver = channel.expect("opening a receiver", open.await)?;
         let id = channel.opened(name, End::Receiver(options));
         Some(Self { channel, id, options, receiver })

@@ -63,6 +63,7 @@ async fn open_steady(channel: Channel) {
 
 impl<T: Message> Session<T> {
     async fn open(channel: Channel, slots: usize, is_steady: bool) -> Option<Self> {
+        channel.record(Event::ConsumerOpening(channel.name()));
         let opened = channel.node.worker::<T>(channel.name()).at_once(slots).await;
         let worker = channel.expect("opening a worker", opened)?;
         let id =
