@@ -39,6 +39,7 @@ async fn the_page_works_in_a_browser() {
         a_failed_job_is_tried_again,
         everything_is_done_by_keyboard,
         names_stay_text,
+        a_copy_without_a_vote_is_not_in_step,
         it_fits_a_phone_and_the_dark,
         a_server_that_is_gone_makes_the_page_old,
         numbers_have_the_form_of_other_programs,
@@ -65,6 +66,14 @@ fn names(table: &str) -> String {
     format!(
         "[...document.querySelectorAll('#{table} td a')].map((name) => name.textContent).join(' ')"
     )
+}
+
+fn a_copy_without_a_vote_is_not_in_step(browser: &Browser, page: &Answer) {
+    let mut shop: serde_json::Value = serde_json::from_str(SHOP).unwrap();
+    shop["copies"] = json!([{ "node": shop["nodes"][0]["name"], "state": "in-step" }]);
+    let server = Pretended::start(page.clone(), serde_json::from_value(shop).unwrap());
+    browser.open(&format!("http://{}/", server.at));
+    browser.until("document.querySelector('#nodes')?.textContent.includes('no vote yet')");
 }
 
 fn numbers_are_live_and_move_no_row(browser: &Browser, page: &Answer) {

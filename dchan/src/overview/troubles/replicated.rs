@@ -114,8 +114,9 @@ fn full(reason: &str) -> Trouble {
 fn missing(copy: &CopyRow, all: &[CopyRow]) -> Trouble {
     let voters = all.iter().filter(|copy| copy.votes);
     let working = voters.clone().filter(|copy| copy.state != CopyState::Missing).count();
-    let (level, risk) = match working.saturating_sub(voters.count() / 2 + 1) {
-        0 => (CRITICAL, " If another copy fails, the queues stop."),
+    let (level, risk) = match working.checked_sub(voters.count() / 2 + 1) {
+        None => (CRITICAL, " Too few copies are left, so the queues have stopped."),
+        Some(0) => (CRITICAL, " If another copy fails, the queues stop."),
         _ => (WARNING, ""),
     };
     let what = format!("the copy of the replicated queues on {} is missing", copy.node);

@@ -1,7 +1,7 @@
 //! The tables of the first page: channels, services and nodes.
 
 use dchan::overview::{
-    ChannelRow, NodeRow, ServiceRow, Snapshot,
+    ChannelRow, CopyState, NodeRow, ServiceRow, Snapshot,
     units::{millis, short, time},
 };
 
@@ -217,6 +217,8 @@ pub(super) fn role(node: &NodeRow) -> &'static str {
 pub(super) fn copy(of: &Snapshot, node: &NodeRow) -> String {
     match of.copies.iter().find(|copy| copy.node == node.name) {
         Some(copy) if copy.leads => format!("{}, leads", copy.state),
+        // Operators wait for "in step" before they give up another copy, which is safe only once this one votes.
+        Some(copy) if copy.state == CopyState::InStep && !copy.votes => "no vote yet".into(),
         Some(copy) => copy.state.to_string(),
         None => String::new(),
     }
@@ -231,4 +233,25 @@ pub(super) fn known(number: Option<f64>, format: fn(f64) -> String, look: Capabi
 pub(super) fn busy(busy: u64, places: u64) -> Cell {
     let text = format!("{}/{}", short(busy as f64), short(places as f64));
     Cell { number: busy as f64, ..Cell::text(text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_is_in_step_only_once_it_votes() {
+        for (state, votes, shown) in [
+            ("in-step", true, "in step"),
+            ("in-step", false, "no vote yet"),
+            ("missing", false, "missing"),
+        ] {
+            let copies = json!([{ "node": "a", "state": state, "votes": votes }]);
+            let snapshot = json!({ "nodes": [{ "name": "a" }], "copies": copies });
+            let snapshot: Snapshot = serde_json::from_value(snapshot).unwrap();
+            assert_eq!(copy(&snapshot, &snapshot.nodes[0]), shown);
+        }
+    }
 }
