@@ -288,7 +288,9 @@ impl Duties<'_> {
         let mut others: BTreeMap<_, _> = committed.nodes().chain(members.nodes()).collect();
         others.retain(|member, _| seats.iter().all(|seat| seat.member != Some(**member)));
         let others = others.into_iter().map(|(member, host)| {
-            let is_lost = seats.iter().any(|seat| seat.host.node == host.node);
+            // A founder that has lost its whole disk returns at its address with a new id.
+            let is_lost =
+                seats.iter().any(|seat| seat.host.node == host.node || seat.host.addr == host.addr);
             let reason = if is_lost { "the node has lost this copy" } else { SILENT };
             let state =
                 self.state_of(*member).unwrap_or_else(|| ReplicaState::Missing(reason.into()));

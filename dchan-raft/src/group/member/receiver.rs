@@ -31,6 +31,8 @@ pub(super) struct Receiver {
     transfer: Arc<Mutex<Option<Transfer>>>,
     /// Whether a snapshot that cannot be loaded has been logged. The leader sends it again and again.
     has_warned: AtomicBool,
+    /// Whether the last offer was refused for lack of room. Only the first refusal in a row is logged.
+    is_full: AtomicBool,
 }
 
 struct Transfer {
@@ -43,7 +45,7 @@ struct Transfer {
 
 impl Receiver {
     pub(super) fn new(store: Arc<Store>) -> Self {
-        Self { store, transfer: Arc::default(), has_warned: AtomicBool::new(false) }
+        Self { store, transfer: Arc::default(), has_warned: false.into(), is_full: false.into() }
     }
 
     /// Begins a transfer of `size` bytes. Returns `false` if the disk has no room for it.
@@ -66,7 +68,12 @@ impl Receiver {
             *transfer = Some(Transfer { id, vote, parts: 0, incoming, updated: Instant::now() });
             Ok(true)
         };
-        self.store.disk.run(begin).await
+        let has_room = self.store.disk.run(begin).await?;
+        let was_full = self.is_full.swap(!has_room, Relaxed);
+        if !has_room && !was_full {
+            warn!(target: TARGET, "this node has no room for a snapshot of the replicated queues: `dchan founders` shows how much it needs");
+        }
+        Ok(has_room)
     }
 
     /// Stores a part. An error ends the transfer.

@@ -48,6 +48,8 @@ pub(crate) struct Follower {
     matched: Option<(u64, LogId)>,
     /// Whether it has refused the last entries or snapshot for lack of room.
     pub(crate) is_full: bool,
+    /// The size of the snapshot, if that is what it has refused last.
+    refused_snapshot: Option<u64>,
     /// When it last took a part of a snapshot.
     received_at: Option<Instant>,
 }
@@ -66,8 +68,14 @@ impl Followers {
 
     pub(crate) fn on_answer(&self, member: MemberId, condition: Condition) {
         let heard_at = Instant::now();
-        let new =
-            Follower { heard_at, condition, matched: None, is_full: false, received_at: None };
+        let new = Follower {
+            heard_at,
+            condition,
+            matched: None,
+            is_full: false,
+            refused_snapshot: None,
+            received_at: None,
+        };
         let mut state = self.state.lock();
         let follower = state.followers.entry(member).or_insert(new);
         (follower.heard_at, follower.condition) = (heard_at, condition);
@@ -83,9 +91,12 @@ impl Followers {
         });
     }
 
-    pub(crate) fn on_full(&self, member: MemberId, condition: Condition) {
+    /// Records that a follower has no room for entries, or for a snapshot of this size.
+    pub(crate) fn on_full(&self, member: MemberId, condition: Condition, snapshot: Option<u64>) {
         self.on_answer(member, condition);
-        self.update(member, |follower| follower.is_full = true);
+        self.update(member, |follower| {
+            (follower.is_full, follower.refused_snapshot) = (true, snapshot);
+        });
     }
 
     pub(crate) fn on_part_taken(&self, member: MemberId) {
@@ -201,12 +212,16 @@ impl Follower {
     /// Describes the disk of a follower without room, whose node is called `name`.
     pub(crate) fn describe_lack(&self, name: &str) -> String {
         let Condition { free, reserve, .. } = self.condition;
-        if free < reserve {
-            return describe_lack(name, free, reserve);
+        match self.refused_snapshot.filter(|_| self.is_full) {
+            Some(size) => format!(
+                "the disk of {name} has {free} bytes free, and needs {} for a snapshot and its reserve",
+                size.saturating_add(reserve)
+            ),
+            None if free < reserve => describe_lack(name, free, reserve),
+            None => format!(
+                "the disk of {name} has {free} bytes free, which is too little for the next entries"
+            ),
         }
-        format!(
-            "the disk of {name} has {free} bytes free, which is too little for a snapshot beside its old copy"
-        )
     }
 }
 

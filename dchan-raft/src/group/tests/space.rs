@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
+use tracing::Level;
 
 use super::{
     cluster::{Cluster, SEGMENT, WAIT, secs},
     toy::Command,
 };
-use crate::group::ReplicaState;
+use crate::{cluster_tests::log_capture::LogCapture, group::ReplicaState};
 
 async fn assert_shrinks_to(cluster: &Cluster, bytes: u64) {
     let largest = || cluster.machines.values().map(|machine| machine.state().used()).max().unwrap();
@@ -116,6 +117,29 @@ async fn a_follower_without_room_for_its_snapshot_is_not_counted_on() {
     cluster.remove(0..201).await;
     cluster.check().await;
     WAIT.until("there is room", || term.lack_of_room().is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_room_that_a_full_follower_is_said_to_need_is_enough() {
+    let (log, _guard) = LogCapture::start(Level::WARN);
+    let mut cluster = Cluster::running(3).await;
+    let ((leader, _), full) = (cluster.leader().await, cluster.followers().await[0]);
+    cluster.machines[&full].state().capacity = 40_000;
+    let mut needed = 0;
+    for first in [10, 210] {
+        cluster.add(first..first + 200, 500).await;
+        let has_grown = || {
+            let copy = cluster.status(leader).copies.remove(full as usize - 1);
+            let ReplicaState::Missing(reason) = copy.state else { return None };
+            let bytes: u64 = reason.split_once("needs ")?.1.split_once(' ')?.0.parse().unwrap();
+            (bytes > needed + 90_000).then_some(bytes)
+        };
+        needed = WAIT.until("the need includes the new payloads", has_grown).await;
+    }
+    assert_eq!(log.lines_with("no room for a snapshot").len(), 1, "{}", log.text());
+    let used = cluster.machines[&full].state().used();
+    cluster.machines[&full].state().capacity = used + needed;
+    cluster.check().await;
 }
 
 #[tokio::test(start_paused = true)]
