@@ -61,9 +61,9 @@ pub struct ReplicaMetrics {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct QueueLeaderMetrics {
-    /// The number of founders whose copy is up to date, including the leader.
+    /// The number of founders whose copy is up to date and votes, including the leader.
     pub in_step: usize,
-    /// The number of founders whose copy is catching up.
+    /// The number of founders whose copy is catching up, or has no vote yet.
     pub catching_up: usize,
     /// The number of founders that do not answer, or cannot keep a copy.
     pub missing: usize,

@@ -14,6 +14,8 @@ pub(super) struct Replicated {
     pub(super) members: Vec<String>,
     /// What their leader reports. `None` if no leader has answered the last question.
     pub(super) leader: Option<LeaderReport>,
+    /// The address of a leader that no majority follows, and which copies it waits for.
+    pub(super) lack_of_majority: Option<(String, String)>,
     /// The last report of the queues. It outlasts its leader, so that the jobs do not vanish during an election.
     pub(super) queues: Vec<QueueReport>,
     /// The address of the node that has sent that report.
@@ -31,10 +33,13 @@ impl Replicated {
         let reports = answering.filter_map(|node| Some((&node.addr, node.report.as_ref()?)));
         let replicas =
             reports.filter_map(|(addr, report)| Some((addr, report, report.replica.as_ref()?)));
-        (self.members, self.leader) = (listed_members(view), None);
+        (self.members, self.leader, self.lack_of_majority) = (listed_members(view), None, None);
         self.queues.iter_mut().for_each(|queue| (queue.pushed, queue.done) = (0.0, 0.0));
         for (addr, report, replica) in replicas {
             self.members.extend(replica.has_copy.then(|| addr.clone()));
+            if let Some(lack) = &replica.lack_of_majority {
+                self.lack_of_majority = Some((addr.clone(), lack.clone()));
+            }
             // During a handover, two nodes may each have answered as the leader. Only one of them counts.
             if replica.leader.is_some() {
                 (self.leader, self.from) = (replica.leader.clone(), addr.clone());

@@ -52,6 +52,8 @@ pub(crate) struct ReplicaReport {
     pub(crate) fault: Option<String>,
     /// Set if the node leads, and a majority follows it.
     pub(crate) leader: Option<LeaderReport>,
+    /// Which copies the node waits for, if it is elected and no majority follows it.
+    pub(crate) lack_of_majority: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -148,6 +148,22 @@ fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majori
 }
 
 #[test]
+fn a_leader_without_a_majority_names_the_copies_that_it_waits_for() {
+    let (cluster, mut nodes) = three();
+    ok(&cluster, "push mails --replicated", "a\n");
+    let survivor = leader(&cluster);
+    let others = [(survivor + 1) % 3, (survivor + 2) % 3];
+    others.into_iter().for_each(|at| nodes[at].kill());
+    for command in ["top --json", "jobs mails --pause"] {
+        let ran = run(&cluster, command, "");
+        let said = ran.out + &ran.err;
+        let copies = said.split_once("waits for a majority of the copies [").expect(&said).1;
+        let copies = copies.split_once(']').unwrap().0;
+        assert!(others.iter().all(|at| copies.contains(&cluster.founders[*at])), "{said}");
+    }
+}
+
+#[test]
 fn a_change_of_founders_waits_for_the_queues() {
     let (mut cluster, mut old) = one();
     ok(&cluster, "push mails --replicated", "a\n");

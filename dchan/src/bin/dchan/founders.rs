@@ -102,7 +102,7 @@ async fn is_moving(node: &Node, change: &FounderChange) -> bool {
 
 fn not_moved(error: &MembershipError) -> Failure {
     let error = anyhow!(
-        "{error}. Keep any former founder running until `dchan founders` no longer names it"
+        "{error}. Keep any former founder running until `dchan founders` succeeds and no longer names it"
     );
     Failure::new(Exit::NoAnswer, error)
 }

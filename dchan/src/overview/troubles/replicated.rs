@@ -20,7 +20,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         troubles.extend(no_leader(snapshot, replicated));
         return troubles;
     };
-    troubles.extend(leader.lack_of_room.as_deref().map(full));
+    troubles.extend(leader.lack_of_room.as_deref().map(|reason| full(reason, &leader.copies)));
     let is_explained =
         |copy: &CopyRow| match parts.nodes.iter().find(|(node, _)| *node == copy.node) {
             Some((_, said)) => said.uptime < START_SECONDS || fault_of(said).is_some(),
@@ -30,7 +30,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
                 .iter()
                 .any(|node| node.name == copy.node && node.votes && node.silent < SILENT_SECONDS),
         };
-    let lost = leader.copies.iter().filter(|copy| copy.founder && copy.state == CopyState::Missing);
+    let lost = leader.copies.iter().filter(|copy| is_missed(copy, &leader.copies));
     troubles
         .extend(lost.filter(|copy| !is_explained(copy)).map(|copy| missing(copy, &leader.copies)));
     troubles
@@ -81,10 +81,17 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
         replicated.members.iter().map(String::as_str).filter(|addr| !answers(addr)).collect();
     let shown =
         if replicated.queues.is_empty() { "are not shown" } else { "are shown as last seen" };
+    let cause = match &replicated.lack_of_majority {
+        Some((node, lack)) => format!(" {node} reports “{lack}”."),
+        None => String::new(),
+    };
     let why = format!(
-        "Their pushes fail, no job begins, and their jobs {shown}. If most copies are lost for good, see `dchan recover --help`."
+        "Their pushes fail, no job begins, and their jobs {shown}.{cause} If most copies are lost for good, see `dchan recover --help`."
     );
     let todo = match down[..] {
+        [] if !cause.is_empty() => {
+            "Start those nodes, or fix the cause, such as a full disk. Keep their files.".into()
+        }
         [] => "Check that a majority of the founders are running and can reach each other.".into(),
         _ => format!("Start the founders that are down: {}.", list(&down)),
     };
@@ -105,24 +112,83 @@ fn broken(node: &str, fault: &str) -> Trouble {
     .todo("Fix the reported fault. Do not delete files unless it says so.")
 }
 
-fn full(reason: &str) -> Trouble {
+fn full(reason: &str, all: &[CopyRow]) -> Trouble {
+    let or_work = if spare_votes(all).is_some() { ", or let workers finish jobs" } else { "" };
     Trouble::new(CRITICAL, "disk-full", "the replicated queues are rejecting new jobs".into())
         .why(format!("“{reason}”"))
-        .todo("Free disk space, or let workers finish jobs. Do not delete queue files.")
+        .todo(format!("Free disk space{or_work}. Do not delete queue files."))
+}
+
+/// Returns how many more copies may fail, or `None` if no majority works.
+fn spare_votes(all: &[CopyRow]) -> Option<usize> {
+    let voters = all.iter().filter(|copy| copy.votes);
+    let working = voters.clone().filter(|copy| copy.state != CopyState::Missing).count();
+    working.checked_sub(voters.count() / 2 + 1)
+}
+
+/// Returns whether an operator should bring a copy back. That of a former founder matters if the queues have stopped.
+fn is_missed(copy: &CopyRow, all: &[CopyRow]) -> bool {
+    let is_replaced = all.iter().any(|other| other.founder && other.node == copy.node);
+    let is_needed = copy.votes && !is_replaced && spare_votes(all).is_none();
+    copy.state == CopyState::Missing && (copy.founder || is_needed)
 }
 
 fn missing(copy: &CopyRow, all: &[CopyRow]) -> Trouble {
-    let voters = all.iter().filter(|copy| copy.votes);
-    let working = voters.clone().filter(|copy| copy.state != CopyState::Missing).count();
-    let (level, risk) = match working.checked_sub(voters.count() / 2 + 1) {
-        None => (CRITICAL, " Too few copies are left, so the queues have stopped."),
-        Some(0) => (CRITICAL, " If another copy fails, the queues stop."),
-        _ => (WARNING, ""),
+    const REPLACE: &str = "If it is lost, run `dchan founders replace`.";
+    const KEEP: &str = "Keep its files: the queues cannot move to another founder now.";
+    let (level, risk, otherwise) = match spare_votes(all) {
+        None => (CRITICAL, " Too few copies are left, so the queues have stopped.", KEEP),
+        Some(0) => (CRITICAL, " If another copy fails, the queues stop.", REPLACE),
+        _ => (WARNING, "", REPLACE),
     };
     let what = format!("the copy of the replicated queues on {} is missing", copy.node);
     Trouble::new(level, "copy-missing", what)
         .on("node", &copy.node)
         .cells(&["copy"])
         .why(format!("Their leader reports “{}”.{risk}", copy.reason))
-        .todo("Start or fix that founder. If it is lost, run `dchan founders replace`.")
+        .todo(format!("Start that node, or fix the cause, such as a full disk. {otherwise}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn voter(node: &str, state: CopyState, founder: bool) -> CopyRow {
+        CopyRow { node: node.into(), state, founder, votes: true, ..CopyRow::default() }
+    }
+
+    #[test]
+    fn level_and_advice_depend_on_the_voters_that_are_left() {
+        for (lost, working, level, ending) in [
+            (1, 4, WARNING, "”."),
+            (1, 2, CRITICAL, "If another copy fails, the queues stop."),
+            (2, 1, CRITICAL, "the queues have stopped."),
+        ] {
+            let mut all = vec![voter("lost", CopyState::Missing, true); lost];
+            all.extend(vec![voter("working", CopyState::InStep, true); working]);
+            all.push(CopyRow { votes: false, ..voter("new", CopyState::InStep, true) });
+            let trouble = missing(&all[0], &all);
+            assert!(trouble.level == level && trouble.why.ends_with(ending), "{trouble:?}");
+            assert_eq!(trouble.todo.contains("founders replace"), working > lost);
+            assert_eq!(full("", &all).todo.contains("workers"), working > lost);
+        }
+    }
+
+    #[test]
+    fn a_former_founder_is_missed_only_if_the_queues_have_stopped() {
+        let missed = |all: &[CopyRow]| {
+            let missed = all.iter().filter(|copy| is_missed(copy, all));
+            missed.map(|copy| copy.node.clone()).collect::<Vec<_>>()
+        };
+        let mut all = vec![
+            voter("a", CopyState::InStep, true),
+            voter("b", CopyState::InStep, true),
+            voter("former", CopyState::Missing, false),
+        ];
+        assert!(missed(&all).is_empty());
+        // The founder b loses its copy, and begins a new one.
+        all[1].votes = false;
+        all.push(voter("b", CopyState::Missing, false));
+        assert_eq!(missed(&all), ["former"]);
+    }
 }

@@ -125,8 +125,11 @@ impl Member {
             }
         }
         let Some(leader) = self.leader() else { return self.redirect() };
-        let reason = "no majority of the founders follows it".into();
-        leader.answer(request).await.unwrap_or(Answer::NotLeader { leader: None, reason })
+        leader.answer(request).await.unwrap_or_else(|| {
+            let reason = wait_for_copies(&self.group.status().borrow().copies)
+                .unwrap_or_else(|| "no majority of the founders follows it".into());
+            Answer::NotLeader { leader: None, reason }
+        })
     }
 
     /// Waits until this node leads, or knows that another one does.
@@ -152,8 +155,8 @@ impl Member {
     }
 }
 
-/// Says which copies an elected leader lacks while it cannot begin its term.
-fn wait_for_copies(copies: &[Replica]) -> Option<String> {
+/// Says which copies an elected leader lacks while no majority follows it.
+pub(super) fn wait_for_copies(copies: &[Replica]) -> Option<String> {
     let missing = copies.iter().filter_map(|copy| match (&copy.state, &copy.addr) {
         (ReplicaState::Missing(reason), Some(addr)) => Some(format!("{addr}: {reason}")),
         _ => None,

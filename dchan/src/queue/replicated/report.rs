@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
-use dchan_core::{NodeId, ReplicaMetrics};
+use dchan_core::{NodeId, QueueLeaderMetrics, ReplicaMetrics};
 use dchan_raft::internal::{MEMBER_TAG, Replica, ReplicaState, Status};
 
-use super::{Replicated, leader::Leader, member::Member};
+use super::{
+    Replicated,
+    leader::Leader,
+    member::{Member, wait_for_copies},
+};
 use crate::overview::{
     copies::{CopyRow, CopyState},
     report::{LeaderReport, ReplicaReport, SeenQueue},
@@ -20,7 +24,13 @@ impl Replicated {
             copies: copy_rows(self.node.id(), &status.copies),
             lack_of_room: leader.lack_of_room(),
         });
-        Some(ReplicaReport { has_copy: member.has_copy(&status), fault: status.fault, leader })
+        let lack_of_majority = wait_for_copies(&status.copies).filter(|_| leader.is_none());
+        Some(ReplicaReport {
+            has_copy: member.has_copy(&status),
+            fault: status.fault,
+            leader,
+            lack_of_majority,
+        })
     }
 
     /// Returns the reports of the replicated queues if this node leads them.
@@ -48,15 +58,10 @@ impl Member {
         if !self.has_copy(&status) {
             return None;
         }
-        let count = |is: fn(&ReplicaState) -> bool| {
-            status.copies.iter().filter(|copy| copy.is_founder && is(&copy.state)).count()
-        };
         let mut metrics = ReplicaMetrics::default();
         metrics.leader = self.leader_with_majority().map(|leader| {
             let mut led = leader.metrics();
-            led.in_step = count(|state| *state == ReplicaState::InStep);
-            led.catching_up = count(|state| *state == ReplicaState::CatchingUp);
-            led.missing = count(|state| matches!(state, ReplicaState::Missing(_)));
+            count_copies(&status.copies, &mut led);
             led
         });
         let follows = status.leader.is_some_and(|leader| leader != self.node.id());
@@ -78,6 +83,17 @@ impl Member {
     }
 }
 
+/// Counts the copies of the founders. One without a vote is not in step, because it cannot stand in for another yet.
+fn count_copies(copies: &[Replica], metrics: &mut QueueLeaderMetrics) {
+    for copy in copies.iter().filter(|copy| copy.is_founder) {
+        match copy.state {
+            ReplicaState::InStep if copy.votes => metrics.in_step += 1,
+            ReplicaState::InStep | ReplicaState::CatchingUp => metrics.catching_up += 1,
+            ReplicaState::Missing(_) => metrics.missing += 1,
+        }
+    }
+}
+
 /// Describes the copies that the queues depend on, in the order of their addresses.
 pub(crate) fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
     let row = |copy: &Replica| {
@@ -94,4 +110,29 @@ pub(crate) fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
         copies.iter().filter(|copy| copy.is_founder || copy.votes).map(row).collect();
     rows.sort_by(|a, b| (&a.node, !a.founder).cmp(&(&b.node, !b.founder)));
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_without_a_vote_counts_as_catching_up() {
+        let copy = |is_founder, votes, state| Replica {
+            node: NodeId(1),
+            addr: None,
+            is_founder,
+            votes,
+            state,
+        };
+        let copies = [
+            copy(true, true, ReplicaState::InStep),
+            copy(true, false, ReplicaState::InStep),
+            copy(true, true, ReplicaState::Missing("it is down".into())),
+            copy(false, true, ReplicaState::InStep),
+        ];
+        let mut metrics = QueueLeaderMetrics::default();
+        count_copies(&copies, &mut metrics);
+        assert_eq!((metrics.in_step, metrics.catching_up, metrics.missing), (1, 1, 1));
+    }
 }

@@ -268,7 +268,8 @@ A change is refused, with exit code 1, unless a majority of the old and of the n
 that the change may still happen. After a change, put the new list of founders into --peers on every node.
 
 If the cluster has replicated queues, a new founder needs a data directory, and the command waits until the queues have
-moved. Do not switch a removed founder off before it has exited with code 0, or `dchan founders` no longer names it.
+moved. Do not switch a removed founder off before it has exited with code 0, or `dchan founders` succeeds and no longer
+names it.
 
 "
 );
