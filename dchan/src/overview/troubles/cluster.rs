@@ -158,9 +158,12 @@ fn silence(node: &NodeRow) -> Trouble {
         (0, of) => trouble
             .why(format!("None of the {of} other nodes can reach it."))
             .todo("Check that its process is running and that its host is reachable."),
-        (hears, of) => trouble
-            .why(format!("{hears} of {of} other nodes can reach it."))
-            .todo(format!("Check the network between it and {}.", list(&deaf))),
+        (hears, of) => {
+            trouble.why(format!("{hears} of {of} other nodes can reach it.")).todo(match deaf[..] {
+                [] => "Check whether that node or this one is overloaded.".into(),
+                _ => format!("Check the network between it and {}.", list(&deaf)),
+            })
+        }
     }
 }
 
@@ -192,4 +195,15 @@ fn links(snapshot: &Snapshot) -> Vec<Trouble> {
             .todo("Check the network between the two nodes.")
     };
     pairs.into_iter().map(trouble).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_node_that_all_others_reach_is_not_blamed_on_a_link() {
+        let trouble = silence(&NodeRow { hears: 5, of: 5, ..NodeRow::default() });
+        assert!(trouble.todo.contains("overloaded"), "{trouble:?}");
+    }
 }
