@@ -29,6 +29,9 @@ pub(crate) async fn play(world: Arc<World>) -> Result<(), String> {
     let first_wait = wait_until(|| settled(&world)).await;
     match make_room_for_majority(&world).await {
         Some(()) => wait_until(|| settled(&world)).await?,
+        None if first_wait.is_err() && make_room_for_leader(&world).await.is_some() => {
+            wait_until(|| settled(&world)).await?;
+        }
         None => first_wait?,
     }
     // Counts of missed broadcasts, and the last values of `keep_last`, follow within a heartbeat and a round trip.
@@ -91,6 +94,17 @@ async fn make_room_for_majority(world: &World) -> Option<()> {
     process.record(Event::Operated("make room", format!("{} has lost its copy", lost.node)));
     world.enlarge_disks();
     Some(())
+}
+
+/// Does the same if the leader was lost too. Its successor cannot begin its term, and the overview must name both causes.
+async fn make_room_for_leader(world: &World) -> Option<()> {
+    let (process, node) = started(world).ok()?.pop()?;
+    let troubles = process.run(async move { node.overview().next().await.troubles }).await?;
+    let why = &troubles.iter().find(|trouble| trouble.kind == "queues-no-leader")?.why;
+    (why.contains("for a snapshot") && why.contains("has lost this copy")).then(|| {
+        process.record(Event::MadeRoomForLeader);
+        world.enlarge_disks();
+    })
 }
 
 async fn wait_until(condition: impl Fn() -> Result<(), String>) -> Result<(), String> {

@@ -33,6 +33,8 @@ pub(crate) enum Event {
     Tagged(bool),
     /// A step of the operator, or its outcome, with details.
     Operated(&'static str, String),
+    /// The operator has enlarged the disks, because a full and a lost copy left the replicated queues without a leader.
+    MadeRoomForLeader,
 
     // Ends of channels.
     /// A receiver or a worker of this channel begins to open. It can get messages before it is open.

@@ -15,7 +15,7 @@ use super::{
     timeline::{FOREVER, RECOVERY, meet},
 };
 use crate::{
-    history::{ProcessId, PushResult},
+    history::{Event, ProcessId, PushResult},
     plan::{FaultKind, Focus},
     world::Machine,
 };
@@ -131,6 +131,15 @@ fn must_answer(run: &Run<'_>, process: ProcessId, period: &Period) -> bool {
     !timeline.has_fault(DiskFull, None, Duration::ZERO..period.end)
         && ((timeline.is_calm(period.clone()) && (0..plan.machines.len()).all(is_up))
             || spares.any(is_served))
+        && !waits_for_room(run, period)
+}
+
+/// Whether a copy was lost, and the operator has yet to make room for a full one (`docs/replica-files.md`).
+fn waits_for_room(run: &Run<'_>, period: &Period) -> bool {
+    let has_had = |kind| run.timeline.has_fault(kind, None, Duration::ZERO..period.end);
+    let mut later = run.history.iter().filter(|entry| period.start < entry.at + RECOVERY);
+    (has_had(FaultKind::CopyDamage) || has_had(FaultKind::DiskLost))
+        && later.any(|entry| matches!(entry.event, Event::MadeRoomForLeader))
 }
 
 /// Whether the founders are those of the plan during the whole run.
