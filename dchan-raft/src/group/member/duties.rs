@@ -43,7 +43,7 @@ pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadershi
             let pause = tokio::select! {
                 biased;
                 is_busy = duties.round() => if is_busy { 1 } else { 8 },
-                never = report_silent_copies(engine, running) => match never {},
+                never = report_missing_copies(engine, running) => match never {},
             };
             engine.timers.sleep(engine.timing.heartbeat / 4 * pause).await;
         }
@@ -54,7 +54,7 @@ pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadershi
 
 /// Keeps the published copies true during a round, which can wait for seconds on a slow disk or node. An operator who
 /// sees all copies in step may destroy one.
-async fn report_silent_copies(engine: &Engine, running: &Running) -> Infallible {
+async fn report_missing_copies(engine: &Engine, running: &Running) -> Infallible {
     loop {
         engine.timers.sleep(engine.timing.heartbeat).await;
         let copies = engine.status.borrow().copies.clone();
@@ -62,15 +62,21 @@ async fn report_silent_copies(engine: &Engine, running: &Running) -> Infallible 
     }
 }
 
-/// Publishes the copies. Those that were in step, and have stopped answering since, are missing.
+/// Publishes the copies. Those that were in step, and have stopped answering or run out of room since, are missing.
 fn publish(engine: &Engine, running: &Running, mut copies: Vec<Replica>) {
     let members = running.metrics(|now| now.membership_config.clone());
-    let answers =
-        |member| member == running.store.member || running.followers.answering(member).is_some();
-    for copy in &mut copies {
-        if copy.state == ReplicaState::InStep && !members_on(&members, copy.node).any(answers) {
-            copy.state = ReplicaState::Missing(SILENT.into());
-        }
+    let own = members.get_node(&running.store.member).map(Host::id);
+    let in_step = copies.iter_mut().filter(|copy| copy.state == ReplicaState::InStep);
+    for copy in in_step.filter(|copy| Some(copy.node) != own) {
+        let answering =
+            members_on(&members, copy.node).find_map(|it| running.followers.answering(it));
+        copy.state = match answering {
+            None => ReplicaState::Missing(SILENT.into()),
+            Some(follower) if follower.is_full() => {
+                ReplicaState::Missing(follower.describe_lack("the node"))
+            }
+            Some(_) => continue,
+        };
     }
     engine.update_status(|status| status.copies = copies);
 }
@@ -199,7 +205,7 @@ impl Duties<'_> {
         }
         let follower = self.running.followers.answering(member)?;
         let matched = follower.matched(self.term.term());
-        Some(if follower.is_full {
+        Some(if follower.is_full() {
             ReplicaState::Missing(follower.describe_lack("the node"))
         } else if matched.is_some() && matched >= self.committed {
             ReplicaState::InStep

@@ -142,7 +142,7 @@ impl Leadership {
             let follower = self.followers.answering(voter)?;
             let next = follower.matched(self.term())?.index + 1;
             let is_near = next + MAX_LAG_OF_SUCCESSOR >= committed.next_index();
-            (is_near && !follower.is_full && !follower.condition.is_leaving)
+            (is_near && !follower.is_full() && !follower.condition.is_leaving)
                 .then_some((next, voter))
         });
         suited.max().map(|(_, voter)| voter)

@@ -46,12 +46,17 @@ pub(crate) struct Follower {
     pub(crate) condition: Condition,
     /// The last entry that it has acknowledged, with the term in which it has done so.
     matched: Option<(u64, LogId)>,
-    /// Whether it has refused the last entries or snapshot for lack of room.
-    pub(crate) is_full: bool,
-    /// The size of the snapshot, if that is what it has refused last.
-    refused_snapshot: Option<u64>,
+    /// What it has refused last, unless it has taken something since.
+    refused: Option<Refused>,
     /// When it last took a part of a snapshot.
     received_at: Option<Instant>,
+}
+
+/// What a follower has no room for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Refused {
+    Entries,
+    Snapshot { size: u64 },
 }
 
 impl Followers {
@@ -68,14 +73,7 @@ impl Followers {
 
     pub(crate) fn on_answer(&self, member: MemberId, condition: Condition) {
         let heard_at = Instant::now();
-        let new = Follower {
-            heard_at,
-            condition,
-            matched: None,
-            is_full: false,
-            refused_snapshot: None,
-            received_at: None,
-        };
+        let new = Follower { heard_at, condition, matched: None, refused: None, received_at: None };
         let mut state = self.state.lock();
         let follower = state.followers.entry(member).or_insert(new);
         (follower.heard_at, follower.condition) = (heard_at, condition);
@@ -86,22 +84,19 @@ impl Followers {
         self.update(member, |follower| {
             let matched = last.map(|last| (term, last));
             if matched > follower.matched {
-                (follower.matched, follower.is_full) = (matched, false);
+                (follower.matched, follower.refused) = (matched, None);
             }
         });
     }
 
-    /// Records that a follower has no room for entries, or for a snapshot of this size.
-    pub(crate) fn on_full(&self, member: MemberId, condition: Condition, snapshot: Option<u64>) {
+    pub(super) fn on_full(&self, member: MemberId, condition: Condition, refused: Refused) {
         self.on_answer(member, condition);
-        self.update(member, |follower| {
-            (follower.is_full, follower.refused_snapshot) = (true, snapshot);
-        });
+        self.update(member, |follower| follower.refused = Some(refused));
     }
 
     pub(crate) fn on_part_taken(&self, member: MemberId) {
         let now = Some(Instant::now());
-        self.update(member, |follower| (follower.received_at, follower.is_full) = (now, false));
+        self.update(member, |follower| (follower.received_at, follower.refused) = (now, None));
     }
 
     fn update(&self, member: MemberId, change: impl FnOnce(&mut Follower)) {
@@ -183,7 +178,7 @@ impl Followers {
         let state = self.state.lock();
         let others = state.members.nodes().filter(|(member, _)| **member != self.me);
         let needed = others.filter_map(|(member, _)| match state.followers.get(member) {
-            Some(follower) if follower.is_full => None,
+            Some(follower) if follower.is_full() => None,
             follower => Some(follower.and_then(|follower| follower.matched(term)).next_index()),
         });
         self.set_needed_from(needed.min().unwrap_or(u64::MAX));
@@ -204,21 +199,26 @@ impl Follower {
         self.matched.filter(|(of, _)| *of == term).map(|(_, last)| last)
     }
 
+    /// Returns whether it has refused the last entries or snapshot for lack of room.
+    pub(crate) fn is_full(&self) -> bool {
+        self.refused.is_some()
+    }
+
     /// Returns whether it can take payloads. Its reserve is of no use while it has no room for what it has missed.
     fn has_room(&self) -> bool {
-        !self.is_full && self.condition.free >= self.condition.reserve
+        !self.is_full() && self.condition.free >= self.condition.reserve
     }
 
     /// Describes the disk of a follower without room, whose node is called `name`.
     pub(crate) fn describe_lack(&self, name: &str) -> String {
         let Condition { free, reserve, .. } = self.condition;
-        match self.refused_snapshot.filter(|_| self.is_full) {
-            Some(size) => format!(
+        match self.refused {
+            Some(Refused::Snapshot { size }) => format!(
                 "the disk of {name} has {free} bytes free, and needs {} for a snapshot and its reserve",
                 size.saturating_add(reserve)
             ),
-            None if free < reserve => describe_lack(name, free, reserve),
-            None => format!(
+            _ if free < reserve => describe_lack(name, free, reserve),
+            _ => format!(
                 "the disk of {name} has {free} bytes free, which is too little for the next entries"
             ),
         }

@@ -17,7 +17,7 @@ use openraft::{
 
 use super::{
     AskError, ask,
-    followers::Followers,
+    followers::{Followers, Refused},
     messages::{Append, Condition, Request, Response, Rpc},
     validate::{Own, check_log_id},
 };
@@ -94,7 +94,7 @@ impl Peer {
         let within = if has_entries { DATA_TIMEOUT } else { self.network.timing.request };
         let (response, condition) = match self.call(Rpc::Append(append), within).await? {
             Response::Appended(response, condition) => (response, condition),
-            Response::Full(condition) => return Err(self.on_full(condition, None)),
+            Response::Full(condition) => return Err(self.on_full(condition, Refused::Entries)),
             _ => return Err(AskError::UNEXPECTED),
         };
         match &response {
@@ -113,8 +113,8 @@ impl Peer {
         Ok(response)
     }
 
-    fn on_full(&self, condition: Condition, snapshot: Option<u64>) -> AskError {
-        self.network.followers.on_full(self.member, condition, snapshot);
+    fn on_full(&self, condition: Condition, refused: Refused) -> AskError {
+        self.network.followers.on_full(self.member, condition, refused);
         AskError::Refused("its disk is full".into())
     }
 
@@ -166,7 +166,7 @@ impl Peer {
             Response::Installed(answered) if answered > vote => {
                 self.check_vote(&vote, &answered).map(|()| answered)
             }
-            Response::Full(condition) => Err(self.on_full(condition, Some(size))),
+            Response::Full(condition) => Err(self.on_full(condition, Refused::Snapshot { size })),
             _ => Err(AskError::UNEXPECTED),
         }
     }

@@ -15,7 +15,7 @@ use dchan_core::{
 use dchan_test_support::Wait;
 use parking_lot::Mutex;
 use tokio::{
-    sync::watch,
+    sync::{RwLock, watch},
     time::{Instant, sleep, timeout},
 };
 
@@ -62,6 +62,8 @@ pub(super) struct Member {
 pub(super) struct List {
     pub(super) view: watch::Sender<Arc<View>>,
     founders: Mutex<Vec<u64>>,
+    /// A writer holds up all who ask for the founders, as each round of a leader does.
+    pub(super) gate: RwLock<()>,
 }
 
 impl Cluster {
@@ -322,7 +324,11 @@ impl Cluster {
 impl List {
     pub(super) fn new(founders: u64) -> Arc<Self> {
         let view = watch::Sender::new(Arc::new(View::of_cluster(ClusterId(1))));
-        Arc::new(Self { view, founders: Mutex::new((1..=founders).collect()) })
+        Arc::new(Self {
+            view,
+            founders: Mutex::new((1..=founders).collect()),
+            gate: RwLock::default(),
+        })
     }
 
     pub(super) fn change(&self, changes: &[Change]) -> Version {
@@ -358,6 +364,7 @@ impl Membership for List {
     }
 
     async fn founders(&self) -> Result<Vec<Founder>, MembershipError> {
+        let _open = self.gate.read().await;
         let view = self.view.borrow().clone();
         let of = |number: &u64| {
             Founder::new(

@@ -98,6 +98,23 @@ async fn one_full_follower_stops_nothing_and_returns_when_there_is_less_to_keep(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_whose_round_is_held_up_does_not_show_a_full_copy_in_step() {
+    let mut cluster = Cluster::running(3).await;
+    let ((leader, _), followers) = (cluster.leader().await, cluster.followers().await);
+    let state = |cluster: &Cluster, of| cluster.status(leader).copies.remove(of as usize - 1).state;
+    let list = cluster.list.clone();
+    let _closed = list.gate.write().await;
+    cluster.machines[&followers[0]].state().capacity = 40_000;
+    sleep(secs(1)).await;
+    assert_eq!(state(&cluster, followers[0]), ReplicaState::InStep);
+    cluster.add(10..100, 500).await;
+    sleep(secs(1)).await;
+    let full = state(&cluster, followers[0]);
+    assert!(matches!(&full, ReplicaState::Missing(why) if why.contains("bytes free")), "{full:?}");
+    assert_eq!(state(&cluster, followers[1]), ReplicaState::InStep);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_without_room_for_its_snapshot_is_not_counted_on() {
     let mut cluster = Cluster::running(3).await;
     let ((_, term), followers) = (cluster.leader().await, cluster.followers().await);
