@@ -134,12 +134,18 @@ fn must_answer(run: &Run<'_>, process: ProcessId, period: &Period) -> bool {
         && !waits_for_room(run, period)
 }
 
-/// Whether a copy was lost, and the operator has yet to make room for a full one (`docs/replica-files.md`).
+/// Whether the period meets the time from the last loss of a copy until the operator has made room for a full one
+/// (`docs/replica-files.md`).
 fn waits_for_room(run: &Run<'_>, period: &Period) -> bool {
-    let has_had = |kind| run.timeline.has_fault(kind, None, Duration::ZERO..period.end);
-    let mut later = run.history.iter().filter(|entry| period.start < entry.at + RECOVERY);
-    (has_had(FaultKind::CopyDamage) || has_had(FaultKind::DiskLost))
-        && later.any(|entry| matches!(entry.event, Event::MadeRoomForLeader))
+    let mut backwards = run.history.iter().rev();
+    let made_room = backwards.find(|entry| matches!(entry.event, Event::MadeRoomForLeader));
+    let lost = backwards.find(|entry| match &entry.event {
+        Event::FaultBegan(_, fault) => {
+            matches!(fault.kind, FaultKind::CopyDamage | FaultKind::DiskLost)
+        }
+        _ => false,
+    });
+    lost.zip(made_room).is_some_and(|(from, to)| meet(&(from.at..to.at + RECOVERY), period))
 }
 
 /// Whether the founders are those of the plan during the whole run.
