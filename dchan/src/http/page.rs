@@ -14,7 +14,7 @@ const PAGE: &str = include_str!("page.html");
 /// Allows the script and the style of the page by their hashes, which a test checks, its icon, and requests to this server.
 /// Markup in the name of a job could do nothing, even if the page did not show it as text.
 const POLICY: &str = "default-src 'none'; \
-    script-src 'sha256-J9dY3+NjSKMKNoI9TzR37UNyRwqYQvtvOrhwi5wZOdM='; \
+    script-src 'sha256-o0y4A2chvP6KPrLGhHRUjzMGe95WTZczPzOO2lu7QNQ='; \
     style-src 'sha256-pNHYBev4m5mgzTQuBziEHINVD7SXUUE+39tN0jT3zOY='; \
     img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";

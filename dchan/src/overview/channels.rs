@@ -8,11 +8,17 @@ use super::{
     ChannelRow, JobRow, ReasonRow, WorkerRow,
     parts::{ChannelParts, Parts},
     reasons::{Group, group},
+    replicated::Replicated,
     report::{FailedReport, QueueReport, WorkerReport},
 };
 
 pub(super) fn rows(parts: &Parts<'_>) -> Vec<ChannelRow> {
-    parts.channels.iter().map(|(name, parts)| row(name, parts)).collect()
+    let incomplete = parts.replicated.is_some_and(Replicated::is_unreported);
+    parts
+        .channels
+        .iter()
+        .map(|(name, parts)| ChannelRow { incomplete, ..row(name, parts) })
+        .collect()
 }
 
 fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {

@@ -28,6 +28,11 @@ impl Replicated {
         self.leader.is_none() && !(self.members.is_empty() && self.queues.is_empty())
     }
 
+    /// Returns whether the cluster has replicated queues whose names and jobs no leader has reported yet.
+    pub(super) fn is_unreported(&self) -> bool {
+        self.lacks_leader() && self.from.is_empty()
+    }
+
     pub(super) fn update(&mut self, known: &Known, view: &View) {
         let answering = known.nodes.values().filter(|node| !node.is_silent);
         let reports = answering.filter_map(|node| Some((&node.addr, node.report.as_ref()?)));

@@ -106,6 +106,9 @@ pub struct ChannelRow {
     pub queue: bool,
     /// Whether this is a replicated queue. The numbers also include any own queues of nodes with the same name.
     pub replicated: bool,
+    /// Whether the numbers may lack the jobs of a replicated queue with this name, because no leader of the replicated
+    /// queues has answered yet.
+    pub incomplete: bool,
     /// Whether the queue is paused on at least one node.
     pub paused: bool,
     /// The number of messages sent or jobs pushed per second.

@@ -127,6 +127,7 @@ fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majori
         each(&top["troubles"], "kind").as_array().unwrap().contains(&json!("copy-missing")),
         "{top}"
     );
+    assert_eq!(each(&top["channels"], "incomplete"), json!([false]), "{top}");
 
     nodes[leader(&cluster)].kill();
     push(100..101);
@@ -144,7 +145,9 @@ fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majori
     assert!(jobs.stderr().contains("no leader of the replicated queues"), "{}", jobs.stderr());
     assert_eq!(fs::read_to_string(cluster.path("jobs")).unwrap(), "");
     top.ends_with(1);
-    assert!(fs::read_to_string(cluster.path("top")).unwrap().contains("queues-no-leader"));
+    let top: Value = fs::read_to_string(cluster.path("top")).unwrap().parse().unwrap();
+    assert!(top["troubles"].to_string().contains("queues-no-leader"), "{top}");
+    assert_eq!(each(&top["channels"], "incomplete"), json!([true]), "{top}");
 }
 
 #[test]

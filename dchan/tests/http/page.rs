@@ -40,6 +40,7 @@ async fn the_page_works_in_a_browser() {
         everything_is_done_by_keyboard,
         names_stay_text,
         a_copy_without_a_vote_is_not_in_step,
+        jobs_that_cannot_be_counted_are_not_shown_as_none,
         it_fits_a_phone_and_the_dark,
         a_server_that_is_gone_makes_the_page_old,
         numbers_have_the_form_of_other_programs,
@@ -74,6 +75,14 @@ fn a_copy_without_a_vote_is_not_in_step(browser: &Browser, page: &Answer) {
     let server = Pretended::start(page.clone(), serde_json::from_value(shop).unwrap());
     browser.open(&format!("http://{}/", server.at));
     browser.until("document.querySelector('#nodes')?.textContent.includes('no vote yet')");
+}
+
+fn jobs_that_cannot_be_counted_are_not_shown_as_none(browser: &Browser, page: &Answer) {
+    let mut shop: serde_json::Value = serde_json::from_str(SHOP).unwrap();
+    shop["channels"] = json!([{ "name": "a", "incomplete": true }, { "name": "b" }]);
+    let server = Pretended::start(page.clone(), serde_json::from_value(shop).unwrap());
+    browser.open(&format!("http://{}/", server.at));
+    browser.until("document.querySelector('#channels')?.textContent.match(/–/g)?.length === 2");
 }
 
 fn numbers_are_live_and_move_no_row(browser: &Browser, page: &Answer) {

@@ -12,7 +12,7 @@ use super::{
     grid::{CHART_RANK, Column, Grid},
     look::Capabilities,
     row::{Cell, FailedJob, Row, Target, mark},
-    tables::{SERVICES, busy, known, number, role, state, text},
+    tables::{SERVICES, busy, job_count, known, number, role, state, text},
     text::escaped,
 };
 
@@ -121,7 +121,7 @@ fn facts_of_channel(channel: &ChannelRow, look: Capabilities) -> Vec<(&'static s
     vec![
         ("in", short(channel.arrived) + "/s"),
         ("out", short(channel.done) + "/s"),
-        ("waiting", short(channel.waiting as f64)),
+        ("waiting", job_count(channel, channel.waiting, look).text),
         ("oldest", channel.oldest.map_or_else(String::new, time)),
         ("running", count(channel.running)),
         ("later", count(channel.later)),

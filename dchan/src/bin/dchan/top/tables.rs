@@ -155,12 +155,12 @@ fn channel(channel: &ChannelRow, look: Capabilities) -> Row {
     let cells = vec![
         Cell::number(channel.arrived, short),
         Cell::number(channel.done, short),
-        Cell::number(channel.waiting as f64, short),
+        job_count(channel, channel.waiting, look),
         Cell::text(chart(&channel.past, 10.0 * channel.done + 10.0, CHART_WIDTH)),
         Cell::optional(channel.oldest, time),
         running,
         Cell::optional(channel.later.map(|later| later as f64), short),
-        Cell::number(channel.failed as f64, short),
+        job_count(channel, channel.failed, look),
         Cell::number(channel.workers.len() as f64, short),
     ];
     let target = Target::Entity(format!("channel/{}", channel.name));
@@ -229,6 +229,11 @@ pub(super) fn known(number: Option<f64>, format: fn(f64) -> String, look: Capabi
     number.map_or_else(|| Cell::text(look.spell("–")), |number| Cell::number(number, format))
 }
 
+/// A number of jobs. A queue whose jobs cannot be counted must not look empty.
+pub(super) fn job_count(channel: &ChannelRow, count: u64, look: Capabilities) -> Cell {
+    known((count > 0 || !channel.incomplete).then_some(count as f64), short, look)
+}
+
 /// How many calls run, and how many can.
 pub(super) fn busy(busy: u64, places: u64) -> Cell {
     let text = format!("{}/{}", short(busy as f64), short(places as f64));
@@ -240,6 +245,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn jobs_that_cannot_be_counted_are_not_shown_as_none() {
+        for (incomplete, count, shown) in [(true, 0, "–"), (true, 12, "12"), (false, 0, "0")] {
+            let row = json!({ "incomplete": incomplete, "waiting": count, "failed": count });
+            let look = Capabilities { is_utf8: true, has_colour: false };
+            let cells = channel(&serde_json::from_value(row).unwrap(), look).cells;
+            assert_eq!([&cells[2].text, &cells[7].text], [shown; 2]);
+        }
+    }
 
     #[test]
     fn a_copy_is_in_step_only_once_it_votes() {
