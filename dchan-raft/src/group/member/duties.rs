@@ -17,6 +17,7 @@ use super::{
 use crate::group::{
     network::{
         AskError, ask,
+        followers::Follower,
         messages::{CopyState, Report, Request, Response},
     },
     status::{Replica, ReplicaState},
@@ -72,13 +73,16 @@ fn publish(engine: &Engine, running: &Running, mut copies: Vec<Replica>) {
             members_on(&members, copy.node).find_map(|it| running.followers.answering(it));
         copy.state = match answering {
             None => ReplicaState::Missing(SILENT.into()),
-            Some(follower) if follower.is_full() => {
-                ReplicaState::Missing(follower.describe_lack("the node"))
-            }
+            Some(follower) if follower.is_full() => without_room(&follower),
             Some(_) => continue,
         };
     }
     engine.update_status(|status| status.copies = copies);
+}
+
+/// Returns the state of a copy whose disk is full.
+fn without_room(follower: &Follower) -> ReplicaState {
+    ReplicaState::Missing(follower.describe_lack("the node"))
 }
 
 /// Offers the term to the user, once the state has all earlier entries and the group is established.
@@ -206,7 +210,7 @@ impl Duties<'_> {
         let follower = self.running.followers.answering(member)?;
         let matched = follower.matched(self.term.term());
         Some(if follower.is_full() {
-            ReplicaState::Missing(follower.describe_lack("the node"))
+            without_room(&follower)
         } else if matched.is_some() && matched >= self.committed {
             ReplicaState::InStep
         } else {
