@@ -27,8 +27,8 @@ fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {
     let senders = &parts.senders;
     let row = ChannelRow {
         name: name.into(),
-        arrived: senders.iter().map(|one| one.accepted).sum(),
-        done: senders.iter().map(|one| one.taken).sum(),
+        arrived: sum_of_rates(senders.iter().map(|one| one.accepted)),
+        done: sum_of_rates(senders.iter().map(|one| one.taken)),
         waiting: senders.iter().map(|one| one.open).sum::<u64>().saturating_sub(running),
         past: sum_of_minutes(senders.iter().map(|one| &one.past[..])),
         running: workers.iter().any(|worker| worker.places > 0).then_some(running),
@@ -111,6 +111,11 @@ fn reasons<'a>(queues: impl Iterator<Item = &'a QueueReport>) -> Vec<ReasonRow> 
         ReasonRow { reason, count, jobs: jobs.collect() }
     };
     groups.into_iter().map(row).collect()
+}
+
+/// Adds rates. Unlike [`Iterator::sum`], it returns 0.0 for none, and not -0.0.
+pub(super) fn sum_of_rates(rates: impl Iterator<Item = f64>) -> f64 {
+    rates.fold(0.0, |sum, rate| sum + rate)
 }
 
 /// Adds series of minutes whose last values belong together.

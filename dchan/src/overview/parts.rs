@@ -1,6 +1,6 @@
 //! Indexes the reports of all nodes by channel, service and connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::{Founder, Namespace, NodeId, View};
 
@@ -79,10 +79,16 @@ impl<'a> Parts<'a> {
         for link in report.links.iter().filter(|link| link.is_up || link.silent.is_some()) {
             self.links_to.entry(link.node).or_default().push((node, link));
         }
+        // These queues get a row, but their senders do not count: what those hold are jobs that are safe on disk.
+        let unreported: BTreeSet<_> =
+            report.replica.iter().flat_map(|replica| &replica.unreported_queues).collect();
+        for name in &unreported {
+            self.channels.entry(name).or_default();
+        }
         for senders in &report.senders {
             if senders.is_service {
                 self.services.entry(&senders.name).or_default().clients.push(senders);
-            } else {
+            } else if !unreported.contains(&senders.name) {
                 self.channels.entry(&senders.name).or_default().senders.push(senders);
             }
         }

@@ -54,6 +54,8 @@ pub(crate) struct ReplicaReport {
     pub(crate) leader: Option<LeaderReport>,
     /// Which copies the node waits for, if it is elected and no majority follows it.
     pub(crate) lack_of_majority: Option<String>,
+    /// The queues that the node leads without a majority. It does not report their jobs, which may be out of date.
+    pub(crate) unreported_queues: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

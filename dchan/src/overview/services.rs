@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     ServerRow, ServiceRow,
-    channels::by_minute,
+    channels::{by_minute, sum_of_rates},
     parts::{Parts, ServiceParts},
     recorder::percentile,
     report::ServerReport,
@@ -24,8 +24,8 @@ fn row(name: &str, parts: &ServiceParts<'_>) -> ServiceRow {
     let listed = listed.map(|node| ServerRow { node: (*node).into(), ..ServerRow::default() });
     ServiceRow {
         name: name.into(),
-        rate: all().map(|server| server.answered + server.failed).sum(),
-        errors: all().map(|server| server.failed).sum(),
+        rate: sum_of_rates(all().map(|server| server.answered + server.failed)),
+        errors: sum_of_rates(all().map(|server| server.failed)),
         p50: millis(&times, 0.5),
         p99: millis(&times, 0.99),
         usual: usual(&past),

@@ -167,6 +167,21 @@ fn a_leader_without_a_majority_names_the_copies_that_it_waits_for() {
 }
 
 #[test]
+fn jobs_of_a_leader_without_a_majority_do_not_count_as_messages_in_memory() {
+    let (cluster, mut nodes) = three();
+    ok(&cluster, "push mails --replicated", "a\nb\n");
+    let survivor = leader(&cluster);
+    (1..3).for_each(|offset| nodes[(survivor + offset) % 3].kill());
+    // This fails only after the leader's lease has ended, so that `top` gets no report of the queue.
+    assert_ne!(run(&cluster, "jobs mails --pause", "").code, 0);
+    let top: Value = run(&cluster, "top --json", "").out.parse().unwrap();
+    let (mails, troubles) = (&top["channels"][0], top["troubles"].to_string());
+    assert!(troubles.contains("queues-no-leader") && !troubles.contains("no-workers"), "{top}");
+    assert!(mails["incomplete"] == true && mails["waiting"] == 0, "{top}");
+    assert_eq!(mails["in"].to_string(), "0.0");
+}
+
+#[test]
 fn a_change_of_founders_waits_for_the_queues() {
     let (mut cluster, mut old) = one();
     ok(&cluster, "push mails --replicated", "a\n");

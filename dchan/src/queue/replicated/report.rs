@@ -25,11 +25,13 @@ impl Replicated {
             lack_of_room: leader.lack_of_room(),
         });
         let lack_of_majority = wait_for_copies(&status.copies).filter(|_| leader.is_none());
+        let without_majority = member.leader().filter(|_| leader.is_none());
         Some(ReplicaReport {
             has_copy: member.has_copy(&status),
             fault: status.fault,
             leader,
             lack_of_majority,
+            unreported_queues: without_majority.map(|it| it.queue_names()).unwrap_or_default(),
         })
     }
 

@@ -35,6 +35,13 @@ impl Leader {
         self.term.lack_of_room()
     }
 
+    pub(crate) fn queue_names(&self) -> Vec<String> {
+        self.group.read(|state| {
+            let queues = state.queues_after(None).filter_map(|number| state.queue(number));
+            queues.map(|queue| queue.name.as_str().into()).collect()
+        })
+    }
+
     /// Returns the metrics of all queues, without those of the copies.
     pub(crate) fn metrics(&self) -> QueueLeaderMetrics {
         let (mut metrics, now) = (QueueLeaderMetrics::default(), group_time(self.group.now()));
