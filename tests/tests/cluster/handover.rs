@@ -234,10 +234,14 @@ async fn a_node_stops_with_both_ends(cluster: Arc<Cluster>) {
     oracle.take(&mut held, 10).await;
     let _receiving = oracle.receive(receiver(&b).await);
     oracle.send(&sender, 0, 100..200, |_| 8).await.unwrap();
-    let (last, stopping) = (a.clone(), tokio::spawn(a.shutdown()));
-    until("it stops", || sender.is_closed()).await;
-    assert!(matches!(held.recv().await, Err(RecvError::NodeStopped)));
-    stopping.await.unwrap().unwrap();
+    let last = a.clone();
+    // Both run in one task. Another thread could still get a message after the node has closed its senders, and before
+    // it has closed its receivers.
+    let (stopped, ()) = tokio::join!(a.shutdown(), async {
+        sender.closed().await;
+        assert_eq!(held.recv().await.err(), Some(RecvError::NodeStopped));
+    });
+    stopped.unwrap();
     assert_eq!(last.tasks(), 0);
     oracle.settle(&last, "n").await;
     stop(b).await;
