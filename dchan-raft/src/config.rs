@@ -191,7 +191,7 @@ impl RaftConfig {
             // If a follower's disk has lost entries, or its directory was copied, the leader sends the missing entries
             // again. By default, every leader would panic instead.
             allow_log_reversion: Some(true),
-            backoff: "50ms 100ms 200ms ...1s".into(),
+            backoff: Some("50ms 100ms 200ms ...1s".into()),
             ..openraft::Config::default()
         }
         .validate()

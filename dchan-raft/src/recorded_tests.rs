@@ -13,8 +13,8 @@ use dchan_core::{
 use openraft::{
     BasicNode, EntryPayload, Membership,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
-        TransferLeaderRequest, VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+        VoteResponse,
     },
     vote::leader_id_std::CommittedLeaderId,
 };
@@ -30,6 +30,7 @@ use crate::{
     types::{
         Command, CommandId, Entry, InitialCluster, LogId, SnapshotMeta, StoredMembership,
         TypeConfig, Vote, decode, encode,
+        wire::{AppendEntriesResponse, VoteRequest},
     },
 };
 

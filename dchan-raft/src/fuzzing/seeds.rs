@@ -4,10 +4,7 @@ use dchan_core::{
 };
 use openraft::{
     EntryPayload, Membership,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
-        VoteResponse,
-    },
+    raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse},
     vote::leader_id_std::CommittedLeaderId,
 };
 
@@ -22,6 +19,7 @@ use crate::{
     types::{
         Command, CommandId, Entry, Epoch, InitialCluster, LogId, SnapshotMeta, StoredMembership,
         Vote, encode,
+        wire::{AppendEntriesResponse, VoteRequest},
     },
 };
 

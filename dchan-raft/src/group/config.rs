@@ -28,7 +28,7 @@ impl GroupConfig {
 /// The intervals and timeouts of the group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
-    /// The interval between heartbeats, which is also their timeout.
+    /// The interval between heartbeats. A follower gets the next one only when the last has been answered or has failed.
     pub(crate) heartbeat: Duration,
     pub(crate) election_min: Duration,
     /// The maximum election timeout, which is also the time for which a follower of a leader refuses to vote.
@@ -66,7 +66,7 @@ impl Timing {
             // The commit index is not stored, and a fencing token must not be used by two processes.
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
-            backoff: "50ms 100ms 200ms ...500ms".into(),
+            backoff: Some("50ms 100ms 200ms ...500ms".into()),
             ..openraft::Config::default()
         }
         .validate()

@@ -32,7 +32,7 @@ pub(super) async fn remove_silent_nodes(shared: &Shared, raft: &Raft, metrics: &
     if !remove_from_view(shared, raft, &view, &silent, &replaced).await {
         return;
     }
-    let learners: Vec<u64> = members.learner_ids().collect();
+    let learners: Vec<u64> = members.non_write_voter_ids().collect();
     let silent_learners = silent.iter().filter(|id| learners.contains(&id.0));
     // A failure is repaired in the next round, as the lease is still expired.
     join_all(silent_learners.map(|id| set_replication(shared, raft, *id, None))).await;

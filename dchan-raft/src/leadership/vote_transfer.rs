@@ -62,7 +62,7 @@ pub(super) async fn move_vote(shared: &Shared, raft: &Raft, metrics: &Metrics) {
 /// responds there and has caught up.
 async fn next_move(shared: &Shared, metrics: &Metrics) -> Option<VoteMove> {
     let members = metrics.membership_config.membership();
-    let (next, addr) = members.learner_ids().find_map(|learner| {
+    let (next, addr) = members.non_write_voter_ids().find_map(|learner| {
         let addr = &members.get_node(&learner)?.addr;
         let has_addr = |id: &u64| members.get_node(id).is_some_and(|node| node.addr == *addr);
         let next = VoteMove { from: members.voter_ids().find(has_addr)?, to: learner };

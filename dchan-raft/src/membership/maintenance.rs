@@ -20,12 +20,12 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until openraft stops. Publishes the leader in this node's view, compacts the log when it is too large, discards
-/// stalled snapshot transfers, and enables openraft's ticks only while this node may vote. Finally reports why openraft
-/// stopped, unless the membership was shut down.
+/// stalled snapshot transfers, and enables elections and heartbeats only while this node may vote. Finally reports why
+/// openraft stopped, unless the membership was shut down.
 pub(super) async fn run(shared: Arc<Shared>) {
     let raft = shared.raft.wait().await;
     let mut metrics = raft.metrics();
-    let (mut compacted, mut voters) = (Instant::now(), None);
+    let (mut compacted, mut voters, mut was_active) = (Instant::now(), None, None);
     loop {
         let now = metrics.borrow_watched().clone();
         if now.running_state.is_err() {
@@ -38,9 +38,12 @@ pub(super) async fn run(shared: Arc<Shared>) {
         {
             shared.state.watchers.voters_changed.notify_one();
         }
-        // Only a voter needs openraft's ticks, which wake the process 50 times a second. Disabling them lets other
-        // nodes sleep.
-        raft.runtime_config().tick(may_vote(&now) && !is_fenced);
+        let is_active = may_vote(&now) && !is_fenced;
+        // Each call makes openraft publish its metrics, which would wake this loop again at once.
+        if was_active.replace(is_active) != Some(is_active) {
+            raft.runtime_config().tick(is_active);
+            raft.runtime_config().elect(is_active);
+        }
         let is_large = shared.store.log_bytes() > shared.config.limits.log_bytes;
         if is_large && compacted.elapsed() > COMPACTION_INTERVAL {
             compacted = Instant::now();

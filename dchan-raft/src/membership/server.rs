@@ -127,10 +127,15 @@ async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Opti
 
 /// Passes a request that another node's openraft has sent to openraft on this node. `None` if openraft has failed.
 async fn handle_raft_rpc(raft: &Raft, request: Request) -> Option<Response> {
+    let own_vote = || raft.metrics().borrow_watched().vote;
     match request {
-        Request::Append(rpc) => raft.append_entries(rpc).await.ok().map(Response::Append),
-        Request::Vote(rpc) => raft.vote(rpc).await.ok().map(Response::Vote),
-        Request::PreVote(rpc) => raft.pre_vote(rpc).await.ok().map(Response::Vote),
+        Request::Append(rpc) => Some(Response::Append(raft.append_entries(rpc).await.ok()?.into())),
+        Request::Vote(rpc) => {
+            raft.vote(rpc.for_openraft(own_vote())).await.ok().map(Response::Vote)
+        }
+        Request::PreVote(rpc) => {
+            raft.pre_vote(rpc.for_openraft(own_vote())).await.ok().map(Response::Vote)
+        }
         Request::TransferLeader(rpc) => {
             raft.handle_transfer_leader(rpc).await.ok().map(Response::TransferLeader)
         }
@@ -323,7 +328,7 @@ mod tests {
         let learner = cluster.start(4).await;
         let shared = learner.raft.shared().unwrap();
         let raft = shared.raft.get().unwrap();
-        shared.scope(raft.append_entries(heartbeat((1 << 62) - 1))).await.unwrap();
+        let _ = shared.scope(raft.append_entries(heartbeat((1 << 62) - 1))).await.unwrap();
         // Meanwhile the leader sends heartbeats to that node.
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_can_elect(&nodes).await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dchan_core::{ClusterId, MembershipError, View, internal::environment};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     bootstrap::elect_first_leader,
@@ -24,10 +25,12 @@ pub(super) async fn start_raft(
     publish_cluster_id(shared, cluster);
     let config = shared.config.for_openraft().map_err(storage_error)?;
     let tracker = &shared.tasks.tracker;
+    let stopped = CancellationToken::new();
     let network = NetworkFactory {
         peers: shared.peers.clone(),
         data_timeout: shared.config.times.request,
         chunk_size: shared.config.limits.snapshot_chunk,
+        stopped: stopped.clone(),
         _token: tracker.token(),
     };
     let (view, telemetry) = (shared.peers.view.clone(), shared.telemetry().clone());
@@ -44,6 +47,7 @@ pub(super) async fn start_raft(
         if running.shutdown().await.is_err() {
             tracing::error!(target: targets::MEMBERSHIP, "Raft did not stop in good order");
         }
+        stopped.cancel();
     };
     tracker.spawn(environment::task(shared.scope(shutdown)));
     // It cannot be set already, as a membership starts once.

@@ -1,14 +1,15 @@
 use bytes::Bytes;
 use dchan_core::{Addr, Boot, ClusterId, Incarnation, NodeId, RequestError, Version};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{ViewRequest, ViewUpdate};
 use crate::types::{
     Command, Epoch, InitialCluster, PastVoters, SnapshotMeta, TypeConfig, Vote, decode, encode,
+    wire::{AppendEntriesResponse, VoteRequest},
 };
 
 /// A request with the cluster of its sender.

@@ -11,11 +11,11 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use tokio_util::task::task_tracker::TaskTrackerToken;
+use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 
 use super::{CallError, PeerClient, Request, Response, SnapshotChunk};
 use crate::types::{LogId, Snapshot, TypeConfig, Vote};
@@ -31,6 +31,8 @@ pub(crate) struct NetworkFactory {
     pub(crate) data_timeout: Duration,
     /// The size of the chunks of a snapshot, in bytes.
     pub(crate) chunk_size: usize,
+    /// Cancelled when openraft has stopped. It would otherwise hold the network until its last requests time out.
+    pub(crate) stopped: CancellationToken,
     /// Keeps the task tracker waiting until openraft has released the network.
     pub(crate) _token: TaskTrackerToken,
 }
@@ -45,7 +47,7 @@ pub(crate) struct RaftPeer {
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
-type Appended = Rpc<StreamAppendResult<TypeConfig>>;
+type Appended = Rpc<AppendResult<TypeConfig>>;
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = RaftPeer;
@@ -63,7 +65,11 @@ impl RaftPeer {
         let peers = &self.network.peers;
         let addr = peers.addr_of(self.id).or_else(|| self.configured_addr.clone());
         let addr = addr.ok_or(CallError::UnknownAddr)?;
-        peers.call(self.id, &addr, request, timeout).await
+        tokio::select! {
+            biased;
+            () = self.network.stopped.cancelled() => Err(RequestError::Broken.into()),
+            response = peers.call(self.id, &addr, request, timeout) => response,
+        }
     }
 
     /// Sends log entries to the node, or a heartbeat if there are none. A response that cannot belong to the request is
@@ -74,13 +80,9 @@ impl RaftPeer {
         let has_entries = !rpc.entries.is_empty();
         let timeout = if has_entries { self.network.data_timeout } else { option.hard_ttl() };
         match self.call(Request::Append(rpc), timeout).await.map_err(rpc_error)? {
-            Response::Append(AppendEntriesResponse::Conflict) if prev.is_none() => {
-                Err(rpc_error(CallError::Unexpected))
+            Response::Append(response) => {
+                response.for_openraft(prev, last).ok_or_else(|| rpc_error(CallError::Unexpected))
             }
-            Response::Append(AppendEntriesResponse::PartialSuccess(found)) if found > last => {
-                Err(rpc_error(CallError::Unexpected))
-            }
-            Response::Append(response) => Ok(response.into_stream_result(prev, last)),
             _ => Err(rpc_error(CallError::Unexpected)),
         }
     }
@@ -126,8 +128,8 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        self.append(rpc, &option).await.map(AppendEntriesResponse::from)
+    ) -> Appended {
+        self.append(rpc, &option).await
     }
 
     /// Pipelines the requests, so that the round-trip time does not limit throughput.
@@ -161,7 +163,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::Vote(rpc), &option).await
+        self.request_vote(Request::Vote(rpc.into()), &option).await
     }
 
     async fn pre_vote(
@@ -169,7 +171,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::PreVote(rpc), &option).await
+        self.request_vote(Request::PreVote(rpc.into()), &option).await
     }
 
     async fn full_snapshot(

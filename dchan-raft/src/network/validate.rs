@@ -2,13 +2,12 @@
 //! impossible messages.
 
 use dchan_core::NodeId;
-use openraft::{
-    EntryPayload,
-    raft::{AppendEntriesRequest, AppendEntriesResponse},
-};
+use openraft::{EntryPayload, raft::AppendEntriesRequest};
 
 use super::{RecoveryNotice, Request, Response, SnapshotChunk};
-use crate::types::{Entry, Epoch, LogId, StoredMembership, TypeConfig, Vote};
+use crate::types::{
+    Entry, Epoch, LogId, StoredMembership, TypeConfig, Vote, wire::AppendEntriesResponse,
+};
 
 /// The exclusive upper bound of terms and log indexes, which ensures that openraft can increment them without overflow.
 pub(crate) const TERM_AND_INDEX_LIMIT: u64 = 1 << 62;
@@ -149,9 +148,10 @@ fn check_membership(found: &StoredMembership) -> Validity {
 
 #[cfg(test)]
 mod tests {
-    use openraft::{raft::VoteRequest, vote::leader_id_std::CommittedLeaderId};
+    use openraft::vote::leader_id_std::CommittedLeaderId;
 
     use super::*;
+    use crate::types::wire::VoteRequest;
 
     fn id(term: u64, index: u64) -> LogId {
         LogId { leader_id: CommittedLeaderId { term }, index }

@@ -4,6 +4,7 @@ mod command;
 mod epoch;
 mod past_voters;
 pub(crate) mod runtime;
+pub(crate) mod wire;
 
 use std::collections::BTreeMap;
 

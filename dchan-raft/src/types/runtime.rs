@@ -1,13 +1,21 @@
 //! The async runtime for openraft, with seeded randomness so that tests are reproducible.
 
-use std::time::Duration;
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use dchan_core::{Sleep, Timers, internal::environment};
-use futures::future::BoxFuture;
+use futures::{
+    FutureExt, TryFutureExt,
+    future::{BoxFuture, Either, MapErr},
+};
 use openraft_rt::{AsyncRuntime, Instant, OptionalSend, deterministic_rng::DeterministicRng};
 use openraft_rt_tokio::{
     TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch,
 };
+use tokio::time::{Timeout, error::Elapsed};
 
 tokio::task_local! {
     static TIMERS: Timers;
@@ -26,7 +34,8 @@ pub(crate) fn scope<F: Future>(
     TIMERS.scope(timers, Runtime::scope(seed, calls_raft))
 }
 
-/// Tokio, with the timers of the node for sleeps. Timeouts stay with tokio, as they are rarely reached.
+/// Tokio, with the timers of the node for sleeps, and for the deadlines of heartbeats and elections. Timeouts stay
+/// with tokio, as they are rarely reached.
 #[derive(Debug)]
 pub(crate) struct Tokio(TokioRuntime);
 
@@ -35,9 +44,9 @@ impl AsyncRuntime for Tokio {
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = Sleep;
     type Instant = TokioInstant;
-    type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
+    type TimeoutError = TimedOut;
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
-        <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
+        Either<MapErr<Timeout<T>, fn(Elapsed) -> TimedOut>, Deadline<T>>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = TokioMpsc;
     type Watch = TokioWatch;
@@ -66,14 +75,15 @@ impl AsyncRuntime for Tokio {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        let convert: fn(Elapsed) -> TimedOut = |_| TimedOut;
+        Either::Left(TokioRuntime::timeout(duration, future).map_err(convert))
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        Either::Right(Deadline { future: Box::pin(future), sleep: Self::sleep_until(deadline) })
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -94,6 +104,27 @@ impl AsyncRuntime for Tokio {
         F: Future<Output = T>,
     {
         self.0.block_on(TIMERS.scope(Timers::default(), future))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the deadline has passed")]
+pub(crate) struct TimedOut;
+
+/// A future that fails if a sleep ends first.
+pub(crate) struct Deadline<F> {
+    future: Pin<Box<F>>,
+    sleep: Sleep,
+}
+
+impl<F: Future> Future for Deadline<F> {
+    type Output = Result<F::Output, TimedOut>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.future.poll_unpin(cx) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => self.sleep.poll_unpin(cx).map(|()| Err(TimedOut)),
+        }
     }
 }
 

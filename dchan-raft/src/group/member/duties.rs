@@ -123,7 +123,7 @@ async fn have_all_founders_an_entry(engine: &Engine, running: &Running, term: &L
 
 /// Returns the members on a node, voters first.
 fn members_on(members: &StoredMembership, node: NodeId) -> impl Iterator<Item = MemberId> {
-    let all = members.voter_ids().chain(members.membership().learner_ids());
+    let all = members.voter_ids().chain(members.membership().non_write_voter_ids());
     all.filter(move |member| members.get_node(member).is_some_and(|host| host.id() == node))
 }
 

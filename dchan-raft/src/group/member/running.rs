@@ -47,7 +47,9 @@ impl Running {
     ) -> io::Result<Arc<Self>> {
         let (group, me) = (store.group, store.member);
         let followers = Arc::new(Followers::new(me, store.disk.clone(), timing.election_max * 2));
-        let network = Network { node, group, me, timing, clock, followers: followers.clone() };
+        let stopped = store.disk.stopped.clone();
+        let network =
+            Network { node, group, me, timing, clock, followers: followers.clone(), stopped };
         let config = Arc::new(timing.for_openraft().map_err(io::Error::other)?);
         let first_voters = match store.log.read(0..1, 0).await?.pop().map(|entry| entry.payload) {
             Some(EntryPayload::Membership(members)) => members.voter_ids().collect(),

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use openraft::raft::AppendEntriesResponse;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -11,11 +10,14 @@ use super::{
     engine::{Engine, Order},
     running::Running,
 };
-use crate::group::{
-    disk::failure::damaged,
-    network::messages::{self, Append, Request, Response, Rpc, SERVICES},
-    store::raft_storage::{Snapshot, SnapshotData},
-    types::{GroupId, MemberId, TARGET, batch_of, size_of_entry},
+use crate::{
+    group::{
+        disk::failure::damaged,
+        network::messages::{self, Append, Request, Response, Rpc, SERVICES},
+        store::raft_storage::{Snapshot, SnapshotData},
+        types::{GroupId, MemberId, TARGET, batch_of, size_of_entry},
+    },
+    types::wire::AppendEntriesResponse,
 };
 
 /// The response to a request, or the reason why it is refused.
@@ -72,6 +74,7 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
     if matches!(rpc, Rpc::Append(_) | Rpc::Offer { .. } | Rpc::Part { .. }) {
         *running.led_at.lock() = Instant::now();
     }
+    let own_vote = || running.metrics(|now| now.vote);
     match rpc {
         Rpc::Begin => Ok(Response::Done),
         Rpc::Append(request) => append(engine, running, request).await,
@@ -80,8 +83,12 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
         {
             Err("it has only just started".into())
         }
-        Rpc::Vote(request) => raft.vote(request).await.map(Response::Voted).map_err(text),
-        Rpc::PreVote(request) => raft.pre_vote(request).await.map(Response::Voted).map_err(text),
+        Rpc::Vote(request) => {
+            raft.vote(request.for_openraft(own_vote())).await.map(Response::Voted).map_err(text)
+        }
+        Rpc::PreVote(request) => {
+            raft.pre_vote(request.for_openraft(own_vote())).await.map(Response::Voted).map_err(text)
+        }
         Rpc::Transfer(request) => {
             raft.handle_transfer_leader(request).await.map(Response::Transferred).map_err(text)
         }
@@ -112,7 +119,7 @@ async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
     }
     let Append { time, needed_from, request, .. } = append;
     let arrived = Instant::now();
-    let response = running.raft.append_entries(request).await.map_err(text)?;
+    let response = running.raft.append_entries(request).await.map_err(text)?.into();
     if !matches!(response, AppendEntriesResponse::HigherVote(_)) && running.term.lock().is_none() {
         engine.clock.follow(time + arrived.elapsed().as_micros() as u64);
         running.followers.set_needed_from(needed_from);

@@ -39,7 +39,8 @@ pub(super) fn next_step(
         return step(after.clone());
     }
     let seated = || seats.iter().filter_map(|seat| Some((seat.member?, seat)));
-    let surplus = members.learner_ids().filter(|learner| seated().all(|(id, _)| id != *learner));
+    let surplus =
+        members.non_write_voter_ids().filter(|learner| seated().all(|(id, _)| id != *learner));
     let surplus: BTreeSet<_> = surplus.collect();
     if !surplus.is_empty() {
         return Step::RemoveLearners(surplus);

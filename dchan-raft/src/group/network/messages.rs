@@ -2,15 +2,17 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::group::{
-    disk::checkpoint::Header,
-    store::transfer::Part,
-    types::{GroupId, LogId, MemberId, PREFIX, TypeConfig, Vote},
+use crate::{
+    group::{
+        disk::checkpoint::Header,
+        store::transfer::Part,
+        types::{GroupId, LogId, MemberId, PREFIX, TypeConfig, Vote},
+    },
+    types::wire::{AppendEntriesResponse, VoteRequest},
 };
 
 /// The node service for heartbeats and votes. Each service has its own lane, so these never wait behind payloads.

@@ -10,10 +10,11 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
     AskError, ask,
@@ -21,15 +22,18 @@ use super::{
     messages::{Append, Condition, Request, Response, Rpc},
     validate::{Own, check_log_id},
 };
-use crate::group::{
-    clock::Clock,
-    config::Timing,
-    disk::{Disk, checkpoint::Checkpoint},
-    store::{
-        raft_storage::{Snapshot, SnapshotData},
-        transfer::Outgoing,
+use crate::{
+    group::{
+        clock::Clock,
+        config::Timing,
+        disk::{Disk, checkpoint::Checkpoint},
+        store::{
+            raft_storage::{Snapshot, SnapshotData},
+            transfer::Outgoing,
+        },
+        types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote},
     },
-    types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote},
+    types::wire::AppendEntriesResponse,
 };
 
 /// The timeout of a request with entries or with a part of a snapshot, to a node that is not silent.
@@ -49,6 +53,8 @@ pub(crate) struct Network {
     pub(crate) timing: Timing,
     pub(crate) clock: Arc<Clock>,
     pub(crate) followers: Arc<Followers>,
+    /// Cancelled when the copy has stopped. openraft would otherwise hold it until its last requests time out.
+    pub(crate) stopped: CancellationToken,
 }
 
 /// Sends openraft's requests to one member.
@@ -68,16 +74,20 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl Peer {
     async fn call(&self, rpc: Rpc, within: Duration) -> Result<Response, AskError> {
-        let Network { node, group, timing, .. } = &self.network;
+        let Network { node, group, timing, stopped, .. } = &self.network;
         let request = Request::Member { group: *group, member: self.member, rpc };
-        ask(node, self.node, &request, timing.request, within).await
+        tokio::select! {
+            biased;
+            () = stopped.cancelled() => Err(AskError::Refused("this member has stopped".into())),
+            response = ask(node, self.node, &request, timing.request, within) => response,
+        }
     }
 
     /// Sends entries, or a heartbeat if there are none.
     async fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, AskError> {
+    ) -> Result<AppendResult<TypeConfig>, AskError> {
         let (followers, has_entries) = (&self.network.followers, !request.entries.is_empty());
         let (vote, prev, last) = (request.vote, request.prev_log_id, last_of(&request));
         // openraft purges nothing while it streams entries to a follower that is behind.
@@ -107,10 +117,10 @@ impl Peer {
             _ => return Err(AskError::UNEXPECTED),
         }
         followers.on_answer(self.member, condition);
-        if response.is_success() {
+        if matches!(response, AppendEntriesResponse::Success) {
             followers.on_matched(self.member, vote.leader_id.term, last);
         }
-        Ok(response)
+        response.for_openraft(prev, last).ok_or(AskError::UNEXPECTED)
     }
 
     fn on_full(&self, condition: Condition, refused: Refused) -> AskError {
@@ -200,7 +210,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Answer<AppendEntriesResponse<TypeConfig>> {
+    ) -> Answer<AppendResult<TypeConfig>> {
         self.append(request).await.map_err(unreachable)
     }
 
@@ -210,7 +220,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Answer<BoxStream<'s, Answer<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Answer<BoxStream<'s, Answer<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -221,9 +231,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             while !is_first && request.entries.is_empty() {
                 request = input.next().await?;
             }
-            let (prev, last) = (request.prev_log_id, last_of(&request));
-            let response = peer.append(request).await.map_err(unreachable);
-            let result = response.map(|response| response.into_stream_result(prev, last));
+            let result = peer.append(request).await.map_err(unreachable);
             let rest = matches!(result, Ok(Ok(_))).then_some((input, false));
             Some((result, rest))
         });
@@ -235,7 +243,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
-        self.request_vote(request.vote, Rpc::Vote(request)).await.map_err(unreachable)
+        self.request_vote(request.vote, Rpc::Vote(request.into())).await.map_err(unreachable)
     }
 
     async fn pre_vote(
@@ -243,7 +251,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
-        self.request_vote(request.vote, Rpc::PreVote(request)).await.map_err(unreachable)
+        self.request_vote(request.vote, Rpc::PreVote(request.into())).await.map_err(unreachable)
     }
 
     async fn full_snapshot(

@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 use dchan_core::NodeId;
-use openraft::{
-    EntryPayload,
-    raft::{AppendEntriesRequest, VoteRequest},
-};
+use openraft::{EntryPayload, raft::AppendEntriesRequest};
 
 use super::cluster::{Cluster, secs};
-use crate::group::{
-    disk::checkpoint::Header,
-    network::{
-        AskError, ask,
-        messages::{self, Append, Request, Response, Rpc},
+use crate::{
+    group::{
+        disk::checkpoint::Header,
+        network::{
+            AskError, ask,
+            messages::{self, Append, Request, Response, Rpc},
+        },
+        store::transfer::Part,
+        types::{Entry, Host, LogId, Membership, StoredMembership, Vote, log_id},
     },
-    store::transfer::Part,
-    types::{Entry, Host, LogId, Membership, StoredMembership, Vote, log_id},
+    types::wire::VoteRequest,
 };
 
 fn append(vote: Vote, prev: LogId, entries: Vec<Entry>, commit: Option<LogId>) -> Rpc {

@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, io::Write};
 use bytes::Bytes;
 use openraft::{
     EntryPayload,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-        VoteRequest, VoteResponse,
-    },
+    raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteResponse},
 };
 
 use super::{
@@ -16,21 +13,24 @@ use super::{
     machine::Machine,
     toy::{Command, Toy, payload},
 };
-use crate::group::{
-    GroupConfig, StoppedCopy,
-    clock::Reading,
-    disk::{
-        blobs::BlobWriter,
-        checkpoint::{Checkpoint, CheckpointWriter, Header},
-        home::{Home, Knowledge},
-        small_file::seal,
-        writer::LogWriter,
+use crate::{
+    group::{
+        GroupConfig, StoppedCopy,
+        clock::Reading,
+        disk::{
+            blobs::BlobWriter,
+            checkpoint::{Checkpoint, CheckpointWriter, Header},
+            home::{Home, Knowledge},
+            small_file::seal,
+            writer::LogWriter,
+        },
+        network::messages::{
+            self, Append, Bind, Condition, CopyState, Report, Request, Response, Rpc, Standing,
+        },
+        store::transfer::Part,
+        types::{Batch, Data, Entry, GroupId, Host, Membership, StoredMembership, Vote, log_id},
     },
-    network::messages::{
-        self, Append, Bind, Condition, CopyState, Report, Request, Response, Rpc, Standing,
-    },
-    store::transfer::Part,
-    types::{Batch, Data, Entry, GroupId, Host, Membership, StoredMembership, Vote, log_id},
+    types::wire::{AppendEntriesResponse, VoteRequest},
 };
 
 const GROUP: GroupId = GroupId { epoch: 65_537, random: 0x1122_3344_5566_7788 };
