@@ -2,6 +2,7 @@
 
 mod directories;
 mod fourth_program;
+mod log_targets;
 mod program;
 mod second_program;
 mod third_program;
