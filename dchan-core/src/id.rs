@@ -175,7 +175,7 @@ impl Namespace {
     /// Creates a name for a new private channel. The name is random, because any process that knows it can send to the
     /// channel.
     pub(crate) fn private() -> Self {
-        let random = crate::internal::environment::unpredictable;
+        let random = crate::base::environment::unpredictable;
         Self(format!("{}private/{:016x}{:016x}", Self::INTERNAL, random(), random()).into())
     }
 

@@ -5,6 +5,7 @@
 
 mod addr;
 mod backoff;
+mod base;
 mod breach;
 mod budget;
 mod call;

@@ -6,10 +6,12 @@ mod own_addr;
 use std::{path::PathBuf, sync::Arc};
 
 use dchan_core::{Addr, Config, Incarnation, Membership, NodeId, NodeOptions, Transport};
+#[cfg(feature = "queue")]
+use dchan_jobs::members::QUEUES_TAG;
+#[cfg(feature = "queue")]
+use dchan_local_queue::keepers::{FOR_ALL, OWN};
 
 use self::addrs::CheckedAddrs;
-#[cfg(feature = "queue")]
-use crate::queue::{FOR_ALL, OWN, QUEUES_TAG};
 #[cfg(any(feature = "grpc", feature = "quic"))]
 use crate::transport_choice::{BuiltInTransport, TransportSecurity};
 use crate::{Node, StartError, prebound::PreboundTransport, transport_choice::TransportChoice};
@@ -396,7 +398,7 @@ impl Builder {
         #[cfg(feature = "queue")]
         {
             replica.into_iter().for_each(|config| {
-                node.queues().replicated().keep(config, crate::queue::WallClock::System)
+                node.queues().replicated().keep(config, dchan_jobs::wall_clock::WallClock::System)
             });
             if self.keeps_queues {
                 node.queues().keep_all().await;

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use dchan_core::{JobId, Namespace, NodeId};
+use dchan_jobs::report::copy_rows;
+pub use dchan_jobs::{exported::ExportedJob, stopped::StoppedQueues};
+pub use dchan_local_queue::{export::Export, owner::other_owner};
 
 use crate::{
     JobEnd, JobStatus, Node, PushError, PushOutcome, QueueAt, QueueError, ScheduleStatus,
-    overview::CopyRow, queue::copy_rows,
-};
-pub use crate::{
-    owner::other_owner,
-    queue::{Export, ExportedJob, StoppedQueues},
+    overview::CopyRow,
 };
 
 /// Returns a handle for the own queues of the node `at`, without the replicated ones that it may lead.

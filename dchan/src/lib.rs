@@ -82,21 +82,16 @@ mod http;
 #[cfg(feature = "queue")]
 #[doc(hidden)]
 pub mod internal;
-#[cfg(any(feature = "http", feature = "queue"))]
-#[doc(hidden)]
-pub mod json;
 mod node;
 pub mod overview;
-#[cfg(feature = "queue")]
-mod owner;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod parse;
 mod prebound;
-#[cfg(feature = "queue")]
-mod queue;
 mod same_addr;
 pub mod testing;
+#[cfg(all(test, feature = "queue"))]
+mod tests;
 #[cfg(feature = "opentelemetry")]
 mod traces;
 mod transport_choice;
@@ -114,20 +109,26 @@ pub use dchan_core::{
     TransportError, TryRecvError, TrySendError, Version, View, Worker, in_trace,
     in_trace_with_state,
 };
-pub use error::StartError;
-pub use node::Node;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
-pub use queue::fuzzing;
+pub use dchan_jobs::fuzzing;
 #[cfg(feature = "cron")]
-pub use queue::{Cron, CronError};
+pub use dchan_jobs::{Cron, CronError};
 #[cfg(feature = "queue")]
-pub use queue::{
-    DeclareSchedule, JobEnd, JobState, JobStatus, OpenQueue, OpenQueueError, OpenReplicatedQueue,
-    Priority, Push, PushAll, PushAllError, PushError, PushOutcome, Queue, QueueAt, QueueChange,
-    QueueError, QueueJob, QueueStatus, ReplicatedPush, ReplicatedQueue, ScheduleStatus,
-    StrandedJobs, Timing, every, salvage,
+pub use dchan_jobs::{
+    DeclareSchedule, JobEnd, JobState, JobStatus, OpenJobs, OpenQueueError, Priority, PushAll,
+    PushAllError, PushError, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus,
+    ReplicatedPush, ReplicatedQueue, ScheduleStatus, Timing, every,
 };
+#[cfg(feature = "queue")]
+pub use dchan_local_queue::{
+    OpenQueue, OpenReplicatedQueue, Push, Queue, QueueAt, StrandedJobs, salvage,
+};
+#[cfg(any(feature = "http", feature = "queue"))]
+#[doc(hidden)]
+pub use dchan_report::json;
+pub use error::StartError;
+pub use node::Node;
 
 /// The core crate, with the interfaces for implementing a transport or a membership.
 pub use dchan_core as core;

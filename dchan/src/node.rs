@@ -7,17 +7,19 @@ use dchan_core::ShutdownError;
 use dchan_core::{
     Addr, FounderChange, MembershipError, Namespace, NodeId, internal::queue::QueueHost,
 };
-
+#[cfg(feature = "queue")]
+use dchan_jobs::{OpenJobs, QueueChange, QueueError, founders::change_founders};
+#[cfg(feature = "queue")]
+use dchan_local_queue::{
+    OpenQueue, QueueAt, StrandedJobs,
+    at::{change_everywhere, nodes_with_queues},
+    moving::replicate_everywhere,
+    queues::Queues,
+    stranded::{Announcer, forget_stranded_jobs, stranded_jobs},
+};
 use tracing::warn;
 
 use crate::overview::{Overview, offer};
-
-#[cfg(feature = "queue")]
-use crate::queue::{
-    Announcer, OpenQueue, QueueAt, QueueChange, QueueError, Queues, StrandedJobs,
-    change_everywhere, change_founders, forget_stranded_jobs, nodes_with_queues,
-    replicate_everywhere, stranded_jobs,
-};
 
 /// A handle to a running node, which is this process's member of the cluster.
 ///
@@ -108,7 +110,50 @@ impl Node {
         &self.queues
     }
 
-    /// Opens a durable job queue. Configure the returned [`OpenQueue`], then await it.
+    /// Opens a job queue. Configure the returned [`OpenJobs`], then await it.
+    ///
+    /// The cluster has one queue of each name. The founders (Raft voters) keep each job on their disks until a
+    /// [worker](dchan_core::Node::worker) on the channel with the same name has completed it, so this node needs no disk.
+    /// See [`ReplicatedQueue`](crate::ReplicatedQueue).
+    ///
+    /// All founders must have a [data directory](crate::Builder::data_dir), and must be running when the cluster's first
+    /// queue is opened. After that, a majority of them is enough.
+    ///
+    /// The jobs of [local queues](Self::queue) with this name move into the queue, in the background. See
+    /// [`replicate_queue`](Self::replicate_queue).
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = dchan::testing::Cluster::start(1).founders(1).await;
+    /// # let node = cluster.node(0);
+    /// let mails = node.jobs::<String>("mails").attempts(5).await?;
+    /// mails.push("ann@example.org".into()).await?; // Ok: fsynced on a majority of the founders
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`OpenQueueError`](crate::OpenQueueError) if the queue cannot be opened.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the queue may or may not have been created or changed.
+    #[cfg(feature = "queue")]
+    #[doc(alias = "durable")]
+    #[doc(alias = "persistent")]
+    #[doc(alias = "quorum")]
+    pub fn jobs<T>(&self, name: &str) -> OpenJobs<T> {
+        OpenJobs::new(
+            self.core.clone(),
+            self.queues.replicated().clone(),
+            self.queues.clone(),
+            name,
+        )
+    }
+
+    /// Opens a local queue, whose jobs are on one disk and are lost with it. Configure the returned [`OpenQueue`], then
+    /// await it. Most applications want [`jobs`](Self::jobs) instead.
     ///
     /// The queue stores each job on disk until a [worker](dchan_core::Node::worker) on the channel with the same name
     /// has completed it. The queue's [settings](OpenQueue) persist across restarts, until a program sets different
@@ -126,8 +171,6 @@ impl Node {
     ///
     /// If the future is dropped, the queue may or may not have been opened. Later calls are not affected.
     #[cfg(feature = "queue")]
-    #[doc(alias = "durable")]
-    #[doc(alias = "persistent")]
     pub fn queue<T>(&self, name: &str) -> OpenQueue<T> {
         OpenQueue::new(self.core.clone(), self.queues.clone(), name)
     }

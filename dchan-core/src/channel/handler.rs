@@ -13,7 +13,7 @@ use tokio::{
 use tracing::Instrument;
 
 use super::{Job, RecvError, Worker};
-use crate::internal::environment;
+use crate::base::environment;
 
 impl<T: DeserializeOwned + Send + 'static> Worker<T> {
     /// Runs up to `at_once` handlers, each in a task. Returns once the worker is closed and all of them have ended.

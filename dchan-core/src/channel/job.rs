@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{
     Headers, Namespace, NodeId,
+    base::retry::SNOOZED,
     inbox::{Arrived, Body, DecodeError, InboxJobId, JobBody},
-    internal::retry::SNOOZED,
     lane::{ErasedQueue, Meta},
     router::{LocalItem, Values},
     spans::{OpenSpan, processing_job},

@@ -1,18 +1,6 @@
-//! Code that the dchan crates share. It is not part of the public API, and can change in any release.
+//! What the other dchan crates use of this one. It is not part of the public API, and can change in any release.
 
-pub mod environment;
-pub mod files;
-pub mod fs;
 pub mod overview;
 pub mod queue;
-pub mod retry;
 
-/// The name of the newtype by which a receiver that accepts any value asks for uuids and addresses as strings.
-pub const WITH_TEXT_FORMS: &str = "$dchan::WithTextForms";
-
-/// The node id of an *address claim*, which tells a node of another cluster that its address belongs to a founder.
-///
-/// Nodes of different clusters refuse each other, so a claim is a handshake that asks for this id. A membership sends
-/// one as a request to this id, which has no reply. The other membership gets a question from this id, whose body is
-/// the sender's address.
-pub const ADDRESS_CLAIM: crate::NodeId = crate::NodeId(u64::MAX - 0xc1a1);
+pub use crate::base::{ADDRESS_CLAIM, Erased, WITH_TEXT_FORMS, environment, files, fs, retry};

@@ -26,7 +26,7 @@ pub(crate) use self::{
     receipt::{Outcome, Passed, PassedObjects, ReceiptCell, Target},
 };
 use crate::{
-    internal::retry::Failure,
+    base::retry::Failure,
     wire::{Flags, NackReason, RECORD_HEADER},
 };
 

@@ -8,7 +8,7 @@ use tracing::{debug, error, info, warn};
 use super::{Peers, Shared, handshake_limiter::HandshakeLimiter, peer::Role};
 use crate::{
     Addr, Breach, Connection, ErrorKind, Incoming, Listener, NodeId, Question, TransportError,
-    internal::ADDRESS_CLAIM,
+    base::ADDRESS_CLAIM,
     link::{HandshakeError, Rank, expect_hello, refuse},
     log::ErrorChain,
     wire::{Hello, Refusal},

@@ -11,7 +11,7 @@ use super::{
     peer::{Role, info_of},
 };
 use crate::{
-    Addr, Call, ErrorKind, Identify, PeerInfo, RequestError, internal::ADDRESS_CLAIM, link::Rank,
+    Addr, Call, ErrorKind, Identify, PeerInfo, RequestError, base::ADDRESS_CLAIM, link::Rank,
 };
 
 /// Sends the membership's requests to other nodes, and identifies the nodes at given addresses for it, until the node

@@ -26,9 +26,9 @@ pub(crate) use self::view_sync::{AwaitedView, ViewSync};
 use crate::{
     Addr, Config, Incarnation, LaneId, LinkState, Links, LogLimit, Me, Membership, NodeId,
     Question, ReceiverId, Timers, Transport, View,
+    base::environment,
     budget::Budget,
     inbox::{Fence, FinishedJobs, InPlace, Inbox, UndecodableIndex},
-    internal::environment,
     metrics::{NodeCounters, Tally},
     wire::{Features, Hello, VERSION},
 };

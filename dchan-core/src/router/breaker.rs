@@ -19,7 +19,7 @@ use tracing::warn;
 use super::{Route, Router};
 use crate::{
     Pick, ReceiverId,
-    internal::retry::{ExponentialBackoff, Failure},
+    base::retry::{ExponentialBackoff, Failure},
     lane::{Message, ReceiptCell, Returned, Target},
 };
 

@@ -512,6 +512,6 @@ fn marked(message: &Outgoing, mark: Option<CopyMark>) -> Option<Meta> {
 /// The time in microseconds since 1970.
 fn now() -> u64 {
     let time =
-        crate::internal::environment::wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+        crate::base::environment::wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
     time.as_micros().try_into().unwrap_or(u64::MAX)
 }

@@ -30,8 +30,8 @@ use super::{
 };
 use crate::{
     ReceiverId,
+    base::retry::Failure,
     budget::{Allowance, Budget, MemoryReservation},
-    internal::retry::Failure,
     lane::{Content, Destination, EncodeFault, Key, Message, ReceiptCell, Returned},
     peers::{Missing, OutLaneState},
 };

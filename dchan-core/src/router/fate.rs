@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Choice, backlog::FailedAttempt};
 use crate::{
     ReceiverId,
-    internal::retry::{ExponentialBackoff, Failure, Retry, RetryPolicy},
+    base::retry::{ExponentialBackoff, Failure, Retry, RetryPolicy},
     lane::{Destination, Ledger, Message, Outcome, Returned},
     wire::Flags,
 };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Route, Router, State, fate::Reason, taps::TapCopy};
 use crate::{
-    internal::retry::RetryPolicy,
+    base::retry::RetryPolicy,
     lane::{Destination, Encoding, Message, Meta},
     wire::Flags,
 };

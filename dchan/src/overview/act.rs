@@ -7,16 +7,15 @@ use super::{ActError, Action};
 #[cfg(feature = "queue")]
 mod queues {
     use dchan_core::{JobId, Namespace};
+    use dchan_jobs::{
+        JobStatus, QueueChange, QueueError,
+        client::{Client, ClientError},
+    };
+    use dchan_local_queue::at::{QueueAt, change_everywhere, nodes_with_queues};
     use futures::future::join_all;
 
     use super::*;
-    use crate::{
-        overview::Act,
-        queue::{
-            Client, ClientError, JobStatus, QueueAt, QueueChange, QueueError, change_everywhere,
-            nodes_with_queues,
-        },
-    };
+    use crate::overview::Act;
 
     /// Makes a change on all nodes that have the queue. Returns what was done.
     pub(in crate::overview) async fn act(node: &Node, action: &Action) -> Result<String, ActError> {

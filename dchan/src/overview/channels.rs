@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use dchan_core::JobId;
+use dchan_report::{
+    reasons::{Group, group},
+    report::{FailedReport, QueueReport, WorkerReport},
+};
 
 use super::{
     ChannelRow, JobRow, ReasonRow, WorkerRow,
     parts::{ChannelParts, Parts},
-    reasons::{Group, group},
     replicated::Replicated,
-    report::{FailedReport, QueueReport, WorkerReport},
 };
 
 pub(super) fn rows(parts: &Parts<'_>) -> Vec<ChannelRow> {
@@ -102,12 +104,10 @@ fn reasons<'a>(queues: impl Iterator<Item = &'a QueueReport>) -> Vec<ReasonRow> 
     let failed = queues.flat_map(|queue| &queue.failed);
     let groups = group(failed.map(|failed| (&*failed.reason, failed.count, failed)));
     let row = |Group { reason, count, members }: Group<&FailedReport>| {
-        let jobs = members.iter().flat_map(|failed| &failed.jobs).map(|job| JobRow {
-            id: job.id.to_string(),
-            job: job.text.clone(),
-            attempts: job.attempts,
-            ago: job.age,
-        });
+        let jobs = members
+            .iter()
+            .flat_map(|failed| &failed.jobs)
+            .map(|job| JobRow::new(job.id, job.text.clone(), job.attempts, job.age));
         ReasonRow { reason, count, jobs: jobs.collect() }
     };
     groups.into_iter().map(row).collect()

@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use dchan_core::{CallError, Node, NodeEntry, NodeId, View, internal::overview::outages};
+use dchan_report::report::Report;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     losses::{LOSS_RETENTION, MIN_LOSS_SILENCE},
-    report::Report,
     service::ask,
 };
 

@@ -10,10 +10,11 @@ use dchan_core::{
     Addr, Node, NodeId, View,
     internal::overview::{Outage, outages},
 };
+use dchan_report::report::LossReport;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{SHOWS_TAG, report::LossReport};
+use super::SHOWS_TAG;
 
 /// How long a lost node is shown.
 pub(super) const LOSS_RETENTION: Duration = Duration::from_secs(600);

@@ -5,20 +5,15 @@
 
 mod act;
 mod channels;
-pub(crate) mod copies;
-pub(crate) mod dispatch;
 mod gather;
 mod jitter;
-pub(crate) mod job_row;
 mod losses;
 mod nodes;
 mod parts;
-pub(crate) mod reasons;
 #[cfg(test)]
-pub(crate) mod recorded_tests;
+mod recorded_tests;
 mod recorder;
 mod replicated;
-pub(crate) mod report;
 mod series;
 mod service;
 mod services;
@@ -29,11 +24,9 @@ pub mod units;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use dchan_core::{Node, NodeEntry, NodeId, NotReady, View};
+pub use dchan_report::{CopyRow, CopyState, Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow};
 use tokio::time::{Instant, sleep_until};
 
-pub use self::copies::{CopyRow, CopyState};
-pub use self::dispatch::{Dispatch, GroupRow, PriorityRow, ScheduleRow};
-pub use self::job_row::JobRow;
 pub(crate) use self::service::offer;
 pub use self::snapshot::{
     Act, Action, ChannelRow, LinkRow, NodeRow, ReasonRow, ServerRow, ServiceRow, Snapshot, Trouble,
@@ -56,7 +49,7 @@ pub struct Overview {
     replicated: Replicated,
     /// The last answer of the nodes that remember stranded jobs.
     #[cfg(feature = "queue")]
-    stranded: Vec<crate::queue::StrandedJobs>,
+    stranded: Vec<dchan_local_queue::StrandedJobs>,
     lasting: Debouncer,
     next: Instant,
 }
@@ -140,7 +133,7 @@ impl Overview {
     /// Queries the nodes. Returns a problem if the stranded jobs could not be updated.
     #[cfg(feature = "queue")]
     async fn gather(&mut self, view: &View) -> Option<Trouble> {
-        let stranded = crate::queue::stranded_jobs(&self.node);
+        let stranded = dchan_local_queue::stranded::stranded_jobs(&self.node);
         let ((), stranded) = futures::join!(self.known.update(&self.node, view), stranded);
         let updated = stranded.map(|stranded| self.stranded = stranded);
         updated.err().map(|error| troubles::stranded_unknown(&error))

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use dchan_core::{NodeId, View};
+use dchan_report::report::LinkReport;
 
 use super::{
     LinkRow, NodeRow,
     gather::{Known, KnownNode},
     parts::Parts,
-    report::LinkReport,
     units::time,
 };
 
@@ -79,7 +79,7 @@ fn trouble(from: &str, link: &LinkReport) -> Option<LinkRow> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overview::report::Report;
+    use dchan_report::report::Report;
 
     #[test]
     fn a_silent_connection_counts_only_if_it_is_needed_and_the_node_was_there() {

@@ -3,14 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::{Founder, Namespace, NodeId, View};
-
-use super::{
-    gather::Known,
-    replicated::Replicated,
-    report::{
-        LinkReport, QueueReport, ReceiverReport, Report, SendersReport, ServerReport, WorkerReport,
-    },
+use dchan_report::report::{
+    LinkReport, QueueReport, ReceiverReport, Report, SendersReport, ServerReport, WorkerReport,
 };
+
+use super::{gather::Known, replicated::Replicated};
 
 /// What the nodes say that answer. Texts before a part are the address of its node.
 #[derive(Default)]
@@ -50,7 +47,7 @@ pub(super) struct ServiceParts<'a> {
 impl<'a> Parts<'a> {
     pub(super) fn new(known: &'a Known, view: &'a View, founders: &'a [Founder]) -> Self {
         let mut parts =
-            Self { founders, wall_clock: super::report::wall_clock(), ..Self::default() };
+            Self { founders, wall_clock: dchan_report::report::wall_clock(), ..Self::default() };
         for node in known.nodes.values().filter(|node| !node.is_silent) {
             if let Some(report) = &node.report {
                 parts.add(&node.addr, report);

@@ -6,14 +6,14 @@ use dchan_core::{
     ActivityKind, CallCounts, Metrics, Namespace, NamespaceMetrics, NodeId, ReceiverActivity,
     ReceiverId, WorkerActivity, internal::overview::Outage,
 };
+use dchan_report::report::{
+    FailureReport, LinkReport, QueueReport, ReceiverReport, Report, SeenQueue, SendersReport,
+    ServerReport, WorkerReport,
+};
 use tokio::time::Instant;
 
 use super::{
     jitter::Jitter,
-    report::{
-        FailureReport, LinkReport, QueueReport, ReceiverReport, Report, SeenQueue, SendersReport,
-        ServerReport, WorkerReport,
-    },
     series::{Counter, Hour},
 };
 

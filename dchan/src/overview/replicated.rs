@@ -1,11 +1,9 @@
 //! Follows the leader of the replicated queues from one snapshot to the next.
 
 use dchan_core::View;
+use dchan_report::report::{LeaderReport, QueueReport};
 
-use super::{
-    gather::Known,
-    report::{LeaderReport, QueueReport},
-};
+use super::gather::Known;
 
 /// What is known of the replicated queues.
 #[derive(Debug, Default)]

@@ -9,6 +9,7 @@ use dchan_core::{
         overview::{detours, outages, refused_copies, slow_relays},
     },
 };
+use dchan_report::report::{CopyReport, PositionalReport, Report, SeenQueue, StallReport};
 use futures::future::join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -17,12 +18,11 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     losses::Losses,
     recorder::{Recorder, Seen},
-    report::{CopyReport, PositionalReport, Report, SeenQueue, StallReport},
 };
 
 /// The queues of a node, if there is the feature.
 #[cfg(feature = "queue")]
-pub(crate) type Queues = Arc<crate::queue::Queues>;
+pub(crate) type Queues = Arc<dchan_local_queue::queues::Queues>;
 #[cfg(not(feature = "queue"))]
 pub(crate) type Queues = ();
 
@@ -76,7 +76,7 @@ impl Observer {
     fn report(&self) -> Report {
         let seen = self.see(true);
         let report = self.recorder.lock().report(Instant::now(), seen);
-        let (losses, wall_clock) = (self.losses.report(), super::report::wall_clock());
+        let (losses, wall_clock) = (self.losses.report(), dchan_report::report::wall_clock());
         Report {
             stalls: self.stalls(),
             slow_relays: self.slow_relays(),

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use dchan_report::report::ServerReport;
+
 use super::{
     ServerRow, ServiceRow,
     channels::{by_minute, sum_of_rates},
     parts::{Parts, ServiceParts},
     recorder::percentile,
-    report::ServerReport,
 };
 
 pub(super) fn rows(parts: &Parts<'_>) -> Vec<ServiceRow> {

@@ -7,6 +7,10 @@ use std::{
 };
 
 use dchan_core::{NodeOptions, Transport};
+#[cfg(feature = "queue")]
+use dchan_jobs::members::QUEUES_TAG;
+#[cfg(feature = "queue")]
+use dchan_local_queue::keepers::{FOR_ALL, OWN};
 use tokio::{
     task::{AbortHandle, JoinHandle, yield_now},
     time::sleep,
@@ -14,8 +18,6 @@ use tokio::{
 
 use super::membership::{Member, REMOVAL_AFTER};
 use crate::Node;
-#[cfg(feature = "queue")]
-use crate::queue::{FOR_ALL, OWN, QUEUES_TAG};
 
 /// If this environment variable is set, as it is in dchan's own tests, any protocol violation by a node fails the test.
 const STRICT_VARIABLE: &str = "DCHAN_TEST_STRICT";

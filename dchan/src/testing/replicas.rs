@@ -1,9 +1,10 @@
 use std::{path::PathBuf, time::SystemTime};
 
+use dchan_jobs::wall_clock::WallClock;
 use dchan_raft::internal::GroupConfig;
 use tempfile::TempDir;
 
-use crate::{Node, queue::WallClock};
+use crate::Node;
 
 /// Where the founders of a test cluster keep their copies of the replicated queues.
 pub(super) struct Replicas {

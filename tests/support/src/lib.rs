@@ -1,7 +1,9 @@
-//! Waits and child processes for the tests of dchan. This crate uses no dchan crate, so their unit tests can use it.
+//! Waits and child processes for the tests of dchan. Their unit tests can use it.
 
 mod cluster_dir;
 mod process;
+#[cfg(feature = "recorded")]
+pub mod recorded;
 mod wait;
 
 pub use cluster_dir::ClusterDir;

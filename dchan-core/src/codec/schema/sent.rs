@@ -16,8 +16,8 @@ use super::{
     to_trace::trace_of,
 };
 use crate::{
+    base::environment,
     codec::{EncodeError, Matching},
-    internal::environment,
 };
 
 /// The maximum number of cached shapes per type. A value with any other shape is traversed again on every send.

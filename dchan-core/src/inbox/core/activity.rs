@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use tokio::time::Instant;
 
 use super::{Arrived, Core, InboxJobId};
-use crate::{internal::retry::SNOOZED, metrics::Durations, wire::NackReason};
+use crate::{base::retry::SNOOZED, metrics::Durations, wire::NackReason};
 
 /// Start times are recorded only for workers with at most this many slots. Workers with more are assumed to run short
 /// jobs, for which the cost outweighs the benefit.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Outcome;
-use crate::{JobId, internal::retry::Failure};
+use crate::{JobId, base::retry::Failure};
 
 /// The outcome of sending a queued job to a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]

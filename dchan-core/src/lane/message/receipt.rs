@@ -13,7 +13,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
 use super::{JobOutcome, JobOutcomes, Key, SettledKeys};
-use crate::{JobId, NodeId, ReceiverId, internal::retry::Failure, wire::Flags};
+use crate::{JobId, NodeId, ReceiverId, base::retry::Failure, wire::Flags};
 
 /// The final outcome of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     LaneId,
-    internal::retry::Failure,
+    base::retry::Failure,
     wire::{Control, Flags, NackReason, Report, ReportAck},
 };
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Limits, Outbound, Phase, RetainedMeta};
 use crate::{
-    internal::retry::Failure,
+    base::retry::Failure,
     lane::{LaneFault, Message, Outcome, Returned, Volume, send_buffer::SentFrame},
     wire::{DataHeader, Flags, Skipped},
 };

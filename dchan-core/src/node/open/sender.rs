@@ -8,8 +8,8 @@ use tokio::time::timeout;
 use super::{Opening, Typed};
 use crate::{
     Namespace, NamespaceError, Node,
+    base::retry::ExponentialBackoff,
     channel::{KeyOf, OpenError, Sender},
-    internal::retry::ExponentialBackoff,
     lane::Key,
     node::guard::NodeGuard,
     router::{AttemptRules, Choice, Pick},

@@ -1,15 +1,13 @@
 //! The body of a request.
 
 use bytes::Bytes;
+use dchan_report::json::Json;
 use hyper::{HeaderMap, StatusCode, body::Incoming};
 use serde::{Serialize, Serializer, ser::Error};
 use serde_json::Value;
 
 use super::Problem;
-use crate::{
-    http::{answers::read_body, guard::is_json},
-    json::Json,
-};
+use crate::http::{answers::read_body, guard::is_json};
 
 /// The maximum size of a body in bytes.
 const MAX_SIZE: usize = 1 << 20;

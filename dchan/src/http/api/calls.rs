@@ -2,13 +2,11 @@
 
 use bytes::Bytes;
 use dchan_core::{CallError, Namespace, Node};
+use dchan_report::json::{JsonAnswer, WithTextForms};
 use hyper::StatusCode;
 
 use super::{JSON, JsonBody, Params, Problem};
-use crate::{
-    http::answers::{Answer, ok},
-    json::{JsonAnswer, WithTextForms},
-};
+use crate::http::answers::{Answer, ok};
 
 pub(super) async fn call(
     node: &Node,

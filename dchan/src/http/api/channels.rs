@@ -4,6 +4,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{Namespace, Node, ReceiptError, Receiver, RecvError, SendError};
+use dchan_report::json::{JsonLine, WithTextForms};
 use futures::{FutureExt, StreamExt, stream};
 use hyper::StatusCode;
 use serde_json::json;
@@ -13,10 +14,7 @@ use tokio::{
 };
 
 use super::{JsonBody, Params, Problem, json};
-use crate::{
-    http::answers::{Answer, event_stream},
-    json::{JsonLine, WithTextForms},
-};
+use crate::http::answers::{Answer, event_stream};
 
 /// How long the receivers in the membership view may take until a broadcast can reach them.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

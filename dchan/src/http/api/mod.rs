@@ -43,7 +43,7 @@ pub(super) struct Api {
 pub(crate) struct Backend {
     pub(crate) node: Node,
     #[cfg(feature = "queue")]
-    pub(crate) queues: std::sync::Weak<crate::queue::Queues>,
+    pub(crate) queues: std::sync::Weak<dchan_local_queue::queues::Queues>,
     #[cfg(feature = "queue")]
     pub(crate) known_queues: queues::KnownQueues,
 }

@@ -3,6 +3,8 @@
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
 use dchan_core::{JobId, Namespace};
+use dchan_jobs::{client::ClientError, local::inherit_pause};
+use dchan_local_queue::queues::Queues;
 use hyper::{HeaderMap, Method, StatusCode};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -10,12 +12,9 @@ use tokio::time::Instant;
 
 use super::{Backend, JsonBody, Params, Problem, json};
 use crate::{
+    JobEnd, JobStatus, Priority, PushError, PushOutcome, ReplicatedPush, ReplicatedQueue,
     http::answers::Answer,
     parse::{delay, duration, job_id},
-    queue::{
-        ClientError, JobEnd, JobStatus, Priority, PushError, PushOutcome, Queues, ReplicatedPush,
-        ReplicatedQueue, pauses,
-    },
 };
 
 /// How long an idempotency key stays taken after its job is over, unless the request has `remember`.
@@ -46,10 +45,11 @@ pub(super) async fn push(
 ) -> Result<Answer, Problem> {
     let keyed = id_of_key(&name, headers)?;
     let queues = queues(backend)?;
-    let queue = ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.clone());
+    let queue =
+        ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.replicated().clone());
     let push = with_options(with_id(queue.push(job), &mut params, keyed)?, params)?;
     if !backend.known_queues.with(|names| names.contains(&name)) {
-        pauses::carry_over(&backend.node, queues.replicated().client(), &name).await?;
+        inherit_pause(queues.replicated().client(), &*queues, &name).await?;
         backend.known_queues.with(|names| names.insert(name));
     }
     match push.await? {
@@ -141,7 +141,7 @@ pub(super) async fn job(
         JobStatus::Done => "done",
         JobStatus::Cancelled => "cancelled",
         JobStatus::Expired => "expired",
-        JobStatus::Unknown => {
+        _unknown => {
             let detail =
                 "no such job, or it has been over for so long that its outcome is forgotten";
             return Err(Problem::new(StatusCode::NOT_FOUND, detail));
@@ -168,9 +168,7 @@ impl From<PushError<JsonBody>> for Problem {
                 Self::unavailable(error)
             }
             PushError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error),
-            PushError::Encode { .. } | PushError::Headers(_) | PushError::Refused { .. } => {
-                Self::refused(error)
-            }
+            _ => Self::refused(error),
         }
     }
 }

@@ -43,8 +43,8 @@ mod stranded {
 
     use super::*;
     use crate::{
+        QueueError, StrandedJobs,
         overview::troubles::{CRITICAL, count, quoted},
-        queue::{QueueError, StrandedJobs},
     };
 
     /// Jobs are only a warning for this long after a graceful shutdown, because their node may be restarting.

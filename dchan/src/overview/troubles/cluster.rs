@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dchan_report::report::STUCK_MOVE;
+
 use super::{CRITICAL, Trouble, WARNING, count, list, quoted};
 use crate::overview::{
     NodeRow, Snapshot,
     nodes::{JITTER, MANY_CUTS},
     parts::Parts,
-    report::STUCK_MOVE,
     units::time,
 };
 

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::JobId;
-
-use super::{CRITICAL, Trouble, WARNING, count, quoted};
-use crate::overview::{
-    ChannelRow, WorkerRow,
-    parts::ChannelParts,
+use dchan_report::{
     reasons::{are_alike, group},
     report::FailureReport,
-    units::short,
 };
+
+use super::{CRITICAL, Trouble, WARNING, count, quoted};
+use crate::overview::{ChannelRow, WorkerRow, parts::ChannelParts, units::short};
 
 /// A worker is examined after this many consecutive failures. A failure rate would not do, because the circuit breaker
 /// gives such a worker few jobs.

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dchan_report::report::PositionalReport;
+
 use super::{CRITICAL, Trouble, WARNING};
-use crate::overview::{parts::Parts, report::PositionalReport, units::time};
+use crate::overview::{parts::Parts, units::time};
 
 /// A receiver blocks broadcasts once it has received nothing for this many seconds.
 const STALLED_SECONDS: f64 = 5.0;

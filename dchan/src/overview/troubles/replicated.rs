@@ -1,11 +1,12 @@
 //! Detects problems of the replicated queues and their copies, and queues that could be replicated.
 
+use dchan_report::report::Report;
+
 use super::{CRITICAL, HINT, Trouble, WARNING, cluster::SILENT_SECONDS, list};
 use crate::overview::{
     CopyRow, CopyState, Snapshot,
     parts::{ChannelParts, Parts},
     replicated::Replicated,
-    report::Report,
 };
 
 pub(in crate::overview) const QUEUES_NO_LEADER: &str = "queues-no-leader";
@@ -154,7 +155,12 @@ mod tests {
     use super::*;
 
     fn voter(node: &str, state: CopyState, founder: bool) -> CopyRow {
-        CopyRow { node: node.into(), state, founder, votes: true, ..CopyRow::default() }
+        let mut row = CopyRow::default();
+        row.node = node.into();
+        row.state = state;
+        row.founder = founder;
+        row.votes = true;
+        row
     }
 
     #[test]
@@ -166,7 +172,9 @@ mod tests {
         ] {
             let mut all = vec![voter("lost", CopyState::Missing, true); lost];
             all.extend(vec![voter("working", CopyState::InStep, true); working]);
-            all.push(CopyRow { votes: false, ..voter("new", CopyState::InStep, true) });
+            let mut new = voter("new", CopyState::InStep, true);
+            new.votes = false;
+            all.push(new);
             let trouble = missing(&all[0], &all);
             assert!(trouble.level == level && trouble.why.ends_with(ending), "{trouble:?}");
             assert_eq!(trouble.todo.contains("founders replace"), working > lost);

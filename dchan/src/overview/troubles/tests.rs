@@ -1,10 +1,10 @@
 use dchan_core::{Founder, NodeId};
+use dchan_report::report::{QueueReport, Report, SendersReport};
 
 use super::*;
 use crate::overview::{
     ChannelRow, LinkRow, NodeRow, ServerRow, ServiceRow, WorkerRow,
     parts::{ChannelParts, ServiceParts},
-    report::{QueueReport, Report, SendersReport},
 };
 
 /// The cluster of `tests/overview/shop.json`, without its troubles.

@@ -9,7 +9,7 @@ use super::{
     At, Entries, Input, Items, Key, Misfit, Part, misfit,
     variant::{Chosen, NamedContent},
 };
-use crate::{codec::schema::Leaf, internal::WITH_TEXT_FORMS};
+use crate::{base::WITH_TEXT_FORMS, codec::schema::Leaf};
 
 /// A value whose header has been read.
 pub(super) struct Value<'a, 'de> {

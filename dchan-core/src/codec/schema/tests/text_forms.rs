@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::*;
-use crate::internal::WITH_TEXT_FORMS;
+use crate::base::WITH_TEXT_FORMS;
 
 const ID: Uuid = Uuid::from_u128(0x4602_a2f1_0b3c_4d5e_8f90_a1b2_c3d4_e5f6);
 

@@ -1,0 +1,149 @@
+//! Directory locks, and fsynced file operations that survive a power failure.
+
+use std::{
+    fs::TryLockError,
+    io,
+    path::{Path, PathBuf},
+};
+
+use tracing::{debug, warn};
+
+pub use super::fs::sync_dir;
+use super::fs::{self, File};
+
+/// Users filter by it, so it stays when the code moves.
+const LOG_TARGET: &str = "dchan_core::internal::files";
+/// The name of the lock file in a locked directory.
+pub const LOCK: &str = "lock";
+/// The length of a lock file's first line, which holds the process id. All releases read exactly this many bytes.
+const HOLDER_LEN: usize = 20;
+/// The maximum number of bytes that are read from a note.
+const MAX_NOTE_LEN: u64 = 256;
+
+/// Keeps a directory locked until it is dropped.
+#[derive(Debug)]
+pub struct DirLock(File);
+
+/// The error returned when a directory cannot be locked.
+#[derive(Debug)]
+pub enum LockError {
+    /// Another process, or another part of this process, holds the lock.
+    InUse {
+        /// The id of that process, or `unknown`.
+        holder: String,
+    },
+    /// The lock file cannot be opened or locked.
+    Io {
+        /// The path of the lock file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+}
+
+impl DirLock {
+    /// Locks a directory, and writes the id of this process into the lock file. Fails at once if it is locked already.
+    pub fn acquire(dir: &Path) -> Result<Self, LockError> {
+        let path = dir.join(LOCK);
+        let failed = |source| LockError::Io { path: path.clone(), source };
+        let file = File::open(&path, true).map_err(failed)?;
+        match file.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => {
+                let holder = holder(&file).map_or("unknown".into(), |id| id.to_string());
+                return Err(LockError::InUse { holder });
+            }
+            Err(TryLockError::Error(error)) => return Err(failed(error)),
+        }
+        let line = format!("{:<1$}\n", std::process::id(), HOLDER_LEN - 1);
+        // The id only helps to find the process, so a full disk must not prevent the start.
+        if let Err(error) = file.write_at(line.as_bytes(), 0) {
+            debug!(target: LOG_TARGET, %error, ?path, "the lock file does not name this process");
+        }
+        Ok(Self(file))
+    }
+
+    /// Returns the note that an earlier lock holder left. Releases up to 0.3 erase the note when they lock the
+    /// directory, so a note proves that none of them has used the directory since.
+    pub fn note(&self) -> io::Result<Vec<u8>> {
+        self.0.read_up_to(MAX_NOTE_LEN, HOLDER_LEN as u64)
+    }
+
+    /// Leaves a note for later lock holders. The note is not fsynced.
+    pub fn set_note(&self, note: &[u8]) -> io::Result<()> {
+        self.0.write_at(note, HOLDER_LEN as u64)?;
+        self.0.set_len((HOLDER_LEN + note.len()) as u64)
+    }
+}
+
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough, because a child process that is being spawned holds a copy of the descriptor.
+        if let Err(error) = self.0.unlock() {
+            warn!(target: LOG_TARGET, %error, "a directory may stay locked until this process ends");
+        }
+    }
+}
+
+/// Returns the process id in a lock file, if it can be read.
+fn holder(file: &File) -> Option<u32> {
+    let line = file.read_up_to(HOLDER_LEN as u64, 0).ok()?;
+    str::from_utf8(&line).ok()?.trim().parse().ok()
+}
+
+/// Replaces a small file atomically and fsyncs it. After a crash, the file has either the old or the new content.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut new = path.as_os_str().to_owned();
+    new.push(".new");
+    let file = File::open(new.as_ref(), true)?;
+    file.set_len(0)?;
+    file.write_at(bytes, 0)?;
+    file.sync_all()?;
+    drop(file);
+    fs::rename(new.as_ref(), path)?;
+    sync_dir(parent(path))
+}
+
+/// Creates a directory and its missing parents, and fsyncs each new directory entry.
+pub fn create_dir(path: &Path) -> io::Result<()> {
+    if fs::is_dir(path) {
+        return Ok(());
+    }
+    create_dir(parent(path))?;
+    match fs::create_dir(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => sync_dir(parent(path)),
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_directory_locked() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = DirLock::acquire(dir.path()).unwrap();
+        let _of_a_child = lock.0.try_clone().unwrap();
+        assert!(matches!(DirLock::acquire(dir.path()), Err(LockError::InUse { .. })));
+        drop(lock);
+        DirLock::acquire(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn a_note_stays_until_an_earlier_release_takes_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        DirLock::acquire(dir.path()).unwrap().set_note(b"a note").unwrap();
+        let lock = DirLock::acquire(dir.path()).unwrap();
+        assert_eq!(lock.note().unwrap(), b"a note");
+        drop(lock);
+        let file = File::open(&dir.path().join(LOCK), false).unwrap();
+        assert_eq!(holder(&file), Some(std::process::id()));
+        std::fs::write(dir.path().join(LOCK), "4711").unwrap();
+        assert_eq!(DirLock::acquire(dir.path()).unwrap().note().unwrap(), b"");
+    }
+}

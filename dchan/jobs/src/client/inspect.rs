@@ -1,0 +1,150 @@
+//! What operators ask of the replicated queues: whether there are any, how far their copies are, exports and imports.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use dchan_core::{CallError, JobId, Namespace, NodeId};
+use dchan_raft::internal::Status;
+use futures::future::join_all;
+
+use super::{Client, ClientError};
+use crate::{
+    JobState, PushOutcome,
+    entry::{NewJob, Outcome, Past, PushOptions, millis},
+    exported::ExportedJob,
+    info::{JobPage, truncated},
+    members::has_members,
+    protocol::{Answer, Copies, MAX_TEXT_LEN, Query, STATUS},
+};
+
+/// How long a node may take to tell what it knows of the group.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the founders get for a second answer, if too few of them have given a first one.
+const LATE_STATUS_TIMEOUT: Duration = Duration::from_secs(4);
+
+impl Client {
+    /// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
+    ///
+    /// Fails if no node is known to have them, and most founders are down, silent or unable to read their files.
+    pub async fn is_in_use(&self) -> Result<bool, ClientError> {
+        match self.ask_if_in_use(STATUS_TIMEOUT).await {
+            Err(_) => self.ask_if_in_use(LATE_STATUS_TIMEOUT).await,
+            known => known,
+        }
+    }
+
+    /// Returns whether the view shows a node with a replica of the queues.
+    pub(crate) fn has_members(&self) -> bool {
+        has_members(&self.node)
+    }
+
+    async fn ask_if_in_use(&self, within: Duration) -> Result<bool, ClientError> {
+        if self.has_members() {
+            return Ok(true);
+        }
+        // The view shows the members a moment after their birth or their start. A membership without votes has no
+        // founders.
+        let founders = self.node.founders().await.unwrap_or_default();
+        let (listed, down): (Vec<_>, Vec<_>) = founders.iter().partition(|founder| founder.listed);
+        let asked = listed
+            .iter()
+            .map(|founder| self.node.ask_live_node(founder.id, STATUS, (), within, within));
+        let mut doubts: Vec<_> =
+            down.iter().map(|founder| format!("{}: it is down", founder.addr)).collect();
+        for (founder, answer) in listed.iter().zip(join_all(asked).await) {
+            let doubt = match answer {
+                Ok(Status { is_known: true, .. }) => return Ok(true),
+                Ok(Status { fault, .. }) => fault,
+                Err(CallError::NoServer { .. }) => None,
+                Err(error) => Some(error.to_string()),
+            };
+            doubts.extend(doubt.map(|reason| format!("{}: {reason}", founder.addr)));
+        }
+        if doubts.len() <= founders.len() / 2 {
+            return Ok(false);
+        }
+        let doubts = doubts.join("; ");
+        Err(ClientError::NoQuorum(format!(
+            "it is unknown whether the cluster has replicated queues ({doubts})"
+        )))
+    }
+
+    /// Returns whether the node `at` leads. Fails if it has a part in the queues, and they have no leader.
+    pub async fn is_leader(&self, at: NodeId) -> Result<bool, ClientError> {
+        let may_lead = match self.status_of(at).await {
+            // A follower may name a leader that has failed, so only the leader itself can tell.
+            Ok(status) => status.is_known,
+            Err(CallError::NoServer { .. }) => false,
+            Err(_) => self.has_members(),
+        };
+        Ok(may_lead && self.copies().await?.leader == at)
+    }
+
+    /// Asks a node what it knows of the group. Only nodes that can keep a copy have this service.
+    pub(crate) async fn status_of(&self, at: NodeId) -> Result<Status, CallError> {
+        self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await
+    }
+
+    pub async fn copies(&self) -> Result<Copies, ClientError> {
+        match self.query(Query::Copies).await? {
+            Answer::Copies(copies) => Ok(copies),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Returns the start of a job as text, or `None` if the queue has no such job.
+    pub async fn excerpt(
+        &self,
+        queue: &Namespace,
+        job: JobId,
+    ) -> Result<Option<String>, ClientError> {
+        match self.query(Query::Excerpt { queue: queue.clone(), job }).await? {
+            Answer::Excerpt(text) => Ok(text),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Lists the next jobs in any state whose numbers follow `after`.
+    pub async fn all_jobs(
+        &self,
+        queue: &Namespace,
+        after: Option<u64>,
+    ) -> Result<JobPage, ClientError> {
+        match self.query(Query::AllJobs { queue: queue.clone(), after }).await? {
+            Answer::AllJobs(page) => Ok(page),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Adds a job with its past, and keeps its id taken for the time `remember` after its end.
+    pub async fn import(
+        &self,
+        queue: &Namespace,
+        job: ExportedJob,
+        remember: Duration,
+    ) -> Result<PushOutcome, ClientError> {
+        let ExportedJob { id, state, attempts, reason, unique, headers, message, .. } = job;
+        let pushed_at = job.pushed_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        // An attempt that was running has no outcome here, so it does not count.
+        let attempts = attempts.saturating_sub(u32::from(state == JobState::Running));
+        let past = Past {
+            pushed_at: pushed_at.try_into().unwrap_or(u32::MAX),
+            attempts: attempts.try_into().unwrap_or(u8::MAX),
+            reason: reason.map(|reason| truncated(&reason, MAX_TEXT_LEN).into()),
+            is_failed: state == JobState::Failed,
+        };
+        let new = NewJob {
+            delay: millis(job.due_in),
+            unique: unique.map(Into::into),
+            remember: millis(remember),
+            past: Some(past),
+            ..NewJob::new(id)
+        };
+        let (group, expires_in) = (job.group.map(Into::into), job.expires_in.map(millis));
+        let options = PushOptions { priority: job.priority, group, expires_in, replaces: false };
+        match self.push_with(queue, new, options, &headers, message).await? {
+            Outcome::Added => Ok(PushOutcome::Added(id)),
+            Outcome::Known { id, state } => Ok(PushOutcome::Known { id, state }),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Sends a request to the leader, and repeats it until a leader has answered.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use dchan_core::{Boot, CallError, Founder, MembershipError, Node, NodeId};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::ClientError;
+use crate::{
+    client::time_limit,
+    members::{QUEUES_TAG, has_members, members},
+    protocol::{Answer, Request},
+};
+
+/// How long a request is repeated while no leader answers.
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node may be silent before the others are asked. A repeat does no harm, so this is short.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause after all nodes have been asked in vain.
+const ROUND_PAUSE: Duration = Duration::from_millis(40);
+/// How long a node that has not answered is skipped. During an election, the others still name it as their leader.
+const AVOID_DURATION: Duration = Duration::from_secs(2);
+
+/// Finds the leader for all requests of a node.
+pub(super) struct LeaderSearch {
+    node: Node,
+    /// The node that has answered last.
+    leader: Mutex<Option<NodeId>>,
+    /// A circuit breaker: when each process has last failed to answer. It does not apply to a restarted node.
+    failures: Mutex<BTreeMap<Boot, Instant>>,
+}
+
+/// The attempts of one request.
+pub(super) struct Attempts {
+    deadline: Instant,
+    /// Whether an attempt without an answer may have taken effect, or still may.
+    pub(super) may_have_run: bool,
+    /// Why each node has not handled the request.
+    reasons: BTreeMap<NodeId, String>,
+}
+
+impl Attempts {
+    /// Begins a request that gives up if no leader has answered for some time after `since`.
+    pub(super) fn since(since: Instant) -> Self {
+        Self { deadline: since + LEADER_TIMEOUT, may_have_run: false, reasons: BTreeMap::new() }
+    }
+
+    /// Returns the error for a request that gives up, as certain as its attempts allow.
+    pub(super) fn end(&self, error: ClientError) -> ClientError {
+        match error {
+            ClientError::NoQuorum(reason)
+            | ClientError::Unable(reason)
+            | ClientError::Full(reason)
+            | ClientError::Refused(reason)
+                if self.may_have_run =>
+            {
+                ClientError::Unconfirmed(reason)
+            }
+            error => error,
+        }
+    }
+}
+
+impl LeaderSearch {
+    pub(super) fn new(node: Node) -> Self {
+        Self { node, leader: Mutex::default(), failures: Mutex::default() }
+    }
+
+    /// Returns the leader's answer to a request that is safe to repeat.
+    pub(super) async fn ask(
+        &self,
+        request: &Request,
+        attempts: &mut Attempts,
+    ) -> Result<Answer, ClientError> {
+        let (mut next, mut asked) = (*self.leader.lock(), Vec::new());
+        loop {
+            let at = match next.take().filter(|at| !asked.contains(at) && !self.is_avoided(*at)) {
+                Some(at) => at,
+                None => match self.candidates().await?.into_iter().find(|at| !asked.contains(at)) {
+                    Some(at) => at,
+                    None if Instant::now() >= attempts.deadline => {
+                        return Err(self.no_leader(attempts).await);
+                    }
+                    None => {
+                        asked.clear();
+                        sleep(ROUND_PAUSE).await;
+                        continue;
+                    }
+                },
+            };
+            asked.push(at);
+            let process = self.process_of(at);
+            let (service, within) = (request.service(), time_limit(request.weight() as u64));
+            let reason = match self
+                .node
+                .ask_live_node(at, service, request.clone(), SILENCE_TIMEOUT, within)
+                .await
+            {
+                Ok(Answer::NotLeader { leader, reason }) => {
+                    next = leader;
+                    if leader.is_some() {
+                        "its last leader was another founder".into()
+                    } else {
+                        reason
+                    }
+                }
+                Ok(Answer::Unconfirmed) => {
+                    attempts.may_have_run = true;
+                    "it cannot commit with a majority".into()
+                }
+                Ok(Answer::Unable(reason)) => return Err(ClientError::Unable(reason)),
+                Ok(Answer::Refused(reason)) => return Err(ClientError::Refused(reason)),
+                Ok(answer) => {
+                    *self.leader.lock() = Some(at);
+                    return Ok(answer);
+                }
+                Err(error) => {
+                    attempts.may_have_run |= error.may_have_run();
+                    self.on_failure(at, process, error)?
+                }
+            };
+            attempts.reasons.insert(at, reason);
+        }
+    }
+
+    /// Returns why a node has not answered, or an error if asking others is of no use.
+    fn on_failure(
+        &self,
+        at: NodeId,
+        process: Option<Boot>,
+        error: CallError,
+    ) -> Result<String, ClientError> {
+        let view = self.node.view().borrow().clone();
+        match (error, view.nodes.get(&at)) {
+            (CallError::NodeStopped { .. }, _) => {
+                Err(ClientError::NoQuorum("this node has stopped".into()))
+            }
+            (error @ (CallError::WrongRequest | CallError::Unencodable { .. }), _) => {
+                Err(ClientError::Refused(format!("node {at} cannot handle the request: {error}")))
+            }
+            (CallError::NoServer { .. }, None) => Ok("it is not in the view".into()),
+            (CallError::NoServer { .. }, Some(entry)) if !entry.tags.contains_key(QUEUES_TAG) => {
+                let reason = format!(
+                    "the founder {} has no data directory, or its program has no queues",
+                    entry.addr
+                );
+                if has_members(&self.node) { Ok(reason) } else { Err(ClientError::Unable(reason)) }
+            }
+            (CallError::NoServer { .. }, Some(_)) => {
+                Ok("it is starting, or runs dchan 0.3 or earlier".into())
+            }
+            (error, _) => {
+                let mut failures = self.failures.lock();
+                failures.retain(|_, since| since.elapsed() < AVOID_DURATION);
+                failures.extend(process.map(|process| (process, Instant::now())));
+                Ok(error.to_string())
+            }
+        }
+    }
+
+    /// Returns the nodes that may lead. Former founders do until the group has moved to the new ones.
+    async fn candidates(&self) -> Result<Vec<NodeId>, ClientError> {
+        let mut all: Vec<_> = self.founders().await?.iter().map(|founder| founder.id).collect();
+        let view = self.node.view().borrow().clone();
+        all.extend(members(&view).map(|(id, _)| *id));
+        if !all.iter().all(|at| self.is_avoided(*at)) {
+            all.retain(|at| !self.is_avoided(*at));
+        }
+        Ok(all)
+    }
+
+    async fn founders(&self) -> Result<Vec<Founder>, ClientError> {
+        self.node.founders().await.map_err(|error| match error {
+            MembershipError::NoFounders => ClientError::Unable(
+                "the membership has no founders. In a test cluster, call `StartCluster::founders`"
+                    .into(),
+            ),
+            error => ClientError::NoQuorum(error.to_string()),
+        })
+    }
+
+    fn is_avoided(&self, at: NodeId) -> bool {
+        let failed =
+            self.process_of(at).and_then(|process| self.failures.lock().get(&process).copied());
+        failed.is_some_and(|since| since.elapsed() < AVOID_DURATION)
+    }
+
+    fn process_of(&self, node: NodeId) -> Option<Boot> {
+        self.node.view().borrow().nodes.get(&node).map(|entry| entry.boot)
+    }
+
+    async fn no_leader(&self, attempts: &Attempts) -> ClientError {
+        let (founders, view) =
+            (self.founders().await.unwrap_or_default(), self.node.view().borrow().clone());
+        let describe = |(at, reason): (&NodeId, &String)| {
+            let founder =
+                founders.iter().find(|founder| founder.id == *at).map(|founder| &founder.addr);
+            match founder.or(view.nodes.get(at).map(|entry| &entry.addr)) {
+                Some(addr) => format!("{addr}: {reason}"),
+                None => format!("node {at}: {reason}"),
+            }
+        };
+        let reasons: Vec<_> = attempts.reasons.iter().map(describe).collect();
+        ClientError::NoQuorum(format!(
+            "no leader of the replicated queues has answered ({})",
+            reasons.join("; ")
+        ))
+    }
+}

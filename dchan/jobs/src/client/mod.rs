@@ -1,0 +1,445 @@
+//! The client of the replicated queues, which every node has. It knows no types of jobs.
+
+mod ends;
+mod inspect;
+mod leader_search;
+mod session;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use dchan_core::{
+    Headers, JobId, Namespace, Node, StoredMessage,
+    internal::{
+        environment,
+        queue::{FencedOutcome, QueueHost},
+    },
+};
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::{sync::Semaphore, time::Instant};
+
+use self::{
+    ends::EndWatcher,
+    leader_search::{Attempts, LeaderSearch},
+    session::Session,
+};
+use crate::{
+    JobState, QueueChange, QueueError, QueueJob, QueueStatus,
+    content::{self, PART_LEN},
+    entry::{Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings, Upload},
+    limits::Limits,
+    protocol::{Action, Answer, Command, ContentPart, MAX_TEXT_LEN, Query, Request},
+    schedule::ScheduleStatus,
+    state::{MAX_QUEUES, MAX_SCHEDULES},
+    status::{JobEnd, JobStatus},
+};
+
+/// The number of parts of large jobs that a node has in flight.
+const MAX_PARTS_IN_FLIGHT: usize = 4;
+
+pub struct Client {
+    node: Node,
+    search: Arc<LeaderSearch>,
+    session: Arc<Session>,
+    ends: Arc<EndWatcher>,
+    parts: Semaphore,
+}
+
+/// The reason why a request has failed. Only after `Unconfirmed` may it have taken effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClientError {
+    #[error("{0}")]
+    NoQuorum(String),
+    #[error("{0}")]
+    Unconfirmed(String),
+    /// The founders cannot keep replicated queues.
+    #[error("{0}")]
+    Unable(String),
+    #[error("{0}")]
+    Full(String),
+    #[error("the job has {size} bytes: expected at most {limit}")]
+    TooLarge { size: u64, limit: u64 },
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Client {
+    /// Call it in the node's runtime.
+    pub fn new(node: &Node) -> Self {
+        let (node, parts) = (node.that_lets_stop(), Semaphore::new(MAX_PARTS_IN_FLIGHT));
+        let search = Arc::new(LeaderSearch::new(node.clone()));
+        Self {
+            node,
+            session: Session::new(search.clone()),
+            ends: EndWatcher::new(search.clone()),
+            search,
+            parts,
+        }
+    }
+
+    // ---- commands ----
+
+    /// Makes a name a replicated queue unless it is one, and changes the settings that are set.
+    pub async fn open(&self, queue: &Namespace, settings: Settings) -> Result<(), ClientError> {
+        self.submit(queue, Action::Open(settings)).await.map(drop)
+    }
+
+    /// Changes the limits that are set. With `clears`, the others are removed.
+    pub async fn limit(
+        &self,
+        queue: &Namespace,
+        limits: Limits,
+        clears: bool,
+    ) -> Result<(), ClientError> {
+        self.submit(queue, Action::Limit(limits, clears)).await.map(drop)
+    }
+
+    /// Adds a job without options.
+    pub fn push(
+        &self,
+        queue: &Namespace,
+        job: NewJob,
+        headers: &Headers,
+        message: StoredMessage,
+    ) -> impl Future<Output = Result<Outcome, ClientError>> {
+        self.push_with(queue, job, PushOptions::default(), headers, message)
+    }
+
+    /// Adds a job. Jobs of up to [`PART_LEN`] bytes are added in the order in which their futures are first polled.
+    pub(crate) async fn push_with(
+        &self,
+        queue: &Namespace,
+        mut job: NewJob,
+        options: PushOptions,
+        headers: &Headers,
+        message: StoredMessage,
+    ) -> Result<Outcome, ClientError> {
+        let size = (message.schema.len() + message.value.len()) as u64;
+        let limit = QueueHost(&self.node).max_message();
+        if size > limit {
+            return Err(ClientError::TooLarge { size, limit });
+        }
+        if let Some(len) = job.unique.as_deref().map(str::len).filter(|len| *len > MAX_TEXT_LEN) {
+            let reason = format!("the unique key has {len} bytes: expected at most {MAX_TEXT_LEN}");
+            return Err(ClientError::Refused(reason));
+        }
+        options.check(&job).map_err(ClientError::Refused)?;
+        let mut content = content::encode(headers, &message);
+        drop(message);
+        if content.len() > PART_LEN {
+            let parts = content.split_to((content.len() - 1) / PART_LEN * PART_LEN);
+            // The future of an upload is large, and would make that of each small push so.
+            job.upload = Some(Box::pin(self.upload(parts)).await?);
+        }
+        match self.submit(queue, Action::Push { job, size, content, options }).await? {
+            Outcome::TooLarge { limit } => Err(ClientError::TooLarge { size, limit }),
+            Outcome::PartsMissing => Err(ClientError::NoQuorum(
+                "the founders have dropped the first parts of the job, as its push came too late"
+                    .into(),
+            )),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Cancels a job, and returns its state afterwards.
+    pub async fn cancel(&self, queue: &Namespace, job: JobId) -> Result<JobStatus, ClientError> {
+        match self.submit(queue, Action::Cancel(job)).await? {
+            Outcome::Status(status) => Ok(status),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    pub(crate) async fn schedule(
+        &self,
+        queue: &Namespace,
+        name: Box<str>,
+        recurring: Recurring,
+    ) -> Result<(), ClientError> {
+        recurring.timing.check().map_err(ClientError::Refused)?;
+        match self.submit(queue, Action::Schedule(name, Box::new(recurring))).await? {
+            Outcome::TooManySchedules => Err(ClientError::Refused(format!(
+                "the cluster has {MAX_SCHEDULES} schedules already: use delayed jobs for single items"
+            ))),
+            Outcome::UnknownTiming => Err(ClientError::Refused(
+                "the leader of the founders cannot follow this cron expression or time zone: its program lacks the \
+                 feature `cron` of dchan, or is older"
+                    .into(),
+            )),
+            Outcome::Changed { .. } => Ok(()),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Removes a schedule, and returns whether there was one.
+    pub async fn unschedule(&self, queue: &Namespace, name: &str) -> Result<bool, ClientError> {
+        match self.submit(queue, Action::Unschedule(name.into())).await? {
+            Outcome::Changed { jobs, .. } => Ok(jobs > 0),
+            Outcome::NoQueue => Ok(false),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Applies a change, and returns the number of affected jobs, or `None` if there is no such replicated queue.
+    pub async fn change(
+        &self,
+        queue: &Namespace,
+        change: QueueChange,
+    ) -> Result<Option<usize>, ClientError> {
+        let (mut total, mut cursor) = (0, None);
+        loop {
+            match self.submit(queue, Action::Change(change.clone(), cursor)).await {
+                Ok(Outcome::Changed { jobs, rest }) => {
+                    (total, cursor) = (total + jobs as usize, rest)
+                }
+                Ok(Outcome::NoQueue) => return Ok(cursor.map(|_| total)),
+                Ok(_) => return Err(ClientError::unexpected()),
+                Err(error) if total == 0 => return Err(error),
+                Err(error) => {
+                    return Err(ClientError::Unconfirmed(format!("after {total} jobs, {error}")));
+                }
+            }
+            if cursor.is_none() {
+                return Ok(Some(total));
+            }
+        }
+    }
+
+    /// Deletes a queue with its jobs and settings, and returns the number of deleted jobs.
+    pub async fn delete(&self, queue: &Namespace) -> Result<usize, ClientError> {
+        let refused = |reason: &str| Err(ClientError::Refused(reason.into()));
+        if self.status(queue).await?.is_some_and(|status| status.jobs.running > 0) {
+            return refused(
+                "workers have jobs of the queue: pause it, and wait until they are done",
+            );
+        }
+        let jobs = self.change(queue, QueueChange::DiscardAll(None)).await?.unwrap_or(0);
+        match self.submit(queue, Action::Delete).await? {
+            Outcome::HasJobs => refused(&format!(
+                "{jobs} jobs are discarded, but the queue stays, as it is still in use"
+            )),
+            _ => Ok(jobs),
+        }
+    }
+
+    /// Prepares a queue for jobs from a disk: it gets the settings that it lacks, and each pause once.
+    pub async fn adopt(
+        &self,
+        queue: &Namespace,
+        settings: Settings,
+        pause: Option<Origin>,
+    ) -> Result<(), ClientError> {
+        self.submit(queue, Action::Adopt(settings, pause)).await.map(drop)
+    }
+
+    /// Lets the receipts of moved jobs expire after the time `keep`.
+    pub async fn release(
+        &self,
+        queue: &Namespace,
+        jobs: Vec<Origin>,
+        keep: Millis,
+    ) -> Result<(), ClientError> {
+        self.submit(queue, Action::Release(jobs, keep)).await.map(drop)
+    }
+
+    /// Has the leader commit the last outcomes of this process's workers.
+    pub(crate) async fn report(&self, outcomes: Vec<FencedOutcome>) -> Result<(), ClientError> {
+        self.ask(Request::Outcomes(outcomes)).await.map(drop)
+    }
+
+    async fn submit(&self, queue: &Namespace, action: Action) -> Result<Outcome, ClientError> {
+        action.check().map_err(ClientError::Refused)?;
+        match self.session.submit(Command { queue: queue.clone(), action }).await? {
+            Outcome::TooManyQueues => Err(ClientError::Refused(format!(
+                "the cluster has {MAX_QUEUES} replicated queues already: use one for several kinds of jobs"
+            ))),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Sends the first parts of a large job. They have no effect until its push follows.
+    async fn upload(&self, content: Bytes) -> Result<Upload, ClientError> {
+        let (upload, parts) = (environment::unpredictable(), (content.len() / PART_LEN) as u32);
+        let send = |index: u32| {
+            let content = content.slice(index as usize * PART_LEN..).slice(..PART_LEN);
+            self.send_part(Request::Part { upload, index, content })
+        };
+        stream::iter(0..parts)
+            .map(send)
+            .buffer_unordered(MAX_PARTS_IN_FLIGHT)
+            .try_collect::<()>()
+            .await?;
+        Ok(Upload { id: upload, parts })
+    }
+
+    async fn send_part(&self, part: Request) -> Result<(), ClientError> {
+        // The semaphore is never closed.
+        let _permit = self.parts.acquire().await;
+        match self.ask(part).await? {
+            Answer::Committed => Ok(()),
+            Answer::Full(reason) => Err(ClientError::Full(reason)),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    // ---- queries ----
+
+    /// Returns the status of all replicated queues, in the order of their names.
+    pub async fn queues(&self) -> Result<Vec<QueueStatus>, ClientError> {
+        let mut all: Vec<QueueStatus> = Vec::new();
+        while all.len() <= MAX_QUEUES {
+            match self
+                .query(Query::Queues { after: all.last().map(|last| last.name.clone()) })
+                .await?
+            {
+                Answer::Queues(page) if page.is_empty() => break,
+                Answer::Queues(page) => all.extend(page),
+                _ => return Err(ClientError::unexpected()),
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns a number that changes whenever a queue is created or deleted.
+    pub async fn generation(&self) -> Result<u64, ClientError> {
+        match self.query(Query::Generation).await? {
+            Answer::Generation(generation) => Ok(generation),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Returns `None` if there is no such replicated queue.
+    pub async fn status(&self, queue: &Namespace) -> Result<Option<QueueStatus>, ClientError> {
+        match self.query(Query::Queue(queue.clone())).await? {
+            Answer::Queues(mut found) => Ok(found.pop()),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Lists up to `most` jobs whose numbers follow `after`.
+    pub async fn jobs(
+        &self,
+        queue: &Namespace,
+        state: JobState,
+        after: Option<u64>,
+        most: usize,
+    ) -> Result<Vec<QueueJob>, ClientError> {
+        let mut all: Vec<QueueJob> = Vec::new();
+        while all.len() < most {
+            let (after, most) = (all.last().map(|last| last.number).or(after), most - all.len());
+            match self.query(Query::Jobs { queue: queue.clone(), state, after, most }).await? {
+                Answer::Jobs(page) if page.is_empty() => break,
+                Answer::Jobs(page) => all.extend(page),
+                _ => return Err(ClientError::unexpected()),
+            }
+        }
+        Ok(all)
+    }
+
+    pub async fn job_status(
+        &self,
+        queue: &Namespace,
+        job: JobId,
+    ) -> Result<JobStatus, ClientError> {
+        match self.query(Query::Status { queue: queue.clone(), job }).await? {
+            Answer::Status(status) => Ok(status),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Waits until a job has ended or has failed for good.
+    pub async fn outcome(&self, queue: &Namespace, job: JobId) -> Result<JobEnd, ClientError> {
+        self.ends.wait(queue.clone(), job).await
+    }
+
+    /// Returns how a job has ended, or `None` if it has not.
+    pub async fn end_of(
+        &self,
+        queue: &Namespace,
+        job: JobId,
+    ) -> Result<Option<JobEnd>, ClientError> {
+        Ok(self.ends.ask(vec![(queue.clone(), job)]).await?.pop().flatten())
+    }
+
+    /// Returns the schedules of a queue, in the order of their names.
+    pub async fn schedules(&self, queue: &Namespace) -> Result<Vec<ScheduleStatus>, ClientError> {
+        let mut all: Vec<ScheduleStatus> = Vec::new();
+        while all.len() <= MAX_SCHEDULES {
+            let after = all.last().map(|last| last.name.as_str().into());
+            match self.query(Query::Schedules { queue: queue.clone(), after }).await? {
+                Answer::Schedules(page) if page.is_empty() => break,
+                Answer::Schedules(page) => all.extend(page),
+                _ => return Err(ClientError::unexpected()),
+            }
+        }
+        Ok(all)
+    }
+
+    /// Reads the content of a job. Returns `None` if the queue has no such job, or if it ends meanwhile.
+    pub async fn read(
+        &self,
+        queue: &Namespace,
+        job: JobId,
+    ) -> Result<Option<(Headers, StoredMessage)>, ClientError> {
+        let Some(first) = self.read_part(queue, job, 0).await? else { return Ok(None) };
+        let limit = QueueHost(&self.node).max_message();
+        if first.parts as u64 > limit / PART_LEN as u64 + 2 {
+            return Err(ClientError::TooLarge {
+                size: (first.parts as u64).saturating_mul(PART_LEN as u64),
+                limit,
+            });
+        }
+        let mut whole = Vec::from(first.content);
+        for part in 1..first.parts {
+            match self.read_part(queue, job, part).await? {
+                Some(next) if next.job == first.job => whole.extend_from_slice(&next.content),
+                _ => return Ok(None),
+            }
+        }
+        let unreadable =
+            || ClientError::Refused("this version of dchan cannot read the job".into());
+        content::decode(&whole.into()).map(Some).ok_or_else(unreadable)
+    }
+
+    async fn read_part(
+        &self,
+        queue: &Namespace,
+        job: JobId,
+        part: usize,
+    ) -> Result<Option<ContentPart>, ClientError> {
+        match self.query(Query::Read { queue: queue.clone(), job, part }).await? {
+            Answer::Read(part) => Ok(part),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    async fn query(&self, query: Query) -> Result<Answer, ClientError> {
+        self.ask(Request::Query(query)).await
+    }
+
+    /// Sends a request for which it does not matter whether a failed attempt has taken effect.
+    async fn ask(&self, request: Request) -> Result<Answer, ClientError> {
+        self.search.ask(&request, &mut Attempts::since(Instant::now())).await
+    }
+}
+
+impl ClientError {
+    fn unexpected() -> Self {
+        Self::Unconfirmed("the leader's answer does not fit the request".into())
+    }
+}
+
+impl From<ClientError> for QueueError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::NoQuorum(reason) => Self::NoQuorum(reason),
+            ClientError::Unconfirmed(reason) => Self::Unconfirmed(reason),
+            error => Self::Refused(error.to_string()),
+        }
+    }
+}
+
+/// Returns how long a node that answers heartbeats may take to store `bytes`: one minute, plus the
+/// transfer time at 10 kB/s. After that, its disk is assumed to hang.
+pub fn time_limit(bytes: u64) -> Duration {
+    Duration::from_secs(60 + bytes / 10_000)
+}

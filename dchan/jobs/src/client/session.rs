@@ -1,0 +1,164 @@
+//! Sends the commands of a node in batches, one at a time, so that they take effect once and in order.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use dchan_core::internal::environment;
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, sync::oneshot, task::yield_now, time::Instant};
+
+use super::{
+    ClientError,
+    leader_search::{Attempts, LeaderSearch},
+};
+use crate::{
+    entry::{BatchId, Outcome},
+    protocol::{Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Request},
+};
+
+/// How often the task yields without getting a command, before it gives up on the callers of its last batch.
+const MAX_IDLE_YIELDS: usize = 4;
+
+type Reply = oneshot::Sender<Result<Outcome, ClientError>>;
+
+pub(super) struct Session {
+    search: Arc<LeaderSearch>,
+    runtime: Handle,
+    waiting: Mutex<Waiting>,
+}
+
+struct Waiting {
+    /// Each command with the time of its submission.
+    commands: VecDeque<(Command, Reply, Instant)>,
+    /// The id of the last batch. The task that sends batches takes it for as long as it runs.
+    last: Option<BatchId>,
+}
+
+impl Session {
+    /// Call it in the node's runtime.
+    pub(super) fn new(search: Arc<LeaderSearch>) -> Arc<Self> {
+        let last = Some(BatchId { session: environment::unpredictable(), sequence: 0, seen: 0 });
+        let waiting = Mutex::new(Waiting { commands: VecDeque::new(), last });
+        Arc::new(Self { search, runtime: Handle::current(), waiting })
+    }
+
+    /// Adds a command to the next batch at once. It is not sent if the future is dropped before that batch begins.
+    pub(super) fn submit(
+        self: &Arc<Self>,
+        command: Command,
+    ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
+        let (reply, replied) = oneshot::channel();
+        let mut waiting = self.waiting.lock();
+        waiting.commands.push_back((command, reply, Instant::now()));
+        if let Some(last) = waiting.last.take() {
+            self.runtime.spawn(environment::task(self.clone().send_all(last)));
+        }
+        let stopped =
+            || Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()));
+        async move { replied.await.unwrap_or_else(|_| stopped()) }
+    }
+
+    /// Sends batches until no command waits.
+    async fn send_all(self: Arc<Self>, mut id: BatchId) {
+        // Waiting behind batches that succeed does not count towards the timeout.
+        let mut answered = None;
+        while let Some((commands, replies, newest)) = self.next_batch(id) {
+            let mut attempts =
+                Attempts::since(answered.map_or(newest, |answered| newest.max(answered)));
+            let sent = self.send(&mut id, commands, &mut attempts).await;
+            let expected = self.count() + replies.len();
+            match sent {
+                Ok(results) => {
+                    answered = Some(Instant::now());
+                    // An error means that the caller has stopped waiting.
+                    replies
+                        .into_iter()
+                        .zip(results)
+                        .for_each(|(reply, result)| _ = reply.send(result));
+                }
+                Err(error) => {
+                    let error = attempts.end(error);
+                    replies.into_iter().for_each(|reply| _ = reply.send(Err(error.clone())));
+                }
+            }
+            self.gather(expected.min(MAX_BATCH_COMMANDS)).await;
+        }
+    }
+
+    /// Lets the callers that were just woken join the next batch, while they keep coming and fewer than `expected`
+    /// commands wait. Those that run on other threads would otherwise need a commit of their own.
+    async fn gather(&self, expected: usize) {
+        let (mut count, mut idle) = (0, 0);
+        while count < expected && idle < MAX_IDLE_YIELDS {
+            yield_now().await;
+            let before = std::mem::replace(&mut count, self.count());
+            idle = if count > before { 0 } else { idle + 1 };
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.waiting.lock().commands.len()
+    }
+
+    /// Returns the oldest commands, their callers and the time of the newest one. If there are none, the task must end.
+    fn next_batch(&self, last: BatchId) -> Option<(Vec<Command>, Vec<Reply>, Instant)> {
+        let mut waiting = self.waiting.lock();
+        let (mut commands, mut replies, mut newest, mut weight) = (Vec::new(), Vec::new(), None, 0);
+        while commands.len() < MAX_BATCH_COMMANDS
+            && let Some((command, reply, since)) = waiting.commands.pop_front()
+        {
+            if reply.is_closed() {
+                continue;
+            }
+            weight += command.weight();
+            if weight > MAX_BATCH_WEIGHT && newest.is_some() {
+                waiting.commands.push_front((command, reply, since));
+                break;
+            }
+            commands.push(command);
+            replies.push(reply);
+            newest = Some(since);
+        }
+        waiting.last = newest.is_none().then_some(last);
+        Some((commands, replies, newest?))
+    }
+
+    async fn send(
+        &self,
+        id: &mut BatchId,
+        commands: Vec<Command>,
+        attempts: &mut Attempts,
+    ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
+        id.sequence += 1;
+        let count = commands.len();
+        let mut request = Request::Batch(*id, commands);
+        loop {
+            match self.search.ask(&request, attempts).await? {
+                Answer::Applied { outcomes, seen, full } if outcomes.len() == count => {
+                    id.seen = seen;
+                    let full =
+                        full.unwrap_or_else(|| "the disks of the founders were too full".into());
+                    let result = |outcome| match outcome {
+                        Outcome::Full => Err(ClientError::Full(full.clone())),
+                        outcome => Ok(outcome),
+                    };
+                    return Ok(outcomes.into_iter().map(result).collect());
+                }
+                Answer::Full(reason) => return Err(ClientError::Full(reason)),
+                Answer::Forgotten { seen } => {
+                    let is_news = std::mem::replace(&mut id.seen, seen) != seen;
+                    match &mut request {
+                        Request::Batch(batch, _) if is_news && !attempts.may_have_run => {
+                            *batch = *id
+                        }
+                        _ => {
+                            return Err(ClientError::NoQuorum(
+                                "the founders have forgotten this node's last request".into(),
+                            ));
+                        }
+                    }
+                }
+                _ => return Err(ClientError::unexpected()),
+            }
+        }
+    }
+}

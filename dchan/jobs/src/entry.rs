@@ -1,0 +1,353 @@
+//! The entries of the replicated log. They hold the leader's decisions, so applying one involves no choice.
+//!
+//! Entries and checkpoints are encoded by position. No type here may change, unless the format version does.
+
+use std::{io, time::Duration};
+
+use bytes::Bytes;
+use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
+use serde::{Deserialize, Serialize};
+
+use crate::{JobState, JobStatus, Priority, Timing, limits::Limits, retry::retry_policy};
+
+/// The version of entries and checkpoints.
+pub(crate) const FORMAT: u32 = 1;
+
+/// How long the outcome of a job can be asked for, unless the queue has another setting.
+const DEFAULT_KEEP_OUTCOMES: Duration = Duration::from_secs(3600);
+
+/// Identifies a job within the group, in push order. It is also the number of the blob with the job's content.
+pub(crate) type JobNumber = u64;
+/// A duration or a time of the group, in milliseconds.
+pub type Millis = u64;
+
+/// All that the leader has decided since its last entry.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    /// The leader's wall clock, in seconds since 1970. It is only shown, and decides nothing.
+    pub(crate) wall: u32,
+    pub(crate) ops: Vec<Op>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Op {
+    /// The commands of a client, which take effect once.
+    Batch(BatchId, Vec<Step>),
+    /// One part of a large job, whose push follows.
+    Part { upload: u64, index: u32, payload: u32 },
+    /// Drops the parts of a job whose push was refused.
+    Abandon { upload: u64 },
+    /// A worker may have this job from now on. With `is_counted`, that is an attempt even if no worker admits to it.
+    Lend { job: JobNumber, is_counted: bool },
+    /// A worker has completed the job.
+    Done(JobNumber),
+    /// A lent job is back, and not done.
+    Back(JobNumber, Return),
+    /// A schedule is due.
+    Tick(Tick),
+}
+
+/// One tick of a schedule, with its job.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Tick {
+    pub(crate) queue: u32,
+    pub(crate) name: Box<str>,
+    /// The tick is ignored unless this is the last tick of the schedule.
+    pub(crate) after: LastTick,
+    pub(crate) last: LastTick,
+    pub(crate) id: JobId,
+    pub(crate) payload: u32,
+}
+
+/// The time up to which a schedule has ticked, or else that of its first declaration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastTick {
+    /// By the clock of the group.
+    pub(crate) time: Millis,
+    /// In milliseconds since 1970, if the tick was that of a cron expression.
+    pub(crate) wall: Option<Millis>,
+}
+
+/// Why a lent job is back, and what becomes of it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Return {
+    /// No worker has begun the job.
+    Unbegun,
+    /// A new leader has found the job at no worker. It may have begun in a process that is gone.
+    Missing,
+    /// No worker can decode the job. That uses no attempt.
+    Unreadable { delay: Millis },
+    /// An attempt has failed, and another one follows.
+    Retry { delay: Millis, reason: Box<str> },
+    /// An attempt has failed, and was the last.
+    Fail { reason: Box<str> },
+    /// The worker has postponed the job. That uses no attempt.
+    Snoozed { delay: Millis },
+}
+
+/// Identifies a batch of commands, so that a repeat is recognised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BatchId {
+    /// The random id of the client's session.
+    pub(crate) session: u64,
+    /// Counts the batches of the session.
+    pub(crate) sequence: u64,
+    /// A number of entries that had been applied before the batch was first sent.
+    pub(crate) seen: u64,
+}
+
+/// One command of a client, as the leader has resolved it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Creates a queue unless it exists, and changes the settings that are set.
+    Open(Namespace, Settings),
+    /// Adds a job, whose content is the entry's payload with this index. With `lend`, the job is lent at once.
+    Push {
+        queue: Namespace,
+        job: NewJob,
+        payload: u32,
+        lend: bool,
+    },
+    SetPaused(Namespace, bool),
+    /// Makes those of these jobs ready that are failed or delayed, and resets their attempts.
+    Retry(Vec<JobNumber>, Option<Cursor>),
+    /// Removes these jobs, none of which is at a worker.
+    Discard(Vec<JobNumber>, Option<Cursor>),
+    /// Removes a queue, unless it has jobs.
+    Delete(Namespace),
+    /// Changes nothing. The outcome is logged so that a repeat of the batch gets the same one.
+    Answer(Outcome),
+    /// Creates a queue unless it exists, and changes the settings that it lacks. Pauses it, unless the pause has a receipt.
+    Adopt(Namespace, Settings, Option<Origin>),
+    /// Lets the receipts of these jobs expire after this time, as the jobs have left their disk.
+    Release(Vec<Origin>, Millis),
+    /// Like `Push`, for a job with options. `held` is a lent job that no worker has, and that may thus be replaced.
+    PushWith {
+        queue: Namespace,
+        job: NewJob,
+        options: PushOptions,
+        payload: u32,
+        lend: bool,
+        held: Option<JobNumber>,
+    },
+    /// Removes a job, or marks it as cancelled if it is the job `running`.
+    Cancel {
+        queue: Namespace,
+        id: JobId,
+        running: Option<JobNumber>,
+    },
+    /// Creates a queue unless it exists, and changes the limits that are set. With `true`, the others are removed.
+    Limit(Namespace, Limits, bool),
+    /// Creates a queue unless it exists, and adds or replaces its schedule with this name.
+    Schedule(Namespace, Box<str>, Box<Recurring>),
+    Unschedule(Namespace, Box<str>),
+    /// Ends a pause, and adds the receipt of the cluster-wide one, so that no node brings that back with its jobs.
+    Resume(Namespace),
+}
+
+/// When a job may begin, and whether it replaces another one.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PushOptions {
+    pub(crate) priority: Priority,
+    pub(crate) group: Option<Box<str>>,
+    /// The time after the push from which on the job does not begin.
+    pub(crate) expires_in: Option<Millis>,
+    /// The job takes the unique key from the job that has it.
+    pub(crate) replaces: bool,
+}
+
+/// What a schedule adds, and when.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Recurring {
+    pub(crate) timing: Timing,
+    pub(crate) priority: Priority,
+    pub(crate) group: Option<Box<str>>,
+    pub(crate) may_overlap: bool,
+    pub(crate) content: Bytes,
+}
+
+/// A job without its content.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewJob {
+    pub id: JobId,
+    pub delay: Millis,
+    pub unique: Option<Box<str>>,
+    /// How long the id stays taken after the job is over.
+    pub remember: Millis,
+    /// The parts that precede the payload, if the job is large.
+    pub upload: Option<Upload>,
+    pub past: Option<Past>,
+    pub arrival: Option<Box<Arrival>>,
+}
+
+/// Names the parts of a large job.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Upload {
+    pub(crate) id: u64,
+    pub(crate) parts: u32,
+}
+
+/// What has happened to a job in another queue, before it was moved or imported.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Past {
+    /// The time of its push, in seconds since 1970.
+    pub pushed_at: u32,
+    pub attempts: u8,
+    pub reason: Option<Box<str>>,
+    pub is_failed: bool,
+}
+
+/// How a job comes from a node that may send it again, or may share it with other nodes. The group keeps a *receipt*
+/// for such a job, so that it is not added again after it is done.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Arrival {
+    /// The job moves from a disk, and does not overtake the job `after`. Its receipt stays for the time `keep`.
+    Moved { origin: Origin, after: Option<Origin>, keep: Millis },
+    /// A keeper passes a push on. It is a duplicate if a job with its id has arrived `within` this time.
+    PassedOn { origin: Origin, within: Millis, is_repeat: bool },
+}
+
+/// Recognises a job on any disk that has it. Its place in a store would not do, because places are used again after a
+/// power failure or a salvage, and differ between a job and its copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Origin {
+    /// The checksum of the queue's name.
+    pub queue: u32,
+    pub id: JobId,
+    /// The checksum of the job's headers and message.
+    pub content: u32,
+    /// The job's number in its store and the time of its push, which tell it from an equal job that is pushed later.
+    /// `None` matches every value.
+    pub number: Option<u64>,
+    pub pushed_at: Option<u32>,
+}
+
+impl Origin {
+    /// The id of a cluster-wide pause. All nodes share it, so that a late one does not undo a resume.
+    pub const PAUSE_EVERYWHERE: u64 = 0;
+
+    /// Returns the origin under which the group remembers a pause. The inverted checksum keeps it apart from the jobs.
+    pub fn of_pause(queue: &Namespace, pause: u64) -> Self {
+        let queue = !crc32fast::hash(queue.as_str().as_bytes());
+        Self { queue, id: JobId(pause.into()), content: 0, number: None, pushed_at: None }
+    }
+}
+
+/// The settings of a replicated queue. A field is `None` if no program has set it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Settings {
+    pub attempts: Option<u32>,
+    /// The first and the longest backoff delay.
+    pub backoff: Option<(Duration, Duration)>,
+    pub keep_outcomes: Option<Duration>,
+}
+
+/// The jobs that a change of many jobs has yet to look at. Such a change takes several entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    pub(crate) first: JobNumber,
+    pub(crate) end: JobNumber,
+    /// For a change by reason, the time after which a job must not have failed.
+    pub(crate) failed_until: Millis,
+}
+
+/// The result of one command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Added,
+    /// The queue has a job with this id or key. Its state is `None` if it is over, and its id is remembered.
+    Known {
+        id: JobId,
+        state: Option<JobState>,
+    },
+    /// So many jobs have changed. The command must be repeated for the `rest`.
+    Changed {
+        jobs: u32,
+        rest: Option<Cursor>,
+    },
+    /// The job has moved before.
+    Moved,
+    /// The job that must move before this one has not.
+    OutOfTurn,
+    NoQueue,
+    /// The queue is not deleted, because it has jobs.
+    HasJobs,
+    TooManyQueues,
+    TooLarge {
+        limit: u64,
+    },
+    /// The parts of a large job have expired before its push.
+    PartsMissing,
+    /// The disks of the founders are too full.
+    Full,
+    /// The state of a job after it was to be cancelled.
+    Status(JobStatus),
+    TooManySchedules,
+    /// The leader does not understand the timing of a schedule.
+    UnknownTiming,
+}
+
+impl Entry {
+    pub(crate) fn encode(&self) -> Bytes {
+        // Encoding into memory cannot fail.
+        postcard::to_stdvec(&(FORMAT, self)).unwrap_or_default().into()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let (format, rest) = postcard::take_from_bytes(bytes).map_err(io::Error::other)?;
+        check_format(format)?;
+        dchan_core::decode(rest).ok_or_else(|| io::Error::other("an entry is malformed"))
+    }
+}
+
+impl NewJob {
+    /// Returns a job that is ready at once, and has no options.
+    pub fn new(id: JobId) -> Self {
+        Self { id, delay: 0, unique: None, remember: 0, upload: None, past: None, arrival: None }
+    }
+
+    /// Returns the length of its texts, in bytes.
+    pub(crate) fn text_len(&self) -> usize {
+        let reason = self.past.as_ref().and_then(|past| past.reason.as_deref());
+        self.unique.as_deref().into_iter().chain(reason).map(str::len).sum()
+    }
+}
+
+impl Settings {
+    /// Overwrites the fields that are set in `other`.
+    pub(crate) fn set(&mut self, other: &Self) {
+        self.attempts = other.attempts.or(self.attempts);
+        self.backoff = other.backoff.or(self.backoff);
+        self.keep_outcomes = other.keep_outcomes.or(self.keep_outcomes);
+    }
+
+    pub(crate) fn retry_policy(&self) -> RetryPolicy {
+        let attempts = self.attempts.map(|most| most.clamp(1, RetryPolicy::MAX_ATTEMPTS));
+        retry_policy(attempts, self.backoff)
+    }
+
+    pub(crate) fn keep_outcomes(&self) -> Millis {
+        millis(self.keep_outcomes.unwrap_or(DEFAULT_KEEP_OUTCOMES))
+    }
+}
+
+impl Outcome {
+    /// The outcome of a command that has succeeded, and concerns no jobs.
+    pub(crate) const OK: Self = Self::Changed { jobs: 0, rest: None };
+}
+
+/// Fails unless this program can read entries and checkpoints of this format.
+pub(crate) fn check_format(format: u32) -> io::Result<()> {
+    match format {
+        FORMAT => Ok(()),
+        _ => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!("the replicated queues have format {format}: expected {FORMAT}. Upgrade dchan"),
+        )),
+    }
+}
+
+/// Converts a duration, and rounds it up.
+pub fn millis(time: Duration) -> Millis {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,157 @@
+//! The errors of opening a queue, of a push, and of any other request. They serve all kinds of queues.
+
+use std::fmt;
+
+use dchan_core::{CallError, HeadersError, NamespaceError, OpenError};
+
+/// The error returned when a queue cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenQueueError {
+    /// The name is not valid.
+    #[error(transparent)]
+    Name(#[from] NamespaceError),
+    /// The name is too long for a directory name. The limit is 255 bytes, where each byte other
+    /// than `a-z`, `0-9`, `-`, `_` and `.` counts as three.
+    #[error("the name of the queue is too long for a directory: use a shorter one, or lower case")]
+    TooLong,
+    /// The node already has the maximum number of queues.
+    #[error("the node has {most} queues already: use one for several kinds of jobs")]
+    TooMany {
+        /// The maximum number of queues on a node.
+        most: usize,
+    },
+    /// The files of the queue cannot be used. The message gives the reason and the remedy.
+    #[error("{0}")]
+    Store(String, #[source] Option<std::io::Error>),
+    /// The node has stopped, or cannot open the channel.
+    #[error(transparent)]
+    Node(#[from] OpenError),
+    /// The founders cannot keep a [replicated](crate::ReplicatedQueue) queue, for example because one
+    /// of them has no data directory. The message names that founder.
+    #[error("the queue cannot be replicated: {0}")]
+    NotReplicable(String),
+    /// Too few founders have answered to open a [replicated](crate::ReplicatedQueue) queue. The
+    /// message says what each one has answered. It is safe to try again.
+    #[error("{0}")]
+    NoQuorum(String),
+    /// A limit of a replicated queue is out of range.
+    #[error("{0}")]
+    Limit(String),
+}
+
+/// The error returned when a push fails. All variants except `Headers` give the job back.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum PushError<T> {
+    /// The job cannot be encoded. For example, a job that contains a [`Sender`](dchan_core::Sender)
+    /// cannot be stored on disk.
+    #[error("the job cannot be encoded: {reason}")]
+    Encode {
+        /// The job that was pushed.
+        job: T,
+        /// The error message of the encoder.
+        reason: String,
+    },
+    /// A header is not valid.
+    #[error(transparent)]
+    Headers(HeadersError),
+    /// The job is larger than `limits.message`.
+    #[error(
+        "the job has {size} bytes: expected at most {limit}. Store the content elsewhere, or raise `limits.message`"
+    )]
+    TooLarge {
+        /// The job that was pushed.
+        job: T,
+        /// The encoded size of the job, in bytes.
+        size: u64,
+        /// The maximum size, in bytes.
+        limit: u64,
+    },
+    /// The job could not be written to disk, for example because the disk is full or the queue is
+    /// damaged.
+    #[error("{reason}")]
+    Disk {
+        /// The job that was pushed.
+        job: T,
+        /// The cause of the error, and its remedy.
+        reason: String,
+    },
+    /// No keeper has confirmed the job, or a copy of it, before the
+    /// timeout.
+    ///
+    /// The job may have been added anyway, so retry the push [with the same id](crate::ReplicatedPush::id).
+    /// `Push::with_outcome` reports that case as [`Unconfirmed`](Self::Unconfirmed) instead.
+    #[error("{reason}")]
+    NoKeeper {
+        /// The job that was pushed.
+        job: T,
+        /// A description of the last failure.
+        reason: String,
+    },
+    /// The job may or may not have been added, because a node that received it has not answered.
+    ///
+    /// Replicated queues and `Push::with_outcome` return this variant. Awaiting a `Push` directly
+    /// returns [`NoKeeper`](Self::NoKeeper) instead.
+    #[error("{reason}")]
+    Unconfirmed {
+        /// The job that was pushed.
+        job: T,
+        /// A description of the last failure.
+        reason: String,
+    },
+    /// The job was not added, because no majority of the founders keeps the
+    /// [replicated queue](super::ReplicatedQueue) at the moment. It is safe to push it again.
+    #[error("{reason}")]
+    NoQuorum {
+        /// The job that was pushed.
+        job: T,
+        /// What each founder has answered.
+        reason: String,
+    },
+    /// The job was not added to a [replicated queue](super::ReplicatedQueue), and another attempt
+    /// would fail in the same way. For example, its unique key is too long.
+    #[error("{reason}")]
+    Refused {
+        /// The job that was pushed.
+        job: T,
+        /// The cause of the error.
+        reason: String,
+    },
+}
+
+impl<T> fmt::Debug for PushError<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PushError({:?})", self.to_string())
+    }
+}
+
+/// The error returned when a request to inspect or change a node's queues fails.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum QueueError {
+    /// The node did not answer. If [`CallError::may_have_run`] is true, the change may have been
+    /// applied.
+    #[error("it did not answer: {0}")]
+    NoAnswer(CallError),
+    /// The node refused the request. The message gives the reason and the remedy.
+    #[error("{0}")]
+    Refused(String),
+    /// The node runs an earlier release that does not support the request.
+    #[error("it runs an earlier release of dchan, which cannot do that")]
+    Unsupported,
+    /// The node is a founder (a Raft voter) that has left the membership view. If it stores queues,
+    /// it has missed the change.
+    #[error("it is a founder that is down: if it keeps queues, repeat this when it is back")]
+    FounderDown,
+    /// No leader of the [replicated queues](super::ReplicatedQueue) has answered. Nothing was
+    /// changed.
+    #[error("{0}")]
+    NoQuorum(String),
+    /// The leader of the replicated queues has not confirmed a change, which may have been applied.
+    #[error("{0}; the change may have been applied")]
+    Unconfirmed(String),
+    /// A job cannot be decoded as the requested type.
+    #[error("the job cannot be read: {0}")]
+    Unreadable(String),
+}

@@ -1,0 +1,172 @@
+//! What the leader knows beyond the replicated state. It is forgotten when the term ends.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use dchan_core::{
+    LogLimit,
+    internal::retry::{Failure, Retry},
+};
+use tokio::{sync::oneshot, time::Instant};
+use tracing::warn;
+
+use super::{lending::Lending, timetable::Timetable};
+use crate::{
+    entry::{JobNumber, Op, Return, millis},
+    info::truncated,
+    protocol::{Answer, MAX_TEXT_LEN, Request},
+    state::{QueueNumber, State, group_time},
+    targets,
+};
+
+/// With more requests than the services have slots, some belong to calls that have ended.
+const MAX_REQUESTS: usize = 256;
+/// How long the outcome of a job waits for an entry that is needed anyway, unless a limit waits for it.
+const OUTCOME_LINGER: Duration = Duration::from_millis(5);
+
+#[derive(Default)]
+pub(super) struct Agenda {
+    pub(super) queues: BTreeMap<QueueNumber, Lending>,
+    /// The queues that may need more lent jobs.
+    pub(super) hungry: BTreeSet<QueueNumber>,
+    /// The jobs that earlier leaders have lent, and that are not accounted for yet.
+    pub(super) sought: BTreeSet<JobNumber>,
+    /// The requests for the next entries.
+    pub(super) requests: VecDeque<(Request, oneshot::Sender<Answer>)>,
+    /// The outcomes of jobs for the next entries.
+    pub(super) outcomes: VecDeque<Settlement>,
+    pub(super) timetable: Timetable,
+    /// When the entry was proposed that is not committed yet.
+    pub(super) proposed_at: Option<Instant>,
+    /// A test has moved the clock of the group. Only an entry makes that survive a restart.
+    pub(super) has_skipped: bool,
+    pub(super) is_stopping: bool,
+    is_closed: bool,
+}
+
+/// The end of a loan. A job that a worker has got counts as running until this is committed.
+pub(super) struct Settlement {
+    pub(super) queue: QueueNumber,
+    pub(super) job: JobNumber,
+    /// `None` if the job is done.
+    pub(super) back: Option<Return>,
+    /// When it is worth an entry of its own.
+    pub(super) due: Instant,
+}
+
+impl Agenda {
+    /// `now` is the time of the group.
+    pub(super) fn new(state: &State, now: Duration) -> Self {
+        let mut agenda = Self::default();
+        for queue in state.queues_after(None) {
+            let lending = agenda.queues.entry(queue).or_insert(Lending::new(state, queue, now));
+            agenda.sought.extend(&lending.running);
+            agenda.hungry.insert(queue);
+        }
+        state
+            .schedules()
+            .keys()
+            .for_each(|key| agenda.timetable.update(state, key, group_time(now)));
+        agenda
+    }
+
+    /// Returns `None` if the term has ended.
+    pub(super) fn add_request(
+        &mut self,
+        request: Request,
+        answer: oneshot::Sender<Answer>,
+    ) -> Option<()> {
+        if self.requests.len() >= MAX_REQUESTS {
+            self.requests.retain(|(_, answer)| !answer.is_closed());
+        }
+        (!self.is_closed).then(|| self.requests.push_back((request, answer)))
+    }
+
+    /// Notes that a job is done, or with `back`, why it is not. No worker gets it until that is committed.
+    pub(super) fn settle(&mut self, queue: QueueNumber, job: JobNumber, back: Option<Return>) {
+        let Some(lending) = self.queues.get_mut(&queue) else { return };
+        lending.held.remove(job);
+        lending.running.insert(job);
+        self.sought.remove(&job);
+        self.add_outcome(queue, job, back);
+    }
+
+    /// Ends the loan of a job that no worker has got. It counts as waiting throughout.
+    pub(super) fn give_back(&mut self, state: &State, queue: QueueNumber, job: JobNumber) {
+        let Some(lending) = self.queues.get_mut(&queue) else { return };
+        lending.returning.insert(job, state.jobs().options(job));
+        self.add_outcome(queue, job, Some(Return::Unbegun));
+    }
+
+    fn add_outcome(&mut self, queue: QueueNumber, job: JobNumber, back: Option<Return>) {
+        let Some(lending) = self.queues.get_mut(&queue) else { return };
+        lending.settling.extend(lending.limits.per_group.map(|_| job));
+        let is_awaited = lending.limits.at_once.or(lending.limits.per_group).is_some();
+        let due = Instant::now() + if is_awaited { Duration::ZERO } else { OUTCOME_LINGER };
+        self.outcomes.push_back(Settlement { queue, job, back, due });
+    }
+
+    /// Applies the retry policy of its queue to a failed attempt of a job.
+    pub(super) fn fail_attempt(
+        &mut self,
+        state: &State,
+        number: JobNumber,
+        failure: &Failure,
+        log: &LogLimit,
+    ) {
+        let Some(job) = state.jobs().get(number) else { return };
+        let Some(queue) = state.queue(job.queue) else { return };
+        let (attempt, reason) =
+            (u32::from(job.attempts) + 1, truncated(failure.reason(), MAX_TEXT_LEN));
+        let back = match queue.settings.retry_policy().decide(failure, attempt, fastrand::f64()) {
+            Retry::After(delay) if failure.is_snooze() => Return::Snoozed { delay: millis(delay) },
+            Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,
+            Retry::After(delay) => Return::Retry { delay: millis(delay), reason: reason.into() },
+            Retry::GiveUp => {
+                let line = match failure {
+                    Failure::Refused(_) => "job was refused: it stays in the queue",
+                    _ => "job has failed: it stays in the queue",
+                };
+                if let Some(held) = log.pass(line) {
+                    warn!(target: targets::LEADER_AGENDA, queue = %queue.name, job = %job.id(), attempt, reason, suppressed = held.lines(), "{line}");
+                }
+                Return::Fail { reason: reason.into() }
+            }
+        };
+        self.settle(job.queue, number, Some(back));
+    }
+
+    pub(super) fn stop_feeding(&mut self) {
+        self.is_stopping = true;
+        self.queues.values().for_each(Lending::wake_feeder);
+    }
+
+    /// Ends the term. The requests that wait have changed nothing, and their clients are told so.
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+        for (_, answer) in self.requests.drain(..) {
+            let reason = "it has just stopped leading".into();
+            // An error means that the client has stopped waiting.
+            let _ = answer.send(Answer::NotLeader { leader: None, reason });
+        }
+    }
+}
+
+impl Settlement {
+    pub(super) fn into_op(self) -> Op {
+        match self.back {
+            Some(how) => Op::Back(self.job, how),
+            None => Op::Done(self.job),
+        }
+    }
+
+    /// Returns an upper bound for the bytes that this adds to an entry.
+    pub(super) fn weight(&self) -> usize {
+        match &self.back {
+            Some(Return::Retry { reason, .. } | Return::Fail { reason }) => 32 + reason.len(),
+            _ => 32,
+        }
+    }
+}

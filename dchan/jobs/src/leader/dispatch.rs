@@ -1,0 +1,147 @@
+//! Describes what decides the next jobs of a queue: its priorities, groups, limits and schedules.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use dchan_report::{Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow};
+
+use super::{
+    Leader,
+    agenda::Agenda,
+    lending::{Brake, Lending},
+};
+use crate::{
+    Priority, QueueJob, ScheduleStatus,
+    entry::{JobNumber, Millis},
+    listed::age,
+    state::{QueueNumber, Schedule, ScheduleKey, State, group_time},
+};
+
+const MAX_SHOWN_GROUPS: usize = 5;
+const MAX_SHOWN_SCHEDULES: usize = 50;
+const MAX_SHOWN_RUNNING: usize = 20;
+
+impl Leader {
+    pub(super) fn describe_dispatch(
+        &self,
+        agenda: &Agenda,
+        state: &State,
+        queue: QueueNumber,
+    ) -> Option<Dispatch> {
+        let (lending, now, jobs) = (agenda.queues.get(&queue)?, self.group.now(), state.jobs());
+        let priority_row = |priority: Priority| {
+            let (waiting, oldest) = lending.waiting(state, queue, priority, group_time(now));
+            let mut row = PriorityRow::default();
+            row.priority = priority.to_string();
+            row.waiting = waiting as u64;
+            row.oldest = oldest.as_secs_f64();
+            (waiting > 0).then_some(row)
+        };
+        let mut priorities = Priority::ALL.map(priority_row);
+        if let [None, normal, None] = &mut priorities {
+            *normal = None;
+        }
+        let group_row = |(size, group): (usize, _)| {
+            let name = jobs.options(jobs.ready().any_member(queue, group)?).group.as_deref()?;
+            let mut row = GroupRow::default();
+            row.group = name.into();
+            row.jobs = size as u64;
+            Some(row)
+        };
+        let schedule_row = |(key, schedule)| {
+            let ScheduleStatus { name, timing, skipped, problem, .. } =
+                self.describe_schedule(agenda, key, schedule);
+            let due = agenda.timetable.due(key).ok().map(Duration::from_millis);
+            let mut row = ScheduleRow::default();
+            row.name = name;
+            row.timing = timing.to_string();
+            row.next = due.map(|due| due.saturating_sub(now).as_secs_f64());
+            row.skipped = skipped;
+            row.problem = problem.unwrap_or_default();
+            row
+        };
+        let largest = jobs.ready().largest(queue, MAX_SHOWN_GROUPS);
+        let schedules = state.schedules_of(queue).take(MAX_SHOWN_SCHEDULES);
+        let mut dispatch = Dispatch::default();
+        dispatch.limits = state.throttle(queue).limits.to_string();
+        if let Some((limit, jobs)) = lending.held_back(state, queue, now) {
+            dispatch.held_back = jobs as u64;
+            dispatch.held_back_by = limit.into();
+        }
+        dispatch.priorities = priorities.into_iter().flatten().collect();
+        dispatch.groups = largest.into_iter().filter_map(group_row).collect();
+        dispatch.schedules = schedules.map(schedule_row).collect();
+        Some(dispatch)
+    }
+
+    pub(super) fn describe_schedule(
+        &self,
+        agenda: &Agenda,
+        key: &ScheduleKey,
+        schedule: &Schedule,
+    ) -> ScheduleStatus {
+        let (due, now) = (agenda.timetable.due(key), group_time(self.group.now()));
+        let by_own_clock =
+            |due: Millis| self.wall_clock.now().saturating_add(due).saturating_sub(now);
+        let wall =
+            due.as_ref().ok().map(|due| agenda.timetable.wall(*due).unwrap_or(by_own_clock(*due)));
+        ScheduleStatus {
+            name: key.1.to_string(),
+            timing: schedule.recurring.timing.clone(),
+            next: wall.and_then(|wall| UNIX_EPOCH.checked_add(Duration::from_millis(wall))),
+            last_job: schedule.job,
+            skipped: schedule.skipped,
+            problem: due.err().or_else(|| self.lack_of_room()),
+        }
+    }
+}
+
+impl Lending {
+    /// Returns the number of waiting jobs with a priority, and how long the first of them has been ready.
+    pub(super) fn waiting(
+        &self,
+        state: &State,
+        queue: QueueNumber,
+        priority: Priority,
+        now: Millis,
+    ) -> (usize, Duration) {
+        let (count, first) = state.jobs().ready().waiting(queue, priority);
+        let lent = [&self.held, &self.returning];
+        let first = lent.iter().filter_map(|jobs| jobs.oldest(priority)).chain(first).min();
+        let count = count + lent.iter().map(|jobs| jobs.count(priority)).sum::<usize>();
+        let since = first.and_then(|job| state.jobs().get(job)).map_or(now, |job| job.time);
+        (count, Duration::from_millis(now.saturating_sub(since)))
+    }
+
+    /// Returns the limit that keeps all waiting jobs from beginning, and their number.
+    pub(super) fn held_back(
+        &self,
+        state: &State,
+        queue: QueueNumber,
+        now: Duration,
+    ) -> Option<(&'static str, usize)> {
+        let waiting = self.counts(state, queue).waiting;
+        let has_next = !self.held.is_empty() || state.jobs().ready().best(queue).is_some();
+        let limit = match self.brake(now) {
+            _ if waiting == 0 || state.queue(queue)?.is_paused => return None,
+            _ if !has_next => {
+                state.throttle(queue).limits.per_group.map(|_| "at_once_per_group")?
+            }
+            Some(Brake::AtOnce) => "at_once",
+            Some(Brake::Rate(_)) => "rate",
+            None => return None,
+        };
+        Some((limit, waiting))
+    }
+}
+
+/// Describes running jobs, whose excerpts are in `texts`.
+pub(super) fn running_rows(jobs: &[QueueJob], texts: &BTreeMap<JobNumber, String>) -> Vec<JobRow> {
+    let row = |job: &QueueJob| {
+        let text = texts.get(&job.number).cloned().unwrap_or_default();
+        JobRow::new(job.id, text, job.attempts, age(job.pushed_at))
+    };
+    jobs.iter().take(MAX_SHOWN_RUNNING).map(row).collect()
+}

@@ -1,0 +1,347 @@
+//! Hands the lent jobs of one queue to workers, and puts their outcomes on the agenda.
+
+use std::{collections::HashMap, io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use dchan_core::{
+    JobId, Namespace,
+    internal::{
+        environment,
+        queue::{JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob},
+        retry::Failure,
+    },
+};
+use dchan_raft::internal::Group;
+use tokio::{
+    sync::Notify,
+    task::coop::consume_budget,
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until},
+};
+use tracing::{debug, error};
+
+use super::{LEASE_CHECK_PERIOD, Leader, agenda::Agenda, lending::Brake};
+use crate::{
+    content,
+    entry::{JobNumber, Return, millis},
+    state::{QueueNumber, State, group_time},
+    targets,
+};
+
+/// The maximum number of jobs that are handed out before the feeder looks at outcomes again.
+const MAX_DELIVERY_BATCH: usize = 64;
+/// How often the feeder recalls jobs from the router. A job that one worker cannot decode waits there for another one.
+const RECALL_PERIOD: Duration = Duration::from_secs(1);
+/// The longest wait for a time of the group, after which its clock is read again.
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
+
+struct Feeder {
+    leader: Arc<Leader>,
+    queue: QueueNumber,
+    sender: Arc<QueueSender>,
+    sent: HashMap<JobId, Sent>,
+    /// When the rate limit allows the next job, or a held job expires.
+    wake_at: Option<Instant>,
+}
+
+/// A job that a worker has.
+struct Sent {
+    number: JobNumber,
+    lent: LentJob,
+    began: Instant,
+}
+
+/// A job on its way to a worker.
+struct Delivery {
+    number: JobNumber,
+    id: JobId,
+    attempts: u32,
+    loan: Loan,
+    /// The handle from an earlier attempt whose worker was lost.
+    lost: Option<LentJob>,
+    blobs: Vec<u64>,
+}
+
+/// What the feeder waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// A worker with a free slot.
+    Slot,
+    /// The commit of a loan, for which the feeder keeps its slot.
+    Loan,
+    /// A new job, the end of a pause, or room within a limit.
+    News,
+    Lease,
+    /// Nothing, because the queue is deleted or this member cannot read its files.
+    End,
+}
+
+/// Feeds the workers of a queue until the task is aborted or the queue is deleted. `wake` tells of changes.
+pub(super) async fn run(
+    leader: Arc<Leader>,
+    queue: QueueNumber,
+    name: Namespace,
+    wake: Arc<Notify>,
+) {
+    let sender = match QueueHost(&leader.node).fenced_lender(name.as_str()) {
+        Ok(sender) => Arc::new(sender),
+        Err(error) => {
+            return debug!(target: targets::LEADER_FEEDER, queue = %name, %error, "the node stops, and hands out no jobs");
+        }
+    };
+    let mut feeder =
+        Feeder { leader, queue, sender: sender.clone(), sent: HashMap::new(), wake_at: None };
+    let (mut outcomes, mut slot) = (Vec::new(), None);
+    let mut recalls = interval(RECALL_PERIOD);
+    recalls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        consume_budget().await;
+        let need = feeder.deliver_some(&mut slot).await;
+        match need {
+            Need::Loan => {}
+            Need::Slot | Need::News | Need::Lease => slot = None,
+            Need::End => return,
+        }
+        let wake_at = feeder.wake_at.take();
+        tokio::select! {
+            biased;
+            _ = recalls.tick(), if !feeder.sent.is_empty() => sender.recall(),
+            () = sender.outcomes(&mut outcomes) => feeder.settle(&mut outcomes),
+            found = sender.keep_place(), if need == Need::Slot => match found {
+                Some(found) => slot = Some(found),
+                None => return,
+            },
+            () = wake.notified() => {}
+            () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
+            () = sleep(LEASE_CHECK_PERIOD), if need == Need::Lease => {}
+        }
+    }
+}
+
+impl Feeder {
+    /// Hands out jobs while workers have free slots, up to one batch. `slot` is one that is reserved already.
+    async fn deliver_some(&mut self, slot: &mut Option<impl Send>) -> Need {
+        for _ in 0..MAX_DELIVERY_BATCH {
+            if !self.leader.term.has_lease() {
+                self.sender.recall();
+                return Need::Lease;
+            }
+            let has_slot = slot.is_some() || self.sender.has_room_now();
+            let (now, mut is_halted) = (self.leader.group.now(), false);
+            let (next, due) = self.leader.with(|agenda, state| {
+                self.give_back_outdated(agenda, state, now);
+                is_halted = self.is_halted(agenda, state);
+                (
+                    self.take_next(agenda, state, has_slot && !is_halted, now),
+                    self.next_due(agenda, now),
+                )
+            });
+            self.wake_at = due.map(|due| Instant::now() + due.saturating_sub(now).min(MAX_SLEEP));
+            match next {
+                Ok(delivery) => {
+                    if let Err(error) = self.deliver(delivery).await {
+                        error!(target: targets::LEADER_FEEDER, %error, "cannot read a job of a replicated queue: another founder takes over");
+                        return Need::End;
+                    }
+                    *slot = None;
+                }
+                Err(Need::Slot | Need::News) if is_halted => {
+                    self.sender.recall();
+                    return Need::News;
+                }
+                // The slot is reserved first, so that it is still free after the commit.
+                Err(Need::Loan) if slot.is_none() => return Need::Slot,
+                Err(need) => return need,
+            }
+        }
+        Need::Slot
+    }
+
+    /// Returns whether no job may begin. Gives back the held jobs if that is going to last.
+    fn is_halted(&self, agenda: &mut Agenda, state: &State) -> bool {
+        let is_paused =
+            agenda.is_stopping || state.queue(self.queue).is_none_or(|queue| queue.is_paused);
+        let Some(lending) = agenda.queues.get_mut(&self.queue) else { return true };
+        if !is_paused {
+            return lending.is_suspended;
+        }
+        let held = lending.held.retain(|_| None);
+        self.give_back(agenda, state, held);
+        true
+    }
+
+    /// Gives back the held jobs that have expired or are outranked in their groups, and all of them if the limits have changed.
+    fn give_back_outdated(&self, agenda: &mut Agenda, state: &State, now: Duration) {
+        let Some(lending) = agenda.queues.get_mut(&self.queue) else { return };
+        let (limits, now) = (state.throttle(self.queue).limits, group_time(now));
+        let has_changed = std::mem::replace(&mut lending.limits, limits) != limits;
+        if has_changed || lending.held.first_expiry().is_some_and(|at| at <= now) {
+            let kept =
+                |job| Some(state.jobs().options(job)).filter(|it| !has_changed && it.expires > now);
+            let outdated = lending.held.retain(kept);
+            self.give_back(agenda, state, outdated);
+        }
+        let outranked =
+            agenda.queues.get_mut(&self.queue).map(|it| it.take_outranked(state, self.queue));
+        self.give_back(agenda, state, outranked.unwrap_or_default());
+    }
+
+    fn give_back(&self, agenda: &mut Agenda, state: &State, jobs: Vec<JobNumber>) {
+        for job in jobs {
+            agenda.give_back(state, self.queue, job);
+            self.leader.has_news.notify_one();
+        }
+    }
+
+    /// Returns the time of the group at which the feeder has something to do even without news.
+    fn next_due(&self, agenda: &Agenda, now: Duration) -> Option<Duration> {
+        let lending = agenda.queues.get(&self.queue)?;
+        let expiry = lending.held.first_expiry().map(Duration::from_millis);
+        match lending.brake(now) {
+            Some(Brake::Rate(until)) => Some(expiry.map_or(until, |expiry| expiry.min(until))),
+            Some(Brake::AtOnce) | None => expiry,
+        }
+    }
+
+    /// Takes the next job for a worker, or returns what is needed for that.
+    fn take_next(
+        &self,
+        agenda: &mut Agenda,
+        state: &State,
+        has_slot: bool,
+        now: Duration,
+    ) -> Result<Delivery, Need> {
+        let lending = agenda.queues.get_mut(&self.queue).ok_or(Need::End)?;
+        let has_waiting = state.jobs().ready().best(self.queue).is_some();
+        let may_begin = lending.brake(now).is_none() && (has_waiting || !lending.held.is_empty());
+        if !(has_slot && may_begin) {
+            lending.is_starved = false;
+            return Err(if may_begin { Need::Slot } else { Need::News });
+        }
+        let fence = self.leader.term.fence();
+        let next = lending.hand_out(state, self.queue, now).map(|(number, job)| {
+            lending
+                .activity
+                .waits
+                .record(Duration::from_millis(group_time(now).saturating_sub(job.time)));
+            Delivery {
+                number,
+                id: job.id(),
+                attempts: job.attempts.into(),
+                loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0 },
+                lost: lending.setbacks.take_lost(job.id(), Some(number)),
+                blobs: job.blobs(number).collect(),
+            }
+        });
+        match (&next, has_waiting) {
+            (None, true) => lending.on_starved(),
+            (None, false) => lending.is_starved = false,
+            (Some(_), _) => {}
+        }
+        let is_low = next.as_ref().is_none_or(|next| lending.may_run_low(state, next.number));
+        if has_waiting && is_low && agenda.hungry.insert(self.queue) {
+            self.leader.has_news.notify_one();
+        }
+        next.ok_or(if has_waiting { Need::Loan } else { Need::News })
+    }
+
+    async fn deliver(&mut self, delivery: Delivery) -> io::Result<()> {
+        let Delivery { number, id, attempts, loan, lost, blobs } = delivery;
+        let group = &self.leader.group;
+        let content = match blobs[..] {
+            [blob] => group.read_blob(blob)?,
+            _ => {
+                let group = group.clone();
+                environment::spawn_blocking(move || read_parts(&group, &blobs)).await??
+            }
+        };
+        // A job without content is usually over, because a worker that was considered lost has completed it. It then
+        // cannot fail.
+        let Some((headers, message)) = content.as_ref().and_then(content::decode) else {
+            let failure = Failure::Refused(match content {
+                Some(_) => "this version of dchan cannot read the job".into(),
+                None => "its content was damaged, and is lost".into(),
+            });
+            self.leader.with(|agenda, state| {
+                agenda.fail_attempt(state, number, &failure, &self.leader.log)
+            });
+            self.leader.has_news.notify_one();
+            return Ok(());
+        };
+        let lent =
+            self.sender.lend_fenced(QueuedJob { id, attempts, headers, message }, loan, lost);
+        self.sent.insert(id, Sent { number, lent, began: Instant::now() });
+        Ok(())
+    }
+
+    fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {
+        let leader = self.leader.clone();
+        // The workers of a node that closes are not lost, and the next leader asks them.
+        let is_closed = self.sender.is_closed();
+        leader.with(|agenda, state| {
+            for (id, outcome) in outcomes.drain(..) {
+                if !is_closed || outcome != JobOutcome::Lost {
+                    self.on_outcome(agenda, state, id, outcome);
+                }
+            }
+        });
+        leader.has_news.notify_one();
+    }
+
+    fn on_outcome(&mut self, agenda: &mut Agenda, state: &State, id: JobId, outcome: JobOutcome) {
+        let Some(lending) = agenda.queues.get_mut(&self.queue) else { return };
+        let Sent { number, lent, began } = match self.sent.remove(&id) {
+            // The outcome belongs to an earlier, discarded job with the same id.
+            Some(sent) if outcome != JobOutcome::Lost && !sent.lent.is_settled() => {
+                self.sent.insert(id, sent);
+                return;
+            }
+            Some(sent) => sent,
+            None => {
+                let job =
+                    state.jobs().by_id(self.queue, id).filter(|_| outcome == JobOutcome::Done);
+                if let Some((number, _)) = job
+                    && lending.setbacks.take_lost(id, Some(number)).is_some()
+                {
+                    agenda.settle(self.queue, number, None);
+                }
+                return;
+            }
+        };
+        if matches!(
+            outcome,
+            JobOutcome::Done | JobOutcome::Failed { .. } | JobOutcome::Refused { .. }
+        ) {
+            lending.activity.runs.record(began.elapsed());
+            lending.setbacks.forget(&[id.0]);
+        }
+        let failure = match outcome {
+            JobOutcome::Done => return agenda.settle(self.queue, number, None),
+            JobOutcome::Returned => {
+                return agenda.settle(self.queue, number, Some(Return::Unbegun));
+            }
+            JobOutcome::Unreadable => {
+                let delay = millis(lending.setbacks.on_unreadable(id));
+                return agenda.settle(self.queue, number, Some(Return::Unreadable { delay }));
+            }
+            // The node has stopped, and the next leader asks the workers.
+            JobOutcome::Unknown => return,
+            JobOutcome::Failed { reason, retry_in } => Failure::Failed(reason, retry_in),
+            JobOutcome::Refused { reason } => Failure::Refused(reason),
+            JobOutcome::Lost => {
+                lending.setbacks.on_lost(id, Some(number), lent);
+                Failure::Lost
+            }
+        };
+        agenda.fail_attempt(state, number, &failure, &self.leader.log);
+    }
+}
+
+/// Reads and joins the blobs of a large job. Returns `None` if the job is over. Blocks.
+fn read_parts(group: &Group<State>, blobs: &[u64]) -> io::Result<Option<Bytes>> {
+    let mut whole = Vec::with_capacity(blobs.len() * content::PART_LEN);
+    for blob in blobs {
+        let Some(part) = group.read_blob(*blob)? else { return Ok(None) };
+        whole.extend_from_slice(&part);
+    }
+    Ok(Some(whole.into()))
+}

@@ -1,0 +1,43 @@
+//! The decisions of a leader without a node or a group, for the fuzzers.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dchan_core::{LogLimit, internal::retry::Failure};
+use tokio::sync::oneshot;
+
+use super::{
+    agenda::Agenda,
+    proposal::{Conditions, Proposal},
+};
+use crate::{protocol::Request, state::State};
+
+/// The maximum size of a job, in bytes.
+const MAX_MESSAGE: u64 = 1 << 20;
+
+/// Returns the command and the payloads of the entry that a new leader makes of a request, unless it refuses it. The
+/// entry also fails the first lent job, which uses the settings that clients have sent.
+pub(crate) fn propose(
+    state: &State,
+    request: Request,
+    is_full: bool,
+    now: Duration,
+) -> Option<(Bytes, Vec<Bytes>)> {
+    request.check(MAX_MESSAGE).ok()?;
+    let mut agenda = Agenda::new(state, now);
+    agenda.timetable.set_offset(1 << 40, state, now.as_millis() as u64);
+    if let Some(&job) = agenda.sought.first() {
+        let failure = Failure::Failed("busy".into(), None);
+        agenda.fail_attempt(state, job, &failure, &LogLimit::default());
+    }
+    agenda.add_request(request, oneshot::channel().0)?;
+    let conditions = Conditions {
+        message: MAX_MESSAGE,
+        full: is_full.then(|| "no room".into()),
+        now,
+        wall: 1 << 40,
+    };
+    let proposal = Proposal::build(&mut agenda, state, &conditions);
+    assert_eq!(proposal.waiters.len(), 1, "a valid request fits into an entry");
+    Some((proposal.entry.encode(), proposal.payloads))
+}

@@ -1,0 +1,109 @@
+//! The jobs of a queue that are lent ahead, and that no worker has yet.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound::{Excluded, Unbounded},
+};
+
+use crate::{
+    Priority,
+    entry::{JobNumber, Millis},
+    state::{GroupKey, Options},
+};
+
+/// They are handed out by priority. Within a priority, their groups take turns (round robin).
+#[derive(Default)]
+pub(super) struct Held {
+    order: BTreeSet<(Priority, GroupKey, JobNumber)>,
+    places: BTreeMap<JobNumber, (Priority, GroupKey)>,
+    /// By priority.
+    counts: [usize; 3],
+    /// For each priority, the group that has had the last turn.
+    last: [GroupKey; 3],
+    /// No job expires before this time.
+    first_expiry: Option<Millis>,
+}
+
+impl Held {
+    pub(super) fn is_empty(&self) -> bool {
+        self.order.is_empty()
+    }
+
+    /// Returns the highest priority of the jobs.
+    pub(super) fn best(&self) -> Option<Priority> {
+        self.order.first().map(|(priority, ..)| *priority)
+    }
+
+    pub(super) fn count(&self, priority: Priority) -> usize {
+        self.counts[priority as usize]
+    }
+
+    /// Returns the number of jobs with this priority or a higher one.
+    pub(super) fn ahead(&self, priority: Priority) -> usize {
+        self.counts[..=priority as usize].iter().sum()
+    }
+
+    pub(super) fn has_group(&self, priority: Priority, group: GroupKey) -> bool {
+        self.order.range((priority, group, 0)..=(priority, group, JobNumber::MAX)).next().is_some()
+    }
+
+    /// Returns the job with this priority that was pushed first.
+    pub(super) fn oldest(&self, priority: Priority) -> Option<JobNumber> {
+        self.places.iter().find(|(_, place)| place.0 == priority).map(|(job, _)| *job)
+    }
+
+    pub(super) fn first_expiry(&self) -> Option<Millis> {
+        self.first_expiry
+    }
+
+    pub(super) fn insert(&mut self, job: JobNumber, options: &Options) {
+        let (priority, group) = (options.priority, options.group_key());
+        if self.places.insert(job, (priority, group)).is_none() {
+            self.order.insert((priority, group, job));
+            self.counts[priority as usize] += 1;
+            self.note_expiry(options);
+        }
+    }
+
+    /// Removes the job whose turn it is.
+    pub(super) fn pop(&mut self) -> Option<JobNumber> {
+        let first @ (priority, ..) = *self.order.first()?;
+        let last = (priority, self.last[priority as usize], JobNumber::MAX);
+        let later = self.order.range((Excluded(last), Unbounded)).next();
+        let (_, group, job) = later.copied().filter(|it| it.0 == priority).unwrap_or(first);
+        self.last[priority as usize] = group;
+        self.remove(job);
+        Some(job)
+    }
+
+    /// Removes a job, and returns its priority if it was there.
+    pub(super) fn remove(&mut self, job: JobNumber) -> Option<Priority> {
+        let (priority, group) = self.places.remove(&job)?;
+        self.order.remove(&(priority, group, job));
+        self.counts[priority as usize] -= 1;
+        Some(priority)
+    }
+
+    /// Removes and returns the jobs for which `kept` returns no options.
+    pub(super) fn retain<'a>(
+        &mut self,
+        kept: impl Fn(JobNumber) -> Option<&'a Options>,
+    ) -> Vec<JobNumber> {
+        let mut removed = Vec::new();
+        self.first_expiry = None;
+        for job in Vec::from_iter(self.places.keys().copied()) {
+            match kept(job) {
+                Some(options) => self.note_expiry(options),
+                None => removed.push(job),
+            }
+        }
+        removed.iter().for_each(|job| _ = self.remove(*job));
+        removed
+    }
+
+    fn note_expiry(&mut self, options: &Options) {
+        if options.expires < self.first_expiry.unwrap_or(Options::NEVER) {
+            self.first_expiry = Some(options.expires);
+        }
+    }
+}

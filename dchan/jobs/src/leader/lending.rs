@@ -1,0 +1,340 @@
+//! Decides which jobs of a queue are lent next.
+//!
+//! A worker may get a job only once the log says that it is lent. To save a commit for each job, the leader lends a
+//! *window* of jobs ahead, which follows the rate at which workers take them. So a lent job has not necessarily begun,
+//! and attempts are counted by their outcomes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use dchan_core::{JobCounts, QueueActivity};
+use tokio::{sync::Notify, time::Instant};
+
+use super::{
+    held::Held,
+    pacer::{self, Pacer},
+    turns::{Choice, Turn, Turns},
+};
+use crate::{
+    JobState, Priority,
+    entry::{JobNumber, Op},
+    limits::Limits,
+    setbacks::Setbacks,
+    state::{GroupKey, Job, Phase, Queue, QueueNumber, State, Tally, UNGROUPED},
+};
+
+const MIN_WINDOW: usize = 8;
+const MAX_WINDOW: usize = 4096;
+/// The window shrinks to the number of jobs that workers take in this time.
+const WINDOW_TIME: Duration = Duration::from_millis(250);
+/// A job that was missing so often may be what kills the leaders, if they have workers of their own.
+const MAX_MISSES: u8 = 2;
+/// Jobs whose rate limit has such an interval are not lent ahead. The log then tells a new leader how long to wait.
+const SLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The leader's view of one queue.
+#[derive(Default)]
+pub(super) struct Lending {
+    /// The lent jobs that no worker has.
+    pub(super) held: Held,
+    /// The jobs that were held, and whose return is not committed yet.
+    pub(super) returning: Held,
+    /// The jobs that workers have or may have, and those whose outcome is not committed yet.
+    pub(super) running: BTreeSet<JobNumber>,
+    /// Those whose outcome is not committed yet, if that may make room in their groups.
+    pub(super) settling: BTreeSet<JobNumber>,
+    /// An entry that pauses the queue or discards jobs is in flight, so no job may begin.
+    pub(super) is_suspended: bool,
+    /// The feeder has a worker's slot, and no job for it.
+    pub(super) is_starved: bool,
+    /// Wakes the feeder, once the queue has one.
+    pub(super) feeder: Option<Arc<Notify>>,
+    pub(super) setbacks: Setbacks,
+    pub(super) activity: QueueActivity,
+    /// The excerpts of the jobs in the last report for the overview.
+    pub(super) texts: BTreeMap<JobNumber, String>,
+    /// The limits under which the held jobs were lent.
+    pub(super) limits: Limits,
+    /// A commit has changed the queue since the held jobs were compared with the others of their groups.
+    has_changed: bool,
+    pacer: Pacer,
+    window: Window,
+    /// For each priority, the group of the last job that was lent.
+    last_lent: [GroupKey; 3],
+    /// The highest priority of the jobs that the last entry had no room for. Lower ones must not overtake them.
+    left: Option<Priority>,
+    /// The same for the jobs that have returned, until a job with the lowest priority has had its turn.
+    returned: Option<Priority>,
+}
+
+/// For each priority, how many new jobs can be lent in the entry of their push.
+#[derive(Default)]
+pub(super) struct Room([usize; 3]);
+
+/// The limit that keeps the next job from beginning.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Brake {
+    AtOnce,
+    /// Until this time of the group.
+    Rate(Duration),
+}
+
+/// The number of jobs to lend ahead.
+struct Window {
+    size: usize,
+    /// The number of jobs that were handed out since `since`.
+    taken: u32,
+    since: Instant,
+}
+
+impl Lending {
+    /// Returns the view of a leader whose term begins now.
+    pub(super) fn new(state: &State, queue: QueueNumber, now: Duration) -> Self {
+        let running: BTreeSet<_> = state.jobs().in_phase(queue, Phase::Lent, 0).collect();
+        let throttle = state.throttle(queue);
+        let settled_at = throttle.settled_at.map(|at| Duration::from_millis(at.saturating_add(1)));
+        let pacer = Pacer::after(if running.is_empty() { settled_at } else { Some(now) });
+        Self { running, pacer, limits: throttle.limits, ..Self::default() }
+    }
+
+    /// Adds the next loans to `ops`, at most `most`. Returns the room for new jobs in the same entry.
+    pub(super) fn lend(
+        &mut self,
+        state: &State,
+        number: QueueNumber,
+        most: usize,
+        ops: &mut Vec<Op>,
+    ) -> Room {
+        let Some(queue) = state.queue(number).filter(|queue| !queue.is_paused && most > 0) else {
+            return Room::default();
+        };
+        self.window.shrink();
+        let rate = state.throttle(number).limits.rate;
+        let is_slow = rate.is_some_and(|rate| pacer::interval(rate) >= SLOW_INTERVAL);
+        let is_counted = |job| state.jobs().get(job).is_some_and(|job| must_count(job, queue));
+        let (is_alone, mut count) = (|job| is_slow || is_counted(job), 0);
+        let Choice { mut turns, left } = self.turns(state, number).choose(|job| {
+            count += 1;
+            is_alone(job) || count == most
+        });
+        if let Some(last) = turns.last().filter(|last| is_alone(last.job)) {
+            let is_due = turns.len() == 1 && self.is_starved && self.held.ahead(last.priority) == 0;
+            turns.truncate(turns.len() - usize::from(!is_due));
+        }
+        for Turn { job, priority, group } in turns.iter().copied() {
+            self.last_lent[priority as usize] = group;
+            ops.push(Op::Lend { job, is_counted: is_counted(job) });
+        }
+        self.left = left;
+        let may_lend = !is_slow && queue.settings.retry_policy().attempts > 1;
+        Room(Priority::ALL.map(|priority| {
+            let chosen = turns.iter().take_while(|turn| turn.priority <= priority).count();
+            let room = self.window.size.saturating_sub(self.held.ahead(priority) + chosen);
+            if may_lend && left.is_none_or(|left| priority < left) { room } else { 0 }
+        }))
+    }
+
+    /// Returns whether a new job can be lent in the entry of its push.
+    pub(super) fn take_room(&mut self, Room(room): &mut Room, priority: Priority) -> bool {
+        let has_room = room[priority as usize] > 0;
+        room[priority as usize..].iter_mut().for_each(|room| *room = room.saturating_sub(1));
+        if !has_room {
+            self.left = Some(self.left.map_or(priority, |left| left.min(priority)));
+        }
+        has_room
+    }
+
+    /// Returns whether lending more jobs is worth an entry of its own.
+    pub(super) fn is_running_low(&self, state: &State, queue: QueueNumber) -> bool {
+        self.turns(state, queue).is_running_low()
+    }
+
+    /// Returns whether the queue may be running low now that this job is handed out. It takes no search.
+    pub(super) fn may_run_low(&self, state: &State, job: JobNumber) -> bool {
+        let options = state.jobs().options(job);
+        let (priority, group) = (options.priority, options.group_key());
+        self.held.ahead(priority) <= self.window.size / 2
+            || (group != UNGROUPED && !self.held.has_group(priority, group))
+    }
+
+    fn turns<'a>(&'a self, state: &'a State, queue: QueueNumber) -> Turns<'a> {
+        let (ready, window) = (state.jobs().ready(), self.window.size);
+        Turns { ready, queue, held: &self.held, window, last: self.last_lent }
+    }
+
+    /// Returns the limit of the whole queue that allows no further job at the time `now` of the group.
+    pub(super) fn brake(&self, now: Duration) -> Option<Brake> {
+        let Limits { at_once, rate, .. } = self.limits;
+        if at_once.is_some_and(|most| self.running.len() >= most as usize) {
+            return Some(Brake::AtOnce);
+        }
+        rate.map(|rate| self.pacer.ready_at(rate)).filter(|at| *at > now).map(Brake::Rate)
+    }
+
+    /// Takes the next held job for a worker, unless one with a higher priority must be lent first.
+    pub(super) fn hand_out<'a>(
+        &mut self,
+        state: &'a State,
+        queue: QueueNumber,
+        now: Duration,
+    ) -> Option<(JobNumber, &'a Job)> {
+        loop {
+            let best = self.held.best()?;
+            if self.would_overtake(state, queue, best) {
+                return None;
+            }
+            self.returned.take_if(|_| best == Priority::Low);
+            let number = self.held.pop()?;
+            // A worker that was considered lost may have completed the job since it was lent.
+            if let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) {
+                self.running.insert(number);
+                self.window.taken = self.window.taken.saturating_add(1);
+                self.limits.rate.inspect(|rate| self.pacer.take(*rate, now));
+                self.is_starved = false;
+                return Some((number, job));
+            }
+        }
+    }
+
+    /// Returns whether a job with a higher priority than `best` can be lent, now or after the next commit.
+    fn would_overtake(&self, state: &State, queue: QueueNumber, best: Priority) -> bool {
+        let (jobs, ready) = (state.jobs(), state.jobs().ready());
+        let is_higher = |priority: Option<Priority>| priority.is_some_and(|it| it < best);
+        if is_higher(self.returning.best()) {
+            return true;
+        }
+        if self.limits.per_group.is_none() {
+            return (is_higher(self.left) || is_higher(self.returned))
+                && is_higher(ready.best(queue));
+        }
+        let makes_room =
+            |job: &JobNumber| is_higher(ready.best_of_group(queue, jobs.options(*job).group_key()));
+        is_higher(ready.best(queue))
+            || (best != Priority::High && self.settling.iter().any(makes_room))
+    }
+
+    /// Removes and returns the held jobs whose group has a limit, and a waiting job with a higher priority. They would
+    /// take up the room of that job.
+    pub(super) fn take_outranked(&mut self, state: &State, queue: QueueNumber) -> Vec<JobNumber> {
+        let is_due = std::mem::take(&mut self.has_changed);
+        let Some(limit) = self.limits.per_group.filter(|_| is_due) else { return Vec::new() };
+        let jobs = state.jobs();
+        self.held.retain(|job| {
+            let options = jobs.options(job);
+            let best = || jobs.ready().best_of_group(queue, options.group_key());
+            // With a limit of 1, a job that has begun holds up its group until it is over.
+            let may_yield = options.group.is_some() && (limit > 1 || !options.is_started);
+            (!may_yield || best().is_none_or(|best| best >= options.priority)).then_some(options)
+        })
+    }
+
+    /// Notes that a worker has a free slot while jobs wait that are not lent.
+    pub(super) fn on_starved(&mut self) {
+        if !std::mem::replace(&mut self.is_starved, true) {
+            self.window.size = (self.window.size * 2).min(MAX_WINDOW);
+        }
+    }
+
+    /// Notes that the end of a job's loan is committed.
+    pub(super) fn on_settled(&mut self, job: JobNumber) {
+        self.running.remove(&job);
+        self.settling.remove(&job);
+        if let Some(priority) = self.returning.remove(job) {
+            self.returned = Some(self.returned.map_or(priority, |other| other.min(priority)));
+            // If the job was discarded meanwhile, this commit has not changed the queue.
+            self.wake_feeder();
+        }
+    }
+
+    pub(super) fn on_changed(&mut self, tally: Tally) {
+        self.has_changed = true;
+        self.activity.pushed += tally.pushed;
+        self.activity.done += tally.done;
+        self.activity.failed += tally.failed;
+        self.activity.attempts_failed += tally.attempts_failed;
+        self.activity.cancelled += tally.cancelled;
+        self.activity.expired += tally.expired;
+        self.activity.ticks += tally.ticks;
+        self.activity.ticks_skipped += tally.ticks_skipped;
+    }
+
+    pub(super) fn wake_feeder(&self) {
+        self.feeder.iter().for_each(|feeder| feeder.notify_one());
+    }
+
+    /// Returns the state of a job as users see it.
+    pub(super) fn state_of(&self, number: JobNumber, job: &Job) -> JobState {
+        match job.phase {
+            Phase::Lent if self.running.contains(&number) => JobState::Running,
+            phase => phase.idle_state(),
+        }
+    }
+
+    /// Returns the first `most` jobs that are in one of the states `shown`, from the number `first` on.
+    pub(super) fn list(
+        &self,
+        state: &State,
+        queue: QueueNumber,
+        shown: &[JobState],
+        first: JobNumber,
+        most: usize,
+    ) -> Vec<JobNumber> {
+        let mut all = Vec::new();
+        for shown in shown {
+            let of = |phase| state.jobs().in_phase(queue, phase, first);
+            let lent = |is_running| {
+                of(Phase::Lent).filter(move |job| self.running.contains(job) == is_running)
+            };
+            match shown {
+                JobState::Waiting => {
+                    all.extend(lent(false).take(most).chain(of(Phase::Waiting).take(most)))
+                }
+                JobState::Running => all.extend(lent(true).take(most)),
+                JobState::Delayed => all.extend(of(Phase::Delayed).take(most)),
+                JobState::Failed => all.extend(of(Phase::Failed).take(most)),
+            }
+        }
+        all.sort_unstable();
+        all.truncate(most);
+        all
+    }
+
+    pub(super) fn counts(&self, state: &State, queue: QueueNumber) -> JobCounts {
+        let (jobs, mut counts) = (state.jobs(), JobCounts::default());
+        counts.running =
+            jobs.in_phase(queue, Phase::Lent, 0).filter(|job| self.running.contains(job)).count();
+        counts.waiting =
+            jobs.count(queue, Phase::Waiting) + jobs.count(queue, Phase::Lent) - counts.running;
+        counts.delayed = jobs.count(queue, Phase::Delayed);
+        counts.failed = jobs.count(queue, Phase::Failed);
+        counts
+    }
+}
+
+/// Returns whether a job is lent alone, only when a worker has a slot for it, and uses an attempt even if it is missing
+/// afterwards. That keeps a job from running more often than its last attempt allows, or from killing leaders forever.
+fn must_count(job: &Job, queue: &Queue) -> bool {
+    job.misses >= MAX_MISSES
+        || u32::from(job.attempts) + 1 >= queue.settings.retry_policy().attempts
+}
+
+impl Window {
+    /// Shrinks the size to the recent rate.
+    fn shrink(&mut self) {
+        let elapsed = self.since.elapsed();
+        if elapsed >= WINDOW_TIME * 4 {
+            let by_rate = f64::from(self.taken) * WINDOW_TIME.div_duration_f64(elapsed);
+            *self =
+                Self { size: self.size.min(by_rate as usize).max(MIN_WINDOW), ..Self::default() };
+        }
+    }
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self { size: MIN_WINDOW, taken: 0, since: Instant::now() }
+    }
+}

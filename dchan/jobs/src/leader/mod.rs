@@ -1,0 +1,182 @@
+//! What the leader does during one term.
+//!
+//! Clients' requests and workers' outcomes gather in the [`Agenda`]. The [`proposer`] turns all of them into one entry
+//! at a time, and lends the next jobs in the same entry. A [`feeder`] for each queue hands lent jobs to workers.
+//! Meanwhile, the [`search`] looks for the jobs that earlier leaders have lent, and the [`canceller`] for those that must
+//! stop. The [`timetable`] adds the ticks of schedules to the entries, by the time that [`clocks`] finds.
+//!
+//! The agenda's lock is taken before that of the state.
+
+mod agenda;
+mod canceller;
+mod clocks;
+mod dispatch;
+mod feeder;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
+mod held;
+mod lending;
+mod pacer;
+mod proposal;
+mod proposer;
+mod queries;
+mod report;
+mod search;
+mod timetable;
+mod turns;
+#[cfg(test)]
+mod turns_tests;
+
+use std::{sync::Arc, time::Duration};
+
+use dchan_core::{LogLimit, Node, internal::queue::FencedOutcome};
+use dchan_raft::internal::{Group, Term};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, oneshot},
+    task::JoinSet,
+    time::sleep,
+};
+
+use self::agenda::Agenda;
+use crate::{
+    protocol::{Answer, Request},
+    state::{State, group_time},
+    wall_clock::WallClock,
+};
+
+pub(crate) use self::queries::describe;
+
+/// How often a leader that waits looks at its lease.
+const LEASE_CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+/// How long a request waits for its commit. Followers whose disks hang or are full still answer heartbeats.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time after which an entry counts as stuck, if the disks lack room.
+const FULL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// This node as the leader of the replicated queues, for one term.
+pub struct Leader {
+    node: Node,
+    group: Group<State>,
+    term: Term<State>,
+    agenda: Mutex<Agenda>,
+    /// Wakes the proposer.
+    has_news: Notify,
+    has_schedules: Notify,
+    has_cancellations: Notify,
+    wall_clock: WallClock,
+    log: LogLimit,
+}
+
+impl Leader {
+    pub(crate) fn new(
+        node: Node,
+        group: Group<State>,
+        term: Term<State>,
+        wall_clock: WallClock,
+    ) -> Arc<Self> {
+        let agenda = Mutex::new(group.read(|state| Agenda::new(state, group.now())));
+        Arc::new(Self {
+            node,
+            group,
+            term,
+            agenda,
+            has_news: Notify::new(),
+            has_schedules: Notify::new(),
+            has_cancellations: Notify::new(),
+            wall_clock,
+            log: LogLimit::default(),
+        })
+    }
+
+    /// Leads until the term ends or the node closes.
+    pub(crate) async fn run(self: &Arc<Self>) {
+        let mut feeders = JoinSet::new();
+        let searching = async {
+            search::run(self).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = self.node.closing() => {}
+            () = self.term.ended() => {}
+            () = proposer::run(self, &mut feeders) => {}
+            () = searching => {}
+            () = canceller::run(self) => {}
+            () = clocks::run(self) => {}
+        }
+        self.agenda.lock().close();
+        feeders.shutdown().await;
+    }
+
+    /// Handles a request. Returns `None`, and has changed nothing, unless a majority follows this leader.
+    pub(crate) async fn answer(self: &Arc<Self>, request: Request) -> Option<Answer> {
+        if let Request::Query(query) = request {
+            self.term.confirm().await.ok()?;
+            return queries::answer(self, query).await;
+        }
+        if !self.term.has_lease() {
+            return None;
+        }
+        if let Request::Outcomes(outcomes) = &request {
+            self.on_last_outcomes(outcomes);
+        } else if let Some(reason) = self.why_stuck() {
+            return Some(Answer::Full(reason));
+        }
+        let (answer, answered) = oneshot::channel();
+        self.agenda.lock().add_request(request, answer)?;
+        self.has_news.notify_one();
+        let lapsed = async {
+            sleep(LEASE_CHECK_PERIOD).await;
+            while self.term.has_lease() && self.why_stuck().is_none() {
+                sleep(LEASE_CHECK_PERIOD).await;
+            }
+        };
+        Some(tokio::select! {
+            biased;
+            answer = answered => answer.unwrap_or(Answer::Unconfirmed),
+            () = lapsed => Answer::Unconfirmed,
+            () = sleep(COMMIT_TIMEOUT) => Answer::Unconfirmed,
+        })
+    }
+
+    /// Returns a reason if the disks are so full that not even the refusal of a push can be committed.
+    fn why_stuck(&self) -> Option<String> {
+        self.agenda.lock().proposed_at.filter(|since| since.elapsed() >= FULL_TIMEOUT)?;
+        self.term.lack_of_room()
+    }
+
+    /// Hands out no more jobs, because the node is shutting down. Outcomes are still committed.
+    pub(crate) fn stop_feeding(&self) {
+        self.agenda.lock().stop_feeding();
+    }
+
+    /// Moves the clocks of a test cluster forward, by `most` or until a tick, a delay or an expiry is due. Returns how far.
+    pub fn skip(&self, most: Duration) -> Duration {
+        let now = group_time(self.group.now());
+        let step = self.with(|agenda, state| {
+            let due = state.next_due().into_iter().chain(agenda.timetable.first_due()).min();
+            let step =
+                due.map_or(most, |due| Duration::from_millis(due.saturating_sub(now)).min(most));
+            self.group.skip(step);
+            agenda.has_skipped |= !step.is_zero();
+            self.wall_clock.skip(step);
+            agenda.queues.values().for_each(|lending| lending.wake_feeder());
+            step
+        });
+        self.has_news.notify_one();
+        step
+    }
+
+    fn on_last_outcomes(&self, outcomes: &[FencedOutcome]) {
+        self.with(|agenda, state| search::on_last_outcomes(self, agenda, state, outcomes));
+    }
+
+    /// Runs `work` under the locks of the agenda and of the state.
+    fn with<R>(&self, work: impl FnOnce(&mut Agenda, &State) -> R) -> R {
+        let mut agenda = self.agenda.lock();
+        self.group.read(|state| work(&mut agenda, state))
+    }
+}

@@ -1,0 +1,379 @@
+//! Builds the next entry from the agenda.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use dchan_core::{JobId, Namespace};
+use dchan_report::reasons::matches;
+use tokio::sync::oneshot;
+
+use super::{agenda::Agenda, lending::Room};
+use crate::{
+    JobState, Priority, QueueChange,
+    entry::{Cursor, Entry, JobNumber, Millis, NewJob, Op, Outcome, PushOptions, Recurring, Step},
+    protocol::{Action, Answer, Command, Request},
+    state::{GroupKey, Phase, QueueNumber, State, UNGROUPED, group_key, group_time},
+};
+
+/// The limits for the parts of one entry. Together they stay below the group's limit.
+const MAX_REQUEST_BYTES: usize = 1 << 20;
+const MAX_OUTCOME_BYTES: usize = 384 << 10;
+const MAX_TICK_BYTES: usize = 96 << 10;
+const MAX_LOANS: usize = 16 << 10;
+/// The number of jobs that all changes of many jobs in one entry look at.
+const MAX_SCANNED: usize = 20_000;
+
+/// An entry, and what is to be done once it is committed.
+#[derive(Default)]
+pub(super) struct Proposal {
+    pub(super) entry: Entry,
+    pub(super) payloads: Vec<Bytes>,
+    /// The jobs whose outcomes it contains.
+    pub(super) settled: Vec<(QueueNumber, JobNumber)>,
+    /// The queues whose jobs must not begin until then.
+    pub(super) suspended: Vec<QueueNumber>,
+    pub(super) waiters: Vec<(Waiter, oneshot::Sender<Answer>)>,
+}
+
+/// What the answer to a request is made of.
+pub(super) enum Waiter {
+    /// The verdict on a batch. The queue of each command helps to tell which known jobs are running.
+    Batch(Vec<Option<QueueNumber>>),
+    Fixed(Answer),
+}
+
+/// What an entry depends on besides the agenda and the state.
+pub(super) struct Conditions {
+    /// The maximum size of a job, in bytes.
+    pub(super) message: u64,
+    /// Why no job is accepted, if the disks are too full.
+    pub(super) full: Option<String>,
+    /// The time of the group.
+    pub(super) now: Duration,
+    /// The time on the leader's wall clock, in milliseconds since 1970.
+    pub(super) wall: Millis,
+}
+
+struct Builder<'a> {
+    agenda: &'a mut Agenda,
+    state: &'a State,
+    conditions: &'a Conditions,
+    proposal: Proposal,
+    /// The loans of jobs that were waiting before this entry.
+    loans: Vec<Op>,
+    /// For each queue whose loans are decided, how many new jobs can be lent as well.
+    room: BTreeMap<QueueNumber, Room>,
+    /// The groups with a limit that get a job in this entry.
+    entered: BTreeSet<(QueueNumber, GroupKey)>,
+    scanned: usize,
+}
+
+impl Proposal {
+    /// Takes the oldest outcomes and requests from the agenda, and lends jobs. Outcomes come first in the entry, so
+    /// that a worker which has completed a job can push another one with the same key.
+    pub(super) fn build(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Self {
+        let (proposal, loans, room, entered) = Default::default();
+        let mut builder =
+            Builder { agenda, state, conditions, proposal, loans, room, entered, scanned: 0 };
+        builder.add_outcomes();
+        builder.add_ticks();
+        builder.add_requests();
+        while builder.loans.len() < MAX_LOANS
+            && let Some(queue) = builder.agenda.hungry.pop_first()
+        {
+            builder.lend(queue);
+        }
+        let Builder { mut proposal, loans, .. } = builder;
+        proposal.entry.ops.extend(loans);
+        proposal.entry.wall = u32::try_from(conditions.wall / 1000).unwrap_or(u32::MAX);
+        proposal
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entry.ops.is_empty() && self.waiters.is_empty()
+    }
+}
+
+impl Builder<'_> {
+    fn add_outcomes(&mut self) {
+        let mut bytes = 0;
+        while bytes < MAX_OUTCOME_BYTES
+            && let Some(outcome) = self.agenda.outcomes.pop_front()
+        {
+            bytes += outcome.weight();
+            self.proposal.settled.push((outcome.queue, outcome.job));
+            self.proposal.entry.ops.push(outcome.into_op());
+        }
+    }
+
+    fn add_ticks(&mut self) {
+        let (mut bytes, times) = (0, (group_time(self.conditions.now), self.conditions.wall));
+        while bytes < MAX_TICK_BYTES
+            && self.conditions.full.is_none()
+            && let payload = self.proposal.payloads.len() as u32
+            && let Some((tick, content)) =
+                self.agenda.timetable.take_due(self.state, times, payload)
+        {
+            bytes += 128 + tick.name.len() + content.len();
+            let group = self.state.schedules().get(&(tick.queue, tick.name.clone()));
+            self.enter_group(tick.queue, group.and_then(|it| it.recurring.group.as_deref()));
+            self.add_payload(content);
+            self.proposal.entry.ops.push(Op::Tick(tick));
+        }
+    }
+
+    fn add_requests(&mut self) {
+        let mut bytes = 0;
+        while let Some((request, answer)) = self.agenda.requests.pop_front() {
+            bytes += request.weight();
+            let must_wait = match request {
+                Request::Outcomes(_) => !self.agenda.outcomes.is_empty(),
+                _ => bytes > MAX_REQUEST_BYTES,
+            };
+            if must_wait {
+                return self.agenda.requests.push_front((request, answer));
+            }
+            let waiter = self.add_request(request);
+            self.proposal.waiters.push((waiter, answer));
+        }
+    }
+
+    fn add_request(&mut self, request: Request) -> Waiter {
+        let (op, waiter) = match request {
+            Request::Batch(batch, commands) => {
+                let queues =
+                    commands.iter().map(|command| self.state.number_of(&command.queue)).collect();
+                let commands =
+                    commands.into_iter().filter(|_| self.state.is_new(batch)).collect::<Vec<_>>();
+                let steps = commands.into_iter().map(|command| self.resolve(command)).collect();
+                (Op::Batch(batch, steps), Waiter::Batch(queues))
+            }
+            Request::Part { upload, index, content } => match &self.conditions.full {
+                Some(reason) => {
+                    (Op::Abandon { upload }, Waiter::Fixed(Answer::Full(reason.clone())))
+                }
+                None => {
+                    let payload = self.add_payload(content);
+                    (Op::Part { upload, index, payload }, Waiter::Fixed(Answer::Committed))
+                }
+            },
+            Request::Outcomes(_) | Request::Query(_) => return Waiter::Fixed(Answer::Committed),
+        };
+        self.proposal.entry.ops.push(op);
+        waiter
+    }
+
+    fn resolve(&mut self, Command { queue: name, action }: Command) -> Step {
+        match (action, self.state.number_of(&name)) {
+            (Action::Open(settings), _) => Step::Open(name, settings),
+            (Action::Push { job, size, content, options }, _) => {
+                self.push(name, job, options, size, content)
+            }
+            (Action::Cancel(id), queue) => {
+                let running = queue.and_then(|queue| self.running_job(queue, id));
+                Step::Cancel { queue: name, id, running }
+            }
+            (Action::Limit(limits, clears), queue) => {
+                queue.inspect(|queue| self.suspend(*queue));
+                Step::Limit(name, limits, clears)
+            }
+            (Action::Schedule(schedule, recurring), _) => self.schedule(name, schedule, recurring),
+            (Action::Unschedule(schedule), _) => Step::Unschedule(name, schedule),
+            (Action::Delete, _) => Step::Delete(name),
+            (Action::Adopt(settings, pause), _) => Step::Adopt(name, settings, pause),
+            (Action::Release(jobs, keep), _) => Step::Release(jobs, keep),
+            (Action::Change(change, cursor), Some(queue)) => {
+                self.change(name, queue, change, cursor)
+            }
+            (Action::Change(..), None) => Step::Answer(Outcome::NoQueue),
+        }
+    }
+
+    fn push(
+        &mut self,
+        name: Namespace,
+        job: NewJob,
+        options: PushOptions,
+        size: u64,
+        content: Bytes,
+    ) -> Step {
+        let queue = self.state.number_of(&name);
+        let refusal = match self.conditions.message {
+            limit if size > limit => Some(Outcome::TooLarge { limit }),
+            _ => self.conditions.full.as_ref().map(|_| Outcome::Full),
+        };
+        if let Some(refusal) = refusal {
+            if let Some(lending) = queue.and_then(|queue| self.agenda.queues.get_mut(&queue)) {
+                lending.activity.pushes_failed += u64::from(refusal == Outcome::Full);
+            }
+            self.proposal
+                .entry
+                .ops
+                .extend(job.upload.map(|upload| Op::Abandon { upload: upload.id }));
+            return Step::Answer(refusal);
+        }
+        let is_ready = job.delay == 0 && job.past.is_none();
+        let lend = queue.is_some_and(|queue| {
+            self.enter_group(queue, options.group.as_deref())
+                && is_ready
+                && self.take_room(queue, options.priority)
+        });
+        let payload = self.add_payload(content);
+        if options == PushOptions::default() {
+            return Step::Push { queue: name, job, payload, lend };
+        }
+        let key = job.unique.as_deref().filter(|_| options.replaces);
+        let held = queue.zip(key).and_then(|(queue, key)| self.held_job(queue, key));
+        Step::PushWith { queue: name, job, options, payload, lend, held }
+    }
+
+    /// Notes that a group gets a job. Returns whether its limit surely allows that job to be lent.
+    fn enter_group(&mut self, queue: QueueNumber, group: Option<&str>) -> bool {
+        let group = group_key(group);
+        group == UNGROUPED
+            || self.state.throttle(queue).limits.per_group.is_none()
+            || (self.entered.insert((queue, group))
+                && self.state.jobs().ready().any_member(queue, group).is_none())
+    }
+
+    /// Returns the job with this key if it is lent, and keeps it from beginning until the entry is committed.
+    fn held_job(&mut self, queue: QueueNumber, key: &str) -> Option<JobNumber> {
+        let (_, job) =
+            self.state.jobs().by_key(queue, key).filter(|(_, job)| job.phase == Phase::Lent)?;
+        self.idle_job(queue, job.id()).inspect(|_| self.suspend(queue))
+    }
+
+    /// Returns the job with this id if it is running. Otherwise it does not begin until the entry is committed.
+    fn running_job(&mut self, queue: QueueNumber, id: JobId) -> Option<JobNumber> {
+        let (number, _) = self.state.jobs().by_id(queue, id)?;
+        if self.idle_job(queue, id).is_none() {
+            return Some(number);
+        }
+        self.suspend(queue);
+        self.agenda.queues.entry(queue).or_default().setbacks.forget(&[id.0]);
+        None
+    }
+
+    fn schedule(&self, queue: Namespace, name: Box<str>, recurring: Box<Recurring>) -> Step {
+        match recurring.timing.check() {
+            Ok(()) => Step::Schedule(queue, name, recurring),
+            Err(_) => Step::Answer(Outcome::UnknownTiming),
+        }
+    }
+
+    fn add_payload(&mut self, content: Bytes) -> u32 {
+        self.proposal.payloads.push(content);
+        self.proposal.payloads.len() as u32 - 1
+    }
+
+    /// Returns whether a new job can be lent in the entry of its push.
+    fn take_room(&mut self, queue: QueueNumber, priority: Priority) -> bool {
+        self.lend(queue);
+        let both = self.agenda.queues.get_mut(&queue).zip(self.room.get_mut(&queue));
+        both.is_some_and(|(lending, room)| lending.take_room(room, priority))
+    }
+
+    /// Decides on the loans of a queue, unless that is done.
+    fn lend(&mut self, queue: QueueNumber) {
+        let Self { agenda, state, loans, room, .. } = self;
+        room.entry(queue).or_insert_with(|| {
+            let most = if agenda.is_stopping { 0 } else { MAX_LOANS.saturating_sub(loans.len()) };
+            agenda
+                .queues
+                .get_mut(&queue)
+                .map_or_else(Room::default, |lending| lending.lend(state, queue, most, loans))
+        });
+    }
+
+    fn change(
+        &mut self,
+        name: Namespace,
+        queue: QueueNumber,
+        change: QueueChange,
+        cursor: Option<Cursor>,
+    ) -> Step {
+        const IDLE: &[JobState] = &[JobState::Waiting, JobState::Delayed, JobState::Failed];
+        const FAILED: &[JobState] = &[JobState::Failed];
+        let all = cursor.unwrap_or(Cursor {
+            first: 0,
+            end: self.state.jobs().end(),
+            failed_until: Millis::MAX,
+        });
+        let (jobs, rest) = match &change {
+            QueueChange::Resume => return Step::Resume(name),
+            QueueChange::Pause => {
+                self.suspend(queue);
+                return Step::SetPaused(name, true);
+            }
+            QueueChange::Retry(Some(id)) | QueueChange::Discard(Some(id)) => {
+                (self.idle_job(queue, *id).into_iter().collect(), None)
+            }
+            QueueChange::Retry(None) | QueueChange::Discard(None) => {
+                self.scan(queue, FAILED, all, None)
+            }
+            QueueChange::DiscardAll(None) => self.scan(queue, IDLE, all, None),
+            QueueChange::DiscardAll(Some(JobState::Running)) => (Vec::new(), None),
+            QueueChange::DiscardAll(Some(state)) => self.scan(queue, &[*state], all, None),
+            QueueChange::RetryReason(reason, newest)
+            | QueueChange::DiscardReason(reason, newest) => {
+                let newest = self
+                    .state
+                    .jobs()
+                    .by_id(queue, *newest)
+                    .filter(|(_, job)| job.phase == Phase::Failed);
+                let cursor =
+                    cursor.or(newest.map(|(_, job)| Cursor { failed_until: job.time, ..all }));
+                cursor
+                    .map(|cursor| self.scan(queue, FAILED, cursor, Some(reason)))
+                    .unwrap_or_default()
+            }
+        };
+        if matches!(change, QueueChange::Retry(_) | QueueChange::RetryReason(..)) {
+            return Step::Retry(jobs, rest);
+        }
+        self.suspend(queue);
+        let ids: Vec<u128> =
+            jobs.iter().filter_map(|job| Some(self.state.jobs().get(*job)?.id().0)).collect();
+        self.agenda.queues.entry(queue).or_default().setbacks.forget(&ids);
+        Step::Discard(jobs, rest)
+    }
+
+    /// Finds a job, unless it is running.
+    fn idle_job(&mut self, queue: QueueNumber, id: JobId) -> Option<JobNumber> {
+        let (number, job) = self.state.jobs().by_id(queue, id)?;
+        (self.agenda.queues.entry(queue).or_default().state_of(number, job) != JobState::Running)
+            .then_some(number)
+    }
+
+    /// Finds the next jobs for a change of many, and the cursor for the rest.
+    fn scan(
+        &mut self,
+        queue: QueueNumber,
+        states: &[JobState],
+        cursor: Cursor,
+        reason: Option<&str>,
+    ) -> (Vec<JobNumber>, Option<Cursor>) {
+        let most = MAX_SCANNED - self.scanned;
+        let lending = self.agenda.queues.entry(queue).or_default();
+        let mut jobs = lending.list(self.state, queue, states, cursor.first, most + 1);
+        jobs.retain(|job| *job < cursor.end);
+        let rest = jobs.get(most).map(|first| Cursor { first: *first, ..cursor });
+        jobs.truncate(most);
+        self.scanned += jobs.len();
+        if let Some(pattern) = reason {
+            jobs.retain(|job| {
+                let job = self.state.jobs().get(*job).filter(|job| job.time <= cursor.failed_until);
+                job.is_some_and(|job| matches(pattern, job.reason().unwrap_or_default()))
+            });
+        }
+        (jobs, rest)
+    }
+
+    fn suspend(&mut self, queue: QueueNumber) {
+        self.agenda.queues.entry(queue).or_default().is_suspended = true;
+        self.proposal.suspended.push(queue);
+    }
+}

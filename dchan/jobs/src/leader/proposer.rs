@@ -1,0 +1,200 @@
+//! Commits one entry at a time, with all that has gathered since the last one (group commit).
+
+use std::{sync::Arc, time::Duration};
+
+use dchan_core::internal::{environment, queue::QueueHost};
+use tokio::{
+    sync::Notify,
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+
+use super::{
+    Leader,
+    agenda::Agenda,
+    feeder,
+    proposal::{Conditions, Proposal, Waiter},
+};
+use crate::{
+    entry::{Millis, Outcome},
+    protocol::Answer,
+    state::{Applied, Phase, QueueNumber, State, Verdict, group_time},
+};
+
+/// How often the proposer looks whether full disks have room for a tick again, in milliseconds.
+const ROOM_CHECK_PERIOD: Millis = 1000;
+/// The longest wait for a delayed job, after which the group's clock is read again.
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
+
+/// What the proposer does next.
+enum Next {
+    Commit(Proposal),
+    /// Waits for news, at most until this time.
+    Wait(Option<Instant>),
+}
+
+/// Commits entries until the term ends, and starts the feeders of queues that have jobs.
+pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
+    leader.with(|agenda, state| {
+        state
+            .queues_after(None)
+            .for_each(|queue| on_changed(leader, agenda, state, queue, feeders));
+    });
+    loop {
+        let conditions = Conditions {
+            message: QueueHost(&leader.node).max_message(),
+            full: leader.term.lack_of_room(),
+            now: leader.group.now(),
+            wall: leader.wall_clock.now(),
+        };
+        let mut proposal = match leader.with(|agenda, state| next(agenda, state, &conditions)) {
+            Next::Commit(proposal) => proposal,
+            Next::Wait(None) => {
+                leader.has_news.notified().await;
+                continue;
+            }
+            Next::Wait(Some(until)) => {
+                let _is_due = timeout_at(until, leader.has_news.notified()).await;
+                continue;
+            }
+        };
+        let payloads = std::mem::take(&mut proposal.payloads);
+        let Ok(applied) = leader.term.commit(proposal.entry.encode(), payloads).await else {
+            return;
+        };
+        leader.with(|agenda, state| {
+            account(agenda, state, &proposal, &applied);
+            for key in &applied.schedules {
+                agenda.timetable.update(state, key, group_time(conditions.now));
+                leader.has_schedules.notify_one();
+            }
+            if !state.jobs().cancelled().is_empty() {
+                leader.has_cancellations.notify_one();
+            }
+            let queues = applied.changed.keys().chain(&proposal.suspended);
+            queues.for_each(|queue| on_changed(leader, agenda, state, *queue, feeders));
+            answer(agenda, state, proposal, applied, &conditions);
+        });
+        while feeders.try_join_next().is_some() {}
+    }
+}
+
+fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
+    let now = group_time(conditions.now);
+    let earliest_tick =
+        if conditions.full.is_some() { now.saturating_add(ROOM_CHECK_PERIOD) } else { 0 };
+    let tick = agenda.timetable.first_due().map(|due| due.max(earliest_tick));
+    let until_due = state.next_due().into_iter().chain(tick).min();
+    let until_due = until_due.map(|due| Duration::from_millis(due.saturating_sub(now)));
+    let due = until_due.map(|time| Instant::now() + time.min(MAX_SLEEP));
+    let deadline = agenda.outcomes.front().map(|first| first.due).into_iter().chain(due).min();
+    let is_due = std::mem::take(&mut agenda.has_skipped)
+        || deadline.is_some_and(|deadline| deadline <= Instant::now());
+    // An entry only for loans is worth its fsync once a queue runs low.
+    let is_low = |queue: &QueueNumber| {
+        agenda.queues.get(queue).is_some_and(|lending| lending.is_running_low(state, *queue))
+    };
+    if !is_due && agenda.requests.is_empty() && !agenda.hungry.iter().any(is_low) {
+        agenda.hungry.clear();
+        return Next::Wait(deadline);
+    }
+    match Proposal::build(agenda, state, conditions) {
+        proposal if proposal.is_empty() && !is_due => Next::Wait(deadline),
+        proposal => {
+            agenda.proposed_at = Some(Instant::now());
+            Next::Commit(proposal)
+        }
+    }
+}
+
+/// Updates the agenda after a commit.
+fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Applied) {
+    agenda.proposed_at = None;
+    for (queue, tally) in &applied.changed {
+        agenda.queues.entry(*queue).or_default().on_changed(*tally);
+    }
+    for (queue, job) in &proposal.settled {
+        if let Some(lending) = agenda.queues.get_mut(queue) {
+            lending.on_settled(*job);
+        }
+    }
+    for (queue, job) in &applied.lent {
+        // A lost worker may have completed the job meanwhile.
+        let lending = agenda.queues.get_mut(queue).filter(|lending| !lending.running.contains(job));
+        if let Some(lending) = lending.filter(|_| state.jobs().get(*job).is_some()) {
+            lending.held.insert(*job, state.jobs().options(*job));
+        }
+    }
+    for queue in &proposal.suspended {
+        let lending = agenda.queues.entry(*queue).or_default();
+        if std::mem::take(&mut lending.is_suspended) {
+            lending.held.retain(|job| state.jobs().get(job).map(|_| state.jobs().options(job)));
+        }
+    }
+}
+
+/// Wakes the feeder of a queue that has changed, or starts one if the queue has its first job.
+fn on_changed(
+    leader: &Arc<Leader>,
+    agenda: &mut Agenda,
+    state: &State,
+    number: QueueNumber,
+    feeders: &mut JoinSet<()>,
+) {
+    let Some(queue) = state.queue(number) else {
+        return agenda.queues.remove(&number).iter().for_each(|lending| lending.wake_feeder());
+    };
+    agenda.hungry.insert(number);
+    let lending = agenda.queues.entry(number).or_default();
+    lending.wake_feeder();
+    let has_jobs = !lending.held.is_empty() || state.jobs().count(number, Phase::Waiting) > 0;
+    if lending.feeder.is_none() && has_jobs {
+        let wake = lending.feeder.insert(Arc::new(Notify::new())).clone();
+        feeders.spawn(environment::task(feeder::run(
+            leader.clone(),
+            number,
+            queue.name.clone(),
+            wake,
+        )));
+    }
+}
+
+fn answer(
+    agenda: &Agenda,
+    state: &State,
+    proposal: Proposal,
+    applied: Applied,
+    conditions: &Conditions,
+) {
+    let (mut verdicts, seen) = (applied.verdicts.into_iter(), applied.entries);
+    for (waiter, client) in proposal.waiters {
+        let answer = match waiter {
+            Waiter::Fixed(answer) => answer,
+            Waiter::Batch(queues) => match verdicts.next() {
+                Some(Verdict::Applied(mut outcomes)) => {
+                    outcomes
+                        .iter_mut()
+                        .zip(queues)
+                        .for_each(|(known, queue)| _ = refine(agenda, state, queue, known));
+                    Answer::Applied { outcomes, seen, full: conditions.full.clone() }
+                }
+                Some(Verdict::Forgotten) | None => Answer::Forgotten { seen },
+            },
+        };
+        // An error means that the client has stopped waiting.
+        let _ = client.send(answer);
+    }
+}
+
+/// Corrects the state of a known job, as the log does not say whether it is running.
+fn refine(
+    agenda: &Agenda,
+    state: &State,
+    queue: Option<QueueNumber>,
+    outcome: &mut Outcome,
+) -> Option<()> {
+    let Outcome::Known { id, state: Some(shown) } = outcome else { return None };
+    let (number, job) = state.jobs().by_id(queue?, *id)?;
+    *shown = agenda.queues.get(&job.queue)?.state_of(number, job);
+    Some(())
+}

@@ -1,0 +1,193 @@
+//! Answers questions about queues and jobs, from the state and from what the leader knows of running jobs.
+
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use dchan_core::{JobId, Namespace, internal::environment};
+
+use super::{Leader, agenda::Agenda};
+use crate::{
+    JobState, QueueJob, QueueStatus,
+    entry::{JobNumber, Millis},
+    info::JobPage,
+    protocol::{Answer, ContentPart, Copies, Query},
+    state::{End, Job, Options, Phase, QueueNumber, State, group_time},
+    status::{JobEnd, JobStatus},
+};
+
+/// The maximum number of queues or jobs in one answer. A job has up to 8 KiB of text.
+const MAX_LISTED: usize = 250;
+
+/// Returns `None` if this member cannot read its files.
+pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer> {
+    let now = group_time(leader.group.now());
+    Some(match query {
+        Query::Queues { after } => Answer::Queues(leader.with(|agenda, state| {
+            let queues = state.queues_after(after.as_ref()).take(MAX_LISTED);
+            queues.filter_map(|queue| queue_status(agenda, state, queue)).collect()
+        })),
+        Query::Generation => Answer::Generation(leader.group.read(State::generation)),
+        Query::Queue(name) => Answer::Queues(leader.with(|agenda, state| {
+            state
+                .number_of(&name)
+                .and_then(|queue| queue_status(agenda, state, queue))
+                .into_iter()
+                .collect()
+        })),
+        Query::Jobs { queue, state: shown, after, most } => {
+            Answer::Jobs(leader.with(|agenda, state| {
+                let Some(queue) = state.number_of(&queue) else { return Vec::new() };
+                let first = after.map_or(0, |after| after.saturating_add(1));
+                let numbers = agenda.queues.entry(queue).or_default().list(
+                    state,
+                    queue,
+                    &[shown],
+                    first,
+                    most.min(MAX_LISTED),
+                );
+                numbers
+                    .into_iter()
+                    .filter_map(|number| {
+                        Some(describe(state, number, state.jobs().get(number)?, shown, now))
+                    })
+                    .collect()
+            }))
+        }
+        Query::Status { queue, job } => {
+            Answer::Status(leader.with(|agenda, state| job_status(agenda, state, &queue, job, now)))
+        }
+        Query::Read { queue, job, part } => return read(leader, &queue, job, part).await,
+        Query::Excerpt { queue, job } => return excerpt(leader.clone(), &queue, job).await,
+        Query::AllJobs { queue, after } => Answer::AllJobs(
+            leader.with(|agenda, state| all_jobs(agenda, state, &queue, after, now)),
+        ),
+        Query::Ends(jobs) => Answer::Ends(leader.group.read(|state| {
+            jobs.iter().map(|(queue, job)| job_end(state, queue, *job, now)).collect()
+        })),
+        Query::Schedules { queue, after } => Answer::Schedules(leader.with(|agenda, state| {
+            let all =
+                state.number_of(&queue).into_iter().flat_map(|queue| state.schedules_of(queue));
+            let page = all.filter(|(key, _)| Some(&key.1) > after.as_ref()).take(MAX_LISTED);
+            page.map(|(key, schedule)| leader.describe_schedule(agenda, key, schedule)).collect()
+        })),
+        Query::Copies => {
+            let all = leader.group.status().borrow().copies.clone();
+            Answer::Copies(Copies { leader: leader.node.id(), all })
+        }
+    })
+}
+
+fn all_jobs(
+    agenda: &mut Agenda,
+    state: &State,
+    queue: &Namespace,
+    after: Option<JobNumber>,
+    now: Millis,
+) -> JobPage {
+    let Some(queue) = state.number_of(queue) else { return JobPage::default() };
+    let (lending, first) =
+        (agenda.queues.entry(queue).or_default(), after.map_or(0, |after| after.saturating_add(1)));
+    let numbers = lending.list(state, queue, &JobState::ALL, first, MAX_LISTED);
+    let jobs = numbers.into_iter().filter_map(|number| {
+        let job = state.jobs().get(number)?;
+        Some(describe(state, number, job, lending.state_of(number, job), now))
+    });
+    JobPage { jobs: jobs.collect(), end: state.jobs().end() }
+}
+
+async fn excerpt(leader: Arc<Leader>, queue: &Namespace, id: JobId) -> Option<Answer> {
+    let found = leader.group.read(|state| Some(state.jobs().by_id(state.number_of(queue)?, id)?.0));
+    let Some(job) = found else { return Some(Answer::Excerpt(None)) };
+    let text = environment::spawn_blocking(move || leader.excerpt(job)).await.ok()?.ok()?;
+    Some(Answer::Excerpt(text))
+}
+
+pub(super) fn queue_status(
+    agenda: &mut Agenda,
+    state: &State,
+    number: QueueNumber,
+) -> Option<QueueStatus> {
+    let queue = state.queue(number)?;
+    Some(QueueStatus {
+        name: queue.name.clone(),
+        jobs: agenda.queues.entry(number).or_default().counts(state, number),
+        is_paused: queue.is_paused,
+        attempts: Some(queue.settings.retry_policy().attempts),
+        fault: None,
+        is_closed: false,
+        is_paused_everywhere: queue.is_paused,
+        is_replicated: true,
+        limits: state.throttle(number).limits.to_string(),
+        schedules: state.schedules_of(number).count(),
+    })
+}
+
+/// Describes a job that is in the state `shown`, at the time `now` of the group.
+pub(crate) fn describe(
+    state: &State,
+    number: JobNumber,
+    job: &Job,
+    shown: JobState,
+    now: Millis,
+) -> QueueJob {
+    let Options { priority, ref group, expires, .. } = *state.jobs().options(number);
+    let due_in = if job.phase == Phase::Delayed { job.time.saturating_sub(now) } else { 0 };
+    QueueJob {
+        id: job.id(),
+        state: shown,
+        attempts: u32::from(job.attempts) + u32::from(shown == JobState::Running),
+        pushed_at: UNIX_EPOCH + Duration::from_secs(job.pushed_at.into()),
+        due_in: Duration::from_millis(due_in),
+        reason: job.reason().map(String::from),
+        unique: job.unique().map(String::from),
+        priority,
+        group: group.as_deref().map(String::from),
+        expires_in: (expires != Options::NEVER)
+            .then(|| Duration::from_millis(expires.saturating_sub(now))),
+        number,
+    }
+}
+
+/// Returns `None` while the job is waiting, delayed or running.
+fn job_end(state: &State, queue: &Namespace, id: JobId, now: Millis) -> Option<JobEnd> {
+    let Some(queue) = state.number_of(queue) else { return Some(JobEnd::Unknown) };
+    if let Some((_, job)) = state.jobs().by_id(queue, id) {
+        return (job.phase == Phase::Failed)
+            .then(|| JobEnd::Failed(job.reason().unwrap_or_default().into()));
+    }
+    Some(match state.end_of(queue, id, now) {
+        Some(End::Done) => JobEnd::Done,
+        Some(End::Cancelled) => JobEnd::Cancelled,
+        Some(End::Expired) => JobEnd::Expired,
+        None => JobEnd::Unknown,
+    })
+}
+
+fn job_status(
+    agenda: &mut Agenda,
+    state: &State,
+    queue: &Namespace,
+    id: JobId,
+    now: Millis,
+) -> JobStatus {
+    let Some(queue) = state.number_of(queue) else { return JobStatus::Unknown };
+    match (state.jobs().by_id(queue, id), state.end_of(queue, id, now)) {
+        (Some((number, job)), _) => {
+            agenda.queues.entry(queue).or_default().state_of(number, job).into()
+        }
+        (None, end) => end.map_or(JobStatus::Unknown, Into::into),
+    }
+}
+
+async fn read(leader: &Leader, queue: &Namespace, id: JobId, part: usize) -> Option<Answer> {
+    let found = leader.group.read(|state| {
+        let (number, job) = state.jobs().by_id(state.number_of(queue)?, id)?;
+        Some((number, job.blobs(number).count(), job.blobs(number).nth(part)?))
+    });
+    let Some((job, parts, blob)) = found else { return Some(Answer::Read(None)) };
+    let group = leader.group.clone();
+    let content = environment::spawn_blocking(move || group.read_blob(blob)).await.ok()?.ok()?;
+    Some(Answer::Read(content.map(|content| ContentPart { job, parts, content })))
+}

@@ -1,0 +1,149 @@
+//! What the leader tells the overview and the metrics about each queue.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    io,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use dchan_core::QueueLeaderMetrics;
+use dchan_report::report::{QueueReport, SeenQueue};
+
+use super::{Leader, agenda::Agenda, dispatch::running_rows, lending::Lending, queries::describe};
+use crate::{
+    JobState, Priority,
+    content::{self, PART_LEN},
+    entry::{JobNumber, Millis},
+    excerpt::{excerpt, padded},
+    listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
+    state::{Phase, QueueNumber, State, group_time},
+};
+
+impl Leader {
+    /// Returns whether a majority follows this leader. Otherwise another one may report the queues already.
+    pub(crate) fn has_majority(&self) -> bool {
+        self.term.has_lease()
+    }
+
+    /// Returns why pushes are refused, if the disks are too full.
+    pub(crate) fn lack_of_room(&self) -> Option<String> {
+        self.term.lack_of_room()
+    }
+
+    pub(crate) fn queue_names(&self) -> Vec<String> {
+        self.group.read(|state| {
+            let queues = state.queues_after(None).filter_map(|number| state.queue(number));
+            queues.map(|queue| queue.name.as_str().into()).collect()
+        })
+    }
+
+    /// Returns the metrics of all queues, without those of the copies.
+    pub(crate) fn metrics(&self) -> QueueLeaderMetrics {
+        let (mut metrics, now) = (QueueLeaderMetrics::default(), group_time(self.group.now()));
+        metrics.full = self.lack_of_room().is_some();
+        self.with(|agenda, state| {
+            for number in state.queues_after(None) {
+                let Some(queue) = state.queue(number) else { continue };
+                let lending = agenda.queues.entry(number).or_default();
+                let mut activity = lending.activity.clone();
+                activity.paused = queue.is_paused;
+                activity.oldest_by_priority =
+                    Priority::ALL.map(|it| lending.waiting(state, number, it, now).1);
+                activity.oldest_waiting =
+                    activity.oldest_by_priority.into_iter().max().unwrap_or_default();
+                activity.held_back = lending
+                    .held_back(state, number, self.group.now())
+                    .map_or(0, |(_, jobs)| jobs as u64);
+                metrics.queues.insert(queue.name.clone(), lending.counts(state, number));
+                metrics.queue_activity.insert(queue.name.clone(), activity);
+            }
+        });
+        metrics
+    }
+
+    /// Returns the report of each queue for the overview. Without `details`, it only has counts.
+    pub(crate) fn see(&self, details: bool) -> Vec<SeenQueue> {
+        // The locks are taken for one queue at a time, so that commits go on in between.
+        let numbers: Vec<_> = self.group.read(|state| state.queues_after(None).collect());
+        let see = |number| {
+            let mut seen = self.with(|agenda, state| counts(agenda, state, number))?;
+            if details {
+                self.add_details(number, &mut seen.report);
+            }
+            Some(seen)
+        };
+        numbers.into_iter().filter_map(see).collect()
+    }
+
+    /// Returns the start of a job as text, or `None` if the job is gone. Blocks.
+    pub(super) fn excerpt(&self, job: JobNumber) -> io::Result<Option<String>> {
+        let blobs =
+            self.group.read(|state| Some(Vec::from_iter(state.jobs().get(job)?.blobs(job))));
+        let (Some(blobs), Some(mut content)) = (blobs, self.group.read_blob(job)?) else {
+            return Ok(None);
+        };
+        if let [first, _, ..] = blobs[..] {
+            let Some(start) = self.group.read_blob(first)? else { return Ok(None) };
+            content = padded(&start, (blobs.len() - 1) * PART_LEN + content.len());
+        }
+        Ok(content::decode(&content).map(|(_, message)| excerpt(&message)))
+    }
+
+    fn add_details(&self, queue: QueueNumber, report: &mut QueueReport) {
+        let now = group_time(self.group.now());
+        let found = self.with(|agenda, state| {
+            report.dispatch = self.describe_dispatch(agenda, state, queue)?;
+            let lending = agenda.queues.get_mut(&queue)?;
+            report.unreadable = lending.setbacks.unreadable();
+            Some((list(lending, state, queue, now), std::mem::take(&mut lending.texts)))
+        });
+        let Some((listed, mut before)) = found else { return };
+        let mut texts = BTreeMap::new();
+        let running = listed.running.clone();
+        listed.add_to(report, |job| {
+            let text = before.remove(&job.number).unwrap_or_else(|| {
+                self.excerpt(job.number)
+                    .map_or_else(|error| error.to_string(), Option::unwrap_or_default)
+            });
+            texts.insert(job.number, text.clone());
+            text
+        });
+        report.dispatch.running = running_rows(&running, &texts);
+        if let Some(lending) = self.agenda.lock().queues.get_mut(&queue) {
+            lending.texts = texts;
+        }
+    }
+}
+
+fn counts(agenda: &mut Agenda, state: &State, number: QueueNumber) -> Option<SeenQueue> {
+    let (queue, lending) = (state.queue(number)?, agenda.queues.entry(number).or_default());
+    let report = QueueReport {
+        name: queue.name.as_str().into(),
+        counts: lending.counts(state, number),
+        is_paused: queue.is_paused,
+        is_replicated: true,
+        ..QueueReport::default()
+    };
+    Some(SeenQueue { report, pushed: lending.activity.pushed, done: lending.activity.done })
+}
+
+fn list(lending: &Lending, state: &State, queue: QueueNumber, now: Millis) -> Listed {
+    let job = |number| Some((number, state.jobs().get(number)?));
+    let first = |shown, most| {
+        let jobs = lending.list(state, queue, &[shown], 0, most).into_iter().filter_map(job);
+        Vec::from_iter(jobs.map(|(number, job)| describe(state, number, job, shown, now)))
+    };
+    let failed = state.jobs().in_phase(queue, Phase::Failed, 0).rev().take(MAX_SCANNED_JOBS);
+    let mut failed: Vec<_> = failed.filter_map(job).collect();
+    failed.sort_by_key(|(_, job)| Reverse(job.time));
+    let failed =
+        failed.into_iter().map(|(number, job)| describe(state, number, job, JobState::Failed, now));
+    let oldest = lending.list(state, queue, &[JobState::Waiting], 0, 1).pop().and_then(job);
+    Listed {
+        oldest: oldest.map(|(_, job)| UNIX_EPOCH + Duration::from_secs(job.pushed_at.into())),
+        running: first(JobState::Running, MAX_SHOWN_RUNNING),
+        failed: failed.collect(),
+        delayed: first(JobState::Delayed, MAX_SCANNED_JOBS),
+    }
+}

@@ -1,0 +1,243 @@
+//! Failover: finds the jobs that earlier leaders have lent.
+//!
+//! The new leader asks all processes for these jobs. The question *fences* a process: from then on, it begins no job of
+//! an earlier leader. So a job that no process has can be lent again. All other jobs are served meanwhile.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
+
+use dchan_core::{
+    Boot, CallError, JobId, Namespace, NodeId,
+    internal::{
+        queue::{FencedOutcome, JobOutcome, JobState, QueueHost},
+        retry::Failure,
+    },
+};
+use dchan_raft::internal::MEMBER_TAG;
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use tracing::info;
+
+use super::{Leader, agenda::Agenda};
+use crate::{
+    entry::{JobNumber, Return},
+    state::{Phase, State},
+    targets,
+};
+
+/// How often the processes are asked that have not answered yet, or still have jobs.
+const ROUND_PERIOD: Duration = Duration::from_millis(200);
+/// How long a job waits for the answer of a process that has no worker for its queue in the view. Such a process has
+/// the job only if its worker is closing.
+const BYSTANDER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The ids and stamps of the jobs that a process is asked for.
+type Asked = Vec<(JobId, u64)>;
+type Found = Vec<(JobId, u64, JobState)>;
+
+struct Search<'a> {
+    leader: &'a Leader,
+    began: Instant,
+    /// The processes that have been in the view during the search.
+    processes: BTreeMap<(NodeId, Boot), Process>,
+    /// The sought jobs, by id and stamp.
+    numbers: HashMap<(JobId, u64), JobNumber>,
+    /// The failures that processes have reported, or have caused by their end.
+    failures: HashMap<JobNumber, Failure>,
+}
+
+#[derive(Default)]
+struct Process {
+    /// It has answered or ended, so it has no jobs but those in `in_hand`.
+    is_known: bool,
+    is_asked: bool,
+    in_hand: BTreeSet<JobNumber>,
+    /// The channels for which the view has shown it with a receiver, while it was not known.
+    channels: BTreeSet<Namespace>,
+}
+
+/// Returns once all jobs of earlier terms are accounted for.
+pub(super) async fn run(leader: &Leader) {
+    let (host, fence) = (QueueHost(&leader.node), leader.term.fence());
+    let mut search = Search::new(leader);
+    let (mut rounds, mut asked) = (interval(ROUND_PERIOD), FuturesUnordered::new());
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    if !search.numbers.is_empty() {
+        info!(target: targets::LEADER_SEARCH, jobs = search.numbers.len(), "asking workers for the jobs of the previous leader");
+    }
+    while !search.numbers.is_empty() {
+        tokio::select! {
+            biased;
+            Some((process, answer)) = asked.next() => search.on_answer(process, answer),
+            _ = rounds.tick() => for (process, jobs) in search.begin_round() {
+                asked.push(async move { (process, host.fence_and_find(process.0, fence, &jobs).await) });
+            },
+        }
+        search.conclude();
+    }
+}
+
+/// Settles the jobs whose outcomes a process reports before it exits, as it cannot be asked afterwards.
+pub(super) fn on_last_outcomes(
+    leader: &Leader,
+    agenda: &mut Agenda,
+    state: &State,
+    outcomes: &[FencedOutcome],
+) {
+    let reported: HashMap<_, _> =
+        outcomes.iter().map(|last| ((last.id, last.stamp), last)).collect();
+    let running: Vec<_> =
+        agenda.queues.values().flat_map(|lending| lending.running.iter().copied()).collect();
+    for number in running {
+        let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) else {
+            continue;
+        };
+        match reported.get(&(job.id(), job.stamp(number))).map(|last| last.outcome()) {
+            Some(JobOutcome::Done) => agenda.settle(job.queue, number, None),
+            // The failures of this term's jobs reach their feeders.
+            Some(outcome) if agenda.sought.contains(&number) => {
+                failure_of(outcome)
+                    .inspect(|failure| agenda.fail_attempt(state, number, failure, &leader.log));
+            }
+            Some(_) | None => {}
+        }
+    }
+}
+
+impl<'a> Search<'a> {
+    fn new(leader: &'a Leader) -> Self {
+        let numbers = leader.with(|agenda, state| {
+            let key = |number| {
+                state.jobs().get(number).map(|job| ((job.id(), job.stamp(number)), number))
+            };
+            agenda.sought.iter().copied().filter_map(key).collect()
+        });
+        Self {
+            leader,
+            began: Instant::now(),
+            processes: BTreeMap::new(),
+            numbers,
+            failures: HashMap::new(),
+        }
+    }
+
+    /// Updates the processes from the view. Returns those to ask now, each with its jobs.
+    fn begin_round(&mut self) -> Vec<((NodeId, Boot), Asked)> {
+        let (host, view) = (QueueHost(&self.leader.node), self.leader.node.view().borrow().clone());
+        for (node, entry) in &view.nodes {
+            self.processes.entry((*node, entry.boot)).or_default();
+        }
+        if self.processes.values().any(|process| !process.is_known) {
+            for ((channel, receiver), node) in &view.receivers {
+                let process = self.processes.get_mut(&(*node, receiver.boot));
+                process
+                    .filter(|process| !process.is_known)
+                    .map(|process| process.channels.insert(channel.clone()));
+            }
+        }
+        let mut questions = Vec::new();
+        for (&(node, boot), process) in
+            self.processes.iter_mut().filter(|(_, process)| process.is_open())
+        {
+            // Founders can dial each other, so a closed port counts even if this node has never seen it open.
+            let is_member =
+                view.nodes.get(&node).is_some_and(|entry| entry.tags.contains_key(MEMBER_TAG));
+            if host.has_ended(node, boot) || (is_member && host.is_presumed_gone(node, boot)) {
+                process.is_known = true;
+                for job in std::mem::take(&mut process.in_hand) {
+                    self.failures.entry(job).or_insert(Failure::Lost);
+                }
+            } else if !std::mem::replace(&mut process.is_asked, true) {
+                let may_have = |number| !process.is_known || process.in_hand.contains(number);
+                let jobs = self.numbers.iter().filter(|(_, number)| may_have(*number));
+                let mut jobs: Vec<_> = jobs.map(|(key, _)| *key).collect();
+                jobs.sort_unstable();
+                questions.push(((node, boot), jobs));
+            }
+        }
+        questions
+    }
+
+    fn on_answer(&mut self, (node, boot): (NodeId, Boot), answer: Result<Found, CallError>) {
+        let Some(process) = self.processes.get_mut(&(node, boot)) else { return };
+        process.is_asked = false;
+        // The next round asks again, or finds that the process has ended.
+        let Ok(found) = answer else { return };
+        let had = std::mem::take(&mut process.in_hand);
+        process.is_known = true;
+        let mut done = Vec::new();
+        for (id, stamp, state) in found {
+            let Some(&number) = self.numbers.get(&(id, stamp)) else { continue };
+            match state {
+                JobState::InHand => _ = process.in_hand.insert(number),
+                JobState::Over(JobOutcome::Done) => done.push(number),
+                JobState::Over(outcome) => {
+                    self.failures.extend(failure_of(outcome).map(|why| (number, why)))
+                }
+            }
+        }
+        // The answer has come from the successor of the process.
+        if QueueHost(&self.leader.node).has_ended(node, boot) {
+            had.into_iter().for_each(|job| _ = self.failures.entry(job).or_insert(Failure::Lost));
+        }
+        self.leader.with(|agenda, state| {
+            for number in done {
+                if let Some(job) =
+                    state.jobs().get(number).filter(|_| agenda.sought.contains(&number))
+                {
+                    agenda.settle(job.queue, number, None);
+                }
+            }
+        });
+    }
+
+    /// Settles the jobs that no process can have any more.
+    fn conclude(&mut self) {
+        let Self { leader, processes, numbers, failures, .. } = self;
+        let unknown: Vec<_> = processes.values().filter(|process| !process.is_known).collect();
+        let waits_for_all = !unknown.is_empty() && self.began.elapsed() < BYSTANDER_TIMEOUT;
+        let in_hand: BTreeSet<_> =
+            processes.values().flat_map(|process| &process.in_hand).collect();
+        leader.with(|agenda, state| {
+            let absent =
+                agenda.sought.iter().filter(|number| !waits_for_all && !in_hand.contains(number));
+            for number in absent.copied().collect::<Vec<_>>() {
+                let Some(job) = state.jobs().get(number) else {
+                    agenda.sought.remove(&number);
+                    continue;
+                };
+                let name = state.queue(job.queue).map(|queue| &queue.name);
+                if unknown
+                    .iter()
+                    .any(|process| name.is_some_and(|name| process.channels.contains(name)))
+                {
+                    continue;
+                }
+                match failures.remove(&number).or(job.is_counted.then_some(Failure::Lost)) {
+                    Some(failure) => agenda.fail_attempt(state, number, &failure, &leader.log),
+                    None => agenda.settle(job.queue, number, Some(Return::Missing)),
+                }
+            }
+            numbers.retain(|_, number| agenda.sought.contains(number));
+        });
+        leader.has_news.notify_one();
+    }
+}
+
+impl Process {
+    /// Returns whether it must be asked again.
+    fn is_open(&self) -> bool {
+        !self.is_known || !self.in_hand.is_empty()
+    }
+}
+
+/// Returns `None` for an outcome that is no failed attempt.
+fn failure_of(outcome: JobOutcome) -> Option<Failure> {
+    match outcome {
+        JobOutcome::Failed { reason, retry_in } => Some(Failure::Failed(reason, retry_in)),
+        JobOutcome::Refused { reason } => Some(Failure::Refused(reason)),
+        _ => None,
+    }
+}

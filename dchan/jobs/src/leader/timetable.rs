@@ -1,0 +1,137 @@
+//! Decides when each schedule ticks next, and makes its ticks.
+//!
+//! The next tick follows from the last one, which is in the log. So every leader comes to the same result, and the first
+//! tick after an outage stands for all that were missed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+use bytes::Bytes;
+use dchan_core::{JobId, Namespace};
+
+use crate::{
+    content,
+    entry::{LastTick, Millis, Tick},
+    schedule::TICK_HEADER,
+    state::{Schedule, ScheduleKey, State},
+    timing::Rule,
+};
+
+/// A change of the wall clock's offset by less than this is taken for an error of its measurement.
+const OFFSET_TOLERANCE: u64 = 20;
+/// If the last tick lies further in the future than this, the clocks were wrong then, and the schedule does not wait.
+const MAX_SETBACK: Millis = 3 * 3600 * 1000;
+
+const NO_CLOCK: &str = "no majority of the founders agrees on the time of day";
+
+#[derive(Default)]
+pub(super) struct Timetable {
+    /// The time since 1970 less that of the group, in milliseconds, once the founders have agreed on it.
+    offset: Option<i64>,
+    /// The next tick of each schedule, or why it has none.
+    next: BTreeMap<ScheduleKey, Result<Next, String>>,
+    order: BTreeSet<(Millis, ScheduleKey)>,
+}
+
+#[derive(Clone, Copy)]
+struct Next {
+    /// By the clock of the group.
+    due: Millis,
+    /// By the clock that the schedule follows.
+    slot: Millis,
+}
+
+impl Timetable {
+    /// Returns the time of the group at which the next schedule is due.
+    pub(super) fn first_due(&self) -> Option<Millis> {
+        self.order.first().map(|(due, _)| *due)
+    }
+
+    /// Returns when a schedule is due, or why it does not tick.
+    pub(super) fn due(&self, key: &ScheduleKey) -> Result<Millis, String> {
+        self.next.get(key).cloned().unwrap_or_else(|| Err(NO_CLOCK.into())).map(|next| next.due)
+    }
+
+    /// Converts a time of the group to milliseconds since 1970.
+    pub(super) fn wall(&self, time: Millis) -> Option<Millis> {
+        self.offset.map(|offset| time.saturating_add_signed(offset))
+    }
+
+    pub(super) fn set_offset(&mut self, offset: i64, state: &State, now: Millis) {
+        if self.offset.is_none_or(|known| known.abs_diff(offset) > OFFSET_TOLERANCE) {
+            self.offset = Some(offset);
+            state.schedules().keys().for_each(|key| self.update(state, key, now));
+        }
+    }
+
+    /// Plans the next tick of a schedule that has changed.
+    pub(super) fn update(&mut self, state: &State, key: &ScheduleKey, now: Millis) {
+        if let Some(Ok(old)) = self.next.remove(key) {
+            self.order.remove(&(old.due, key.clone()));
+        }
+        let Some(schedule) = state.schedules().get(key) else { return };
+        let next = self.plan(schedule, now);
+        self.order.extend(next.iter().map(|next| (next.due, key.clone())));
+        self.next.insert(key.clone(), next);
+    }
+
+    fn plan(
+        &self,
+        Schedule { recurring, last, .. }: &Schedule,
+        now: Millis,
+    ) -> Result<Next, String> {
+        if let Rule::Every(interval) = recurring.timing.0 {
+            let due = last.time.saturating_add(interval.max(1));
+            return Ok(Next { due, slot: due });
+        }
+        let offset = self.offset.ok_or(NO_CLOCK)?;
+        let latest = now.saturating_add_signed(offset).saturating_add(MAX_SETBACK);
+        let after = last.wall.filter(|wall| *wall <= latest);
+        let after = after.unwrap_or(last.time.saturating_add_signed(offset));
+        let slot =
+            recurring.timing.next_by_wall(after)?.ok_or("its expression matches no later date")?;
+        Ok(Next { due: slot.saturating_add_signed(offset.saturating_neg()), slot })
+    }
+
+    /// Takes a tick that is due, and returns it with the content of its job, which is to be the payload with this index.
+    /// `own_wall` is the time on the leader's wall clock.
+    pub(super) fn take_due(
+        &mut self,
+        state: &State,
+        (now, own_wall): (Millis, Millis),
+        payload: u32,
+    ) -> Option<(Tick, Bytes)> {
+        self.first_due().filter(|due| *due <= now)?;
+        let (_, key) = self.order.pop_first()?;
+        let (Next { slot, .. }, schedule) =
+            (*self.next.get(&key)?.as_ref().ok()?, state.schedules().get(&key)?);
+        let wall = self.wall(now).unwrap_or(own_wall);
+        let (last, slot_wall) = match schedule.recurring.timing.0 {
+            Rule::Every(interval) => {
+                let time = now - (now - slot) % interval.max(1);
+                (LastTick { time, wall: None }, wall.saturating_sub(now - slot))
+            }
+            Rule::Cron { .. } => (LastTick { time: now, wall: Some(wall.max(slot)) }, slot),
+        };
+        let (id, (queue, name)) = (job_id(&state.queue(key.0)?.name, &key.1, slot), key);
+        let content = with_tick(&schedule.recurring.content, slot_wall);
+        Some((Tick { queue, name, after: schedule.last, last, id, payload }, content))
+    }
+}
+
+fn job_id(queue: &Namespace, schedule: &str, slot: Millis) -> JobId {
+    let mut hasher = DefaultHasher::new();
+    (queue.as_str(), schedule).hash(&mut hasher);
+    JobId(u128::from(hasher.finish()) << 64 | u128::from(slot))
+}
+
+/// Writes the time of a tick into the header that the content has for it.
+fn with_tick(content: &Bytes, wall: Millis) -> Bytes {
+    let Some((headers, message)) = content::decode(content) else { return content.clone() };
+    let wall = wall.to_string();
+    let headers =
+        headers.iter().map(|(key, value)| (key, if key == TICK_HEADER { &wall } else { value }));
+    content::encode(&headers.collect(), &message)
+}

@@ -1,0 +1,60 @@
+//! The limits of a replicated queue, which hold for the whole cluster.
+
+use std::{fmt, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+/// The longest period of a rate limit.
+const MAX_PERIOD: Duration = Duration::from_secs(366 * 24 * 3600);
+
+/// A field is `None` if there is no such limit. The type is part of the log's format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    pub(crate) at_once: Option<u32>,
+    pub(crate) per_group: Option<u32>,
+    pub(crate) rate: Option<Rate>,
+}
+
+/// At most so many jobs begin in any period of this length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rate {
+    pub(crate) jobs: u32,
+    pub(crate) per: Duration,
+}
+
+impl Limits {
+    /// Overwrites the fields that are set in `other`.
+    pub(crate) fn set(&mut self, other: Self) {
+        self.at_once = other.at_once.or(self.at_once);
+        self.per_group = other.per_group.or(self.per_group);
+        self.rate = other.rate.or(self.rate);
+    }
+
+    /// Returns why the limits are invalid.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let jobs = self.rate.map(|rate| rate.jobs);
+        let counts =
+            [("at_once", self.at_once), ("at_once_per_group", self.per_group), ("rate", jobs)];
+        if let Some((name, _)) = counts.iter().find(|(_, jobs)| *jobs == Some(0)) {
+            return Err(format!("`{name}` allows 0 jobs: expected at least 1, or pause the queue"));
+        }
+        match self.rate.map(|rate| rate.per) {
+            Some(per) if per.is_zero() || per > MAX_PERIOD => Err(format!(
+                "the period of `rate` is {per:?}: expected more than 0, and at most a year"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl fmt::Display for Limits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = [
+            self.at_once.map(|jobs| format!("{jobs} at once")),
+            self.per_group.map(|jobs| format!("{jobs} at once per group")),
+            self.rate
+                .map(|Rate { jobs, per }| format!("{jobs} per {}", super::timing::Period(per))),
+        ];
+        f.write_str(&all.into_iter().flatten().collect::<Vec<_>>().join(", "))
+    }
+}

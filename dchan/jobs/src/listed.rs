@@ -1,0 +1,68 @@
+//! Describes the running, failed and delayed jobs of a queue for the overview.
+
+use std::time::SystemTime;
+
+use dchan_core::internal::environment;
+use dchan_report::{
+    reasons::{Group, group},
+    report::{FailedJob, FailedReport, QueueReport},
+};
+
+use crate::QueueJob;
+
+/// The maximum number of jobs that are scanned for failure reasons.
+pub const MAX_SCANNED_JOBS: usize = 10_000;
+/// How many failure reasons are shown.
+const MAX_SHOWN_REASONS: usize = 10;
+/// How many jobs are shown for each reason.
+const MAX_SHOWN_PER_REASON: usize = 20;
+/// How many running jobs are shown.
+pub const MAX_SHOWN_RUNNING: usize = 100;
+
+/// The jobs of a queue that its report describes.
+pub struct Listed {
+    /// When the next waiting job was pushed.
+    pub oldest: Option<SystemTime>,
+    pub running: Vec<QueueJob>,
+    /// The most recent failure comes first.
+    pub failed: Vec<QueueJob>,
+    pub delayed: Vec<QueueJob>,
+}
+
+impl Listed {
+    /// `text` returns the excerpt of a job.
+    pub fn add_to(self, report: &mut QueueReport, mut text: impl FnMut(&QueueJob) -> String) {
+        report.oldest = self.oldest.map(age);
+        report.running = self.running.iter().map(|job| (job.id, text(job))).collect();
+        report.failed = by_reason(&self.failed, text);
+        report.retried = most_frequent(&self.delayed);
+    }
+}
+
+/// Groups failed jobs by their reason. The most frequent reasons come first.
+fn by_reason(failed: &[QueueJob], mut text: impl FnMut(&QueueJob) -> String) -> Vec<FailedReport> {
+    let groups =
+        group(failed.iter().map(|job| (job.reason.as_deref().unwrap_or_default(), 1, job)));
+    let mut job = |job: &&QueueJob| FailedJob {
+        id: job.id,
+        text: text(job),
+        attempts: job.attempts,
+        age: age(job.pushed_at),
+    };
+    let report = |Group { reason, count, members }: Group<&QueueJob>| {
+        let jobs = members.iter().take(MAX_SHOWN_PER_REASON).map(&mut job).collect();
+        FailedReport { reason, count, jobs }
+    };
+    groups.into_iter().take(MAX_SHOWN_REASONS).map(report).collect()
+}
+
+/// Returns the most frequent failure reason among these jobs, and the number of jobs that have it.
+fn most_frequent(jobs: &[QueueJob]) -> Option<(String, usize)> {
+    let reasons = jobs.iter().filter_map(|job| Some((job.reason.as_deref()?, 1, ())));
+    group(reasons).into_iter().next().map(|most| (most.reason, most.count))
+}
+
+/// Returns the time since a job was pushed, in seconds.
+pub fn age(pushed_at: SystemTime) -> f64 {
+    environment::wall_clock().duration_since(pushed_at).unwrap_or_default().as_secs_f64()
+}

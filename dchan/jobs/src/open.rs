@@ -1,0 +1,193 @@
+use std::{
+    fmt, future::IntoFuture, marker::PhantomData, ops::RangeInclusive, pin::Pin, sync::Arc,
+    time::Duration,
+};
+
+use dchan_core::{
+    Namespace, Node,
+    internal::{Erased, retry::RetryPolicy},
+};
+
+use crate::{
+    OpenQueueError, ReplicatedQueue,
+    client::ClientError,
+    entry::Settings,
+    limits::{Limits, Rate},
+    local::{LocalQueues, inherit_pause},
+    replicated::Replicated,
+};
+
+/// A builder for a [`ReplicatedQueue`], returned by `Node::jobs`. Await it to open the queue.
+///
+/// The options apply to the queue in the whole cluster, including the jobs that are already in it. They stay until any
+/// program sets others. If one is out of range, opening fails with [`OpenQueueError::Limit`] and changes nothing.
+#[must_use = "a queue is opened when this is awaited"]
+pub struct OpenJobs<T> {
+    opening: Opening,
+    message: PhantomData<fn(T)>,
+}
+
+/// The builder without the type of its jobs.
+struct Opening {
+    node: Node,
+    replicated: Arc<Replicated>,
+    local: Arc<dyn LocalQueues>,
+    name: String,
+    settings: Settings,
+    limits: Limits,
+    clears_limits: bool,
+}
+
+impl<T> OpenJobs<T> {
+    #[doc(hidden)]
+    pub fn new(
+        node: Node,
+        replicated: Arc<Replicated>,
+        local: Arc<dyn LocalQueues>,
+        name: &str,
+    ) -> Self {
+        let opening = Opening {
+            node,
+            replicated,
+            local,
+            name: name.into(),
+            settings: Settings::default(),
+            limits: Limits::default(),
+            clears_limits: false,
+        };
+        Self { opening, message: PhantomData }
+    }
+
+    #[doc(hidden)]
+    pub fn name(&self) -> &str {
+        &self.opening.name
+    }
+
+    /// Sets the maximum number of attempts for each job, from 1 to 15. Default 15.
+    ///
+    /// A job that has used all its attempts stays in the queue as a [failed](crate::JobState::Failed) job.
+    ///
+    /// The last attempt of a job is committed before it begins. A queue with one attempt therefore never runs a job
+    /// twice, but hands out only one job for each commit.
+    pub fn attempts(mut self, attempts: u32) -> Self {
+        self.opening.settings.attempts = Some(attempts);
+        self
+    }
+
+    /// Sets the exponential backoff between attempts, as `first..=longest`. Default 1 s to 10 minutes.
+    ///
+    /// A job waits for `first` after its first failure. The delay doubles after each further failure, up to `longest`,
+    /// and up to 25% of jitter is added. A worker can choose the delay of a single retry with
+    /// [`Job::retry_in`](dchan_core::Job::retry_in).
+    pub fn retry_after(mut self, delays: RangeInclusive<Duration>) -> Self {
+        self.opening.settings.backoff = Some(delays.into_inner());
+        self
+    }
+
+    /// Sets how long [`state`](ReplicatedQueue::state) knows that a job is done or cancelled. Default 1 hour.
+    ///
+    /// All replicated queues together keep at most 131,072 outcomes. Beyond that, they forget those that would expire
+    /// first. [`remember`](super::ReplicatedPush::remember) has no such limit.
+    pub fn keep_outcomes(mut self, time: Duration) -> Self {
+        self.opening.settings.keep_outcomes = Some(time);
+        self
+    }
+
+    /// Limits the number of jobs that run at a time in the whole cluster, however many workers there are.
+    #[doc(alias = "concurrency")]
+    pub fn at_once(mut self, jobs: u32) -> Self {
+        self.opening.limits.at_once = Some(jobs);
+        self
+    }
+
+    /// Limits the number of jobs of one [group](super::ReplicatedPush::group) that run at a time. Jobs without a group
+    /// have no such limit.
+    ///
+    /// A limit of 1 also keeps the order of each group: a job that waits for its next attempt holds up its group, and
+    /// no other, until it is over or has failed for good.
+    pub fn at_once_per_group(mut self, jobs: u32) -> Self {
+        self.opening.limits.per_group = Some(jobs);
+        self
+    }
+
+    /// Limits the number of attempts that begin in any period of the length `per`, in the whole cluster.
+    ///
+    /// They are spaced evenly, with bursts of at most a twentieth of `jobs`. A change of the leader may lower the rate
+    /// for a moment, but never raises it.
+    #[doc(alias = "throttle")]
+    pub fn rate(mut self, jobs: u32, per: Duration) -> Self {
+        self.opening.limits.rate = Some(Rate { jobs, per });
+        self
+    }
+
+    /// Removes the queue's limits, other than those that this builder sets.
+    pub fn clear_limits(mut self) -> Self {
+        self.opening.clears_limits = true;
+        self
+    }
+}
+
+impl<T> fmt::Debug for OpenJobs<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OpenJobs").field("name", &self.name()).finish_non_exhaustive()
+    }
+}
+
+impl<T: 'static> IntoFuture for OpenJobs<T> {
+    type Output = Result<ReplicatedQueue<T>, OpenQueueError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let opening = self.opening;
+        Box::pin(async move {
+            let name = opening.open().await?;
+            Ok(ReplicatedQueue::new(name, opening.node, opening.replicated))
+        })
+    }
+}
+
+impl Opening {
+    fn open(&self) -> Erased<'_, Result<Namespace, OpenQueueError>> {
+        Erased::new(async move {
+            let name = Namespace::new(&self.name)?;
+            self.check().map_err(OpenQueueError::Limit)?;
+            let client = self.replicated.client();
+            inherit_pause(client, &*self.local, &name).await?;
+            if self.clears_limits || self.limits != Limits::default() {
+                client.limit(&name, self.limits, self.clears_limits).await?;
+            }
+            client.open(&name, self.settings.clone()).await?;
+            self.local.clone().hand_over(&name).await?;
+            Ok(name)
+        })
+    }
+
+    /// Returns why an option is out of range.
+    fn check(&self) -> Result<(), String> {
+        let most = RetryPolicy::MAX_ATTEMPTS;
+        if let Some(attempts) = self.settings.attempts
+            && !(1..=most).contains(&attempts)
+        {
+            return Err(format!("`attempts` is {attempts}: expected 1 to {most}"));
+        }
+        if let Some((first, longest)) = self.settings.backoff
+            && first > longest
+        {
+            return Err(format!(
+                "`retry_after` is {first:?}..={longest:?}: expected the shorter delay first"
+            ));
+        }
+        self.limits.check()
+    }
+}
+
+impl From<ClientError> for OpenQueueError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::NoQuorum(reason)
+            | ClientError::Unconfirmed(reason)
+            | ClientError::Full(reason) => Self::NoQuorum(reason),
+            error => Self::NotReplicable(error.to_string()),
+        }
+    }
+}

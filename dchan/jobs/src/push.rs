@@ -1,0 +1,177 @@
+use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
+
+use dchan_core::{Headers, JobId, StoredMessage, begin_pushing};
+use serde::Serialize;
+
+use crate::{
+    Priority, PushError, PushOutcome, ReplicatedQueue,
+    client::ClientError,
+    entry::{NewJob, Outcome, PushOptions, millis},
+};
+
+/// A builder for one push, returned by [`ReplicatedQueue::push`]. Await it to add the job.
+#[must_use = "a job is added when this is awaited"]
+pub struct ReplicatedPush<T> {
+    queue: ReplicatedQueue<T>,
+    job: T,
+    new: NewJob,
+    pub(crate) options: PushOptions,
+    headers: Headers,
+}
+
+impl<T> ReplicatedPush<T> {
+    pub(crate) fn new(queue: ReplicatedQueue<T>, job: T) -> Self {
+        Self {
+            queue,
+            job,
+            new: NewJob::new(JobId(fastrand::u128(..))),
+            options: PushOptions::default(),
+            headers: Headers::default(),
+        }
+    }
+
+    /// Delays the job: no worker gets it before `delay` has passed.
+    ///
+    /// The founders measure the delay with a monotonic clock, so it does not matter what their wall clocks say. A wall
+    /// clock only measures the time during which all of them were down.
+    #[doc(alias = "delay")]
+    pub fn after(mut self, delay: Duration) -> Self {
+        self.new.delay = millis(delay);
+        self
+    }
+
+    /// Deduplicates the job: it is only added if no other job in the queue has this key, which may have up to 4 KiB.
+    ///
+    /// A key is free again once its job is done or [discarded](ReplicatedQueue::discard). A failed job keeps its key.
+    #[doc(alias = "deduplicate")]
+    pub fn unique(mut self, key: impl Into<String>) -> Self {
+        self.new.unique = Some(key.into().into());
+        self
+    }
+
+    /// Makes the job replace the one that has its [`unique`](Self::unique) key, if that one is waiting or delayed.
+    ///
+    /// If that job is running or has failed, it stays and loses its key, and this job is added. Together with
+    /// [`after`](Self::after), this debounces: the job runs once the pushes have stopped for that long.
+    #[doc(alias = "debounce")]
+    pub fn replace(mut self) -> Self {
+        self.options.replaces = true;
+        self
+    }
+
+    /// Sets the priority of the job, for all its attempts. The default is [`Priority::Normal`].
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.options.priority = priority;
+        self
+    }
+
+    /// Puts the job into a group, such as its tenant. The name may have 1 to 256 bytes.
+    ///
+    /// Within a priority, the groups take turns, so a group with many jobs does not hold up the others. The jobs without
+    /// a group take turns like one more group. See also
+    /// [`at_once_per_group`](crate::OpenJobs::at_once_per_group).
+    #[doc(alias = "fairness")]
+    pub fn group(mut self, name: impl Into<String>) -> Self {
+        self.options.group = Some(name.into().into());
+        self
+    }
+
+    /// Removes the job if it is still waiting or delayed at this time after its push, also between two attempts. Its
+    /// state is then [`Expired`](super::JobStatus::Expired). An attempt that has begun is not stopped.
+    #[doc(alias = "ttl")]
+    pub fn expires_after(mut self, time: Duration) -> Self {
+        self.options.expires_in = Some(millis(time));
+        self
+    }
+
+    /// Sets the id of the job. The default is a random id.
+    ///
+    /// The push adds nothing while the queue has a job with this id. The id is free again once that job is done or
+    /// discarded, unless its push has asked to [`remember`](Self::remember) it.
+    pub fn id(mut self, id: JobId) -> Self {
+        self.new.id = id;
+        self
+    }
+
+    /// Keeps the [id](Self::id) taken for this long after the job is done or discarded. The id then serves as an
+    /// idempotency key, for example in a transactional outbox.
+    ///
+    /// Each remembered id takes about 120 bytes of memory on each founder.
+    #[doc(alias = "idempotency")]
+    pub fn remember(mut self, time: Duration) -> Self {
+        self.new.remember = millis(time);
+        self
+    }
+
+    /// Sets the headers of the job. Workers read them with [`Job::headers`](dchan_core::Job::headers).
+    pub fn headers(mut self, headers: Headers) -> Self {
+        self.headers = headers;
+        self
+    }
+}
+
+impl<T: Serialize + Send + 'static> ReplicatedPush<T> {
+    pub(crate) async fn run(self) -> Result<PushOutcome, PushError<T>> {
+        let Self { queue, job, new, options, mut headers } = self;
+        headers.check().map_err(PushError::Headers)?;
+        let message = match StoredMessage::new(&job) {
+            Ok(message) => message,
+            Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
+        };
+        let (id, span) = (new.id, begin_pushing(queue.name(), new.id, &mut headers));
+        let pushed = queue.client().push_with(queue.name(), new, options, &headers, message).await;
+        span.end(pushed.as_ref().err().map(kind_of));
+        match pushed {
+            Ok(Outcome::Added) => Ok(PushOutcome::Added(id)),
+            Ok(Outcome::Known { id, state }) => Ok(PushOutcome::Known { id, state }),
+            Ok(other) => Err(PushError::Unconfirmed {
+                job,
+                reason: format!("the leader has answered {other:?}"),
+            }),
+            Err(error) => Err(error.for_push(job)),
+        }
+    }
+}
+
+impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
+    type Output = Result<PushOutcome, PushError<T>>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl<T> fmt::Debug for ReplicatedPush<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplicatedPush").field("id", &self.new.id).finish_non_exhaustive()
+    }
+}
+
+impl ClientError {
+    /// Returns the error of a push, which says whether the job may be stored.
+    pub fn for_push<T>(self, job: T) -> PushError<T> {
+        match self {
+            Self::NoQuorum(reason) => {
+                PushError::NoQuorum { job, reason: format!("{reason}; the job is not stored") }
+            }
+            Self::Unconfirmed(reason) => {
+                PushError::Unconfirmed { job, reason: format!("{reason}; the job may be stored") }
+            }
+            Self::Full(reason) => PushError::Disk { job, reason },
+            Self::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
+            Self::Unable(reason) | Self::Refused(reason) => PushError::Refused { job, reason },
+        }
+    }
+}
+
+/// Returns the error kind that is recorded in spans.
+fn kind_of(error: &ClientError) -> &'static str {
+    match error {
+        ClientError::NoQuorum(_) => "NoQuorum",
+        ClientError::Unconfirmed(_) => "Unconfirmed",
+        ClientError::Full(_) => "Disk",
+        ClientError::TooLarge { .. } => "TooLarge",
+        ClientError::Unable(_) | ClientError::Refused(_) => "Refused",
+    }
+}

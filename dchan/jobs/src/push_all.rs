@@ -1,0 +1,115 @@
+use std::{collections::VecDeque, fmt, future::IntoFuture, pin::Pin, time::Duration};
+
+use dchan_core::JobId;
+use futures::{StreamExt, stream::FuturesOrdered};
+use serde::Serialize;
+
+use crate::{
+    Priority, PushError, ReplicatedQueue,
+    entry::{PushOptions, millis},
+    protocol::MAX_BATCH_COMMANDS,
+};
+
+/// A builder for the push of many jobs, returned by [`ReplicatedQueue::push_all`]. Await it to add them.
+///
+/// Its options apply to each job, like those of [`ReplicatedPush`](super::ReplicatedPush).
+#[must_use = "the jobs are added when this is awaited"]
+pub struct PushAll<T> {
+    queue: ReplicatedQueue<T>,
+    jobs: VecDeque<T>,
+    delay: Duration,
+    options: PushOptions,
+}
+
+/// The error returned when not all jobs of [`ReplicatedQueue::push_all`] were added. It accounts for each job.
+#[non_exhaustive]
+pub struct PushAllError<T> {
+    /// The ids of the jobs that were added.
+    pub added: Vec<JobId>,
+    /// The errors of the pushes that have failed, each with its job. There is at least one.
+    pub errors: Vec<PushError<T>>,
+    /// The last jobs, which were not pushed because of these errors.
+    pub unsent: Vec<T>,
+}
+
+impl<T> PushAll<T> {
+    pub(crate) fn new(queue: ReplicatedQueue<T>, jobs: VecDeque<T>) -> Self {
+        Self { queue, jobs, delay: Duration::ZERO, options: PushOptions::default() }
+    }
+
+    /// [Delays](super::ReplicatedPush::after) the jobs.
+    pub fn after(self, delay: Duration) -> Self {
+        Self { delay, ..self }
+    }
+
+    /// Sets the [priority](super::ReplicatedPush::priority) of the jobs.
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.options.priority = priority;
+        self
+    }
+
+    /// Puts the jobs into a [group](super::ReplicatedPush::group).
+    pub fn group(mut self, name: impl Into<String>) -> Self {
+        self.options.group = Some(name.into().into());
+        self
+    }
+
+    /// Lets the jobs [expire](super::ReplicatedPush::expires_after).
+    pub fn expires_after(mut self, time: Duration) -> Self {
+        self.options.expires_in = Some(millis(time));
+        self
+    }
+}
+
+impl<T: Serialize + Send + 'static> PushAll<T> {
+    async fn run(mut self) -> Result<Vec<JobId>, PushAllError<T>> {
+        let (mut added, mut errors, mut open) = (Vec::new(), Vec::new(), FuturesOrdered::new());
+        loop {
+            while errors.is_empty()
+                && open.len() < MAX_BATCH_COMMANDS
+                && let Some(job) = self.jobs.pop_front()
+            {
+                let mut push = self.queue.push(job).after(self.delay);
+                push.options = self.options.clone();
+                open.push_back(push.run());
+            }
+            match open.next().await {
+                Some(Ok(outcome)) => added.push(outcome.id()),
+                Some(Err(error)) => errors.push(error),
+                None if errors.is_empty() => return Ok(added),
+                None => return Err(PushAllError { added, errors, unsent: self.jobs.into() }),
+            }
+        }
+    }
+}
+
+impl<T: Serialize + Send + 'static> IntoFuture for PushAll<T> {
+    type Output = Result<Vec<JobId>, PushAllError<T>>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl<T> fmt::Debug for PushAll<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PushAll").field("jobs", &self.jobs.len()).finish_non_exhaustive()
+    }
+}
+
+impl<T> fmt::Display for PushAllError<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = self.added.len() + self.errors.len() + self.unsent.len();
+        write!(f, "only {} of {all} jobs are confirmed", self.added.len())?;
+        self.errors.first().map_or(Ok(()), |error| write!(f, ": {error}"))
+    }
+}
+
+impl<T> fmt::Debug for PushAllError<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PushAllError").field(&self.to_string()).finish()
+    }
+}
+
+impl<T> std::error::Error for PushAllError<T> {}

@@ -1,0 +1,96 @@
+use std::sync::{Arc, OnceLock};
+
+use dchan_core::{
+    Node,
+    internal::{
+        environment,
+        queue::{Farewell, QueueHost},
+    },
+};
+use dchan_raft::internal::GroupConfig;
+use tokio::runtime::Handle;
+use tracing::{debug, warn};
+
+use crate::{client::Client, leader::Leader, member::Member, targets, wall_clock::WallClock};
+
+/// The number of outcomes that a node reports before it exits. The leader has committed older ones long ago.
+const MAX_LAST_OUTCOMES: usize = 8192;
+/// The share of a graceful shutdown's time for that report, which may have to wait for an election.
+const LAST_OUTCOMES_SHARE: f64 = 0.3;
+
+/// A node's part in the replicated queues.
+pub struct Replicated {
+    pub(crate) node: Node,
+    runtime: Handle,
+    client: Client,
+    /// Empty if the node has no disk.
+    pub(crate) member: OnceLock<Arc<Member>>,
+}
+
+impl Replicated {
+    /// Call it in the node's runtime.
+    pub fn new(node: &Node) -> Arc<Self> {
+        Arc::new(Self {
+            node: node.that_lets_stop(),
+            runtime: Handle::current(),
+            client: Client::new(node),
+            member: OnceLock::new(),
+        })
+    }
+
+    /// Keeps a copy of the queues whenever this node is a founder. Call it once, in the node's runtime.
+    pub fn keep(&self, config: GroupConfig, wall_clock: WallClock) {
+        match Member::start(&self.node, config, wall_clock) {
+            Ok(member) => _ = self.member.get_or_init(|| member),
+            Err(error) => {
+                warn!(target: targets::REPLICATED, %error, "this node cannot keep replicated queues")
+            }
+        }
+    }
+
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns this node as the leader, if a majority follows it.
+    pub fn leader(&self) -> Option<Arc<Leader>> {
+        self.member.get()?.leader().filter(|leader| leader.has_majority())
+    }
+
+    /// Returns whether this node is elected, even if no majority follows it.
+    pub fn is_elected(&self) -> bool {
+        self.member.get().is_some_and(|member| member.leader().is_some())
+    }
+
+    /// Begins a graceful shutdown: hands the leadership to another founder at once.
+    ///
+    /// The farewell then reports the last outcomes of this node's workers. A new leader that has not learned of them
+    /// would run these jobs again.
+    pub fn begin_shutdown(self: &Arc<Self>) -> Farewell {
+        let step_down = |member: &Arc<Member>| {
+            self.runtime.spawn(environment::task(member.clone().step_down()))
+        };
+        let (this, stepping_down) = (self.clone(), self.member.get().map(step_down));
+        let calls = Box::pin(async move {
+            if let Some(task) = stepping_down
+                && let Err(error) = task.await
+            {
+                debug!(target: targets::REPLICATED, %error, "the leadership is not handed over");
+            }
+            let outcomes = QueueHost(&this.node).fenced_outcomes(MAX_LAST_OUTCOMES);
+            if (this.is_elected() || !outcomes.is_empty())
+                && let Err(error) = this.client.report(outcomes).await
+            {
+                debug!(target: targets::REPLICATED, %error, "the last outcomes of replicated jobs are not confirmed");
+            }
+        });
+        Farewell { share: LAST_OUTCOMES_SHARE, calls }
+    }
+
+    /// Waits until the files are closed. Call it after the node has stopped.
+    pub async fn closed(&self) {
+        if let Some(member) = self.member.get() {
+            member.group().closed().await;
+        }
+    }
+}

@@ -1,0 +1,578 @@
+//! Applies one entry to the state.
+
+use std::collections::BTreeMap;
+
+use dchan_core::{JobId, Namespace};
+use dchan_raft::internal::Blobs;
+
+use super::{
+    End, Job, MAX_SCHEDULES, Options, Phase, Queue, QueueNumber, Schedule, ScheduleKey, State,
+    Verdict, jobs::Details,
+};
+use crate::{
+    JobStatus,
+    entry::{
+        Arrival, BatchId, Cursor, Entry, JobNumber, LastTick, Millis, NewJob, Op, Origin, Outcome,
+        PushOptions, Recurring, Return, Settings, Step, Tick,
+    },
+    limits::Limits,
+};
+
+pub(crate) const MAX_QUEUES: usize = 10_000;
+/// The number of outcomes that all queues together keep.
+pub(super) const MAX_OUTCOMES: usize = 1 << 17;
+/// The number of delays and outcomes that can expire in one entry, so that none holds the state's lock for long.
+const MAX_EXPIRIES: usize = 10_000;
+/// How long the receipt of a push stays that a keeper has passed on. The pusher has given up its retries by then.
+const KEEP_PASSED_ON: Millis = 60_000;
+/// The reason of a job that was offered to workers in vain.
+const UNREADABLE: &str = "no free worker can read it, or takes one so large";
+
+/// What an entry has changed.
+#[derive(Debug, Default)]
+pub(crate) struct Applied {
+    /// The number of entries so far.
+    pub(crate) entries: u64,
+    /// One for each batch in the entry.
+    pub(crate) verdicts: Vec<Verdict>,
+    pub(crate) lent: Vec<(QueueNumber, JobNumber)>,
+    /// The queues that have changed in any way.
+    pub(crate) changed: BTreeMap<QueueNumber, Tally>,
+    /// The schedules that were added, changed or removed, or have ticked.
+    pub(crate) schedules: Vec<ScheduleKey>,
+}
+
+/// Counts what has happened to the jobs of a queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) pushed: u64,
+    pub(crate) done: u64,
+    pub(crate) failed: u64,
+    pub(crate) attempts_failed: u64,
+    pub(crate) cancelled: u64,
+    pub(crate) expired: u64,
+    pub(crate) ticks: u64,
+    pub(crate) ticks_skipped: u64,
+}
+
+/// An entry while it is applied.
+struct Applier<'a> {
+    state: &'a mut State,
+    blobs: &'a mut dyn Blobs,
+    wall: u32,
+    applied: Applied,
+}
+
+pub(super) fn apply(
+    state: &mut State,
+    entry: Entry,
+    now: Millis,
+    blobs: &mut dyn Blobs,
+) -> Applied {
+    (state.now, state.entries) = (state.now.max(now), state.entries.saturating_add(1));
+    let applied = Applied { entries: state.entries, ..Applied::default() };
+    let mut applier = Applier { state, blobs, wall: entry.wall, applied };
+    entry.ops.into_iter().for_each(|op| applier.apply(op));
+    applier.expire();
+    applier.applied
+}
+
+impl Applier<'_> {
+    fn apply(&mut self, op: Op) {
+        match op {
+            Op::Batch(batch, steps) => self.batch(batch, steps),
+            Op::Part { upload, index, payload } => {
+                let keep = || self.blobs.keep(payload as usize);
+                self.state.uploads.add(upload, index, self.state.now, keep);
+            }
+            Op::Abandon { upload } => self.state.uploads.abandon(upload, self.blobs),
+            Op::Lend { job, is_counted } => self.lend(job, is_counted),
+            Op::Done(job) => _ = self.finish(job, End::Done),
+            Op::Back(job, how) => self.take_back(job, how),
+            Op::Tick(tick) => self.tick(tick),
+        }
+    }
+
+    fn batch(&mut self, batch: BatchId, steps: Vec<Step>) {
+        let verdict = self.state.sessions.check(batch).unwrap_or_else(|| {
+            let outcomes: Vec<_> = steps.into_iter().map(|step| self.step(step)).collect();
+            self.state.sessions.record(batch, self.state.entries, outcomes.clone());
+            Verdict::Applied(outcomes)
+        });
+        self.applied.verdicts.push(verdict);
+    }
+
+    fn step(&mut self, step: Step) -> Outcome {
+        match step {
+            Step::Open(name, settings) => match self.open(name) {
+                Some(number) => self.change_queue(number, |queue| queue.settings.set(&settings)),
+                None => Outcome::TooManyQueues,
+            },
+            Step::Push { queue, job, payload, lend } => {
+                let options = PushOptions::default();
+                self.step(Step::PushWith { queue, job, options, payload, lend, held: None })
+            }
+            Step::PushWith { queue, job, options, payload, lend, held } => {
+                let upload = job.upload;
+                let outcome = self.push(queue, (job, options), payload, lend, held);
+                upload.inspect(|upload| self.state.uploads.abandon(upload.id, self.blobs));
+                outcome
+            }
+            Step::SetPaused(name, is_paused) => self.set_paused(&name, is_paused),
+            Step::Resume(name) => self.resume(&name),
+            Step::Retry(jobs, rest) => changed(jobs, rest, |job| self.retry(job)),
+            Step::Discard(jobs, rest) => {
+                changed(jobs, rest, |job| self.finish(job, End::Cancelled))
+            }
+            Step::Delete(name) => self.delete(&name),
+            Step::Answer(outcome) => outcome,
+            Step::Adopt(name, settings, pause) => self.adopt(name, settings, pause),
+            Step::Release(jobs, keep) => {
+                let State { receipts, now, .. } = &mut *self.state;
+                jobs.into_iter().for_each(|job| receipts.release(job, *now, keep));
+                Outcome::OK
+            }
+            Step::Cancel { queue, id, running } => {
+                Outcome::Status(self.cancel(&queue, id, running))
+            }
+            Step::Limit(name, limits, clears) => self.limit(name, limits, clears),
+            Step::Schedule(queue, name, recurring) => self.declare(queue, name, recurring),
+            Step::Unschedule(queue, name) => match self.state.number_of(&queue) {
+                Some(queue) => {
+                    Outcome::Changed { jobs: self.unschedule((queue, name)).into(), rest: None }
+                }
+                None => Outcome::NoQueue,
+            },
+        }
+    }
+
+    // ---- queues ----
+
+    /// Returns the number of a queue, which is created if necessary. Returns `None` if there are too many.
+    fn open(&mut self, name: Namespace) -> Option<QueueNumber> {
+        let state = &mut *self.state;
+        if let Some(number) = state.number_of(&name) {
+            return Some(number);
+        }
+        let number = state.next_queue;
+        state.next_queue = number.checked_add(1).filter(|_| state.queues.len() < MAX_QUEUES)?;
+        state.names.insert(name.clone(), number);
+        state
+            .queues
+            .insert(number, Queue { name, settings: Settings::default(), is_paused: false });
+        self.tally(number);
+        Some(number)
+    }
+
+    fn adopt(&mut self, name: Namespace, mut settings: Settings, pause: Option<Origin>) -> Outcome {
+        let Some(number) = self.open(name) else { return Outcome::TooManyQueues };
+        let State { receipts, now, .. } = &mut *self.state;
+        let pause = pause.filter(|pause| !receipts.has(*pause));
+        pause.inspect(|pause| receipts.add(*pause, *now, Millis::MAX));
+        self.change_queue(number, |queue| {
+            settings.set(&queue.settings);
+            (queue.settings, queue.is_paused) = (settings, queue.is_paused || pause.is_some());
+        })
+    }
+
+    fn set_paused(&mut self, name: &Namespace, is_paused: bool) -> Outcome {
+        let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
+        self.change_queue(number, |queue| queue.is_paused = is_paused)
+    }
+
+    fn resume(&mut self, name: &Namespace) -> Outcome {
+        if self.state.number_of(name).is_some() {
+            let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
+            self.state.receipts.add(pause, self.state.now, Millis::MAX);
+        }
+        self.set_paused(name, false)
+    }
+
+    fn change_queue(&mut self, number: QueueNumber, change: impl FnOnce(&mut Queue)) -> Outcome {
+        self.state.queues.get_mut(&number).map(change);
+        self.tally(number);
+        Outcome::OK
+    }
+
+    fn limit(&mut self, name: Namespace, limits: Limits, clears: bool) -> Outcome {
+        let Some(queue) = self.open(name) else { return Outcome::TooManyQueues };
+        let mut throttle = self.state.throttles.remove(&queue).unwrap_or_default();
+        if clears {
+            throttle.limits = Limits::default();
+        }
+        throttle.limits.set(limits.check().map(|()| limits).unwrap_or_default());
+        if throttle.limits != Limits::default() {
+            self.state.throttles.insert(queue, throttle);
+        }
+        self.state.jobs.set_group_limit(queue, throttle.limits.per_group);
+        self.tally(queue);
+        Outcome::OK
+    }
+
+    fn delete(&mut self, name: &Namespace) -> Outcome {
+        let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
+        if Phase::ALL.into_iter().any(|phase| self.state.jobs.count(number, phase) > 0) {
+            return Outcome::HasJobs;
+        }
+        // A later queue of this name can inherit a pause again.
+        let pause = Origin::of_pause(name, Origin::PAUSE_EVERYWHERE);
+        self.state.receipts.release(pause, self.state.now, 0);
+        self.state.names.remove(name);
+        self.state.queues.remove(&number);
+        self.state.jobs.forget_queue(number);
+        self.state.throttles.remove(&number);
+        let schedules: Vec<_> =
+            self.state.schedules_of(number).map(|(key, _)| key.clone()).collect();
+        schedules.into_iter().for_each(|key| _ = self.unschedule(key));
+        self.tally(number);
+        Outcome::OK
+    }
+
+    // ---- schedules ----
+
+    fn declare(&mut self, queue: Namespace, name: Box<str>, recurring: Box<Recurring>) -> Outcome {
+        let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
+        let (key, State { schedules, now, .. }) = ((queue, name), &mut *self.state);
+        if let Some(known) = schedules.get_mut(&key) {
+            known.recurring = recurring;
+        } else if schedules.len() < MAX_SCHEDULES {
+            let last = LastTick { time: *now, wall: None };
+            schedules.insert(key.clone(), Schedule { recurring, last, job: None, skipped: 0 });
+        } else {
+            return Outcome::TooManySchedules;
+        }
+        self.applied.schedules.push(key);
+        Outcome::OK
+    }
+
+    fn unschedule(&mut self, key: ScheduleKey) -> bool {
+        let is_found = self.state.schedules.remove(&key).is_some();
+        self.applied.schedules.push(key);
+        is_found
+    }
+
+    /// Adds the job of a tick, unless that of an earlier one is in its way. A failed job is in nobody's way.
+    fn tick(&mut self, Tick { queue, name, after, last, id, payload }: Tick) {
+        let (key, State { schedules, jobs, .. }) = ((queue, name), &mut *self.state);
+        self.applied.schedules.push(key.clone());
+        let Some(schedule) = schedules.get_mut(&key).filter(|it| it.last == after) else { return };
+        let previous = schedule.job.and_then(|id| jobs.by_id(queue, id));
+        let is_busy = previous.is_some_and(|(_, job)| job.phase != Phase::Failed);
+        schedule.last = last;
+        if (is_busy && !schedule.recurring.may_overlap) || jobs.by_id(queue, id).is_some() {
+            schedule.skipped = schedule.skipped.saturating_add(1);
+            self.tally(queue).ticks_skipped += 1;
+            return;
+        }
+        (schedule.job, schedule.skipped) = (Some(id), 0);
+        let Recurring { priority, ref group, .. } = *schedule.recurring;
+        let options = PushOptions { priority, group: group.clone(), ..PushOptions::default() };
+        if self.add(queue, (NewJob::new(id), options), payload, None).is_some() {
+            self.tally(queue).ticks += 1;
+        }
+    }
+
+    // ---- jobs ----
+
+    fn push(
+        &mut self,
+        queue: Namespace,
+        (mut new, options): (NewJob, PushOptions),
+        payload: u32,
+        lend: bool,
+        held: Option<JobNumber>,
+    ) -> Outcome {
+        let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
+        let arrival = new.arrival.take();
+        let refusal = arrival.as_deref().and_then(|arrival| self.check_arrival(queue, arrival));
+        if let Some(outcome) =
+            refusal.or_else(|| self.find_duplicate(queue, &new, options.replaces))
+        {
+            return outcome;
+        }
+        let Some(number) = self.add(queue, (new, options), payload, held) else {
+            return Outcome::PartsMissing;
+        };
+        if lend {
+            self.lend(number, false);
+        }
+        let State { receipts, now, .. } = &mut *self.state;
+        match arrival.as_deref() {
+            Some(Arrival::Moved { origin, keep, .. }) => receipts.add(*origin, *now, *keep),
+            Some(Arrival::PassedOn { origin, .. }) => receipts.add(*origin, *now, KEEP_PASSED_ON),
+            None => {}
+        }
+        Outcome::Added
+    }
+
+    /// Returns the outcome for a job that has arrived before, or that must not move yet.
+    fn check_arrival(&mut self, queue: QueueNumber, arrival: &Arrival) -> Option<Outcome> {
+        let state = &mut *self.state;
+        match *arrival {
+            Arrival::Moved { origin, keep, .. } if state.receipts.has(origin) => {
+                // The receipt that was found may be another disk's, and expire before this one has let go of the job.
+                state.receipts.add(origin, state.now, keep);
+                Some(Outcome::Moved)
+            }
+            Arrival::Moved { after, .. } => {
+                after.filter(|after| !state.receipts.has(*after)).map(|_| Outcome::OutOfTurn)
+            }
+            Arrival::PassedOn { origin, within, is_repeat } => {
+                if !state.receipts.has_id_since(origin, state.now.saturating_sub(within)) {
+                    return None;
+                }
+                if is_repeat {
+                    return Some(Outcome::Moved);
+                }
+                // As on a keeper's disk, the id of a discarded job is free at once.
+                let is_done = state.jobs.by_id(queue, origin.id).is_none()
+                    && state.end_of(queue, origin.id, state.now) != Some(End::Cancelled);
+                is_done.then_some(Outcome::Known { id: origin.id, state: None })
+            }
+        }
+    }
+
+    fn find_duplicate(&self, queue: QueueNumber, new: &NewJob, replaces: bool) -> Option<Outcome> {
+        let State { jobs, remembered, now, .. } = &*self.state;
+        let known = |(_, job): (JobNumber, &Job)| Outcome::Known {
+            id: job.id(),
+            state: Some(job.phase.idle_state()),
+        };
+        let is_over = Outcome::Known { id: new.id, state: None };
+        let by_id = jobs.by_id(queue, new.id).map(known);
+        by_id
+            .or_else(|| remembered.get(queue, new.id, *now).map(|_| is_over))
+            .or_else(|| jobs.by_key(queue, new.unique.as_deref().filter(|_| !replaces)?).map(known))
+    }
+
+    /// Adds a job in place of the one that has its key. Returns `None` if some of the job's content is missing.
+    fn add(
+        &mut self,
+        queue: QueueNumber,
+        (new, options): (NewJob, PushOptions),
+        payload: u32,
+        held: Option<JobNumber>,
+    ) -> Option<JobNumber> {
+        let NewJob { id, delay, unique, remember, upload, past, .. } = new;
+        let parts = upload.map_or(Some(Vec::new()), |upload| self.state.uploads.take(upload))?;
+        let Some(number) = self.blobs.keep(payload as usize) else {
+            parts.into_iter().for_each(|part| self.blobs.release(part));
+            return None;
+        };
+        unique.as_deref().inspect(|key| self.free_key(queue, key, held));
+        let details = Details { unique, reason: None, parts, remember };
+        let mut job = Job {
+            id: id.0.to_le_bytes(),
+            queue,
+            pushed_at: self.wall,
+            phase: Phase::Waiting,
+            time: self.state.now,
+            attempts: 0,
+            misses: 0,
+            is_counted: false,
+            loans: 0,
+            details: (details != Details::default()).then(|| Box::new(details)),
+        };
+        schedule(&mut job, self.state.now, delay);
+        if let Some(past) = past {
+            (job.pushed_at, job.attempts) = (past.pushed_at, past.attempts);
+            job.set_reason(past.reason);
+            if past.is_failed {
+                (job.phase, job.time) = (Phase::Failed, self.state.now);
+            }
+        }
+        let PushOptions { priority, group, expires_in, .. } = options;
+        let expires = expires_in.map_or(Options::NEVER, |time| self.state.now.saturating_add(time));
+        let is_started = group.is_some() && job.attempts > 0 && job.phase != Phase::Failed;
+        let options = Options { priority, group, expires, is_started, is_cancelled: false };
+        self.state.jobs.insert(number, job, options);
+        self.tally(queue).pushed += 1;
+        Some(number)
+    }
+
+    /// Removes the job that has this key. If a worker may have it, or if it has failed, it only loses the key.
+    fn free_key(&mut self, queue: QueueNumber, key: &str, held: Option<JobNumber>) {
+        let Some((number, job)) = self.state.jobs.by_key(queue, key) else { return };
+        let is_idle = match job.phase {
+            Phase::Waiting | Phase::Delayed => true,
+            Phase::Lent => held == Some(number) || self.applied.lent.contains(&(queue, number)),
+            Phase::Failed => false,
+        };
+        if is_idle {
+            self.finish(number, End::Cancelled);
+        } else {
+            self.state.jobs.drop_key(number);
+        }
+    }
+
+    fn cancel(&mut self, queue: &Namespace, id: JobId, running: Option<JobNumber>) -> JobStatus {
+        let Some(queue) = self.state.number_of(queue) else { return JobStatus::Unknown };
+        match self.state.jobs.by_id(queue, id) {
+            Some((number, job)) if job.phase == Phase::Lent && running == Some(number) => {
+                self.state.jobs.update(number, |_, options| options.is_cancelled = true);
+                JobStatus::Running
+            }
+            Some((number, _)) => {
+                self.finish(number, End::Cancelled);
+                JobStatus::Cancelled
+            }
+            None => {
+                self.state.end_of(queue, id, self.state.now).map_or(JobStatus::Unknown, Into::into)
+            }
+        }
+    }
+
+    fn lend(&mut self, number: JobNumber, is_counted: bool) {
+        let Some(queue) = self.queue_if(number, &[Phase::Waiting]) else { return };
+        self.state.jobs.update(number, |job, _| {
+            (job.phase, job.is_counted, job.loans) =
+                (Phase::Lent, is_counted, job.loans.wrapping_add(1));
+        });
+        self.applied.lent.push((queue, number));
+    }
+
+    fn take_back(&mut self, number: JobNumber, how: Return) {
+        let Some(queue) = self.queue_if(number, &[Phase::Lent]) else { return };
+        if self.state.jobs.options(number).is_cancelled {
+            self.finish(number, End::Cancelled);
+            return;
+        }
+        self.on_settled(queue);
+        let (now, tally) = (self.state.now, self.tally(queue));
+        tally.attempts_failed +=
+            u64::from(matches!(how, Return::Retry { .. } | Return::Fail { .. }));
+        tally.failed += u64::from(matches!(how, Return::Fail { .. }));
+        let end_attempt = |job: &mut Job, reason| {
+            (job.attempts, job.misses) = (job.attempts.saturating_add(1), 0);
+            job.set_reason(Some(reason));
+        };
+        let is_started = |before| match &how {
+            Return::Unbegun => before,
+            Return::Fail { .. } => false,
+            _ => true,
+        };
+        let is_started = is_started(self.state.jobs.options(number).is_started);
+        let settle = |job: &mut Job| match how {
+            Return::Snoozed { delay } => schedule(job, now, delay),
+            Return::Unbegun => job.phase = Phase::Waiting,
+            Return::Missing => {
+                (job.phase, job.misses) = (Phase::Waiting, job.misses.saturating_add(1))
+            }
+            Return::Unreadable { delay } => {
+                job.set_reason(Some(UNREADABLE.into()));
+                schedule(job, now, delay);
+            }
+            Return::Retry { delay, reason } => {
+                end_attempt(job, reason);
+                schedule(job, now, delay);
+            }
+            Return::Fail { reason } => {
+                end_attempt(job, reason);
+                (job.phase, job.time) = (Phase::Failed, now);
+            }
+        };
+        self.state.jobs.update(number, |job, options| {
+            options.is_started = is_started && options.group.is_some();
+            settle(job);
+        });
+    }
+
+    /// Notes that a loan has ended, so that the next leader knows how long ago the last job of the queue began.
+    fn on_settled(&mut self, queue: QueueNumber) {
+        if let Some(throttle) = self.state.throttles.get_mut(&queue) {
+            throttle.settled_at = Some(self.state.now);
+        }
+    }
+
+    fn retry(&mut self, number: JobNumber) -> bool {
+        let now = self.state.now;
+        let is_found = self.queue_if(number, &[Phase::Failed, Phase::Delayed]).is_some();
+        if is_found {
+            self.state.jobs.update(number, |job, options| {
+                (job.attempts, job.misses, options.expires) = (0, 0, Options::NEVER);
+                job.set_reason(None);
+                schedule(job, now, 0);
+            });
+        }
+        is_found
+    }
+
+    /// Removes a job in any phase, as a worker that was considered lost can still complete it.
+    fn finish(&mut self, number: JobNumber, end: End) -> bool {
+        let state = &mut *self.state;
+        let Some(job) = state.jobs.remove(number) else { return false };
+        job.blobs(number).for_each(|blob| self.blobs.release(blob));
+        let keep = state.queues.get(&job.queue).map_or(0, |queue| queue.settings.keep_outcomes());
+        state.outcomes.insert((job.queue, job.id), end, state.now.saturating_add(keep));
+        if let Some(details) = job.details.filter(|details| details.remember > 0) {
+            let until = state.now.saturating_add(details.remember).saturating_add(1);
+            state.remembered.insert((job.queue, job.id), end, until);
+        }
+        if job.phase == Phase::Lent {
+            self.on_settled(job.queue);
+        }
+        let tally = self.tally(job.queue);
+        *match end {
+            End::Done => &mut tally.done,
+            End::Cancelled => &mut tally.cancelled,
+            End::Expired => &mut tally.expired,
+        } += 1;
+        true
+    }
+
+    /// Removes expired jobs, makes delayed ones ready, and forgets what is too old.
+    fn expire(&mut self) {
+        let now = self.state.now;
+        for _ in 0..MAX_EXPIRIES {
+            let Some((_, number)) = self.state.jobs.first_expiry().filter(|(at, _)| *at <= now)
+            else {
+                break;
+            };
+            self.finish(number, End::Expired);
+        }
+        for _ in 0..MAX_EXPIRIES {
+            let Some((_, number)) = self.state.jobs.first_due().filter(|(due, _)| *due <= now)
+            else {
+                break;
+            };
+            self.queue_if(number, &[Phase::Delayed]);
+            self.state.jobs.update(number, |job, _| job.phase = Phase::Waiting);
+        }
+        while let Some((_, upload)) = self.state.uploads.first_due().filter(|(due, _)| *due <= now)
+        {
+            self.state.uploads.abandon(upload, self.blobs);
+        }
+        self.state.outcomes.prune(now, MAX_EXPIRIES, MAX_OUTCOMES);
+        self.state.remembered.prune(now, MAX_EXPIRIES, usize::MAX);
+        self.state.receipts.prune(now, MAX_EXPIRIES);
+    }
+
+    /// Returns the queue of a job that is in one of these phases, and notes that the queue changes.
+    fn queue_if(&mut self, number: JobNumber, phases: &[Phase]) -> Option<QueueNumber> {
+        let queue = self.state.jobs.get(number).filter(|job| phases.contains(&job.phase))?.queue;
+        self.tally(queue);
+        Some(queue)
+    }
+
+    /// Notes that a queue changes, and returns its counts for this entry.
+    fn tally(&mut self, queue: QueueNumber) -> &mut Tally {
+        self.applied.changed.entry(queue).or_default()
+    }
+}
+
+/// Makes a job ready after a delay.
+fn schedule(job: &mut Job, now: Millis, delay: Millis) {
+    (job.phase, job.time) = match delay {
+        0 => (Phase::Waiting, now),
+        // `now` is rounded down.
+        _ => (Phase::Delayed, now.saturating_add(delay).saturating_add(1)),
+    };
+}
+
+fn changed(
+    jobs: Vec<JobNumber>,
+    rest: Option<Cursor>,
+    mut change: impl FnMut(JobNumber) -> bool,
+) -> Outcome {
+    Outcome::Changed { jobs: jobs.into_iter().filter(|job| change(*job)).count() as u32, rest }
+}

@@ -1,0 +1,139 @@
+//! Writes the state to a checkpoint, and reads it back.
+//!
+//! A checkpoint is a sequence of frames, each a length of four bytes and a value. The format and the [`Head`] come
+//! first. Each list follows in frames of a few items, and ends with an empty frame.
+//!
+//! If there are limits, schedules or jobs with options, the first frame is [`EXTENDED`] instead. Lists of the limits and
+//! of the schedules then precede that of the jobs, in which each job is followed by its options, if it has any.
+
+use std::io::{self, Read, Write};
+
+use dchan_raft::internal::Frozen;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{Job, Options, Queue, QueueNumber, State, Throttle};
+use crate::entry::{FORMAT, Millis, check_format};
+
+/// Marks a checkpoint of format 1 that has the optional parts.
+const EXTENDED: u32 = 0x100 | FORMAT;
+
+const ITEMS_PER_FRAME: usize = 256;
+/// Exceeds the size of so many items of any list.
+const MAX_FRAME_LEN: u32 = 32 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct Head {
+    now: Millis,
+    entries: u64,
+    next_queue: QueueNumber,
+    evicted_until: u64,
+}
+
+/// Takes a copy of the state. The large collections are copy-on-write, so that is quick.
+pub(super) fn freeze(state: &State) -> Frozen {
+    let State { now, entries, next_queue, .. } = *state;
+    let head = Head { now, entries, next_queue, evicted_until: state.sessions.evicted_until };
+    let (queues, jobs) = (state.queues.clone(), state.jobs.table().clone());
+    let (outcomes, remembered) = (state.outcomes.ends().clone(), state.remembered.ends().clone());
+    let (sessions, uploads) = (state.sessions.all().clone(), state.uploads.clone());
+    let receipts = state.receipts.all().clone();
+    let (throttles, schedules) = (state.throttles.clone(), state.schedules.clone());
+    let options = state.jobs.all_options().clone();
+    let is_extended = !(throttles.is_empty() && schedules.is_empty() && options.is_empty());
+    Box::new(move |to| {
+        write_frame(to, if is_extended { &EXTENDED } else { &FORMAT })?;
+        write_frame(to, &head)?;
+        write_list(to, queues.iter())?;
+        if is_extended {
+            write_list(to, throttles.iter())?;
+            write_list(to, schedules.iter())?;
+            write_list(to, jobs.iter().map(|(number, job)| (number, job, options.get(number))))?;
+        } else {
+            write_list(to, jobs.iter())?;
+        }
+        write_list(to, outcomes.iter())?;
+        write_list(to, remembered.iter())?;
+        write_list(to, sessions.iter())?;
+        write_list(to, uploads.0.iter())?;
+        write_list(to, receipts.iter())
+    })
+}
+
+pub(super) fn load(from: &mut dyn Read) -> io::Result<State> {
+    let format = read_frame(from)?;
+    check_format(if format == EXTENDED { FORMAT } else { format })?;
+    let Head { now, entries, next_queue, evicted_until } = read_frame(from)?;
+    let mut state = State { now, entries, next_queue, ..State::default() };
+    state.sessions.evicted_until = evicted_until;
+    read_list(from, |(number, queue): (QueueNumber, Queue)| {
+        state.names.insert(queue.name.clone(), number);
+        state.queues.insert(number, queue);
+    })?;
+    if format == EXTENDED {
+        read_list(from, |(queue, throttle): (QueueNumber, Throttle)| {
+            state.jobs.set_group_limit(queue, throttle.limits.per_group);
+            state.throttles.insert(queue, throttle);
+        })?;
+        read_list(from, |(key, schedule)| _ = state.schedules.insert(key, schedule))?;
+    }
+    let mut is_consistent = state.throttles.values().all(|it| it.limits.check().is_ok());
+    let mut add = |(number, job, options): (u64, Job, Option<Options>)| {
+        is_consistent &= number >= state.jobs.end() && state.queues.contains_key(&job.queue);
+        if is_consistent {
+            state.jobs.insert(number, job, options.unwrap_or_default());
+        }
+    };
+    match format {
+        EXTENDED => read_list(from, add)?,
+        _ => read_list(from, |(number, job)| add((number, job, None)))?,
+    }
+    read_list(from, |((until, key), end)| state.outcomes.insert(key, end, until))?;
+    read_list(from, |((until, key), end)| state.remembered.insert(key, end, until))?;
+    read_list(from, |(id, session)| state.sessions.insert(id, session))?;
+    read_list(from, |(id, parts)| _ = state.uploads.0.insert(id, parts))?;
+    read_list(from, |(job, receipt)| state.receipts.insert(job, receipt))?;
+    is_consistent.then_some(state).ok_or_else(malformed)
+}
+
+fn write_list<T: Serialize>(
+    to: &mut dyn Write,
+    mut items: impl Iterator<Item = T>,
+) -> io::Result<()> {
+    loop {
+        let frame: Vec<T> = items.by_ref().take(ITEMS_PER_FRAME).collect();
+        write_frame(to, &frame)?;
+        if frame.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+fn read_list<T: DeserializeOwned>(from: &mut dyn Read, mut add: impl FnMut(T)) -> io::Result<()> {
+    loop {
+        let frame: Vec<T> = read_frame(from)?;
+        if frame.is_empty() {
+            return Ok(());
+        }
+        frame.into_iter().for_each(&mut add);
+    }
+}
+
+fn write_frame(to: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
+    let bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let len = u32::try_from(bytes.len()).ok().filter(|len| *len <= MAX_FRAME_LEN);
+    to.write_all(&len.ok_or_else(malformed)?.to_le_bytes())?;
+    to.write_all(&bytes)
+}
+
+fn read_frame<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
+    let mut len = [0; 4];
+    from.read_exact(&mut len)?;
+    let len = Some(u32::from_le_bytes(len)).filter(|len| *len <= MAX_FRAME_LEN);
+    let mut bytes = vec![0; len.ok_or_else(malformed)? as usize];
+    from.read_exact(&mut bytes)?;
+    dchan_core::decode(&bytes).ok_or_else(malformed)
+}
+
+fn malformed() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the state of the replicated queues is malformed")
+}

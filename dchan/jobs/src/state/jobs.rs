@@ -1,0 +1,360 @@
+//! The unfinished jobs of all queues, and the indexes that find them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    iter::successors,
+};
+
+use dchan_core::JobId;
+use dchan_raft::internal::SeqMap;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    QueueNumber,
+    id_index::IdIndex,
+    number_set::NumberSet,
+    ready::{GroupKey, Ready, Standing, group_key},
+};
+use crate::{
+    JobState, Priority,
+    entry::{JobNumber, Millis},
+    mix::mix,
+};
+
+/// An unfinished job, without its content.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Job {
+    /// A `u128` would add padding to each job.
+    pub(super) id: [u8; 16],
+    pub(crate) queue: QueueNumber,
+    /// The time of the push, in seconds since 1970.
+    pub(crate) pushed_at: u32,
+    pub(crate) phase: Phase,
+    /// When a delayed job is due, when a failed one has failed, and otherwise when it became ready.
+    pub(crate) time: Millis,
+    /// The number of attempts that have ended.
+    pub(crate) attempts: u8,
+    /// How often new leaders have found the job at no worker, since its last attempt.
+    pub(crate) misses: u8,
+    /// Whether the present loan counts as an attempt even if the job is missing afterwards.
+    pub(crate) is_counted: bool,
+    /// How often the job has been lent.
+    pub(super) loans: u32,
+    pub(super) details: Option<Box<Details>>,
+}
+
+/// The state of a job in the log. Only the leader knows which of the lent jobs are running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    Waiting,
+    Delayed,
+    Lent,
+    Failed,
+}
+
+/// What most jobs do not have.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Details {
+    pub(super) unique: Option<Box<str>>,
+    /// Why the last attempt failed.
+    pub(super) reason: Option<Box<str>>,
+    /// The blobs that precede the job's own.
+    pub(super) parts: Vec<u64>,
+    pub(super) remember: Millis,
+}
+
+/// When a job may begin. Most jobs have the default, which takes no memory.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Options {
+    pub(crate) priority: Priority,
+    pub(crate) group: Option<Box<str>>,
+    /// The time from which on the job does not begin.
+    pub(crate) expires: Millis,
+    /// The job has a group and may have begun, and has not failed for good since.
+    pub(crate) is_started: bool,
+    /// The job was cancelled while a worker had it.
+    pub(crate) is_cancelled: bool,
+}
+
+static NO_OPTIONS: Options = Options {
+    priority: Priority::Normal,
+    group: None,
+    expires: Options::NEVER,
+    is_started: false,
+    is_cancelled: false,
+};
+
+/// The unfinished jobs. Checkpoints contain only the two tables, from which the indexes are rebuilt.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    table: SeqMap<Job>,
+    options: SeqMap<Options>,
+    /// Exceeds the numbers of all jobs in the table.
+    end: JobNumber,
+    ids: IdIndex,
+    keys: HashMap<(QueueNumber, Box<str>), JobNumber>,
+    phases: BTreeMap<(QueueNumber, Phase), NumberSet>,
+    due: BTreeSet<(Millis, JobNumber)>,
+    /// The waiting and delayed jobs that can expire.
+    expiries: BTreeSet<(Millis, JobNumber)>,
+    cancelled: BTreeSet<JobNumber>,
+    ready: Ready,
+}
+
+/// All that the indexes which change know of a job.
+#[derive(Clone, Copy, PartialEq)]
+struct Indexed {
+    standing: Standing,
+    time: Millis,
+    expires: Millis,
+    is_cancelled: bool,
+}
+
+impl Options {
+    pub(crate) const NEVER: Millis = Millis::MAX;
+
+    pub(crate) fn group_key(&self) -> GroupKey {
+        group_key(self.group.as_deref())
+    }
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        NO_OPTIONS.clone()
+    }
+}
+
+impl Indexed {
+    fn of(job: &Job, options: &Options) -> Self {
+        let Options { priority, expires, is_started, is_cancelled, .. } = *options;
+        let standing = Standing { phase: job.phase, priority, is_started };
+        Self { standing, time: job.time, expires, is_cancelled }
+    }
+
+    fn can_expire(&self) -> bool {
+        self.expires != Options::NEVER
+            && matches!(self.standing.phase, Phase::Waiting | Phase::Delayed)
+    }
+}
+
+impl Phase {
+    pub(crate) const ALL: [Self; 4] = [Self::Waiting, Self::Delayed, Self::Lent, Self::Failed];
+
+    /// Returns the state that users see for a job that is not running.
+    pub(crate) fn idle_state(self) -> JobState {
+        match self {
+            Self::Waiting | Self::Lent => JobState::Waiting,
+            Self::Delayed => JobState::Delayed,
+            Self::Failed => JobState::Failed,
+        }
+    }
+}
+
+impl Job {
+    pub(crate) fn id(&self) -> JobId {
+        JobId(u128::from_le_bytes(self.id))
+    }
+
+    pub(crate) fn unique(&self) -> Option<&str> {
+        self.details.as_ref()?.unique.as_deref()
+    }
+
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.details.as_ref()?.reason.as_deref()
+    }
+
+    /// Returns the blobs with the content of the job that has this number, in order.
+    pub(crate) fn blobs(&self, number: JobNumber) -> impl Iterator<Item = u64> {
+        self.details.iter().flat_map(|details| details.parts.iter().copied()).chain([number])
+    }
+
+    /// Returns a number that identifies the present loan of the job among all loans of jobs with its id. Workers
+    /// remember outcomes under it, so it must be the same in all versions.
+    pub(crate) fn stamp(&self, number: JobNumber) -> u64 {
+        mix(mix(number) ^ (u64::from(self.pushed_at) << 32 | u64::from(self.loans)))
+    }
+
+    pub(super) fn set_reason(&mut self, reason: Option<Box<str>>) {
+        if reason.is_some() || self.details.is_some() {
+            self.details.get_or_insert_default().reason = reason;
+        }
+    }
+}
+
+impl Jobs {
+    pub(crate) fn get(&self, number: JobNumber) -> Option<&Job> {
+        self.table.get(number)
+    }
+
+    pub(crate) fn options(&self, number: JobNumber) -> &Options {
+        self.options.get(number).unwrap_or(&NO_OPTIONS)
+    }
+
+    pub(crate) fn ready(&self) -> &Ready {
+        &self.ready
+    }
+
+    /// Returns the lent jobs that are cancelled.
+    pub(crate) fn cancelled(&self) -> &BTreeSet<JobNumber> {
+        &self.cancelled
+    }
+
+    pub(crate) fn by_id(&self, queue: QueueNumber, id: JobId) -> Option<(JobNumber, &Job)> {
+        let key = (queue, id.0.to_le_bytes());
+        let numbers = self.ids.candidates(key).flat_map(|low| self.numbers_ending_in(low));
+        let mut jobs = numbers.filter_map(|number| Some((number, self.get(number)?)));
+        jobs.find(|(_, job)| (job.queue, job.id) == key)
+    }
+
+    /// Iterates over the numbers that have this lower half, and the upper half of any job. That is usually one.
+    fn numbers_ending_in(&self, low: u32) -> impl Iterator<Item = JobNumber> {
+        let high_from = |first| self.table.iter_from(first).next().map(|(number, _)| number >> 32);
+        let highs =
+            successors(high_from(0), move |high| high_from((high + 1).checked_mul(1 << 32)?));
+        highs.map(move |high| high << 32 | u64::from(low))
+    }
+
+    pub(crate) fn by_key(&self, queue: QueueNumber, key: &str) -> Option<(JobNumber, &Job)> {
+        let number = *self.keys.get(&(queue, key.into()))?;
+        Some((number, self.get(number)?))
+    }
+
+    /// Iterates over the jobs of a queue that are in this phase, from the number `first` on.
+    pub(crate) fn in_phase(
+        &self,
+        queue: QueueNumber,
+        phase: Phase,
+        first: JobNumber,
+    ) -> impl DoubleEndedIterator<Item = JobNumber> {
+        self.phases.get(&(queue, phase)).into_iter().flat_map(move |all| all.iter_from(first))
+    }
+
+    pub(crate) fn count(&self, queue: QueueNumber, phase: Phase) -> usize {
+        self.phases.get(&(queue, phase)).map_or(0, NumberSet::len)
+    }
+
+    /// Returns a number that exceeds those of all jobs.
+    pub(crate) fn end(&self) -> JobNumber {
+        self.end
+    }
+
+    /// Returns the delayed job that is due first.
+    pub(super) fn first_due(&self) -> Option<(Millis, JobNumber)> {
+        self.due.first().copied()
+    }
+
+    /// Returns the waiting or delayed job that expires first.
+    pub(super) fn first_expiry(&self) -> Option<(Millis, JobNumber)> {
+        self.expiries.first().copied()
+    }
+
+    pub(super) fn all_options(&self) -> &SeqMap<Options> {
+        &self.options
+    }
+
+    pub(super) fn table(&self) -> &SeqMap<Job> {
+        &self.table
+    }
+
+    /// Adds a job, whose number, id and key must be free.
+    pub(super) fn insert(&mut self, number: JobNumber, job: Job, options: Options) {
+        let place = (job.queue, options.group_key(), number);
+        self.reindex(place, None, Some(Indexed::of(&job, &options)));
+        if let Some(key) = job.unique() {
+            self.keys.insert((job.queue, key.into()), number);
+        }
+        self.ids.insert((job.queue, job.id), number);
+        self.table.insert(number, job);
+        if options != NO_OPTIONS {
+            self.options.insert(number, options);
+        }
+        self.end = self.end.max(number.saturating_add(1));
+    }
+
+    /// Changes a job, but not its queue, its id, its key or its group.
+    pub(super) fn update(
+        &mut self,
+        number: JobNumber,
+        change: impl FnOnce(&mut Job, &mut Options),
+    ) {
+        let Some(job) = self.table.get_mut(number) else { return };
+        let mut default = Options::default();
+        let options = self.options.get_mut(number).unwrap_or(&mut default);
+        let (place, before) = ((job.queue, options.group_key(), number), Indexed::of(job, options));
+        change(job, options);
+        let after = Indexed::of(job, options);
+        if default != NO_OPTIONS {
+            self.options.insert(number, default);
+        }
+        self.reindex(place, Some(before), Some(after));
+    }
+
+    /// Frees the unique key of a job, which stays in its queue.
+    pub(super) fn drop_key(&mut self, number: JobNumber) {
+        let Some(job) = self.table.get_mut(number) else { return };
+        if let Some(key) = job.details.as_mut().and_then(|details| details.unique.take()) {
+            self.keys.remove(&(job.queue, key));
+        }
+    }
+
+    pub(super) fn remove(&mut self, number: JobNumber) -> Option<Job> {
+        let job = self.table.remove(number)?;
+        let options = self.options.remove(number).unwrap_or_default();
+        let place = (job.queue, options.group_key(), number);
+        self.reindex(place, Some(Indexed::of(&job, &options)), None);
+        if let Some(key) = job.unique() {
+            self.keys.remove(&(job.queue, key.into()));
+        }
+        self.ids.remove((job.queue, job.id), number);
+        Some(job)
+    }
+
+    pub(super) fn set_group_limit(&mut self, queue: QueueNumber, limit: Option<u32>) {
+        self.ready.set_limit(queue, limit);
+    }
+
+    /// Drops the indexes of a queue that has no jobs.
+    pub(super) fn forget_queue(&mut self, queue: QueueNumber) {
+        self.phases.retain(|(of, _), _| *of != queue);
+        self.ready.forget_queue(queue);
+    }
+
+    fn reindex(
+        &mut self,
+        place @ (queue, _, number): (QueueNumber, GroupKey, JobNumber),
+        before: Option<Indexed>,
+        after: Option<Indexed>,
+    ) {
+        before.inspect(|before| self.leave(queue, number, before));
+        after.inspect(|after| self.enter(queue, number, after));
+        self.ready.update(place, before.map(|it| it.standing), after.map(|it| it.standing));
+    }
+
+    fn enter(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {
+        self.phases.entry((queue, job.standing.phase)).or_default().insert(number);
+        if job.standing.phase == Phase::Delayed {
+            self.due.insert((job.time, number));
+        }
+        if job.can_expire() {
+            self.expiries.insert((job.expires, number));
+        }
+        if job.is_cancelled {
+            self.cancelled.insert(number);
+        }
+    }
+
+    fn leave(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {
+        if let Some(all) = self.phases.get_mut(&(queue, job.standing.phase)) {
+            all.remove(number);
+        }
+        if job.standing.phase == Phase::Delayed {
+            self.due.remove(&(job.time, number));
+        }
+        if job.can_expire() {
+            self.expiries.remove(&(job.expires, number));
+        }
+        if job.is_cancelled {
+            self.cancelled.remove(&number);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The state machine of all replicated queues. It reads no clock, no file and no random number.
+//!
+//! Every member must reach the same state from the same entries. So the limits and rules in this module are part of
+//! the format, and change only with its version.
+
+mod apply;
+mod checkpoint;
+mod history;
+mod id_index;
+mod jobs;
+mod number_set;
+mod ready;
+mod receipts;
+#[cfg(test)]
+mod recorded_tests;
+mod schedules;
+mod sessions;
+#[cfg(test)]
+mod tests;
+mod uploads;
+
+use std::{collections::BTreeMap, io, ops::Bound, time::Duration};
+
+use dchan_core::{JobId, Namespace};
+use dchan_raft::internal::{Blobs, Frozen, StateMachine};
+use serde::{Deserialize, Serialize};
+
+use self::{history::History, receipts::Receipts, sessions::Sessions, uploads::Uploads};
+use crate::{
+    entry::{BatchId, Entry, FORMAT, Millis, Settings},
+    limits::Limits,
+};
+
+#[cfg(test)]
+pub(crate) use self::ready::Standing;
+pub(crate) use self::{
+    apply::{Applied, MAX_QUEUES, Tally},
+    history::End,
+    jobs::{Job, Jobs, Options, Phase},
+    ready::{GroupKey, Ready, UNGROUPED, group_key},
+    schedules::{MAX_SCHEDULES, Schedule, ScheduleKey, Schedules},
+    sessions::Verdict,
+};
+
+/// Identifies a queue within the group. The number of a deleted queue is not used again.
+pub(crate) type QueueNumber = u32;
+
+#[derive(Default)]
+pub(crate) struct State {
+    /// The time of the last entry.
+    now: Millis,
+    /// The number of entries so far.
+    entries: u64,
+    queues: BTreeMap<QueueNumber, Queue>,
+    names: BTreeMap<Namespace, QueueNumber>,
+    next_queue: QueueNumber,
+    jobs: Jobs,
+    /// How the last jobs have ended. Their number is limited.
+    outcomes: History,
+    /// How the jobs have ended whose ids stay taken. Like jobs, they are never evicted.
+    remembered: History,
+    sessions: Sessions,
+    uploads: Uploads,
+    receipts: Receipts,
+    /// Only for the queues that have limits.
+    throttles: BTreeMap<QueueNumber, Throttle>,
+    schedules: Schedules,
+}
+
+/// The limits of a queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Throttle {
+    pub(crate) limits: Limits,
+    /// When the last loan of a job ended. No job has begun since, unless it is lent now.
+    pub(crate) settled_at: Option<Millis>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Queue {
+    pub(crate) name: Namespace,
+    pub(crate) settings: Settings,
+    pub(crate) is_paused: bool,
+}
+
+impl State {
+    pub(crate) fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+
+    pub(crate) fn queue(&self, number: QueueNumber) -> Option<&Queue> {
+        self.queues.get(&number)
+    }
+
+    pub(crate) fn throttle(&self, queue: QueueNumber) -> Throttle {
+        self.throttles.get(&queue).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn schedules(&self) -> &Schedules {
+        &self.schedules
+    }
+
+    /// Iterates over the schedules of a queue, in the order of their names.
+    pub(crate) fn schedules_of(
+        &self,
+        queue: QueueNumber,
+    ) -> impl Iterator<Item = (&ScheduleKey, &Schedule)> {
+        self.schedules.range((queue, Box::default())..).take_while(move |(key, _)| key.0 == queue)
+    }
+
+    pub(crate) fn number_of(&self, name: &Namespace) -> Option<QueueNumber> {
+        self.names.get(name).copied()
+    }
+
+    /// Returns a number that rises whenever a queue is created or deleted.
+    pub(crate) fn generation(&self) -> u64 {
+        (2 * u64::from(self.next_queue)).saturating_sub(self.queues.len() as u64)
+    }
+
+    /// Iterates over the queues whose names follow `after`, in the order of their names.
+    pub(crate) fn queues_after(
+        &self,
+        after: Option<&Namespace>,
+    ) -> impl Iterator<Item = QueueNumber> {
+        let first = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.names.range::<Namespace, _>((first, Bound::Unbounded)).map(|(_, number)| *number)
+    }
+
+    /// Returns how the last job with this id has ended, if that is still known at the time `now`.
+    pub(crate) fn end_of(&self, queue: QueueNumber, id: JobId, now: Millis) -> Option<End> {
+        self.remembered.get(queue, id, now).or_else(|| self.outcomes.get(queue, id, now))
+    }
+
+    /// Returns the time from which an entry would change the state, even an empty one.
+    pub(crate) fn next_due(&self) -> Option<Millis> {
+        let all = [self.jobs.first_due(), self.jobs.first_expiry(), self.uploads.first_due()];
+        all.into_iter().flatten().map(|(due, _)| due).min()
+    }
+
+    /// Returns whether the next entry would apply the steps of this batch.
+    pub(crate) fn is_new(&self, batch: BatchId) -> bool {
+        self.sessions.check(batch).is_none()
+    }
+}
+
+impl StateMachine for State {
+    const VERSION: u32 = FORMAT;
+
+    type Output = Applied;
+
+    fn apply(
+        &mut self,
+        command: &[u8],
+        now: Duration,
+        blobs: &mut dyn Blobs,
+    ) -> io::Result<Applied> {
+        Ok(apply::apply(self, Entry::decode(command)?, group_time(now), blobs))
+    }
+
+    fn freeze(&self) -> Frozen {
+        checkpoint::freeze(self)
+    }
+
+    fn load(from: &mut dyn io::Read) -> io::Result<Self> {
+        checkpoint::load(from)
+    }
+}
+
+/// Converts a time of the group. It is rounded down, so that nothing is due too early.
+pub(crate) fn group_time(now: Duration) -> Millis {
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}

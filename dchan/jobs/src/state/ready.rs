@@ -1,0 +1,269 @@
+//! The index of the jobs that may be lent, by priority and by group.
+//!
+//! It is derived from the jobs, so it is not part of the format. A group has no record of its own, only entries for its
+//! jobs, and a group that is at its limit costs nothing until one of its jobs changes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hasher},
+    ops::Bound::{Excluded, Included},
+};
+
+use super::{Phase, QueueNumber, number_set::NumberSet};
+use crate::{Priority, entry::JobNumber};
+
+/// The hash of a group's name. Groups take turns in the order of their keys.
+pub(crate) type GroupKey = u64;
+
+/// The jobs without a group take turns like one group, which has no limit.
+pub(crate) const UNGROUPED: GroupKey = 0;
+
+/// What the index knows of a job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub(crate) phase: Phase,
+    pub(crate) priority: Priority,
+    pub(crate) is_started: bool,
+}
+
+/// The part of a job in its group. Those that can hold up the group sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    Lent,
+    /// It has begun, and waits for the time of its next attempt.
+    Backoff,
+    /// It has begun, and is ready for its next attempt. Such a job is also listed as `Waiting`.
+    Resumed(Priority),
+    Waiting(Priority),
+}
+
+#[derive(Default)]
+pub(crate) struct Ready {
+    /// The waiting jobs with (`true`) and without a group.
+    waiting: BTreeMap<(QueueNumber, Priority, bool), NumberSet>,
+    members: BTreeSet<(QueueNumber, GroupKey, Role, JobNumber)>,
+    /// The groups that have a job which may be lent, under the priority of that job.
+    heads: BTreeSet<(QueueNumber, Priority, GroupKey)>,
+    /// The sizes of the groups with more than one member.
+    sizes: BTreeMap<(QueueNumber, GroupKey), usize>,
+    /// How many jobs of one group may be lent at a time.
+    limits: BTreeMap<QueueNumber, u32>,
+}
+
+pub(crate) fn group_key(name: Option<&str>) -> GroupKey {
+    name.map_or(UNGROUPED, |name| {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(name.as_bytes());
+        hasher.finish().max(UNGROUPED + 1)
+    })
+}
+
+impl Ready {
+    /// Returns the highest priority of the jobs that may be lent.
+    pub(crate) fn best(&self, queue: QueueNumber) -> Option<Priority> {
+        let grouped = self.heads.range((queue, Priority::High, 0)..).next();
+        let grouped = grouped.filter(|head| head.0 == queue).map(|head| head.1);
+        Priority::ALL.into_iter().find(|it| Some(*it) == grouped || self.has_ungrouped(queue, *it))
+    }
+
+    /// Returns the highest priority of the waiting jobs of a group, whether or not its limit lets them be lent.
+    pub(crate) fn best_of_group(&self, queue: QueueNumber, group: GroupKey) -> Option<Priority> {
+        match self.members(queue, group, Role::Waiting(Priority::High)).next()? {
+            (Role::Waiting(priority), _) => Some(priority),
+            _ => None,
+        }
+    }
+
+    /// Iterates once over the groups whose next job has this priority, and begins after the group `last`.
+    pub(crate) fn groups(
+        &self,
+        queue: QueueNumber,
+        priority: Priority,
+        last: GroupKey,
+    ) -> impl Iterator<Item = GroupKey> {
+        let key = |group| (queue, priority, group);
+        let later = self.heads.range((Excluded(key(last)), Included(key(GroupKey::MAX))));
+        let earlier = self.heads.range(key(UNGROUPED)..=key(last));
+        let best = Priority::ALL.into_iter().find(|it| self.has_ungrouped(queue, *it));
+        let ungrouped = (best == Some(priority)).then_some(UNGROUPED);
+        later.map(|head| head.2).chain(ungrouped).chain(earlier.map(|head| head.2))
+    }
+
+    /// Iterates over the jobs of a group that may be lent together, in their order.
+    pub(crate) fn jobs(
+        &self,
+        queue: QueueNumber,
+        group: GroupKey,
+    ) -> impl Iterator<Item = (Priority, JobNumber)> {
+        let ungrouped = Priority::ALL.into_iter().filter(move |_| group == UNGROUPED);
+        let ungrouped = ungrouped.flat_map(move |priority| {
+            let all = self.waiting.get(&(queue, priority, false)).into_iter();
+            all.flat_map(|all| all.iter_from(0)).map(move |job| (priority, job))
+        });
+        let grouped = (group != UNGROUPED).then(|| self.grouped(queue, group));
+        ungrouped.chain(grouped.into_iter().flatten())
+    }
+
+    fn grouped(
+        &self,
+        queue: QueueNumber,
+        group: GroupKey,
+    ) -> impl Iterator<Item = (Priority, JobNumber)> {
+        let waiting = Role::Waiting(Priority::High);
+        let (first, most) = match self.limits.get(&queue).map(|limit| *limit as usize) {
+            None => (waiting, usize::MAX),
+            // A job that has begun holds up its group until it is over, which keeps the order.
+            Some(1) => (Role::Lent, 1),
+            Some(limit) => {
+                let all = self.members(queue, group, Role::Lent).take(limit);
+                (waiting, limit - all.take_while(|(role, _)| *role == Role::Lent).count())
+            }
+        };
+        self.members(queue, group, first).take(most).map_while(|(role, job)| match role {
+            Role::Resumed(priority) | Role::Waiting(priority) => Some((priority, job)),
+            Role::Lent | Role::Backoff => None,
+        })
+    }
+
+    /// Returns a job of the group that is lent, waits, or is between two attempts.
+    pub(crate) fn any_member(&self, queue: QueueNumber, group: GroupKey) -> Option<JobNumber> {
+        self.members(queue, group, Role::Lent).next().map(|(_, job)| job)
+    }
+
+    /// Returns the number of waiting jobs with this priority, and the one that was pushed first.
+    pub(crate) fn waiting(
+        &self,
+        queue: QueueNumber,
+        priority: Priority,
+    ) -> (usize, Option<JobNumber>) {
+        let sets =
+            || [false, true].into_iter().filter_map(|it| self.waiting.get(&(queue, priority, it)));
+        (sets().map(NumberSet::len).sum(), sets().filter_map(|all| all.iter_from(0).next()).min())
+    }
+
+    /// Returns the largest groups with their numbers of members, the largest first.
+    pub(crate) fn largest(&self, queue: QueueNumber, most: usize) -> Vec<(usize, GroupKey)> {
+        let single = self.members.range((queue, UNGROUPED, Role::Lent, 0)..).take(most);
+        let single = single.filter(|it| it.0 == queue && !self.sizes.contains_key(&(queue, it.1)));
+        let large = self.sizes.range((queue, UNGROUPED)..=(queue, GroupKey::MAX));
+        let mut largest = BTreeSet::new();
+        for group in
+            large.map(|((_, group), size)| (*size, *group)).chain(single.map(|it| (1, it.1)))
+        {
+            if largest.len() < most || largest.first().is_some_and(|least| group > *least) {
+                largest.insert(group);
+            }
+            if largest.len() > most {
+                largest.pop_first();
+            }
+        }
+        largest.into_iter().rev().collect()
+    }
+
+    /// Records that a job has changed. A standing of `None` means that it does not exist.
+    pub(crate) fn update(
+        &mut self,
+        (queue, group, job): (QueueNumber, GroupKey, JobNumber),
+        before: Option<Standing>,
+        after: Option<Standing>,
+    ) {
+        let is_grouped = group != UNGROUPED;
+        let is_waiting = |it: &Standing| it.phase == Phase::Waiting;
+        if let Some(Standing { priority, .. }) = before.filter(is_waiting) {
+            self.waiting.entry((queue, priority, is_grouped)).or_default().remove(job);
+        }
+        if let Some(Standing { priority, .. }) = after.filter(is_waiting) {
+            self.waiting.entry((queue, priority, is_grouped)).or_default().insert(job);
+        }
+        if is_grouped {
+            self.update_group((queue, group, job), [before, after].map(roles));
+        }
+    }
+
+    fn update_group(
+        &mut self,
+        (queue, group, job): (QueueNumber, GroupKey, JobNumber),
+        [before, after]: [[Option<Role>; 2]; 2],
+    ) {
+        let head = self.head(queue, group);
+        for role in before.into_iter().flatten() {
+            self.members.remove(&(queue, group, role, job));
+        }
+        if before[0].is_some() != after[0].is_some() && self.any_member(queue, group).is_some() {
+            let size = self.sizes.entry((queue, group)).or_insert(1);
+            *size = if after[0].is_some() { *size + 1 } else { *size - 1 };
+            if *size < 2 {
+                self.sizes.remove(&(queue, group));
+            }
+        }
+        self.members.extend(after.into_iter().flatten().map(|role| (queue, group, role, job)));
+        let new_head = self.head(queue, group);
+        if head != new_head {
+            head.map(|head| self.heads.remove(&head));
+            self.heads.extend(new_head);
+        }
+    }
+
+    /// Sets how many jobs of one group may be lent at a time. A change looks at all groups of the queue.
+    pub(crate) fn set_limit(&mut self, queue: QueueNumber, limit: Option<u32>) {
+        let before = match limit {
+            Some(limit) => self.limits.insert(queue, limit),
+            None => self.limits.remove(&queue),
+        };
+        if before == limit {
+            return;
+        }
+        self.heads.retain(|head| head.0 != queue);
+        let mut next = Some(UNGROUPED);
+        while let Some(first) = next
+            && let Some(&(of, group, ..)) =
+                self.members.range((queue, first, Role::Lent, 0)..).next()
+            && of == queue
+        {
+            let head = self.head(queue, group);
+            self.heads.extend(head);
+            next = group.checked_add(1);
+        }
+    }
+
+    /// Drops what is left of a queue without jobs.
+    pub(super) fn forget_queue(&mut self, queue: QueueNumber) {
+        self.waiting.retain(|(of, ..), _| *of != queue);
+        self.limits.remove(&queue);
+    }
+
+    fn head(
+        &self,
+        queue: QueueNumber,
+        group: GroupKey,
+    ) -> Option<(QueueNumber, Priority, GroupKey)> {
+        self.grouped(queue, group).next().map(|(priority, _)| (queue, priority, group))
+    }
+
+    fn has_ungrouped(&self, queue: QueueNumber, priority: Priority) -> bool {
+        self.waiting.get(&(queue, priority, false)).is_some_and(|all| all.len() > 0)
+    }
+
+    fn members(
+        &self,
+        queue: QueueNumber,
+        group: GroupKey,
+        first: Role,
+    ) -> impl Iterator<Item = (Role, JobNumber)> {
+        let all = self.members.range((queue, group, first, 0)..);
+        all.take_while(move |it| (it.0, it.1) == (queue, group)).map(|it| (it.2, it.3))
+    }
+}
+
+/// Returns the role under which a job counts as a member of its group, and its second role.
+fn roles(standing: Option<Standing>) -> [Option<Role>; 2] {
+    let Some(Standing { phase, priority, is_started }) = standing else { return [None; 2] };
+    match phase {
+        Phase::Lent => [Some(Role::Lent), None],
+        Phase::Delayed => [is_started.then_some(Role::Backoff), None],
+        Phase::Waiting => {
+            [Some(Role::Waiting(priority)), is_started.then_some(Role::Resumed(priority))]
+        }
+        Phase::Failed => [None; 2],
+    }
+}

@@ -1,0 +1,54 @@
+//! The parts of large jobs whose push has not arrived yet.
+
+use std::collections::BTreeMap;
+
+use dchan_raft::internal::Blobs;
+use serde::{Deserialize, Serialize};
+
+use crate::entry::{Millis, Upload};
+
+/// How long the parts of a job are kept after the last one has arrived. Its client has then given up, or is gone.
+const KEEP_PARTS: Millis = 5 * 60_000;
+
+#[derive(Clone, Default)]
+pub(super) struct Uploads(pub(super) BTreeMap<u64, Parts>);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Parts {
+    /// The blob of each part, by its index.
+    blobs: BTreeMap<u32, u64>,
+    until: Millis,
+}
+
+impl Uploads {
+    /// Adds a part, unless it is a repeat. `keep` makes a blob of it.
+    pub(super) fn add(
+        &mut self,
+        upload: u64,
+        index: u32,
+        now: Millis,
+        keep: impl FnOnce() -> Option<u64>,
+    ) {
+        let parts = self.0.entry(upload).or_default();
+        parts.until = now.saturating_add(KEEP_PARTS);
+        if !parts.blobs.contains_key(&index) {
+            parts.blobs.extend(keep().map(|blob| (index, blob)));
+        }
+    }
+
+    /// Removes an upload and returns its blobs in order, if it is complete.
+    pub(super) fn take(&mut self, upload: Upload) -> Option<Vec<u64>> {
+        self.0.get(&upload.id).filter(|parts| parts.blobs.keys().copied().eq(0..upload.parts))?;
+        Some(self.0.remove(&upload.id)?.blobs.into_values().collect())
+    }
+
+    pub(super) fn abandon(&mut self, upload: u64, blobs: &mut dyn Blobs) {
+        let parts = self.0.remove(&upload).unwrap_or_default();
+        parts.blobs.into_values().for_each(|blob| blobs.release(blob));
+    }
+
+    /// Returns the upload that expires first, and when.
+    pub(super) fn first_due(&self) -> Option<(Millis, u64)> {
+        self.0.iter().map(|(upload, parts)| (parts.until, *upload)).min()
+    }
+}

@@ -1,0 +1,55 @@
+use serde::{Deserialize, Serialize};
+
+use crate::JobState;
+
+/// What has become of a job of a replicated queue. Returned by
+/// [`ReplicatedQueue::state`](super::ReplicatedQueue::state).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum JobStatus {
+    /// The job is ready, and waits for a worker with a free slot.
+    Waiting,
+    /// The job becomes ready later, because it was pushed with a delay or waits for a retry.
+    Delayed,
+    /// A worker has the job.
+    Running,
+    /// The job has used all its attempts, or was refused. It stays in the queue until it is retried or discarded.
+    Failed,
+    /// A worker has completed the job.
+    Done,
+    /// The job was cancelled, discarded or replaced.
+    Cancelled,
+    /// The queue never had a job with this id, or [no longer keeps](crate::OpenJobs::keep_outcomes) its
+    /// outcome.
+    Unknown,
+    /// The job was removed, because it had not begun [in time](super::ReplicatedPush::expires_after).
+    Expired,
+}
+
+/// How a job of a replicated queue has ended. Returned by [`ReplicatedQueue::outcome`](super::ReplicatedQueue::outcome).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum JobEnd {
+    /// A worker has completed the job.
+    Done,
+    /// The job has used all its attempts, or was refused, for this reason.
+    Failed(String),
+    /// The job was cancelled, discarded or replaced.
+    Cancelled,
+    /// The job had not begun [in time](super::ReplicatedPush::expires_after).
+    Expired,
+    /// The queue never had a job with this id, or [no longer keeps](crate::OpenJobs::keep_outcomes) its
+    /// outcome.
+    Unknown,
+}
+
+impl From<JobState> for JobStatus {
+    fn from(state: JobState) -> Self {
+        match state {
+            JobState::Waiting => Self::Waiting,
+            JobState::Delayed => Self::Delayed,
+            JobState::Running => Self::Running,
+            JobState::Failed => Self::Failed,
+        }
+    }
+}

@@ -1,0 +1,46 @@
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use dchan_core::internal::environment;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::entry::Millis;
+
+/// The clock by which a founder follows cron schedules.
+#[derive(Clone, Debug)]
+pub enum WallClock {
+    System,
+    /// The clock of a test cluster, which follows that of tokio: a reading, and when it was taken.
+    Simulated(Arc<Mutex<(SystemTime, Instant)>>),
+}
+
+impl WallClock {
+    pub fn simulated(start: SystemTime) -> Self {
+        Self::Simulated(Arc::new(Mutex::new((start, Instant::now()))))
+    }
+
+    pub fn time(&self) -> SystemTime {
+        match self {
+            Self::System => environment::wall_clock(),
+            Self::Simulated(reading) => {
+                let (time, at) = *reading.lock();
+                time + at.elapsed()
+            }
+        }
+    }
+
+    /// Returns the milliseconds since 1970.
+    pub(crate) fn now(&self) -> Millis {
+        self.time().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as Millis
+    }
+
+    /// Moves a simulated clock forward.
+    pub fn skip(&self, time: Duration) {
+        if let Self::Simulated(reading) = self {
+            reading.lock().0 += time;
+        }
+    }
+}

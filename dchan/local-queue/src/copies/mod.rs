@@ -1,0 +1,251 @@
+//! The home's side of storing copies of jobs on other nodes (protocol rule 48).
+//!
+//! The node with the queue is its *home*, and the keepers with copies are *holders*. The home
+//! delivers no job before the holders have stored it. It notifies the holders of finished jobs, and
+//! [reconciles](reconcile) its store with their copies at startup and after each network
+//! partition.
+
+pub(crate) mod claims;
+pub(crate) mod history;
+pub(crate) mod kept;
+pub(crate) mod reconcile;
+pub(crate) mod takeover;
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use dchan_core::{JobId, Node, NodeId};
+use dchan_jobs::{PushOutcome, client::time_limit, members::QUEUES_TAG, mix::mix};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+use tracing::{debug, warn};
+
+use self::{
+    claims::Claims,
+    history::{CopyMark, History},
+};
+use crate::{
+    home::{Home, Unstored},
+    keepers::{FOR_ALL, PUSH_TIMEOUT, RETRY_DELAY, SILENCE_TIMEOUT},
+    push::Refusal,
+    service::{Answer, BETWEEN_KEEPERS, CopyRequest, Pushed, Request, Timeouts, ask},
+    targets,
+};
+
+/// The minimum delay of a job that is *awaiting its copies*.
+///
+/// The disk format has no such state. Instead, the job is stored with this delay, and gets its own
+/// delay once the holders have it. If the home crashes in between, the job becomes ready when this
+/// delay ends.
+const AWAITING_COPIES_DELAY: Duration = Duration::from_secs(60);
+/// The maximum number of copies that share the link to a holder. A keeper handles this many pushes
+/// concurrently.
+const MAX_CONCURRENT_COPIES: u64 = 64;
+
+/// The home's state for the copies of one queue.
+pub struct Copies {
+    pub(crate) node: Node,
+    pub(crate) history: History,
+    claims: Claims,
+    /// Whether jobs may be delivered: all keepers have reported which jobs they have taken over.
+    pub(crate) may_feed: AtomicBool,
+    /// Finished jobs that the holders must be notified of, each with the next mark at the time when
+    /// it ended.
+    pub over: Mutex<Vec<(JobId, CopyMark)>>,
+    pub(crate) has_more: Notify,
+}
+
+impl Copies {
+    pub(crate) fn new(node: Node, history: History) -> Self {
+        let (claims, may_feed, over, has_more) = Default::default();
+        Self { node, history, claims, may_feed, over, has_more }
+    }
+
+    pub(crate) fn may_feed(&self) -> bool {
+        self.may_feed.load(Ordering::SeqCst)
+    }
+
+    /// Schedules a notification to the holders that these jobs had ended when `as_of` was the next
+    /// mark.
+    pub(crate) fn forget(&self, jobs: impl IntoIterator<Item = JobId>, as_of: CopyMark) {
+        self.over.lock().extend(jobs.into_iter().map(|job| (job, as_of)));
+        self.has_more.notify_one();
+    }
+
+    /// Returns the other keepers.
+    pub(crate) fn others(&self) -> Vec<NodeId> {
+        let mut all = self.node.nodes_with(QUEUES_TAG, FOR_ALL);
+        all.retain(|node| *node != self.node.id());
+        all
+    }
+
+    /// Stores a job on `count` other keepers, or on all that answer if there are fewer. Returns the
+    /// number of copies, and fails if no copy was made.
+    async fn store(
+        &self,
+        job: &Pushed,
+        size: u64,
+        mark: CopyMark,
+        count: usize,
+    ) -> Result<usize, Refusal> {
+        let deadline = Instant::now() + PUSH_TIMEOUT;
+        let timeouts =
+            Timeouts { silence: SILENCE_TIMEOUT, total: time_limit(size * MAX_CONCURRENT_COPIES) };
+        let (mut problem, mut out_of_reach) = ("no other node keeps queues".to_owned(), Vec::new());
+        while Instant::now() < deadline {
+            let mut holders = self.others();
+            // A keeper that has not answered may still have stored the job. It is notified when the
+            // job ends.
+            if holders.iter().all(|node| out_of_reach.contains(node)) {
+                out_of_reach.clear();
+            }
+            holders.retain(|node| !out_of_reach.contains(node));
+            // Rendezvous hashing on the home's id selects the same holders for all jobs, so that
+            // few nodes must be asked later.
+            holders.sort_by_key(|node| std::cmp::Reverse(mix(self.node.id().0 ^ node.0)));
+            holders.truncate(count);
+            let request = || {
+                let (home, holders) = (self.node.id(), holders.clone());
+                Request::Copy(CopyRequest { home, holders, job: job.clone(), mark: Some(mark) })
+            };
+            let asked =
+                holders.iter().map(|to| ask(&self.node, *to, BETWEEN_KEEPERS, request, timeouts));
+            let before = out_of_reach.len();
+            for (answer, to) in join_all(asked).await.into_iter().zip(&holders) {
+                let why = match answer {
+                    Ok(Answer::Pushed(Ok(_))) => continue,
+                    Ok(Answer::Pushed(Err(refusal))) => refusal.to_string(),
+                    Ok(Answer::Refused(reason)) => reason,
+                    Ok(_) => "it is of an earlier version".into(),
+                    Err(error) => error.to_string(),
+                };
+                debug!(target: targets::COPIES, queue = %job.queue(), peer = %to, why, "no copy yet");
+                problem = format!("node {to} did not take it: {why}");
+                out_of_reach.push(*to);
+            }
+            if out_of_reach.len() == before && !holders.is_empty() {
+                return Ok(holders.len());
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        Err(Refusal::NoKeeper(format!("the job has no copy: {problem}")))
+    }
+}
+
+impl Unstored {
+    /// Returns this job as it is stored while it awaits its copies.
+    fn awaiting_copies(&self) -> Self {
+        Self { delay: self.delay.max(AWAITING_COPIES_DELAY), ..self.clone() }
+    }
+}
+
+impl Home {
+    /// Like [`push`](Self::push), but also stores the job on `count` other nodes before any worker
+    /// gets it.
+    pub(crate) async fn push_with_copies(
+        &self,
+        job: Unstored,
+        count: usize,
+    ) -> Result<PushOutcome, Refusal> {
+        // Without the lock, this push could be deduplicated against another push that then fails
+        // and withdraws its job.
+        let _claim = self.copies.claims.claim(job.id, job.unique.clone()).await;
+        let outcome = self.store_job(job.awaiting_copies()).await?;
+        if let PushOutcome::Known { id, .. } = outcome {
+            self.copy_again(id, &job, count).await?;
+            return Ok(self.known(id));
+        }
+        match self.copy(&job, count).await {
+            Ok(()) => {
+                self.end_wait_for_copies(&job);
+                Ok(outcome)
+            }
+            Err(refusal) => {
+                let as_of = self.copy_mark();
+                if !self.store.withdraw(job.id.0) {
+                    return Err(Refusal::Unconfirmed(format!("{refusal}; it is in the queue")));
+                }
+                self.on_removed(&[job.id.0], as_of);
+                Err(refusal)
+            }
+        }
+    }
+
+    /// Handles a retried push of a job that this node has stored, by making any outstanding copies.
+    pub(crate) async fn push_again(&self, job: Unstored) -> Result<(), Refusal> {
+        let count = self.settings().copies();
+        if count == 0 {
+            return Ok(());
+        }
+        let _claim = self.copies.claims.claim(job.id, job.unique.clone()).await;
+        self.copy_again(job.id, &job, count).await
+    }
+
+    /// Returns the mark that the copy of the next job would get, or `None` if the queue makes no
+    /// copies.
+    pub(crate) fn copy_mark(&self) -> Option<CopyMark> {
+        (self.settings().copies() > 0).then(|| self.next_mark())
+    }
+
+    pub fn next_mark(&self) -> CopyMark {
+        self.copies.history.mark(self.store.next_number())
+    }
+
+    /// Copies the existing job `id`, which the push of `pushed` has found, if it may still be
+    /// awaiting its copies. Its own push may have ended before the holders had it. The job stays in
+    /// the queue after an error, because it may have been acknowledged.
+    async fn copy_again(&self, id: JobId, pushed: &Unstored, count: usize) -> Result<(), Refusal> {
+        if !self.may_be_awaiting_copies(id) {
+            return Ok(());
+        }
+        let (Some(info), Some((headers, message))) = (self.store.info(id.0), self.read(id)?) else {
+            return Ok(());
+        };
+        let is_repeat = id == pushed.id && info.due_in <= AWAITING_COPIES_DELAY;
+        let delay = if is_repeat { pushed.delay } else { info.due_in };
+        let job = Unstored { id, headers, message, delay, unique: info.unique };
+        let copied = self.copy(&job, count).await;
+        copied.map_err(|refusal| Refusal::Unconfirmed(format!("{refusal}; it is in the queue")))?;
+        if is_repeat {
+            self.end_wait_for_copies(&job);
+        }
+        Ok(())
+    }
+
+    /// Stores a job that is awaiting its copies on `count` other nodes.
+    async fn copy(&self, job: &Unstored, count: usize) -> Result<(), Refusal> {
+        let history = &self.copies.history;
+        history
+            .begin_run()
+            .map_err(|error| Refusal::Disk(format!("cannot prepare copies: {error}")))?;
+        // The job was discarded in the meantime.
+        let Some(number) = self.store.number(job.id.0) else { return Ok(()) };
+        let copy = Pushed::new(self.name.clone(), job);
+        let made = self.copies.store(&copy, job.size(), history.mark(number), count).await?;
+        if made < count
+            && let Some(held) = self.log.pass("fewer copies")
+        {
+            warn!(target: targets::COPIES, queue = %self.name, job = %job.id, copies = made, asked = count, suppressed = held.lines(), "a job has fewer copies than asked, and gets no more: too few other keepers answer");
+        }
+        Ok(())
+    }
+
+    /// Returns whether a job may be awaiting its copies. The store cannot distinguish such a job
+    /// from one that was pushed with a delay.
+    fn may_be_awaiting_copies(&self, id: JobId) -> bool {
+        self.store.is_in_initial_delay(id.0)
+    }
+
+    /// Ends a job's wait for its copies by giving the job its own delay.
+    fn end_wait_for_copies(&self, job: &Unstored) {
+        if job.delay < AWAITING_COPIES_DELAY {
+            self.store.set_delay(job.id.0, job.delay);
+        }
+    }
+}

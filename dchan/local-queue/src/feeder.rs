@@ -1,0 +1,289 @@
+//! The dispatcher of a queue: delivers jobs to workers and records their outcomes (protocol rules
+//! 46 and 47).
+//!
+//! A job is *running* only while a worker has it. The feeder starts an attempt only when it holds a
+//! worker's slot, and the router returns each job that leaves its worker.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use dchan_core::{
+    JobId, Node,
+    internal::{
+        queue::{
+            JobOutcome, JobState as StateAtWorker, LentJob, QueueHost, QueueSender, QueuedJob,
+        },
+        retry::{Failure, Retry},
+    },
+};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tracing::{error, info, warn};
+
+use crate::{
+    home::{Home, split_headers},
+    store::StoreError,
+    targets,
+};
+
+/// The maximum number of jobs that are delivered before the feeder records outcomes again.
+const MAX_DELIVERY_BATCH: usize = 64;
+/// How long the feeder waits after a disk error.
+const DISK_ERROR_DELAY: Duration = Duration::from_secs(1);
+/// How often recovery asks the workers about the jobs that the previous process delivered.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(1);
+/// How often the feeder recalls jobs from the router. A job that one worker cannot decode waits
+/// there for another worker.
+const RECALL_PERIOD: Duration = Duration::from_secs(1);
+
+/// The task that delivers the jobs of a queue to workers until the node stops.
+pub(crate) struct Feeder {
+    home: Arc<Home>,
+    sender: Arc<QueueSender>,
+    running: HashMap<JobId, Running>,
+    /// Whether the store may have a ready job.
+    may_have_ready: bool,
+    /// The end of the wait after a disk error.
+    not_before: Option<Instant>,
+}
+
+/// A job that a worker has.
+struct Running {
+    attempt: u32,
+    stamp: Option<u64>,
+    lent: LentJob,
+    began: Instant,
+}
+
+impl Feeder {
+    pub(crate) fn new(home: Arc<Home>, sender: QueueSender) -> Self {
+        let (sender, running) = (Arc::new(sender), HashMap::new());
+        Self { home, sender, running, may_have_ready: true, not_before: None }
+    }
+
+    /// Delivers jobs until the node stops or the queue is deleted, and then closes the store.
+    pub(crate) async fn run(mut self) {
+        let (home, sender, mut outcomes) = (self.home.clone(), self.sender.clone(), Vec::new());
+        let mut recalls = interval(RECALL_PERIOD);
+        recalls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !home.is_deleted() {
+            self.begin_some();
+            let (feeds, not_before) = (self.feeds(), self.not_before);
+            let slot = async {
+                if let Some(time) = not_before {
+                    sleep_until(time).await;
+                }
+                sender.keep_place().await
+            };
+            tokio::select! {
+                biased;
+                _ = recalls.tick(), if !self.running.is_empty() => sender.recall(),
+                () = sender.outcomes(&mut outcomes) => self.settle(&mut outcomes),
+                () = home.changed.notified() => sender.recall(),
+                slot = slot, if feeds => match slot {
+                    Some(_slot) if self.feeds() => self.begin_next(),
+                    Some(_) => {}
+                    None => break,
+                },
+                () = home.store.changed(), if !self.may_have_ready => self.may_have_ready = true,
+                () = sender.closed() => break,
+            }
+        }
+        home.stop();
+        sender.take_outcomes(&mut outcomes);
+        self.settle(&mut outcomes);
+        home.store.close().await;
+        home.has_ended.send_replace(true);
+    }
+
+    /// Returns whether the state of the queue allows delivering a job.
+    fn feeds(&self) -> bool {
+        let home = &self.home;
+        self.may_have_ready && home.copies.may_feed() && !home.is_paused() && !home.is_stopping()
+    }
+
+    /// Delivers jobs while workers have free slots, up to one batch, so that outcomes are not
+    /// delayed for long.
+    fn begin_some(&mut self) {
+        for _ in 0..MAX_DELIVERY_BATCH {
+            if !self.feeds() || self.not_before.is_some() || !self.sender.has_room_now() {
+                return;
+            }
+            self.begin_next();
+        }
+    }
+
+    /// Delivers the oldest ready job to a worker.
+    fn begin_next(&mut self) {
+        self.not_before = None;
+        let begun = match self.home.store.begin_next() {
+            Ok(Some(begun)) => begun,
+            Ok(None) => {
+                self.may_have_ready = false;
+                return;
+            }
+            Err(error) => return self.on_disk_error(&error),
+        };
+        let id = JobId(begun.id);
+        let Some((headers, message)) = split_headers(begun.schema, begun.body) else {
+            // The checksum matches, so a newer version has written this job.
+            self.home.store.fail(id.0, "this version of dchan cannot read the job");
+            return;
+        };
+        let stamp = self.home.stamp(id);
+        let lost = self.home.setbacks.lock().take_lost(id, stamp);
+        let job = QueuedJob { id, attempts: begun.attempt - 1, headers, message };
+        let lent = self.sender.lend(job, stamp, lost);
+        let began = Instant::now();
+        self.running.insert(id, Running { attempt: begun.attempt, stamp, lent, began });
+    }
+
+    fn on_disk_error(&mut self, error: &StoreError) {
+        if let Some(held) = self.home.log.pass("disk") {
+            error!(target: targets::FEEDER, queue = %self.home.name, %error, suppressed = held.lines(), "cannot give out a job");
+        }
+        self.not_before = Some(Instant::now() + DISK_ERROR_DELAY);
+    }
+
+    /// Records the outcomes of jobs in the store.
+    fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {
+        let (mut done, now) = (Vec::new(), Instant::now());
+        for (id, outcome) in outcomes.drain(..) {
+            let is_lost = outcome == JobOutcome::Lost;
+            if is_lost && (self.home.is_stopping() || self.sender.is_closed()) {
+                // The worker may still have the job. The next process of this node asks for it.
+                continue;
+            }
+            match (self.running.remove(&id), outcome) {
+                // The outcome belongs to an earlier, discarded job with the same id.
+                (Some(job), _) if !is_lost && !job.lent.is_settled() => {
+                    self.running.insert(id, job);
+                }
+                (Some(job), JobOutcome::Done) => {
+                    self.home.counters.lock().runs.record(now - job.began);
+                    done.push(id.0);
+                }
+                (Some(job), JobOutcome::Lost) => {
+                    self.home.setbacks.lock().on_lost(id, job.stamp, job.lent);
+                    self.home.retry_or_fail(id, job.attempt, &Failure::Lost);
+                }
+                (Some(job), outcome) => {
+                    if matches!(outcome, JobOutcome::Failed { .. } | JobOutcome::Refused { .. }) {
+                        self.home.counters.lock().runs.record(now - job.began);
+                    }
+                    self.home.on_failure(id, job.attempt, outcome);
+                }
+                (None, JobOutcome::Done) => {
+                    let stamp = self.home.stamp(id);
+                    done.extend(self.home.setbacks.lock().take_lost(id, stamp).map(|_| id.0));
+                }
+                (None, _) => {}
+            }
+        }
+        if !done.is_empty() {
+            self.home.on_done(&done);
+        }
+    }
+}
+
+impl Home {
+    /// Removes jobs that are done.
+    fn on_done(&self, jobs: &[u128]) {
+        let as_of = self.copy_mark();
+        self.store.finish(jobs);
+        self.seen.on_done(jobs.len());
+        self.on_removed(jobs, as_of);
+    }
+
+    /// Records an unsuccessful attempt, and either schedules a retry or marks the job as failed.
+    fn on_failure(&self, id: JobId, attempt: u32, outcome: JobOutcome) {
+        if matches!(outcome, JobOutcome::Failed { .. } | JobOutcome::Refused { .. }) {
+            self.setbacks.lock().forget(&[id.0]);
+        }
+        match outcome {
+            JobOutcome::Failed { reason, retry_in } => {
+                self.retry_or_fail(id, attempt, &Failure::Failed(reason, retry_in));
+            }
+            JobOutcome::Refused { reason } => {
+                self.retry_or_fail(id, attempt, &Failure::Refused(reason));
+            }
+            JobOutcome::Unreadable => {
+                let reason = "no free worker can read it, or takes one so large";
+                let pause = self.setbacks.lock().on_unreadable(id);
+                self.store.retry_after(id.0, pause, reason, false);
+            }
+            JobOutcome::Returned => self.store.retry_after(id.0, Duration::ZERO, "", false),
+            // After `Unknown`, the next process asks the workers.
+            JobOutcome::Done | JobOutcome::Lost | JobOutcome::Unknown => {}
+        }
+    }
+
+    /// Applies the retry policy to a failed attempt.
+    fn retry_or_fail(&self, id: JobId, attempt: u32, failure: &Failure) {
+        let is_attempt = !failure.is_snooze();
+        self.counters.lock().attempts_failed += u64::from(is_attempt);
+        let (policy, reason) = (self.settings().retry_policy(), failure.reason());
+        let line = match (policy.decide(failure, attempt, fastrand::f64()), failure) {
+            (Retry::After(delay), _) => {
+                return self.store.retry_after(id.0, delay, reason, is_attempt);
+            }
+            (Retry::GiveUp, Failure::Refused(_)) => "job was refused: it stays in the queue",
+            (Retry::GiveUp, _) => "job has failed: it stays in the queue",
+        };
+        if let Some(held) = self.log.pass(line) {
+            warn!(target: targets::FEEDER, queue = %self.name, job = %id, attempt, reason, suppressed = held.lines(), "{line}");
+        }
+        self.store.fail(id.0, reason);
+    }
+
+    /// Returns a number that distinguishes an unfinished job from other jobs with the same id, both
+    /// here and on other nodes.
+    fn stamp(&self, id: JobId) -> Option<u64> {
+        self.store.stamp(id.0).map(|stamp| stamp ^ self.stamp_mask)
+    }
+
+    /// Recovers after a restart: asks the workers about the jobs that were running, and requeues
+    /// the jobs that no worker has. Returns when all of these jobs are settled.
+    pub(crate) async fn recover(self: Arc<Self>, node: Node) {
+        let stamped = |id| (JobId(id), self.stamp(JobId(id)));
+        let mut open: BTreeMap<_, _> = self.store.interrupted().into_iter().map(stamped).collect();
+        if open.is_empty() {
+            return;
+        }
+        info!(target: targets::FEEDER, queue = %self.name, jobs = open.len(), "asking workers for the jobs that they had before the restart");
+        // Processes that join later cannot have these jobs.
+        let (mut processes, mut failed) = (QueueHost(&node).processes(), HashMap::new());
+        while !open.is_empty() && !self.is_stopping() {
+            let asked: Vec<_> = open.clone().into_iter().collect();
+            let mut in_hand = BTreeSet::new();
+            let on_found = |job: JobId, state| match state {
+                // Recorded immediately, because the worker may exit before all other nodes have
+                // answered.
+                StateAtWorker::Over(JobOutcome::Done) if open.remove(&job).is_some() => {
+                    self.on_done(&[job.0]);
+                }
+                StateAtWorker::Over(JobOutcome::Done) => {}
+                StateAtWorker::Over(outcome) => _ = failed.insert(job, outcome),
+                StateAtWorker::InHand => _ = in_hand.insert(job),
+            };
+            if QueueHost(&node).find_jobs(&mut processes, Some(&self.name), &asked, on_found).await
+            {
+                open.retain(|id, _| {
+                    // A job that failed on one worker may be running on another.
+                    let (outcome, is_in_hand) = (failed.remove(id), in_hand.contains(id));
+                    let attempt = self.store.attempts(id.0).unwrap_or(1);
+                    match outcome {
+                        _ if is_in_hand => {}
+                        Some(why) => self.on_failure(*id, attempt, why),
+                        // Either no worker had started the job, or the worker's process has ended.
+                        None => self.retry_or_fail(*id, attempt, &Failure::Lost),
+                    }
+                    is_in_hand
+                });
+            }
+            sleep(RECOVERY_PERIOD).await;
+        }
+    }
+}

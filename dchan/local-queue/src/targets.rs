@@ -1,0 +1,30 @@
+//! Log targets. Users filter by them, so a line keeps its target when its code moves to another module.
+
+pub(crate) const AT: &str = "dchan::queue::at";
+pub(crate) const COPIES: &str = "dchan::queue::copies";
+pub(crate) const FEEDER: &str = "dchan::queue::feeder";
+pub(crate) const HISTORY: &str = "dchan::queue::history";
+pub(crate) const HOME: &str = "dchan::queue::home";
+pub(crate) const KEEPER: &str = "dchan::queue::keeper";
+pub(crate) const KEPT_COPIES: &str = "dchan::queue::kept_copies";
+pub(crate) const MERGED: &str = "dchan::queue::merged";
+pub(crate) const MOVING_DEPARTURE: &str = "dchan::queue::moving::departure";
+pub(crate) const MOVING_MOVER: &str = "dchan::queue::moving::mover";
+pub(crate) const MOVING_NAMES: &str = "dchan::queue::moving::names";
+pub(crate) const MOVING_PASS_ON: &str = "dchan::queue::moving::pass_on";
+pub(crate) const MOVING_REQUEST: &str = "dchan::queue::moving::request";
+pub(crate) const MOVING_TRANSFER: &str = "dchan::queue::moving::transfer";
+pub(crate) const PAUSES: &str = "dchan::queue::pauses";
+pub(crate) const QUEUE: &str = "dchan::queue";
+pub(crate) const QUEUES: &str = "dchan::queue::queues";
+pub(crate) const RECONCILE: &str = "dchan::queue::reconcile";
+pub(crate) const STORE_DIR: &str = "dchan::queue::store::dir";
+pub(crate) const STORE_LOG: &str = "dchan::queue::store::log";
+pub(crate) const STORE_REPLAY: &str = "dchan::queue::store::replay";
+pub(crate) const STORE_TAIL: &str = "dchan::queue::store::tail";
+pub(crate) const STORE_WATERMARK: &str = "dchan::queue::store::watermark";
+pub(crate) const STORE_WRITER: &str = "dchan::queue::store::writer";
+pub(crate) const STRANDED_ANNOUNCER: &str = "dchan::queue::stranded::announcer";
+pub(crate) const STRANDED_INVENTORY: &str = "dchan::queue::stranded::inventory";
+pub(crate) const STRANDED_RECORDS: &str = "dchan::queue::stranded::records";
+pub(crate) const TAKEOVER: &str = "dchan::queue::takeover";

@@ -1,0 +1,67 @@
+//! What decides the next jobs of a replicated queue, in its leader's report and in a snapshot.
+
+use serde::{Deserialize, Serialize};
+
+use crate::job_row::JobRow;
+
+/// The limits, priorities, groups and schedules of a replicated queue. It is empty for any other channel.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Dispatch {
+    /// The limits in words, such as `4 at once`. Empty if there are none.
+    pub limits: String,
+    /// The number of waiting jobs, if a limit keeps all of them from beginning. Otherwise 0.
+    pub held_back: u64,
+    /// That limit: `at_once`, `at_once_per_group` or `rate`.
+    pub held_back_by: String,
+    /// The priorities that have waiting jobs. Empty if all of these are normal.
+    pub priorities: Vec<PriorityRow>,
+    /// The five largest groups.
+    pub groups: Vec<GroupRow>,
+    /// The first 50 schedules, by name.
+    pub schedules: Vec<ScheduleRow>,
+    /// The 20 running jobs that were pushed first.
+    pub running: Vec<JobRow>,
+}
+
+/// The waiting jobs with one priority.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PriorityRow {
+    /// `high`, `normal` or `low`.
+    pub priority: String,
+    /// The number of jobs.
+    pub waiting: u64,
+    /// The seconds for which the oldest of them has been ready.
+    pub oldest: f64,
+}
+
+/// A group of jobs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct GroupRow {
+    /// The name of the group.
+    pub group: String,
+    /// The number of its jobs that are waiting, running or between two attempts.
+    pub jobs: u64,
+}
+
+/// A schedule.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ScheduleRow {
+    /// The name of the schedule.
+    pub name: String,
+    /// Its interval, or its cron expression and time zone.
+    pub timing: String,
+    /// The seconds until its next tick, if that is known.
+    pub next: Option<f64>,
+    /// The number of consecutive ticks that were skipped, because its last job is not over.
+    pub skipped: u64,
+    /// Why it does not tick. Empty if it does.
+    pub problem: String,
+}

@@ -1,0 +1,20 @@
+//! What a dchan node reports about itself and its queues, and how any message is shown as JSON.
+//!
+//! The queues fill these reports, and the overview of the crate `dchan` merges them. Applications use the rows through
+//! `dchan::overview`. What this page does not list is shared with the other dchan crates only, and can change in any
+//! release.
+
+mod copies;
+mod dispatch;
+mod job_row;
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod json;
+#[doc(hidden)]
+pub mod reasons;
+#[doc(hidden)]
+pub mod report;
+
+pub use copies::{CopyRow, CopyState};
+pub use dispatch::{Dispatch, GroupRow, PriorityRow, ScheduleRow};
+pub use job_row::JobRow;

@@ -1,0 +1,197 @@
+//! Groups failure reasons that differ only in names and numbers (log template extraction).
+//!
+//! A reason is split into fixed text and *variables*. Reasons with the same fixed text are a group, which is shown with
+//! `<*>` for each variable that differs within it. These are variables:
+//!
+//! - text in quotes;
+//! - a word with a digit, or with `/`, `\`, `@` or `.` in it: a number, an id, a path or an address;
+//! - a word after `=`, or alone between colons, as in `cat: NAME: No such file`;
+//! - a capitalized word after a word in lower case, as in `user Alice`.
+
+use std::collections::BTreeMap;
+
+/// Stands for a variable that differs within a group.
+const WILDCARD: &str = "<*>";
+const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('‘', '’')];
+
+/// Failures with the same fixed text.
+pub struct Group<T> {
+    /// The common reason, with `<*>` where the members differ.
+    pub reason: String,
+    pub count: usize,
+    /// The members, in their original order.
+    pub members: Vec<T>,
+}
+
+/// A reason that is split at its variables. Fixed text comes before and after each variable.
+struct Template<'a> {
+    fixed: Vec<&'a str>,
+    variables: Vec<&'a str>,
+}
+
+/// Groups members, each with its reason and the number of failures that it stands for. The largest group comes first.
+/// The reason of a group can be grouped again.
+pub fn group<'a, T>(all: impl IntoIterator<Item = (&'a str, usize, T)>) -> Vec<Group<T>> {
+    let mut groups = BTreeMap::<Vec<&str>, (Vec<&str>, usize, Vec<T>)>::new();
+    for (reason, count, member) in all {
+        let Template { fixed, variables } = Template::of(reason);
+        let group = groups.entry(fixed).or_insert_with(|| (variables.clone(), 0, Vec::new()));
+        for (common, own) in group.0.iter_mut().zip(variables) {
+            if *common != own {
+                *common = WILDCARD;
+            }
+        }
+        group.1 = group.1.saturating_add(count);
+        group.2.push(member);
+    }
+    let groups = groups.into_iter().map(|(fixed, (variables, count, members))| Group {
+        reason: Template { fixed, variables }.text(),
+        count,
+        members,
+    });
+    let mut groups: Vec<_> = groups.collect();
+    groups.sort_by_key(|group| std::cmp::Reverse(group.count));
+    groups
+}
+
+/// Returns whether two reasons belong to the same group.
+pub fn are_alike(a: &str, b: &str) -> bool {
+    Template::of(a).fixed == Template::of(b).fixed
+}
+
+/// Returns whether a reason equals `pattern`, in which `<*>` stands for any variable.
+pub fn matches(pattern: &str, reason: &str) -> bool {
+    if !pattern.contains(WILDCARD) {
+        return pattern == reason;
+    }
+    let (pattern, reason) = (Template::of(pattern), Template::of(reason));
+    let mut pairs = pattern.variables.into_iter().zip(reason.variables);
+    pattern.fixed == reason.fixed
+        && pairs.all(|(wanted, found)| [WILDCARD, found].contains(&wanted))
+}
+
+impl<'a> Template<'a> {
+    fn of(reason: &'a str) -> Self {
+        let (mut fixed, mut variables) = (Vec::new(), Vec::new());
+        // The current fixed text is `reason[start..at]`.
+        let (mut start, mut at) = (0, 0);
+        while let Some(next) = reason[at..].chars().next() {
+            let (before, rest) = (&reason[start..at], &reason[at..]);
+            let word = word_at(rest);
+            let variable = if is_variable(before, word, &rest[word.len()..]) {
+                Some(at..at + word.len())
+            } else {
+                quoted_len(before, rest).map(|len| at + next.len_utf8()..at + next.len_utf8() + len)
+            };
+            let Some(variable) = variable else {
+                at += word.len().max(next.len_utf8());
+                continue;
+            };
+            fixed.push(&reason[start..variable.start]);
+            variables.push(&reason[variable.clone()]);
+            // A closing quote must not open another quotation.
+            let closing = reason[variable.end..].chars().next().filter(|_| word.is_empty());
+            (start, at) = (variable.end, variable.end + closing.map_or(0, char::len_utf8));
+        }
+        fixed.push(&reason[start..]);
+        Self { fixed, variables }
+    }
+
+    fn text(&self) -> String {
+        let variables = self.variables.iter().copied().chain([""]);
+        self.fixed.iter().zip(variables).flat_map(|(fixed, variable)| [*fixed, variable]).collect()
+    }
+}
+
+/// Returns the word at the start of the text, without a full stop at its end. Empty if there is none.
+fn word_at(text: &str) -> &str {
+    if text.starts_with(WILDCARD) {
+        return WILDCARD;
+    }
+    let is_in_word = |char: char| char.is_alphanumeric() || "_-./\\@~".contains(char);
+    let word = &text[..text.find(|char| !is_in_word(char)).unwrap_or(text.len())];
+    // Dots alone are one word, so that a long row of them is scanned only once.
+    Some(word.trim_end_matches('.')).filter(|word| !word.is_empty()).unwrap_or(word)
+}
+
+/// `before` is the fixed text since the last variable.
+fn is_variable(before: &str, word: &str, after: &str) -> bool {
+    if !word.contains(char::is_alphanumeric) {
+        return word == WILDCARD;
+    }
+    let mut letters = word.chars();
+    let is_capitalized = letters.next().is_some_and(char::is_uppercase)
+        && !letters.as_str().is_empty()
+        && letters.all(char::is_lowercase);
+    let follows_word = before.strip_suffix(' ').is_some_and(|it| it.ends_with(char::is_lowercase));
+    word.contains(|char: char| char.is_numeric() || "./\\@".contains(char))
+        || before.ends_with('=')
+        || before.ends_with(": ") && after.starts_with(": ")
+        || is_capitalized && follows_word
+}
+
+/// Returns the length of the quoted text if `rest` starts with a quotation. An apostrophe starts none.
+fn quoted_len(before: &str, rest: &str) -> Option<usize> {
+    /// Limits the search for the closing quote.
+    const MAX_QUOTED_CHARS: usize = 256;
+    let (open, close) = QUOTES.into_iter().find(|(open, _)| rest.starts_with(*open))?;
+    if before.ends_with(char::is_alphanumeric) {
+        return None;
+    }
+    let mut inside = rest[open.len_utf8()..].char_indices().take(MAX_QUOTED_CHARS);
+    inside.find(|(_, char)| *char == close).map(|(len, _)| len)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn groups(reasons: &[&str]) -> Vec<(String, usize)> {
+        let groups = group(reasons.iter().map(|reason| (*reason, 1, ())));
+        groups.into_iter().map(|group| (group.reason, group.count)).collect()
+    }
+
+    #[test]
+    fn reasons_that_differ_in_a_name_or_number_are_one_group() {
+        for [a, b, common] in [
+            [
+                "status 1: order 17 is gone.",
+                "status 1: order 4711 is gone.",
+                "status 1: order <*> is gone.",
+            ],
+            ["cannot open a.png", "cannot open /tmp/b", "cannot open <*>"],
+            ["can't find 'a b' or ''", "can't find 'c' or 'd'", "can't find '<*>' or '<*>'"],
+            ["no “ä” at 10.0.0.1:25", "no “ö” at mail.shop:25", "no “<*>” at <*>:25"],
+            ["cat: ann: No such file", "cat: bob: No such file", "cat: <*>: No such file"],
+            [
+                "user Ann is over quota=ten",
+                "user Bob is over quota=two",
+                "user <*> is over quota=<*>",
+            ],
+        ] {
+            assert_eq!(groups(&[a, b]), [(common.into(), 2)]);
+            assert_eq!(groups(&[common, a]), [(common.into(), 2)], "groups of several nodes");
+            assert_eq!(groups(&[a, a]), [(a.into(), 2)]);
+            assert!(matches(common, a) && matches(common, b) && !matches(a, b), "{common}");
+        }
+        assert!(!matches("status 1: order <*>", "status 2: order 17"));
+    }
+
+    #[test]
+    fn other_reasons_stay_apart() {
+        let reasons = ["no ink", "no paper", "1: Connection refused", "1: Connection reset", ""];
+        assert_eq!(groups(&reasons).len(), reasons.len());
+        assert_eq!(groups(&["a", "b", "b"]), [("b".into(), 2), ("a".into(), 1)]);
+    }
+
+    #[test]
+    fn any_text_is_split_without_loss() {
+        let pieces =
+            ["a", "Ab", "7", " ", ": ", "=", ".", "'", "\"", "“", "”", "ä", "<*>", "/", "\n"];
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..5000 {
+            let text: String = (0..12).filter_map(|_| random.choice(pieces)).collect();
+            assert_eq!(Template::of(&text).text(), text);
+        }
+    }
+}

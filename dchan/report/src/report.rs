@@ -1,0 +1,266 @@
+//! The status report that a node sends when another node queries it. These types are part of the wire format.
+
+use std::time::UNIX_EPOCH;
+
+use dchan_core::{JobCounts, JobId, NodeId, internal::environment};
+use serde::{Deserialize, Serialize};
+
+use crate::{copies::CopyRow, dispatch::Dispatch};
+
+/// Begins the fault of a queue that is intact, but whose jobs stay on its disk.
+pub const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
+
+/// What a node knows. Fields may be added: nodes of all versions ask each other.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub version: String,
+    /// In seconds.
+    pub uptime: f64,
+    /// A leader with a majority answers.
+    pub has_leader: bool,
+    /// A problem of the node that an operator must solve.
+    pub fault: Option<String>,
+    pub links: Vec<LinkReport>,
+    pub senders: Vec<SendersReport>,
+    pub receivers: Vec<ReceiverReport>,
+    pub workers: Vec<WorkerReport>,
+    pub servers: Vec<ServerReport>,
+    pub queues: Vec<QueueReport>,
+    /// The queues that are damaged or cannot be opened, each with the reason.
+    pub queue_faults: Vec<(String, String)>,
+    pub stalls: Vec<StallReport>,
+    /// The relays that have recently slowed down the node's broadcasts: the channel, and the relay's address.
+    pub slow_relays: Vec<(String, String)>,
+    pub positional: Vec<PositionalReport>,
+    pub losses: Vec<LossReport>,
+    /// The node's wall clock, in seconds since 1970. Release 0.3 does not tell.
+    pub wall_clock: Option<f64>,
+    /// The node's settings name it as a founder, but the cluster has fewer founders, and the node is not one of them.
+    pub lacks_vote: bool,
+    pub copies: Vec<CopyReport>,
+    /// `None` if the node cannot keep replicated queues.
+    pub replica: Option<ReplicaReport>,
+}
+
+/// A node's part in the replicated queues.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaReport {
+    pub has_copy: bool,
+    /// Why its copy does not take part.
+    pub fault: Option<String>,
+    /// Set if the node leads, and a majority follows it.
+    pub leader: Option<LeaderReport>,
+    /// Which copies the node waits for, if it is elected and no majority follows it.
+    pub lack_of_majority: Option<String>,
+    /// The queues that the node leads without a majority. It does not report their jobs, which may be out of date.
+    pub unreported_queues: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LeaderReport {
+    pub copies: Vec<CopyRow>,
+    /// Why pushes are refused.
+    pub lack_of_room: Option<String>,
+}
+
+/// A process that the node refuses, because a node of the view has the same identity.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyReport {
+    /// The address of the refused process.
+    pub addr: String,
+    /// The address of the node in the view.
+    pub of: String,
+}
+
+/// A node that was removed from the view because it fell silent.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LossReport {
+    pub node: NodeId,
+    pub addr: String,
+    /// The time since its removal, in seconds.
+    pub age: f64,
+}
+
+/// A receiver that holds up broadcasts of the node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StallReport {
+    pub channel: String,
+    /// The address of the receiver's node.
+    pub node: String,
+    /// For how long it has taken nothing, in seconds.
+    pub time: f64,
+}
+
+/// A type whose fields the node has matched by their position.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PositionalReport {
+    /// The channel or service. Empty for private channels.
+    pub name: String,
+    pub is_service: bool,
+    /// The fields on both sides.
+    pub description: String,
+    /// The time since the last such message, in seconds.
+    pub age: f64,
+}
+
+/// The connection to another node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkReport {
+    pub node: NodeId,
+    pub is_up: bool,
+    /// For how long nothing has come from that node, in seconds.
+    pub silent: Option<f64>,
+    /// In milliseconds.
+    pub round_trip: Option<f64>,
+    /// How often the connection was cut in the last hour.
+    pub cuts: u64,
+    /// Whether the node is trying to reach the silent one. Release 0.3 does not tell.
+    pub is_awaited: Option<bool>,
+    /// A direct connection has broken, and another node relays the new one.
+    pub is_detoured: bool,
+    /// Many recent round trips took far longer than the fastest one, as they do on a network that keeps failing
+    /// briefly.
+    pub has_jitter: bool,
+}
+
+/// All senders of a channel, or all clients of a service, on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SendersReport {
+    pub name: String,
+    pub is_service: bool,
+    /// Messages a second.
+    pub accepted: f64,
+    pub taken: f64,
+    /// Messages that are accepted and not settled, and sends that wait.
+    pub open: u64,
+    /// `open` at the end of each minute of the last hour.
+    pub past: Vec<u64>,
+    /// How many messages were given up in the last hour.
+    pub failed: u64,
+}
+
+/// A plain receiver.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReceiverReport {
+    pub channel: String,
+    /// Messages in the last minute.
+    pub taken: f64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerReport {
+    pub channel: String,
+    pub places: u64,
+    pub running: u64,
+    /// The job that it has had for longest, and for how many seconds.
+    pub oldest: Option<(JobId, f64)>,
+    /// Jobs in the last minute.
+    pub done: f64,
+    pub failed: f64,
+    /// Attempts since the last job that it has done.
+    pub failed_in_row: u64,
+    pub last_failure: String,
+    /// Why a recent job has not fitted its type.
+    pub unreadable: Option<String>,
+    /// Its last failed attempts, oldest first. Release 0.3 reports none.
+    pub failures: Vec<FailureReport>,
+}
+
+/// An attempt that has failed at a worker.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailureReport {
+    pub job: Option<JobId>,
+    /// `None` if the worker has completed a job since.
+    pub reason: Option<String>,
+    /// The worker has refused or postponed the job.
+    pub is_deliberate: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServerReport {
+    pub service: String,
+    pub places: u64,
+    pub running: u64,
+    /// Calls a second.
+    pub answered: f64,
+    pub failed: f64,
+    /// The calls of the last minute, by the time that they took: the limit in microseconds, and how many.
+    pub times: Vec<(u64, u64)>,
+    /// The time that 99 of 100 calls stayed below in each minute of the last hour, in microseconds.
+    pub past: Vec<u64>,
+}
+
+/// A queue on the disk of a node, or a replicated queue that the node leads.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueReport {
+    pub name: String,
+    pub counts: JobCounts,
+    pub is_paused: bool,
+    /// Jobs a second.
+    pub pushed: f64,
+    pub done: f64,
+    /// How many jobs waited at the end of each minute of the last hour.
+    pub past: Vec<u64>,
+    /// The age of the job that waits longest, in seconds.
+    pub oldest: Option<f64>,
+    /// Why it accepts no jobs.
+    pub refusal: Option<String>,
+    /// The contents of jobs that workers have, cut.
+    pub running: Vec<(JobId, String)>,
+    /// The failed jobs by their reasons.
+    pub failed: Vec<FailedReport>,
+    /// Why most of those have failed that are tried again later, and how many these are.
+    pub retried: Option<(String, usize)>,
+    /// How many jobs no worker could read at their last attempt.
+    pub unreadable: usize,
+    pub is_replicated: bool,
+    /// It is a node's own queue, whose jobs have copies on other keepers.
+    pub has_copies: bool,
+    pub dispatch: Dispatch,
+}
+
+/// A queue on disk, with counters since it was opened.
+pub struct SeenQueue {
+    pub report: QueueReport,
+    pub pushed: u64,
+    pub done: u64,
+}
+
+/// Failed jobs with the same reason.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailedReport {
+    pub reason: String,
+    pub count: usize,
+    /// Those that failed last. Newest first.
+    pub jobs: Vec<FailedJob>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FailedJob {
+    pub id: JobId,
+    /// Its content, cut.
+    pub text: String,
+    pub attempts: u32,
+    /// The time since it was pushed, in seconds.
+    pub age: f64,
+}
+
+/// Returns the time of this machine in the form of [`Report::wall_clock`].
+pub fn wall_clock() -> Option<f64> {
+    Some(environment::wall_clock().duration_since(UNIX_EPOCH).ok()?.as_secs_f64())
+}

@@ -1,0 +1,4 @@
+//! Clusters with queues, in tests that look inside their nodes.
+
+mod jobs;
+mod local_queues;
