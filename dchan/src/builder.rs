@@ -5,7 +5,9 @@ mod own_addr;
 
 use std::{path::PathBuf, sync::Arc};
 
-use dchan_core::{Addr, Config, Incarnation, Membership, NodeId, NodeOptions, Transport};
+use dchan_core::{
+    Addr, Config, Incarnation, Membership, NodeId, NodeOptions, Transport, internal::Erased,
+};
 #[cfg(feature = "queue")]
 use dchan_jobs::members::QUEUES_TAG;
 #[cfg(feature = "queue")]
@@ -351,25 +353,31 @@ impl Builder {
     /// # Cancel safety
     ///
     /// Dropping the future stops everything that it has started.
-    pub async fn start(mut self) -> Result<Node, StartError> {
-        self.config.check()?;
-        self.find_listen_addr().await?;
-        let addrs = self.check_addrs()?;
-        #[cfg(feature = "queue")]
-        match (&self.data_dir, self.keeps_queues) {
-            (None, true) => return Err(StartError::NoDataDir),
-            (None, false) => {}
-            (Some(_), true) => self.tags.push((QUEUES_TAG.into(), FOR_ALL.into())),
-            (Some(_), false) => self.tags.push((QUEUES_TAG.into(), OWN.into())),
-        }
-        #[cfg(feature = "http")]
-        let http = self.http_server()?;
-        let transport = self.take_transport()?;
-        let (transport, local) = PreboundTransport::listen(transport, &addrs.listen).await?;
-        let starting = self.start_listening(addrs, transport, local);
-        #[cfg(feature = "http")]
-        let starting = http.serve_from_start(starting);
-        starting.await
+    pub async fn start(self) -> Result<Node, StartError> {
+        self.listen_and_start().await
+    }
+
+    fn listen_and_start(mut self) -> Erased<'static, Result<Node, StartError>> {
+        Erased::new(async move {
+            self.config.check()?;
+            self.find_listen_addr().await?;
+            let addrs = self.check_addrs()?;
+            #[cfg(feature = "queue")]
+            match (&self.data_dir, self.keeps_queues) {
+                (None, true) => return Err(StartError::NoDataDir),
+                (None, false) => {}
+                (Some(_), true) => self.tags.push((QUEUES_TAG.into(), FOR_ALL.into())),
+                (Some(_), false) => self.tags.push((QUEUES_TAG.into(), OWN.into())),
+            }
+            #[cfg(feature = "http")]
+            let http = self.http_server()?;
+            let transport = self.take_transport()?;
+            let (transport, local) = PreboundTransport::listen(transport, &addrs.listen).await?;
+            let starting = self.start_listening(addrs, transport, local);
+            #[cfg(feature = "http")]
+            let starting = http.serve_from_start(starting);
+            starting.await
+        })
     }
 
     /// Starts the node on a transport that is already listening on `local`.

@@ -2,11 +2,11 @@
 use std::sync::Arc;
 use std::{fmt, ops::Deref, path::Path, time::Duration};
 
-use dchan_core::ShutdownError;
 #[cfg(feature = "queue")]
 use dchan_core::{
     Addr, FounderChange, MembershipError, Namespace, NodeId, internal::queue::QueueHost,
 };
+use dchan_core::{ShutdownError, internal::Erased};
 #[cfg(feature = "queue")]
 use dchan_jobs::{OpenJobs, QueueChange, QueueError, founders::change_founders};
 #[cfg(feature = "queue")]
@@ -327,27 +327,29 @@ impl Node {
 
     /// Stops the node within `time` or the default time, and closes its queues. Jobs that are already on other nodes
     /// stay there.
-    async fn shutdown_in(self, time: Option<Duration>) -> Result<(), ShutdownError> {
-        #[cfg(feature = "queue")]
-        let result = {
-            self.queues.stop();
-            let farewells =
-                vec![self.announcer.farewell(), self.queues.replicated().begin_shutdown()];
-            let result = QueueHost(&self.core).shutdown(time, farewells).await;
-            self.queues.closed().await;
-            self.announcer.log_remaining_jobs();
+    fn shutdown_in(self, time: Option<Duration>) -> Erased<'static, Result<(), ShutdownError>> {
+        Erased::new(async move {
+            #[cfg(feature = "queue")]
+            let result = {
+                self.queues.stop();
+                let farewells =
+                    vec![self.announcer.farewell(), self.queues.replicated().begin_shutdown()];
+                let result = QueueHost(&self.core).shutdown(time, farewells).await;
+                self.queues.closed().await;
+                self.announcer.log_remaining_jobs();
+                result
+            };
+            #[cfg(not(feature = "queue"))]
+            let result = match time {
+                Some(time) => self.core.clone().shutdown_within(time).await,
+                None => self.core.clone().shutdown().await,
+            };
+            #[cfg(feature = "http")]
+            if let Some(server) = &self.http {
+                server.stop().await;
+            }
             result
-        };
-        #[cfg(not(feature = "queue"))]
-        let result = match time {
-            Some(time) => self.core.clone().shutdown_within(time).await,
-            None => self.core.clone().shutdown().await,
-        };
-        #[cfg(feature = "http")]
-        if let Some(server) = &self.http {
-            server.stop().await;
-        }
-        result
+        })
     }
 }
 

@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use dchan_core::{Addr, ClusterId, NodeId, Version, internal::fs};
+use dchan_core::{
+    Addr, ClusterId, NodeId, Version,
+    internal::{Erased, fs},
+};
 use openraft::{
     BasicNode, EntryPayload, Membership, storage::RaftLogStorage,
     vote::leader_id_std::CommittedLeaderId,
@@ -91,39 +94,45 @@ impl Recovery {
     ///
     /// Fails if the directory is in use or damaged, or has no Raft log.
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, RecoveryError> {
-        let path = path.as_ref();
-        let has_identity = match fs::try_exists(&path.join(files::IDENTITY)) {
-            Err(error) if error.kind() == io::ErrorKind::NotADirectory => false,
-            found => found.map_err(DataDirError::io(path))?,
-        };
-        if !has_identity {
-            return Err(RecoveryError::NotADataDir(path.into()));
-        }
-        let store = Store::on_disk(Arc::new(DataDir::open(path)?), Writes::Inline)?;
-        let no_log = || RecoveryError::NoLog(path.into());
-        let (cluster, addr) = store.cluster().id.zip(store.recorded_addr()).ok_or_else(no_log)?;
-        let (state, meta) = replay(&store, cluster).await.map_err(DataDirError::io(path))?;
-        let last = meta.last_log_id.ok_or_else(no_log)?;
-        let (node, members) = (store.dir().node_id(), meta.last_membership.membership());
-        let term = store.inner.contents.lock().vote.map_or(0, |vote| vote.leader_id.term);
-        let known = Epoch::of(term.max(last.index).max(state.view.version.0));
-        let epoch = known.max(store.recorded_epoch()).next(node);
-        let addr_of = |voter| members.get_node(&voter)?.addr.parse().ok();
-        let mut founders: Vec<Addr> = members.voter_ids().filter_map(addr_of).collect();
-        founders.sort();
-        let group = GroupRecovery::open(path).map_err(DataDirError::io(path))?;
-        let survivor = Survivor {
-            node,
-            addr,
-            cluster,
-            founders,
-            last_term: last.leader_id.term,
-            last_index: last.index,
-            nodes: state.view.nodes.len(),
-            receivers: state.view.receivers.len(),
-            queues: group.found.clone(),
-        };
-        Ok(Self { store, state, survivor, epoch, group })
+        Self::read(path.as_ref()).await
+    }
+
+    fn read(path: &Path) -> Erased<'_, Result<Self, RecoveryError>> {
+        Erased::new(async move {
+            let has_identity = match fs::try_exists(&path.join(files::IDENTITY)) {
+                Err(error) if error.kind() == io::ErrorKind::NotADirectory => false,
+                found => found.map_err(DataDirError::io(path))?,
+            };
+            if !has_identity {
+                return Err(RecoveryError::NotADataDir(path.into()));
+            }
+            let store = Store::on_disk(Arc::new(DataDir::open(path)?), Writes::Inline)?;
+            let no_log = || RecoveryError::NoLog(path.into());
+            let (cluster, addr) =
+                store.cluster().id.zip(store.recorded_addr()).ok_or_else(no_log)?;
+            let (state, meta) = replay(&store, cluster).await.map_err(DataDirError::io(path))?;
+            let last = meta.last_log_id.ok_or_else(no_log)?;
+            let (node, members) = (store.dir().node_id(), meta.last_membership.membership());
+            let term = store.inner.contents.lock().vote.map_or(0, |vote| vote.leader_id.term);
+            let known = Epoch::of(term.max(last.index).max(state.view.version.0));
+            let epoch = known.max(store.recorded_epoch()).next(node);
+            let addr_of = |voter| members.get_node(&voter)?.addr.parse().ok();
+            let mut founders: Vec<Addr> = members.voter_ids().filter_map(addr_of).collect();
+            founders.sort();
+            let group = GroupRecovery::open(path).map_err(DataDirError::io(path))?;
+            let survivor = Survivor {
+                node,
+                addr,
+                cluster,
+                founders,
+                last_term: last.leader_id.term,
+                last_index: last.index,
+                nodes: state.view.nodes.len(),
+                receivers: state.view.receivers.len(),
+                queues: group.found.clone(),
+            };
+            Ok(Self { store, state, survivor, epoch, group })
+        })
     }
 
     /// Returns what the directory contains.
@@ -143,22 +152,24 @@ impl Recovery {
 
     /// Replaces the log with a snapshot at the beginning of the new epoch. Every node with an older log gets this
     /// snapshot from the leader, and so loses its old entries.
-    async fn write(&mut self) -> io::Result<()> {
-        let (first, Survivor { node, addr, founders, .. }) =
-            (self.epoch.first_number(), &self.survivor);
-        self.group.run(self.epoch.number(), *node, addr)?;
-        let last = LogId { leader_id: CommittedLeaderId { term: first }, index: first };
-        let voters = Membership::from(BTreeMap::from([(node.0, BasicNode::new(addr))]));
-        let last_membership = StoredMembership::new(Some(last), voters);
-        self.state.view.version = Version(first);
-        let data = encode(&self.state).map_err(io::Error::other)?;
-        // The leader tells the former founders of the recovery if they return.
-        self.store.record_voters(founders.clone()).await?;
-        // The vote must not be older than the snapshot, whose atomic write is the commit point.
-        self.store.save_vote(&Vote::new(first, node.0)).await?;
-        let meta = SnapshotMeta { last_log_id: Some(last), last_membership };
-        self.store.snapshots().save(meta, data).await?;
-        self.store.purge(last).await
+    fn write(&mut self) -> Erased<'_, io::Result<()>> {
+        Erased::new(async move {
+            let (first, Survivor { node, addr, founders, .. }) =
+                (self.epoch.first_number(), &self.survivor);
+            self.group.run(self.epoch.number(), *node, addr)?;
+            let last = LogId { leader_id: CommittedLeaderId { term: first }, index: first };
+            let voters = Membership::from(BTreeMap::from([(node.0, BasicNode::new(addr))]));
+            let last_membership = StoredMembership::new(Some(last), voters);
+            self.state.view.version = Version(first);
+            let data = encode(&self.state).map_err(io::Error::other)?;
+            // The leader tells the former founders of the recovery if they return.
+            self.store.record_voters(founders.clone()).await?;
+            // The vote must not be older than the snapshot, whose atomic write is the commit point.
+            self.store.save_vote(&Vote::new(first, node.0)).await?;
+            let meta = SnapshotMeta { last_log_id: Some(last), last_membership };
+            self.store.snapshots().save(meta, data).await?;
+            self.store.purge(last).await
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use dchan_core::{Addr, CallError, FounderChange, MembershipError, Node, NodeId};
+use dchan_core::{Addr, CallError, FounderChange, MembershipError, Node, NodeId, internal::Erased};
 use dchan_raft::internal::{Replica, ReplicaState};
 use tokio::time::{Instant, sleep};
 
@@ -18,27 +18,29 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See `Node::change_founders`.
-pub async fn change_founders(
-    node: &Node,
-    client: &Client,
+pub fn change_founders<'a>(
+    node: &'a Node,
+    client: &'a Client,
     change: FounderChange,
-) -> Result<(), MembershipError> {
-    // While most founders are silent, the change waits for them. They are asked again after it.
-    let is_in_use = client.is_in_use().await == Ok(true);
-    if is_in_use {
-        check(node, client, &change).await.map_err(MembershipError::FoundersNotChanged)?;
-    }
-    // A membership without founders refuses the change itself.
-    let before = node.founders().await.unwrap_or_default().iter().map(|one| one.id).collect();
-    node.change_founders(change.clone()).await?;
-    // The first queue may have been opened during the change.
-    let unknown = |error: ClientError| MembershipError::QueuesNotMoved(error.to_string());
-    if is_in_use || client.is_in_use().await.map_err(unknown)? {
-        wait_for_move(node, client, &change, &before)
-            .await
-            .map_err(MembershipError::QueuesNotMoved)?;
-    }
-    Ok(())
+) -> Erased<'a, Result<(), MembershipError>> {
+    Erased::new(async move {
+        // While most founders are silent, the change waits for them. They are asked again after it.
+        let is_in_use = client.is_in_use().await == Ok(true);
+        if is_in_use {
+            check(node, client, &change).await.map_err(MembershipError::FoundersNotChanged)?;
+        }
+        // A membership without founders refuses the change itself.
+        let before = node.founders().await.unwrap_or_default().iter().map(|one| one.id).collect();
+        node.change_founders(change.clone()).await?;
+        // The first queue may have been opened during the change.
+        let unknown = |error: ClientError| MembershipError::QueuesNotMoved(error.to_string());
+        if is_in_use || client.is_in_use().await.map_err(unknown)? {
+            wait_for_move(node, client, &change, &before)
+                .await
+                .map_err(MembershipError::QueuesNotMoved)?;
+        }
+        Ok(())
+    })
 }
 
 /// Returns why the queues could not follow the change.

@@ -3,7 +3,8 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use dchan_core::{
-    CallError, JobId, Namespace, Node, NodeId, StoredMessage, internal::queue::QueueHost,
+    CallError, JobId, Namespace, Node, NodeId, StoredMessage,
+    internal::{Erased, queue::QueueHost},
 };
 use dchan_jobs::{
     JobState, QueueChange, QueueError, QueueJob, QueueStatus,
@@ -70,43 +71,48 @@ pub struct Changes {
 ///
 /// A founder that is down is reported as an error, because most founders keep queues. That does not
 /// apply to a change of a single job, nor to a replicated queue.
-pub async fn change_everywhere(
-    node: &Node,
-    client: &Client,
-    queue: &Namespace,
-    change: &QueueChange,
-) -> Changes {
-    let is_in_use = client.is_in_use().await;
-    let replicated = match is_in_use {
-        Ok(true) => change_replicated(node, client, queue, change).await,
-        Ok(false) | Err(_) => None,
-    };
-    let is_own_only = replicated.is_none();
-    let change_at = async |at: QueueAt| {
-        // A pause would create the queue on each keeper.
-        if !is_own_only && at.try_status().await?.iter().all(|status| status.name != *queue) {
-            return Ok(0);
+pub fn change_everywhere<'a>(
+    node: &'a Node,
+    client: &'a Client,
+    queue: &'a Namespace,
+    change: &'a QueueChange,
+) -> Erased<'a, Changes> {
+    Erased::new(async move {
+        let is_in_use = client.is_in_use().await;
+        let replicated = match is_in_use {
+            Ok(true) => change_replicated(node, client, queue, change).await,
+            Ok(false) | Err(_) => None,
+        };
+        let is_own_only = replicated.is_none();
+        let change_at = async |at: QueueAt| {
+            // A pause would create the queue on each keeper.
+            if !is_own_only && at.try_status().await?.iter().all(|status| status.name != *queue) {
+                return Ok(0);
+            }
+            at.try_change(queue, change.clone()).await
+        };
+        let ask = async |at| (at, change_at(QueueAt::new(node, at)).await);
+        // A membership implementation without voting has no founders.
+        let mut down = node.founders().await.unwrap_or_default();
+        let is_for_one =
+            matches!(change, QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)));
+        down.retain(|founder| !founder.listed && !is_for_one && is_own_only);
+        let mut nodes = join_all(nodes_with_queues(node).into_iter().map(ask)).await;
+        nodes.extend(down.iter().map(|founder| (founder.id, Err(QueueError::FounderDown))));
+        let is_replicated = matches!(replicated, Some((_, Ok(_))));
+        // Silent founders usually have errors of their own, which show that the change may be incomplete.
+        let doubt = is_in_use.err().filter(|_| nodes.iter().all(|(_, made)| made.is_ok()));
+        let doubt = doubt.map(|error| (node.id(), Err(error.into())));
+        if let Some((leader, made)) = replicated.or(doubt) {
+            match nodes.iter_mut().find(|(at, _)| *at == leader) {
+                Some((_, own)) => {
+                    *own = made.and_then(|jobs| Ok(jobs.saturating_add(own.clone()?)))
+                }
+                None => nodes.push((leader, made)),
+            }
         }
-        at.try_change(queue, change.clone()).await
-    };
-    let ask = async |at| (at, change_at(QueueAt::new(node, at)).await);
-    // A membership implementation without voting has no founders.
-    let mut down = node.founders().await.unwrap_or_default();
-    let is_for_one = matches!(change, QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)));
-    down.retain(|founder| !founder.listed && !is_for_one && is_own_only);
-    let mut nodes = join_all(nodes_with_queues(node).into_iter().map(ask)).await;
-    nodes.extend(down.iter().map(|founder| (founder.id, Err(QueueError::FounderDown))));
-    let is_replicated = matches!(replicated, Some((_, Ok(_))));
-    // Silent founders usually have errors of their own, which show that the change may be incomplete.
-    let doubt = is_in_use.err().filter(|_| nodes.iter().all(|(_, made)| made.is_ok()));
-    let doubt = doubt.map(|error| (node.id(), Err(error.into())));
-    if let Some((leader, made)) = replicated.or(doubt) {
-        match nodes.iter_mut().find(|(at, _)| *at == leader) {
-            Some((_, own)) => *own = made.and_then(|jobs| Ok(jobs.saturating_add(own.clone()?))),
-            None => nodes.push((leader, made)),
-        }
-    }
-    Changes { is_replicated, nodes }
+        Changes { is_replicated, nodes }
+    })
 }
 
 /// Returns `None` if no replicated queue has this name. Without a leader, the error is attributed to

@@ -5,7 +5,10 @@
 
 use std::sync::Arc;
 
-use dchan_core::{Namespace, internal::environment};
+use dchan_core::{
+    Namespace,
+    internal::{Erased, environment},
+};
 use dchan_jobs::{JobState, QueueError, QueueJob, QueueStatus, client::Client, content};
 use tracing::warn;
 
@@ -75,42 +78,46 @@ impl Request {
 }
 
 /// Applies a request to the replicated queues, and adds the result to the answer for a node's `own` queues.
-pub(crate) async fn merge(
+pub(crate) fn merge(
     client: &Client,
     request: Request,
     own: Option<Answer>,
-) -> Result<Answer, QueueError> {
-    let changed = if let Some(Answer::Changed(jobs)) = own { jobs } else { 0 };
-    Ok(match (request, own) {
-        (_, Some(found @ (Answer::Read(Some(_)) | Answer::Excerpt(Some(_))))) => found,
-        (Request::Status, own) => {
-            let own = if let Some(Answer::Status(queues)) = own { queues } else { Vec::new() };
-            Answer::Status([own, client.queues().await?].concat())
-        }
-        (Request::Jobs { queue, state, after, most }, own) => {
-            let own = if let Some(Answer::Jobs(jobs)) = own { jobs } else { Vec::new() };
-            let most = most.min(MAX_LISTED).saturating_sub(own.len());
-            Answer::Jobs([own, jobs(client, &queue, state, after, most).await?].concat())
-        }
-        (Request::Read { queue, job }, _) => {
-            let read = client.read(&queue, job).await?;
-            Answer::Read(read.map(|(_, message)| (message.schema, message.value)))
-        }
-        (Request::Excerpt { queue, job }, _) => Answer::Excerpt(client.excerpt(&queue, job).await?),
-        (Request::Change { queue, change }, _) => Answer::Changed(
-            changed.saturating_add(client.change(&queue, change).await?.unwrap_or(0)),
-        ),
-        (Request::Delete { queue }, _) => {
-            Answer::Changed(changed.saturating_add(client.delete(&queue).await?))
-        }
-        (Request::AllJobs { queue, after }, None) => {
-            Answer::AllJobs(client.all_jobs(&queue, after).await?)
-        }
-        (Request::ReadWhole { queue, job }, None) => {
-            let read = client.read(&queue, job).await?;
-            Answer::Whole(read.map(|(headers, message)| content::encode(&headers, &message)))
-        }
-        (_, own) => own.ok_or(QueueError::Unsupported)?,
+) -> Erased<'_, Result<Answer, QueueError>> {
+    Erased::new(async move {
+        let changed = if let Some(Answer::Changed(jobs)) = own { jobs } else { 0 };
+        Ok(match (request, own) {
+            (_, Some(found @ (Answer::Read(Some(_)) | Answer::Excerpt(Some(_))))) => found,
+            (Request::Status, own) => {
+                let own = if let Some(Answer::Status(queues)) = own { queues } else { Vec::new() };
+                Answer::Status([own, client.queues().await?].concat())
+            }
+            (Request::Jobs { queue, state, after, most }, own) => {
+                let own = if let Some(Answer::Jobs(jobs)) = own { jobs } else { Vec::new() };
+                let most = most.min(MAX_LISTED).saturating_sub(own.len());
+                Answer::Jobs([own, jobs(client, &queue, state, after, most).await?].concat())
+            }
+            (Request::Read { queue, job }, _) => {
+                let read = client.read(&queue, job).await?;
+                Answer::Read(read.map(|(_, message)| (message.schema, message.value)))
+            }
+            (Request::Excerpt { queue, job }, _) => {
+                Answer::Excerpt(client.excerpt(&queue, job).await?)
+            }
+            (Request::Change { queue, change }, _) => Answer::Changed(
+                changed.saturating_add(client.change(&queue, change).await?.unwrap_or(0)),
+            ),
+            (Request::Delete { queue }, _) => {
+                Answer::Changed(changed.saturating_add(client.delete(&queue).await?))
+            }
+            (Request::AllJobs { queue, after }, None) => {
+                Answer::AllJobs(client.all_jobs(&queue, after).await?)
+            }
+            (Request::ReadWhole { queue, job }, None) => {
+                let read = client.read(&queue, job).await?;
+                Answer::Whole(read.map(|(headers, message)| content::encode(&headers, &message)))
+            }
+            (_, own) => own.ok_or(QueueError::Unsupported)?,
+        })
     })
 }
 

@@ -147,10 +147,7 @@ impl<T: Serialize + Send + 'static> Push<T> {
         };
         let span = begin_pushing(backend.name(), id, &mut headers);
         let unstored = Unstored { id, headers, message, delay, unique };
-        let pushed = match backend {
-            Backend::Here(home) => home.push(unstored).await,
-            Backend::Elsewhere(keepers) => keepers.push(unstored).await,
-        };
+        let pushed = backend.push(unstored).await;
         span.end(pushed.as_ref().err().map(Refusal::kind));
         // A job with this random id can only come from this push, even if a late retry finds it as
         // known.

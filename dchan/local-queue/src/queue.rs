@@ -1,14 +1,14 @@
 use std::{fmt, marker::PhantomData, sync::Arc};
 
-use dchan_core::{JobCounts, JobId, Namespace, Node};
-use dchan_jobs::{JobState, QueueJob};
+use dchan_core::{JobCounts, JobId, Namespace, Node, internal::Erased};
+use dchan_jobs::{JobState, PushOutcome, QueueJob};
 use serde::{Serialize, de::DeserializeOwned};
 use tracing::warn;
 
 use crate::{
-    home::{Home, Pause},
+    home::{Home, Pause, Unstored},
     keepers::Keepers,
-    push::Push,
+    push::{Push, Refusal},
     queues::Queues,
     targets,
 };
@@ -61,6 +61,13 @@ impl Backend {
         match self {
             Self::Here(home) => &home.name,
             Self::Elsewhere(keepers) => &keepers.name,
+        }
+    }
+
+    pub(crate) fn push(&self, job: Unstored) -> Erased<'_, Result<PushOutcome, Refusal>> {
+        match self {
+            Self::Here(home) => Erased::new(home.push(job)),
+            Self::Elsewhere(keepers) => Erased::new(keepers.push(job)),
         }
     }
 }

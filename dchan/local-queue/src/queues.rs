@@ -13,7 +13,7 @@ use std::{
 
 use dchan_core::{
     Namespace, Node, NodeId, OpenError,
-    internal::{environment, fs, queue::QueueHost},
+    internal::{Erased, environment, fs, queue::QueueHost},
 };
 use dchan_jobs::{OpenQueueError, QueueStatus, members::QUEUES_TAG, replicated::Replicated};
 use parking_lot::Mutex;
@@ -115,28 +115,30 @@ impl Queues {
     // ---- opening ----
 
     /// Opens a queue on this node's disk or, if the node has no disk, on keepers.
-    pub(crate) async fn open(
+    pub(crate) fn open(
         self: &Arc<Self>,
         name: Namespace,
         settings: Settings,
-    ) -> Result<Backend, OpenQueueError> {
-        if self.dir.is_none() {
-            return Ok(Backend::Elsewhere(Arc::new(Keepers::new(
-                self.node.clone(),
-                name,
-                settings,
-            ))));
-        }
-        loop {
-            let home = self.open_here(name.clone(), settings.clone()).await?;
-            home.is_used_here.store(true, Ordering::SeqCst);
-            // This waits for any deletion that started before the flag was set.
-            self.opened().await;
-            if !home.is_deleted() {
-                home.mark_as_own().await;
-                return Ok(Backend::Here(home));
+    ) -> Erased<'_, Result<Backend, OpenQueueError>> {
+        Erased::new(async move {
+            if self.dir.is_none() {
+                return Ok(Backend::Elsewhere(Arc::new(Keepers::new(
+                    self.node.clone(),
+                    name,
+                    settings,
+                ))));
             }
-        }
+            loop {
+                let home = self.open_here(name.clone(), settings.clone()).await?;
+                home.is_used_here.store(true, Ordering::SeqCst);
+                // This waits for any deletion that started before the flag was set.
+                self.opened().await;
+                if !home.is_deleted() {
+                    home.mark_as_own().await;
+                    return Ok(Backend::Here(home));
+                }
+            }
+        })
     }
 
     /// Opens a queue on this node's disk unless it is already open, and applies the settings.

@@ -7,7 +7,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dchan_core::{CallError, Headers, JobCounts, JobId, Namespace, Node, NodeId, StoredMessage};
+use dchan_core::{
+    CallError, Headers, JobCounts, JobId, Namespace, Node, NodeId, StoredMessage, internal::Erased,
+};
 use dchan_jobs::{JobPage, JobState, PushOutcome, QueueChange, QueueJob, QueueStatus};
 use serde::{Deserialize, Serialize};
 
@@ -215,12 +217,12 @@ pub(crate) async fn ask(
 }
 
 /// Sends a request to one service of a node, without a fallback.
-pub async fn ask_only(
+pub fn ask_only(
     node: &Node,
     at: NodeId,
     service: u8,
     request: Request,
     Timeouts { silence, total }: Timeouts,
-) -> Result<Answer, CallError> {
-    node.ask_live_node(at, service, request, silence, total).await
+) -> Erased<'_, Result<Answer, CallError>> {
+    Erased::new(async move { node.ask_live_node(at, service, request, silence, total).await })
 }

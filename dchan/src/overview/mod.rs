@@ -23,7 +23,7 @@ pub mod units;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use dchan_core::{Node, NodeEntry, NodeId, NotReady, View};
+use dchan_core::{Node, NodeEntry, NodeId, NotReady, View, internal::Erased};
 pub use dchan_report::{CopyRow, CopyState, Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow};
 use tokio::time::{Instant, sleep_until};
 
@@ -89,38 +89,44 @@ impl Overview {
     ///
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Snapshot {
-        sleep_until(self.next).await;
-        self.next = Instant::now() + REFRESH_INTERVAL;
-        let view = self.seen_view();
-        let unanswered = self.gather(&view).await;
-        // A membership without votes has none.
-        let founders = self.node.founders().await.unwrap_or_default();
-        let has_no_quorum = self.node.health().reasons.contains(&NotReady::NoQuorum);
-        self.replicated.update(&self.known, &view);
-        let parts = Parts::new(&self.known, &view, &founders).with(&self.replicated);
-        let parts = Parts { has_no_quorum, ..parts };
-        let mut snapshot = Snapshot {
-            cluster: self.node.cluster_name().into(),
-            from: self.node.addr().to_string(),
-            troubles: Vec::new(),
-            nodes: nodes::rows(&self.known, &view, &parts, &self.round_trips()),
-            channels: channels::rows(&parts),
-            services: services::rows(&parts),
-            copies: self.replicated.leader.iter().flat_map(|led| led.copies.clone()).collect(),
-            hints: troubles::hints(&parts),
-        };
-        let mut found = troubles::find(&snapshot, &parts);
-        found.extend(unanswered);
-        #[cfg(feature = "queue")]
-        let found = troubles::with_stranded(found, &self.stranded);
-        // The warm-up waits for an election, which is no problem once it is over.
-        if self.lasting.is_warming_up() {
-            self.lasting.forget(troubles::QUEUES_NO_LEADER);
-        }
-        snapshot.troubles = self.lasting.filter(Instant::now(), found);
-        let is_undecided = snapshot.nodes.iter().any(troubles::is_undecided);
-        self.lasting.warm_up_while(is_undecided || self.replicated.lacks_leader());
-        snapshot
+        self.take_snapshot().await
+    }
+
+    fn take_snapshot(&mut self) -> Erased<'_, Snapshot> {
+        Erased::new(async move {
+            sleep_until(self.next).await;
+            self.next = Instant::now() + REFRESH_INTERVAL;
+            let view = self.seen_view();
+            let unanswered = self.gather(&view).await;
+            // A membership without votes has none.
+            let founders = self.node.founders().await.unwrap_or_default();
+            let has_no_quorum = self.node.health().reasons.contains(&NotReady::NoQuorum);
+            self.replicated.update(&self.known, &view);
+            let parts = Parts::new(&self.known, &view, &founders).with(&self.replicated);
+            let parts = Parts { has_no_quorum, ..parts };
+            let mut snapshot = Snapshot {
+                cluster: self.node.cluster_name().into(),
+                from: self.node.addr().to_string(),
+                troubles: Vec::new(),
+                nodes: nodes::rows(&self.known, &view, &parts, &self.round_trips()),
+                channels: channels::rows(&parts),
+                services: services::rows(&parts),
+                copies: self.replicated.leader.iter().flat_map(|led| led.copies.clone()).collect(),
+                hints: troubles::hints(&parts),
+            };
+            let mut found = troubles::find(&snapshot, &parts);
+            found.extend(unanswered);
+            #[cfg(feature = "queue")]
+            let found = troubles::with_stranded(found, &self.stranded);
+            // The warm-up waits for an election, which is no problem once it is over.
+            if self.lasting.is_warming_up() {
+                self.lasting.forget(troubles::QUEUES_NO_LEADER);
+            }
+            snapshot.troubles = self.lasting.filter(Instant::now(), found);
+            let is_undecided = snapshot.nodes.iter().any(troubles::is_undecided);
+            self.lasting.warm_up_while(is_undecided || self.replicated.lacks_leader());
+            snapshot
+        })
     }
 
     /// Returns whether the snapshots so far may lack problems that exist already, because a node has neither answered
@@ -171,7 +177,11 @@ impl Overview {
     /// Returns [`ActError::NotFound`] if the queue or job does not exist, and [`ActError::NoAnswer`] if a node did not
     /// confirm the action.
     pub async fn act(&self, action: &Action) -> Result<String, ActError> {
-        act::act(&self.node, action).await
+        self.apply(action).await
+    }
+
+    fn apply<'a>(&'a self, action: &'a Action) -> Erased<'a, Result<String, ActError>> {
+        Erased::new(act::act(&self.node, action))
     }
 }
 

@@ -8,7 +8,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dchan_core::{Addr, Config, Faults, MemoryNetwork, NodeId, NodeOptions, Transport};
+use dchan_core::{
+    Addr, Config, Faults, MemoryNetwork, NodeId, NodeOptions, Transport, internal::Erased,
+};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -96,13 +98,15 @@ impl Cluster {
         cluster
     }
 
-    async fn start_process(&self, at: usize) -> Process {
-        let storage =
-            Storage { dir: self.dir_of(at), is_keeper: true, lane: self.config.times.lane };
-        let process = Process::start(self.prepare(at), storage).await;
-        #[cfg(feature = "queue")]
-        self.replicas.keep(at, &process.node);
-        process
+    fn start_process(&self, at: usize) -> Erased<'_, Process> {
+        Erased::new(async move {
+            let storage =
+                Storage { dir: self.dir_of(at), is_keeper: true, lane: self.config.times.lane };
+            let process = Process::start(self.prepare(at), storage).await;
+            #[cfg(feature = "queue")]
+            self.replicas.keep(at, &process.node);
+            process
+        })
     }
 
     /// Returns what a new process of a node is started with.

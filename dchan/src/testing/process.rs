@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{NodeOptions, Transport};
+use dchan_core::{NodeOptions, Transport, internal::Erased};
 #[cfg(feature = "queue")]
 use dchan_jobs::members::QUEUES_TAG;
 #[cfg(feature = "queue")]
@@ -146,12 +146,14 @@ impl Drop for Process {
 
 impl Killed {
     /// Waits until all tasks of the killed process have ended, both the node's and the application's.
-    pub(super) async fn ended(self) {
-        while !self.tasks.iter().all(AbortHandle::is_finished) {
-            yield_now().await;
-        }
-        // A killed process is expected to lose messages, so the error is ignored.
-        let _lost = self.node.shutdown_within(Duration::ZERO).await;
+    pub(super) fn ended(self) -> Erased<'static, ()> {
+        Erased::new(async move {
+            while !self.tasks.iter().all(AbortHandle::is_finished) {
+                yield_now().await;
+            }
+            // A killed process is expected to lose messages, so the error is ignored.
+            let _lost = self.node.shutdown_within(Duration::ZERO).await;
+        })
     }
 }
 

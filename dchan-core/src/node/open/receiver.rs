@@ -14,6 +14,7 @@ use tracing::debug;
 use super::{Opening, Typed};
 use crate::{
     Change, Namespace, NamespaceError, Node, ReceiverId,
+    base::Erased,
     channel::{HostNode, OpenError, RawReceiver, Receiver, Settings},
     inbox::Inbox,
     lane::Volume,
@@ -207,27 +208,32 @@ impl Inner {
 
     /// Adds a receiver to the membership view, and waits until the view has it. From then on, it is added again if the
     /// view loses it.
-    pub(in crate::node) async fn register(&self, inbox: &Inbox) -> Result<(), OpenError> {
-        let change = Change::Receiver {
-            namespace: inbox.namespace.clone(),
-            id: inbox.id,
-            node: self.shared.me.id,
-        };
-        let applied = tokio::select! {
-            biased;
-            applied = self.membership.apply(vec![change]) => applied,
-            () = self.shared.stopping.cancelled() => return Err(OpenError::NodeStopped),
-        };
-        let version = applied?;
-        if !inbox.read(|core| core.is_worker()) {
-            self.shared.view_sync.on_opened(version);
-        }
-        self.registered.lock().insert(inbox.id);
-        if !self.shared.view.borrow().receivers.contains_key(&inbox.key()) {
-            // The receiver may have been removed from the view before it was in `registered`.
-            self.request_reconcile();
-        }
-        debug!(namespace = %inbox.namespace, receiver = %inbox.id, "receiver opened");
-        Ok(())
+    pub(in crate::node) fn register<'a>(
+        &'a self,
+        inbox: &'a Inbox,
+    ) -> Erased<'a, Result<(), OpenError>> {
+        Erased::new(async move {
+            let change = Change::Receiver {
+                namespace: inbox.namespace.clone(),
+                id: inbox.id,
+                node: self.shared.me.id,
+            };
+            let applied = tokio::select! {
+                biased;
+                applied = self.membership.apply(vec![change]) => applied,
+                () = self.shared.stopping.cancelled() => return Err(OpenError::NodeStopped),
+            };
+            let version = applied?;
+            if !inbox.read(|core| core.is_worker()) {
+                self.shared.view_sync.on_opened(version);
+            }
+            self.registered.lock().insert(inbox.id);
+            if !self.shared.view.borrow().receivers.contains_key(&inbox.key()) {
+                // The receiver may have been removed from the view before it was in `registered`.
+                self.request_reconcile();
+            }
+            debug!(namespace = %inbox.namespace, receiver = %inbox.id, "receiver opened");
+            Ok(())
+        })
     }
 }

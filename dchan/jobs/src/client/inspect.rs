@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use dchan_core::{CallError, JobId, Namespace, NodeId};
+use dchan_core::{CallError, JobId, Namespace, NodeId, internal::Erased};
 use dchan_raft::internal::Status;
 use futures::future::join_all;
 
@@ -25,11 +25,13 @@ impl Client {
     /// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
     ///
     /// Fails if no node is known to have them, and most founders are down, silent or unable to read their files.
-    pub async fn is_in_use(&self) -> Result<bool, ClientError> {
-        match self.ask_if_in_use(STATUS_TIMEOUT).await {
-            Err(_) => self.ask_if_in_use(LATE_STATUS_TIMEOUT).await,
-            known => known,
-        }
+    pub fn is_in_use(&self) -> Erased<'_, Result<bool, ClientError>> {
+        Erased::new(async move {
+            match self.ask_if_in_use(STATUS_TIMEOUT).await {
+                Err(_) => self.ask_if_in_use(LATE_STATUS_TIMEOUT).await,
+                known => known,
+            }
+        })
     }
 
     /// Returns whether the view shows a node with a replica of the queues.
@@ -69,19 +71,21 @@ impl Client {
     }
 
     /// Returns whether the node `at` leads. Fails if it has a part in the queues, and they have no leader.
-    pub async fn is_leader(&self, at: NodeId) -> Result<bool, ClientError> {
-        let may_lead = match self.status_of(at).await {
-            // A follower may name a leader that has failed, so only the leader itself can tell.
-            Ok(status) => status.is_known,
-            Err(CallError::NoServer { .. }) => false,
-            Err(_) => self.has_members(),
-        };
-        Ok(may_lead && self.copies().await?.leader == at)
+    pub fn is_leader(&self, at: NodeId) -> Erased<'_, Result<bool, ClientError>> {
+        Erased::new(async move {
+            let may_lead = match self.status_of(at).await {
+                // A follower may name a leader that has failed, so only the leader itself can tell.
+                Ok(status) => status.is_known,
+                Err(CallError::NoServer { .. }) => false,
+                Err(_) => self.has_members(),
+            };
+            Ok(may_lead && self.copies().await?.leader == at)
+        })
     }
 
     /// Asks a node what it knows of the group. Only nodes that can keep a copy have this service.
-    pub(crate) async fn status_of(&self, at: NodeId) -> Result<Status, CallError> {
-        self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await
+    pub(crate) fn status_of(&self, at: NodeId) -> Erased<'_, Result<Status, CallError>> {
+        Erased::new(async move { self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await })
     }
 
     pub async fn copies(&self) -> Result<Copies, ClientError> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dchan_core::{
     Headers, JobId, Namespace, Node, StoredMessage,
     internal::{
-        environment,
+        Erased, environment,
         queue::{FencedOutcome, QueueHost},
     },
 };
@@ -95,43 +95,46 @@ impl Client {
     }
 
     /// Adds a job without options.
-    pub fn push(
-        &self,
-        queue: &Namespace,
+    pub fn push<'a>(
+        &'a self,
+        queue: &'a Namespace,
         job: NewJob,
-        headers: &Headers,
+        headers: &'a Headers,
         message: StoredMessage,
-    ) -> impl Future<Output = Result<Outcome, ClientError>> {
+    ) -> Erased<'a, Result<Outcome, ClientError>> {
         self.push_with(queue, job, PushOptions::default(), headers, message)
     }
 
     /// Adds a job. Jobs of up to [`PART_LEN`] bytes are added in the order in which their futures are first polled.
-    pub(crate) async fn push_with(
-        &self,
-        queue: &Namespace,
+    pub(crate) fn push_with<'a>(
+        &'a self,
+        queue: &'a Namespace,
         mut job: NewJob,
         options: PushOptions,
-        headers: &Headers,
+        headers: &'a Headers,
         message: StoredMessage,
-    ) -> Result<Outcome, ClientError> {
-        let size = (message.schema.len() + message.value.len()) as u64;
-        let limit = QueueHost(&self.node).max_message();
-        if size > limit {
-            return Err(ClientError::TooLarge { size, limit });
-        }
-        if let Some(len) = job.unique.as_deref().map(str::len).filter(|len| *len > MAX_TEXT_LEN) {
-            let reason = format!("the unique key has {len} bytes: expected at most {MAX_TEXT_LEN}");
-            return Err(ClientError::Refused(reason));
-        }
-        options.check(&job).map_err(ClientError::Refused)?;
-        let mut content = content::encode(headers, &message);
-        drop(message);
-        if content.len() > PART_LEN {
-            let parts = content.split_to((content.len() - 1) / PART_LEN * PART_LEN);
-            // The future of an upload is large, and would make that of each small push so.
-            job.upload = Some(Box::pin(self.upload(parts)).await?);
-        }
-        match self.submit(queue, Action::Push { job, size, content, options }).await? {
+    ) -> Erased<'a, Result<Outcome, ClientError>> {
+        Erased::new(async move {
+            let size = (message.schema.len() + message.value.len()) as u64;
+            let limit = QueueHost(&self.node).max_message();
+            if size > limit {
+                return Err(ClientError::TooLarge { size, limit });
+            }
+            if let Some(len) = job.unique.as_deref().map(str::len).filter(|len| *len > MAX_TEXT_LEN)
+            {
+                let reason =
+                    format!("the unique key has {len} bytes: expected at most {MAX_TEXT_LEN}");
+                return Err(ClientError::Refused(reason));
+            }
+            options.check(&job).map_err(ClientError::Refused)?;
+            let mut content = content::encode(headers, &message);
+            drop(message);
+            if content.len() > PART_LEN {
+                let parts = content.split_to((content.len() - 1) / PART_LEN * PART_LEN);
+                // The future of an upload is large, and would make that of each small push so.
+                job.upload = Some(Box::pin(self.upload(parts)).await?);
+            }
+            match self.submit(queue, Action::Push { job, size, content, options }).await? {
             Outcome::TooLarge { limit } => Err(ClientError::TooLarge { size, limit }),
             Outcome::PartsMissing => Err(ClientError::NoQuorum(
                 "the founders have dropped the first parts of the job, as its push came too late"
@@ -139,6 +142,7 @@ impl Client {
             )),
             outcome => Ok(outcome),
         }
+        })
     }
 
     /// Cancels a job, and returns its state afterwards.
@@ -180,28 +184,32 @@ impl Client {
     }
 
     /// Applies a change, and returns the number of affected jobs, or `None` if there is no such replicated queue.
-    pub async fn change(
-        &self,
-        queue: &Namespace,
+    pub fn change<'a>(
+        &'a self,
+        queue: &'a Namespace,
         change: QueueChange,
-    ) -> Result<Option<usize>, ClientError> {
-        let (mut total, mut cursor) = (0, None);
-        loop {
-            match self.submit(queue, Action::Change(change.clone(), cursor)).await {
-                Ok(Outcome::Changed { jobs, rest }) => {
-                    (total, cursor) = (total + jobs as usize, rest)
+    ) -> Erased<'a, Result<Option<usize>, ClientError>> {
+        Erased::new(async move {
+            let (mut total, mut cursor) = (0, None);
+            loop {
+                match self.submit(queue, Action::Change(change.clone(), cursor)).await {
+                    Ok(Outcome::Changed { jobs, rest }) => {
+                        (total, cursor) = (total + jobs as usize, rest)
+                    }
+                    Ok(Outcome::NoQueue) => return Ok(cursor.map(|_| total)),
+                    Ok(_) => return Err(ClientError::unexpected()),
+                    Err(error) if total == 0 => return Err(error),
+                    Err(error) => {
+                        return Err(ClientError::Unconfirmed(format!(
+                            "after {total} jobs, {error}"
+                        )));
+                    }
                 }
-                Ok(Outcome::NoQueue) => return Ok(cursor.map(|_| total)),
-                Ok(_) => return Err(ClientError::unexpected()),
-                Err(error) if total == 0 => return Err(error),
-                Err(error) => {
-                    return Err(ClientError::Unconfirmed(format!("after {total} jobs, {error}")));
+                if cursor.is_none() {
+                    return Ok(Some(total));
                 }
             }
-            if cursor.is_none() {
-                return Ok(Some(total));
-            }
-        }
+        })
     }
 
     /// Deletes a queue with its jobs and settings, and returns the number of deleted jobs.
@@ -246,14 +254,20 @@ impl Client {
         self.ask(Request::Outcomes(outcomes)).await.map(drop)
     }
 
-    async fn submit(&self, queue: &Namespace, action: Action) -> Result<Outcome, ClientError> {
-        action.check().map_err(ClientError::Refused)?;
-        match self.session.submit(Command { queue: queue.clone(), action }).await? {
-            Outcome::TooManyQueues => Err(ClientError::Refused(format!(
-                "the cluster has {MAX_QUEUES} replicated queues already: use one for several kinds of jobs"
-            ))),
-            outcome => Ok(outcome),
-        }
+    fn submit<'a>(
+        &'a self,
+        queue: &'a Namespace,
+        action: Action,
+    ) -> Erased<'a, Result<Outcome, ClientError>> {
+        Erased::new(async move {
+            action.check().map_err(ClientError::Refused)?;
+            match self.session.submit(Command { queue: queue.clone(), action }).await? {
+                Outcome::TooManyQueues => Err(ClientError::Refused(format!(
+                    "the cluster has {MAX_QUEUES} replicated queues already: use one for several kinds of jobs"
+                ))),
+                outcome => Ok(outcome),
+            }
+        })
     }
 
     /// Sends the first parts of a large job. They have no effect until its push follows.
@@ -347,8 +361,12 @@ impl Client {
     }
 
     /// Waits until a job has ended or has failed for good.
-    pub async fn outcome(&self, queue: &Namespace, job: JobId) -> Result<JobEnd, ClientError> {
-        self.ends.wait(queue.clone(), job).await
+    pub fn outcome<'a>(
+        &'a self,
+        queue: &'a Namespace,
+        job: JobId,
+    ) -> Erased<'a, Result<JobEnd, ClientError>> {
+        Erased::new(async move { self.ends.wait(queue.clone(), job).await })
     }
 
     /// Returns how a job has ended, or `None` if it has not.
@@ -375,29 +393,31 @@ impl Client {
     }
 
     /// Reads the content of a job. Returns `None` if the queue has no such job, or if it ends meanwhile.
-    pub async fn read(
-        &self,
-        queue: &Namespace,
+    pub fn read<'a>(
+        &'a self,
+        queue: &'a Namespace,
         job: JobId,
-    ) -> Result<Option<(Headers, StoredMessage)>, ClientError> {
-        let Some(first) = self.read_part(queue, job, 0).await? else { return Ok(None) };
-        let limit = QueueHost(&self.node).max_message();
-        if first.parts as u64 > limit / PART_LEN as u64 + 2 {
-            return Err(ClientError::TooLarge {
-                size: (first.parts as u64).saturating_mul(PART_LEN as u64),
-                limit,
-            });
-        }
-        let mut whole = Vec::from(first.content);
-        for part in 1..first.parts {
-            match self.read_part(queue, job, part).await? {
-                Some(next) if next.job == first.job => whole.extend_from_slice(&next.content),
-                _ => return Ok(None),
+    ) -> Erased<'a, Result<Option<(Headers, StoredMessage)>, ClientError>> {
+        Erased::new(async move {
+            let Some(first) = self.read_part(queue, job, 0).await? else { return Ok(None) };
+            let limit = QueueHost(&self.node).max_message();
+            if first.parts as u64 > limit / PART_LEN as u64 + 2 {
+                return Err(ClientError::TooLarge {
+                    size: (first.parts as u64).saturating_mul(PART_LEN as u64),
+                    limit,
+                });
             }
-        }
-        let unreadable =
-            || ClientError::Refused("this version of dchan cannot read the job".into());
-        content::decode(&whole.into()).map(Some).ok_or_else(unreadable)
+            let mut whole = Vec::from(first.content);
+            for part in 1..first.parts {
+                match self.read_part(queue, job, part).await? {
+                    Some(next) if next.job == first.job => whole.extend_from_slice(&next.content),
+                    _ => return Ok(None),
+                }
+            }
+            let unreadable =
+                || ClientError::Refused("this version of dchan cannot read the job".into());
+            content::decode(&whole.into()).map(Some).ok_or_else(unreadable)
+        })
     }
 
     async fn read_part(
@@ -417,8 +437,10 @@ impl Client {
     }
 
     /// Sends a request for which it does not matter whether a failed attempt has taken effect.
-    async fn ask(&self, request: Request) -> Result<Answer, ClientError> {
-        self.search.ask(&request, &mut Attempts::since(Instant::now())).await
+    fn ask(&self, request: Request) -> Erased<'_, Result<Answer, ClientError>> {
+        Erased::new(
+            async move { self.search.ask(&request, &mut Attempts::since(Instant::now())).await },
+        )
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use dchan_core::{CallError, Namespace, Node, NodeId, OpenError, internal::fs};
+use dchan_core::{
+    CallError, Namespace, Node, NodeId, OpenError,
+    internal::{Erased, fs},
+};
 use dchan_jobs::{OpenQueueError, QueueError, local::inherit_pause, members::QUEUES_TAG};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -35,28 +38,34 @@ struct Move {
 }
 
 /// Makes a name replicated, and moves the jobs of all nodes. Returns their number.
-pub async fn replicate_everywhere(queues: &Queues, queue: &Namespace) -> Result<usize, QueueError> {
-    let node = queues.node();
-    inherit_pause(queues.replicated().client(), queues, queue).await?;
-    queues.replicated().client().open(queue, Default::default()).await?;
-    let ask = async |at| (at, ask_to_move(node, at, queue).await);
-    let (mut moved, mut problems) = (0_usize, Vec::new());
-    let view = node.view().borrow().clone();
-    for (at, Moved { jobs, problem }) in
-        join_all(nodes_with_queues(node).into_iter().map(ask)).await
-    {
-        let name = view.nodes.get(&at).map_or(format!("node {at}"), |entry| entry.addr.to_string());
-        moved = moved.saturating_add(jobs);
-        problems.extend(problem.map(|problem| format!("{name}: {problem}")));
-    }
-    problems.extend(absent_nodes(node, queue).await);
-    if problems.is_empty() {
-        return Ok(moved);
-    }
-    Err(QueueError::Refused(format!(
-        "the queue is replicated and {moved} jobs have moved, but not all nodes have finished ({})",
-        problems.join("; ")
-    )))
+pub fn replicate_everywhere<'a>(
+    queues: &'a Queues,
+    queue: &'a Namespace,
+) -> Erased<'a, Result<usize, QueueError>> {
+    Erased::new(async move {
+        let node = queues.node();
+        inherit_pause(queues.replicated().client(), queues, queue).await?;
+        queues.replicated().client().open(queue, Default::default()).await?;
+        let ask = async |at| (at, ask_to_move(node, at, queue).await);
+        let (mut moved, mut problems) = (0_usize, Vec::new());
+        let view = node.view().borrow().clone();
+        for (at, Moved { jobs, problem }) in
+            join_all(nodes_with_queues(node).into_iter().map(ask)).await
+        {
+            let name =
+                view.nodes.get(&at).map_or(format!("node {at}"), |entry| entry.addr.to_string());
+            moved = moved.saturating_add(jobs);
+            problems.extend(problem.map(|problem| format!("{name}: {problem}")));
+        }
+        problems.extend(absent_nodes(node, queue).await);
+        if problems.is_empty() {
+            return Ok(moved);
+        }
+        Err(QueueError::Refused(format!(
+            "the queue is replicated and {moved} jobs have moved, but not all nodes have finished ({})",
+            problems.join("; ")
+        )))
+    })
 }
 
 async fn ask_to_move(node: &Node, at: NodeId, queue: &Namespace) -> Moved {

@@ -11,7 +11,7 @@ mod witnesses;
 
 use std::time::Duration;
 
-use dchan_core::{Addr, JobCounts, Namespace, Node, NodeId};
+use dchan_core::{Addr, JobCounts, Namespace, Node, NodeId, internal::Erased};
 use dchan_jobs::QueueError;
 
 use self::{
@@ -49,22 +49,26 @@ impl StrandedJobs {
 }
 
 /// Returns the jobs that are out of reach, sorted by queue and address.
-pub async fn stranded_jobs(node: &Node) -> Result<Vec<StrandedJobs>, QueueError> {
-    let mut stranded = witnesses::ask_all(node, Request::query()).await?.stranded();
-    stranded.sort_by(|a, b| (&a.queue, &a.addr).cmp(&(&b.queue, &b.addr)));
-    Ok(stranded)
+pub fn stranded_jobs(node: &Node) -> Erased<'_, Result<Vec<StrandedJobs>, QueueError>> {
+    Erased::new(async move {
+        let mut stranded = witnesses::ask_all(node, Request::query()).await?.stranded();
+        stranded.sort_by(|a, b| (&a.queue, &a.addr).cmp(&(&b.queue, &b.addr)));
+        Ok(stranded)
+    })
 }
 
 /// Makes the witnesses forget the jobs of the absent nodes at an address, and returns their number.
-pub async fn forget_stranded_jobs(
-    node: &Node,
-    addr: &Addr,
-    queue: Option<&Namespace>,
-) -> Result<usize, QueueError> {
-    let is_meant = |inventory: &Inventory, stock: &Stock| {
-        inventory.addr == *addr && queue.is_none_or(|queue| stock.queue == *queue)
-    };
-    write_off(node, is_meant).await
+pub fn forget_stranded_jobs<'a>(
+    node: &'a Node,
+    addr: &'a Addr,
+    queue: Option<&'a Namespace>,
+) -> Erased<'a, Result<usize, QueueError>> {
+    Erased::new(async move {
+        let is_meant = |inventory: &Inventory, stock: &Stock| {
+            inventory.addr == *addr && queue.is_none_or(|queue| stock.queue == *queue)
+        };
+        write_off(node, is_meant).await
+    })
 }
 
 /// Makes the witnesses forget the jobs of an absent home, because their copies were taken over.
