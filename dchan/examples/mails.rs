@@ -35,7 +35,7 @@ const LONGEST: usize = 254;
 async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let data = std::env::args().nth(1).unwrap_or_else(|| "target/mails".into());
     let node = Node::builder("127.0.0.1:0").data_dir(data).start().await?;
-    let mails = node.queue::<Mail>("mails").replicated().await?;
+    let mails = node.jobs::<Mail>("mails").await?;
     let sending = tokio::spawn(send_mails(node.clone()));
 
     let listener = TcpListener::bind("127.0.0.1:8080").await?;

@@ -43,8 +43,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         TcpListener::bind(args.next().unwrap_or_else(|| "127.0.0.1:8080".into())).await?;
     let node = Node::builder("127.0.0.1:0").data_dir(data).start().await?;
 
-    let videos = node.queue("videos").replicated().at_once_per_group(2).rate(600, MINUTE).await?;
-    let reports = node.queue::<()>("reports").replicated().await?;
+    let videos = node.jobs("videos").at_once_per_group(2).rate(600, MINUTE).await?;
+    let reports = node.jobs::<()>("reports").await?;
     reports.schedule("nightly", Cron::new("0 3 * * *")?.zone("Europe/Berlin")?, ()).await?;
 
     let app = Router::new()

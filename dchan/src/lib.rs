@@ -48,7 +48,7 @@
 //! | Start a node, and bootstrap or join a cluster | [`Node::builder`], [`Builder`] |
 //! | Stream messages | [`Sender`], [`Receiver`] |
 //! | Process jobs with acknowledgements and retries | [`Worker`], [`Job`] |
-//! | Store jobs on disk until they are done | [`ReplicatedQueue`], [`Queue`] |
+//! | Store jobs on disk until they are done | [`Node::jobs`], [`ReplicatedQueue`] |
 //! | Publish to all receivers | [`Sender::broadcast`] |
 //! | Make request/reply calls | [`Client`], [`Server`] |
 //! | Monitor nodes and channels | [`Health`], [`Metrics`], [`overview`] |
@@ -65,7 +65,7 @@
 //! | `grpc` | yes | The gRPC transport, which nodes use by default, and the modules `grpc` and `tls`. |
 //! | `quic` | yes | The QUIC transport ([`Builder::quic`]), and the modules `quic` and `tls`. Nodes use it by default if `grpc` is disabled. |
 //! | `raft` | yes | The Raft membership, which nodes use by default, and the module `raft`. |
-//! | `queue` | yes | Durable job [queues](Queue) on disk. |
+//! | `queue` | yes | Durable job [queues](Node::jobs) on disk. |
 //! | `cron` | yes | Schedules by cron expression, with time zones. It includes `queue`. |
 //! | `http` | yes | An HTTP server for health probes, Prometheus metrics, a status page, and programs in other languages. |
 //! | `cli` | yes | The `dchan` binary, and the features `grpc`, `raft`, `queue`, `cron` and `http`. The binary supports QUIC if `quic` is enabled as well. |

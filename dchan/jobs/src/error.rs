@@ -35,7 +35,7 @@ pub enum OpenQueueError {
     /// message says what each one has answered. It is safe to try again.
     #[error("{0}")]
     NoQuorum(String),
-    /// A limit of a replicated queue is out of range.
+    /// A limit or another option of a replicated queue is out of range.
     #[error("{0}")]
     Limit(String),
 }

@@ -10,14 +10,14 @@ const MAX_PERIOD: Duration = Duration::from_secs(366 * 24 * 3600);
 /// A field is `None` if there is no such limit. The type is part of the log's format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    pub(crate) at_once: Option<u32>,
-    pub(crate) per_group: Option<u32>,
-    pub(crate) rate: Option<Rate>,
+    pub at_once: Option<u32>,
+    pub per_group: Option<u32>,
+    pub rate: Option<Rate>,
 }
 
 /// At most so many jobs begin in any period of this length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Rate {
+pub struct Rate {
     pub(crate) jobs: u32,
     pub(crate) per: Duration,
 }

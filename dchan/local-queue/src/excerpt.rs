@@ -1,10 +1,7 @@
 //! Short, human-readable previews of jobs.
 
-use bytes::Bytes;
-use dchan_core::{Headers, JobId, StoredMessage};
+use dchan_core::{Headers, JobId};
 use dchan_jobs::excerpt::{excerpt, padded};
-use dchan_report::json::{JsonWriter, WithTextForms};
-use serde::{Deserialize, Deserializer};
 
 use crate::{
     home::{Home, split_headers},

@@ -1,11 +1,7 @@
 //! Reads all jobs of a queue with their states, for a backup or for another cluster.
 
-use std::time::{Duration, SystemTime};
-
-use dchan_core::{Headers, JobId, Namespace, StoredMessage};
-use dchan_jobs::{
-    JobPage, JobState, Priority, QueueError, QueueJob, content, exported::ExportedJob,
-};
+use dchan_core::{JobId, Namespace};
+use dchan_jobs::{JobPage, JobState, QueueError, QueueJob, content, exported::ExportedJob};
 use futures::{StreamExt, stream};
 
 use crate::{

@@ -94,11 +94,11 @@ pub enum Pause {
 /// A job that has not been stored yet.
 #[derive(Clone, Debug)]
 pub struct Unstored {
-    pub(crate) id: JobId,
-    pub(crate) headers: Headers,
-    pub(crate) message: StoredMessage,
-    pub(crate) delay: Duration,
-    pub(crate) unique: Option<Box<str>>,
+    pub id: JobId,
+    pub headers: Headers,
+    pub message: StoredMessage,
+    pub delay: Duration,
+    pub unique: Option<Box<str>>,
 }
 
 impl Unstored {

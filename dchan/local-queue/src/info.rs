@@ -1,10 +1,7 @@
 //! Converts the store's descriptions of jobs to the public ones.
 
-use std::time::{Duration, SystemTime};
-
 use dchan_core::{JobCounts, JobId};
-use dchan_jobs::{Priority, QueueJob};
-use serde::{Deserialize, Serialize};
+use dchan_jobs::QueueJob;
 
 use crate::store::{self, JobInfo};
 

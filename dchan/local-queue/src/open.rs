@@ -5,10 +5,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{
-    Namespace, NamespaceError, Node, OpenError,
-    internal::retry::{ExponentialBackoff, RetryPolicy},
-};
+use dchan_core::{Namespace, Node, internal::retry::RetryPolicy};
 use dchan_jobs::{OpenQueueError, entry, retry::retry_policy};
 use serde::{Deserialize, Serialize};
 
@@ -125,7 +122,7 @@ impl<T> OpenQueue<T> {
     /// attempts, settings and pauses, and failed or finished jobs can run again.
     /// `docs/work-queues-reference.md` lists all limits. A [replicated](Self::replicated) queue has
     /// none of them.
-    #[deprecated(since = "0.4.0", note = "use `replicated()`, which moves the existing jobs, too")]
+    #[deprecated(since = "0.4.0", note = "use `node.jobs`, which moves the existing jobs, too")]
     #[doc(alias = "replicas")]
     pub fn copies(mut self, nodes: usize) -> Self {
         self.settings.copies = Some(nodes);

@@ -6,9 +6,7 @@ use dchan_core::{CallError, Namespace, Node, NodeId, internal::environment};
 use dchan_jobs::{
     OpenQueueError,
     client::{Client, ClientError},
-    entry::{Origin, Settings},
     local::LocalQueues,
-    members::has_members,
     replicated::Replicated,
 };
 use futures::future::{BoxFuture, join, join_all};

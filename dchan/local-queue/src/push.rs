@@ -2,8 +2,8 @@
 
 use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
 
-use dchan_core::{Headers, HeadersError, JobId, StoredMessage, begin_pushing};
-use dchan_jobs::{JobState, PushError, PushOutcome};
+use dchan_core::{Headers, JobId, StoredMessage, begin_pushing};
+use dchan_jobs::{PushError, PushOutcome};
 use serde::{Deserialize, Serialize};
 
 use crate::{home::Unstored, queue::Backend, store::StoreError};

@@ -8,18 +8,12 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
-use dchan_core::{JobId, internal::environment};
-use dchan_jobs::{
-    QueueJob,
-    listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
-};
-use dchan_report::{
-    reasons::{Group, group},
-    report::{FailedJob, FailedReport, QueueReport, SeenQueue},
-};
+use dchan_core::JobId;
+use dchan_jobs::listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING};
+use dchan_report::report::{QueueReport, SeenQueue};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dchan_core::{
-    CallError, Headers, JobCounts, JobId, Namespace, Node, NodeId, StoredMessage, internal::Erased,
+    CallError, Headers, JobId, Namespace, Node, NodeId, StoredMessage, internal::Erased,
 };
 use dchan_jobs::{JobPage, JobState, PushOutcome, QueueChange, QueueJob, QueueStatus};
 use serde::{Deserialize, Serialize};
@@ -141,16 +141,16 @@ pub struct CopyRequest {
 /// A request to drop copies that are no longer needed.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Forget {
-    pub(crate) queue: Namespace,
-    pub(crate) home: NodeId,
-    pub(crate) jobs: Vec<JobId>,
+    pub queue: Namespace,
+    pub home: NodeId,
+    pub jobs: Vec<JobId>,
     /// A node has taken the jobs over. The holder remembers this, so that the home learns it when
     /// it returns.
-    pub(crate) is_taken_over: bool,
+    pub is_taken_over: bool,
     /// For each job, the home's next mark at the time when the job ended. A copy with that mark or
     /// a later one belongs to a newer job with the same id.
     #[serde(default)]
-    pub(crate) as_of: Vec<CopyMark>,
+    pub as_of: Vec<CopyMark>,
 }
 
 /// A job as it is sent to another node. The name of this type is part of the schema on the wire.
@@ -196,9 +196,9 @@ impl Pushed {
 #[derive(Clone, Copy)]
 pub struct Timeouts {
     /// How long the node may be silent.
-    pub(crate) silence: Duration,
+    pub silence: Duration,
     /// How long the request may take while the node answers heartbeats.
-    pub(crate) total: Duration,
+    pub total: Duration,
 }
 
 /// Sends a request that all releases support. Falls back to [`QUEUES`] if the node runs release

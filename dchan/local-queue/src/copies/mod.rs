@@ -1,9 +1,22 @@
-//! The home's side of storing copies of jobs on other nodes (protocol rule 48).
+//! Stores copies of jobs on other keepers, their *holders* (protocol rule 48). This is deprecated.
 //!
-//! The node with the queue is its *home*, and the keepers with copies are *holders*. The home
-//! delivers no job before the holders have stored it. It notifies the holders of finished jobs, and
-//! [reconciles](reconcile) its store with their copies at startup and after each network
-//! partition.
+//! With `copies`, keepers other than the home hold a backup of each job. This is not a replicated log, and it does not use
+//! Raft. A copy has the job's content, but not its later attempts, and only the home hands the job to workers.
+//!
+//! 1. **Push** (this file). The home stores the job with a delay, which keeps it from workers. It then sends the job to the
+//!    other keepers, which fsync it into a separate store for that queue and home (`kept`). Once they have answered,
+//!    the home lifts the delay and the push returns. If too few keepers are available, the job gets fewer copies and a
+//!    warning is logged. If no copy can be made, the home withdraws the job and the push fails.
+//! 2. **Completion** (`reconcile`). The home collects the ids of finished and discarded jobs, and tells the keepers in
+//!    batches to delete those copies.
+//! 3. **Failover** (`takeover`). When the home has been absent from the view for four times `times.lane`, the first keeper
+//!    with a copy pushes the job into its own queue. It skips jobs that a worker is running or has finished, and jobs that
+//!    another keeper has taken over. A keeper does this only while it is ready itself, because otherwise it may be the node
+//!    that is partitioned.
+//! 4. **Return of the home** (`reconcile`). After a restart or a network partition, the home delivers nothing until it has
+//!    compared its store with the keepers' copies. It drops jobs that were taken over, and fetches back jobs that its own
+//!    disk has lost. `history` distinguishes a finished job from a lost one: each copy carries a mark that shows whether
+//!    this store ever had the job.
 
 pub(crate) mod claims;
 pub(crate) mod history;

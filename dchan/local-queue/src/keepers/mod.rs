@@ -1,7 +1,15 @@
 //! Pushes jobs from a node without a disk to a keeper (protocol rule 50).
 //!
-//! The keeper is chosen by rendezvous hashing. A push fails over to the next keeper, and a circuit
-//! breaker avoids keepers that have failed recently.
+//! A *keeper* is a node that stores queues for nodes without a disk. Keepers advertise themselves with a tag in the view.
+//! On a node without a disk, a push is a call to a keeper, which is then the job's home:
+//!
+//! 1. [`Keepers`] ranks the keepers by rendezvous hashing of the job's id. A job with a unique key is hashed by that key, and
+//!    may go only to the first keeper, because no other one knows whether the key is taken.
+//! 2. The keeper's `answer` module handles the request, and replies after the fsync.
+//! 3. If the reply is lost, the pushing node retries at the same keeper for 5 s. The keeper deduplicates by job id
+//!    (`recent`), even if the job has finished in the meantime.
+//! 4. After that, the push fails over to the next keeper, and the job may run twice. A circuit breaker moves a keeper that
+//!    has failed a push to the end of the ranking for 5 s.
 
 pub(crate) mod recent;
 

@@ -18,7 +18,6 @@ use crate::{
     at::nodes_with_queues,
     keepers::FOR_ALL,
     open::Settings,
-    pauses,
     queues::{Queues, describe},
     stranded::stranded_jobs,
     targets,

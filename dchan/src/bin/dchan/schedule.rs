@@ -90,7 +90,7 @@ async fn declare(
     (timing, job): (Timing, Payload),
     args: &ScheduleArgs,
 ) -> Result<String, Failure> {
-    let queue = node.queue(queue.as_str()).replicated().await.map_err(|error| match error {
+    let queue = node.jobs(queue.as_str()).await.map_err(|error| match error {
         OpenQueueError::NoQuorum(_) => Failure::new(Exit::Broken, error),
         error => Failure::new(Exit::Start, error),
     })?;

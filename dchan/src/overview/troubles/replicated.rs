@@ -55,7 +55,7 @@ pub(in crate::overview) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
                 "They are lost with that disk, although {} founders could keep them.",
                 parts.founders.len()
             ))
-            .todo("Run `dchan jobs NAME --replicate`, or open it with `replicated()`.");
+            .todo("Run `dchan jobs NAME --replicate`, or open it with `node.jobs`.");
     vec![names.into_iter().fold(hint, |hint, name| hint.on("channel", name))]
 }
 

@@ -156,3 +156,31 @@ async fn one_founder_keeps_its_jobs_and_delays_across_a_restart() {
     sleep(LONG * 10).await;
     assert_eq!(*next(&mut worker).await, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_option_out_of_range_is_refused_where_the_released_builder_clamps_it() {
+    let cluster = Cluster::start(1).founders(1).await;
+    let node = cluster.node(0);
+    let attempts = async || {
+        let queues = node.queues_at(node.id()).try_status().await.unwrap();
+        queues.first().and_then(|queue| queue.attempts)
+    };
+    let open = || node.jobs::<u32>("q");
+    for (opening, reason) in [
+        (open().attempts(0), "`attempts` is 0: expected 1 to 15"),
+        (open().attempts(16), "`attempts` is 16: expected 1 to 15"),
+        (open().attempts(257), "`attempts` is 257: expected 1 to 15"),
+        (open().retry_after(LONG..=LONG / 2), "`retry_after` is 60s..=30s"),
+    ] {
+        let Err(OpenQueueError::Limit(found)) = opening.await else { panic!("not: {reason}") };
+        assert!(found.starts_with(reason), "{found}");
+        assert_eq!(attempts().await, None, "the queue was created");
+    }
+    open().attempts(7).await.unwrap();
+    assert_eq!(attempts().await, Some(7));
+
+    node.queue::<u32>("q").replicated().attempts(25).retry_after(LONG..=LONG / 2).await.unwrap();
+    assert_eq!(attempts().await, Some(15));
+    node.queue::<u32>("q").attempts(0).replicated().await.unwrap();
+    assert_eq!(attempts().await, Some(1));
+}

@@ -25,7 +25,7 @@ const WORKER: usize = 4;
 /// Starts three founders and two other nodes, and opens a queue on [`CLIENT`].
 async fn start() -> (Cluster, ReplicatedQueue<u32>) {
     let cluster = Cluster::start(5).founders(3).await;
-    let queue = cluster.node(CLIENT).queue("q").replicated().await.unwrap();
+    let queue = cluster.node(CLIENT).jobs("q").await.unwrap();
     (cluster, queue)
 }
 

@@ -152,7 +152,7 @@ async fn push(node: Node, name: String) -> Verdict {
 }
 
 async fn push_replicated(node: Node, name: String) -> Verdict {
-    let queue = node.queue::<u64>(&name).replicated().await.map_err(|error| describe(&error))?;
+    let queue = node.jobs::<u64>(&name).await.map_err(|error| describe(&error))?;
     for job in 0..JOBS {
         queue.push(job).await.map_err(|error| error.to_string())?;
     }

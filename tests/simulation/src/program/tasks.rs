@@ -66,7 +66,7 @@ async fn ask_outcomes(app: &App) -> Option<()> {
 }
 
 async fn open(app: &App) -> Result<ReplicatedQueue<()>, dchan::OpenQueueError> {
-    let open = app.node.queue(TaskPlan::QUEUE).replicated().keep_outcomes(KEEP_OUTCOMES);
+    let open = app.node.jobs(TaskPlan::QUEUE).keep_outcomes(KEEP_OUTCOMES);
     let (open, plan) =
         (open.retry_after(BACKOFF.0..=BACKOFF.1), app.plan().tasks.unwrap_or_default());
     let open = plan.at_once.into_iter().fold(open, |open, jobs| open.at_once(jobs));

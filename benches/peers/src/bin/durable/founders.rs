@@ -68,7 +68,7 @@ impl system::System for Founders {
     }
 
     async fn queue(&self, name: &str) -> anyhow::Result<Arc<dyn system::Queue>> {
-        let queue = Arc::new(Mails(self.node.queue(name).replicated().await?));
+        let queue = Arc::new(Mails(self.node.jobs(name).await?));
         Ok(match self.node.http_addr() {
             Some(at) => Arc::new(http::Pusher::new(at, name, queue)),
             None => queue,

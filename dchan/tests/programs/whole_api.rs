@@ -1,0 +1,97 @@
+//! An application that uses channels, calls, queues, the overview and a test cluster, with one type.
+
+use std::{error::Error, time::Duration};
+
+use dchan::{
+    FounderChange, Job, JobState, Namespace, Node, QueueChange, every, overview::Action,
+    testing::Cluster,
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Order {
+    item: String,
+    count: u32,
+}
+
+type Done = Result<(), Box<dyn Error>>;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[tokio::main]
+async fn main() -> Done {
+    let node = Node::builder("127.0.0.1:0").data_dir("data").start().await?;
+    let order = Order { item: "widget".into(), count: 2 };
+    channels(&node, &order).await?;
+    calls(&node, &order).await?;
+    jobs(&node, &order).await?;
+    local_queue(&node, &order).await?;
+    operate(&node, None, None).await?;
+    node.shutdown().await?;
+    test_cluster().await
+}
+
+async fn channels(node: &Node, order: &Order) -> Done {
+    let mut receiver = node.receiver::<Order>("orders").await?;
+    let sender = node.sender::<Order>("orders").await?;
+    sender.send(order.clone()).await?;
+    sender.broadcast(order.clone()).await?;
+    sender.send_tracked(order.clone()).await?.taken().await?;
+    println!("{:?}", receiver.recv().await?);
+    Ok(sender.flush().await?)
+}
+
+async fn calls(node: &Node, order: &Order) -> Done {
+    let server = node.serve("echo", async |order: Order| order).await?;
+    let client = node.client::<Order, Order>("echo").await?;
+    println!("{:?}", client.call(order.clone()).await?);
+    server.close().await;
+    Ok(())
+}
+
+async fn jobs(node: &Node, order: &Order) -> Done {
+    let queue = node.jobs::<Order>("ship").attempts(3).await?;
+    let id = queue.push(order.clone()).unique("first").await?.id();
+    queue.push_all([order.clone()]).await?;
+    queue.schedule("hourly", every(HOUR), order.clone()).await?;
+    println!("{:?} {:?}", queue.counts().await?, queue.jobs(JobState::Failed, None, 10).await?);
+    println!("{:?} {:?}", queue.read(id).await?, queue.schedules().await?);
+    println!("{:?} {:?}", queue.cancel(id).await?, queue.outcome(id).await?);
+    queue.pause().await?;
+    Ok(node.worker("ship").run(ship).await?)
+}
+
+async fn ship(order: Job<Order>) -> std::io::Result<()> {
+    println!("{} of {}", order.count, order.item);
+    Ok(())
+}
+
+async fn local_queue(node: &Node, order: &Order) -> Done {
+    node.queue::<Order>("pack").await?.push(order.clone()).await?;
+    Ok(())
+}
+
+async fn operate(node: &Node, action: Option<Action>, change: Option<FounderChange>) -> Done {
+    let name = Namespace::new("pack")?;
+    let mut overview = node.overview();
+    println!("{} nodes", overview.next().await.nodes.len());
+    if let Some(action) = action {
+        overview.act(&action).await?;
+    }
+    if let Some(change) = change {
+        node.change_founders(change).await?;
+    }
+    println!("{} nodes", node.change_queue(&name, QueueChange::Resume).await.len());
+    println!("{} queues", node.queues_at(node.id()).try_status().await?.len());
+    println!("{} {}", node.replicate_queue(&name).await?, node.stranded_jobs().await?.len());
+    Ok(())
+}
+
+async fn test_cluster() -> Done {
+    let cluster = Cluster::start(3).founders(3).await;
+    cluster.kill(0).await;
+    cluster.restart(0).await;
+    cluster.replace_disk(1).await;
+    cluster.skip(HOUR).await;
+    Ok(())
+}
