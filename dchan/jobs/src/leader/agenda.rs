@@ -16,8 +16,9 @@ use super::{lending::Lending, timetable::Timetable};
 use crate::{
     entry::{JobNumber, Op, Return, millis},
     info::truncated,
+    limits::Limits,
     protocol::{Answer, MAX_TEXT_LEN, Request},
-    state::{QueueNumber, State, group_time},
+    state::{Job, Options, QueueNumber, State, group_time},
     targets,
 };
 
@@ -31,8 +32,7 @@ pub(super) struct Agenda {
     pub(super) queues: BTreeMap<QueueNumber, Lending>,
     /// The queues that may need more lent jobs.
     pub(super) hungry: BTreeSet<QueueNumber>,
-    /// The jobs that earlier leaders have lent, and that are not accounted for yet.
-    pub(super) sought: BTreeSet<JobNumber>,
+
     /// The requests for the next entries.
     pub(super) requests: VecDeque<(Request, oneshot::Sender<Answer>)>,
     /// The outcomes of jobs for the next entries.
@@ -61,8 +61,7 @@ impl Agenda {
     pub(super) fn new(state: &State, now: Duration) -> Self {
         let mut agenda = Self::default();
         for queue in state.queues_after(None) {
-            let lending = agenda.queues.entry(queue).or_insert(Lending::new(state, queue, now));
-            agenda.sought.extend(&lending.running);
+            agenda.queues.insert(queue, Lending::new(state, queue, now));
             agenda.hungry.insert(queue);
         }
         state
@@ -84,28 +83,42 @@ impl Agenda {
         (!self.is_closed).then(|| self.requests.push_back((request, answer)))
     }
 
+    /// Iterates over the jobs of all queues that count as running.
+    pub(super) fn running(&self) -> impl Iterator<Item = JobNumber> {
+        self.queues.values().flat_map(|lending| lending.loans.running())
+    }
+
+    /// Returns a job if an earlier leader has lent it, and it is not accounted for yet.
+    pub(super) fn sought<'a>(&self, state: &'a State, number: JobNumber) -> Option<&'a Job> {
+        let job = state.jobs().get(number)?;
+        self.queues.get(&job.queue)?.loans.is_sought(number).then_some(job)
+    }
+
     /// Notes that a job is done, or with `back`, why it is not. No worker gets it until that is committed.
     pub(super) fn settle(&mut self, queue: QueueNumber, job: JobNumber, back: Option<Return>) {
         let Some(lending) = self.queues.get_mut(&queue) else { return };
-        lending.held.remove(job);
-        lending.running.insert(job);
-        self.sought.remove(&job);
-        self.add_outcome(queue, job, back);
+        lending.loans.settle(job, lending.limits.per_group);
+        self.outcomes.push_back(Settlement::new(queue, job, back, lending.limits));
     }
 
-    /// Ends the loan of a job that no worker has got. It counts as waiting throughout.
-    pub(super) fn give_back(&mut self, state: &State, queue: QueueNumber, job: JobNumber) {
-        let Some(lending) = self.queues.get_mut(&queue) else { return };
-        lending.returning.insert(job, state.jobs().options(job));
-        self.add_outcome(queue, job, Some(Return::Unbegun));
-    }
-
-    fn add_outcome(&mut self, queue: QueueNumber, job: JobNumber, back: Option<Return>) {
-        let Some(lending) = self.queues.get_mut(&queue) else { return };
-        lending.settling.extend(lending.limits.per_group.map(|_| job));
-        let is_awaited = lending.limits.at_once.or(lending.limits.per_group).is_some();
-        let due = Instant::now() + if is_awaited { Duration::ZERO } else { OUTCOME_LINGER };
-        self.outcomes.push_back(Settlement { queue, job, back, due });
+    /// Ends the loans of the held jobs that are unwanted, and returns their number. They count as waiting throughout.
+    pub(super) fn give_back(
+        &mut self,
+        state: &State,
+        queue: QueueNumber,
+        is_unwanted: impl Fn(&Options) -> bool,
+    ) -> usize {
+        let Some(lending) = self.queues.get_mut(&queue) else { return 0 };
+        let jobs = lending.loans.give_back(state.jobs(), lending.limits.per_group, is_unwanted);
+        for &job in &jobs {
+            self.outcomes.push_back(Settlement::new(
+                queue,
+                job,
+                Some(Return::Unbegun),
+                lending.limits,
+            ));
+        }
+        jobs.len()
     }
 
     /// Applies the retry policy of its queue to a failed attempt of a job.
@@ -155,6 +168,12 @@ impl Agenda {
 }
 
 impl Settlement {
+    fn new(queue: QueueNumber, job: JobNumber, back: Option<Return>, limits: Limits) -> Self {
+        let is_awaited = limits.at_once.or(limits.per_group).is_some();
+        let due = Instant::now() + if is_awaited { Duration::ZERO } else { OUTCOME_LINGER };
+        Self { queue, job, back, due }
+    }
+
     pub(super) fn into_op(self) -> Op {
         match self.back {
             Some(how) => Op::Back(self.job, how),

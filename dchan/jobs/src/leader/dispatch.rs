@@ -108,7 +108,7 @@ impl Lending {
         now: Millis,
     ) -> (usize, Duration) {
         let (count, first) = state.jobs().ready().waiting(queue, priority);
-        let lent = [&self.held, &self.returning];
+        let lent = [self.loans.held(), self.loans.returning()];
         let first = lent.iter().filter_map(|jobs| jobs.oldest(priority)).chain(first).min();
         let count = count + lent.iter().map(|jobs| jobs.count(priority)).sum::<usize>();
         let since = first.and_then(|job| state.jobs().get(job)).map_or(now, |job| job.time);
@@ -123,7 +123,7 @@ impl Lending {
         now: Duration,
     ) -> Option<(&'static str, usize)> {
         let waiting = self.counts(state, queue).waiting;
-        let has_next = !self.held.is_empty() || state.jobs().ready().best(queue).is_some();
+        let has_next = !self.loans.held().is_empty() || state.jobs().ready().best(queue).is_some();
         let limit = match self.brake(now) {
             _ if waiting == 0 || state.queue(queue)?.is_paused => return None,
             _ if !has_next => {

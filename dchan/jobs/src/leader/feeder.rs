@@ -19,11 +19,15 @@ use tokio::{
 };
 use tracing::{debug, error};
 
-use super::{LEASE_CHECK_PERIOD, Leader, agenda::Agenda, lending::Brake};
+use super::{
+    LEASE_CHECK_PERIOD, Leader,
+    agenda::Agenda,
+    lending::{Brake, is_outranked},
+};
 use crate::{
     content,
     entry::{JobNumber, Return, millis},
-    state::{QueueNumber, State, group_time},
+    state::{Options, QueueNumber, State, group_time},
     targets,
 };
 
@@ -164,8 +168,7 @@ impl Feeder {
         if !is_paused {
             return lending.is_suspended;
         }
-        let held = lending.held.retain(|_| None);
-        self.give_back(agenda, state, held);
+        self.give_back(agenda, state, |_| true);
         true
     }
 
@@ -173,21 +176,24 @@ impl Feeder {
     fn give_back_outdated(&self, agenda: &mut Agenda, state: &State, now: Duration) {
         let Some(lending) = agenda.queues.get_mut(&self.queue) else { return };
         let (limits, now) = (state.throttle(self.queue).limits, group_time(now));
-        let has_changed = std::mem::replace(&mut lending.limits, limits) != limits;
-        if has_changed || lending.held.first_expiry().is_some_and(|at| at <= now) {
-            let kept =
-                |job| Some(state.jobs().options(job)).filter(|it| !has_changed && it.expires > now);
-            let outdated = lending.held.retain(kept);
-            self.give_back(agenda, state, outdated);
+        let has_new_limits = std::mem::replace(&mut lending.limits, limits) != limits;
+        let has_expired = lending.loans.held().first_expiry().is_some_and(|at| at <= now);
+        let may_be_outranked = std::mem::take(&mut lending.has_changed);
+        if has_new_limits || has_expired {
+            self.give_back(agenda, state, |job| has_new_limits || job.expires <= now);
         }
-        let outranked =
-            agenda.queues.get_mut(&self.queue).map(|it| it.take_outranked(state, self.queue));
-        self.give_back(agenda, state, outranked.unwrap_or_default());
+        if may_be_outranked && let Some(limit) = limits.per_group {
+            self.give_back(agenda, state, |job| is_outranked(state, self.queue, limit, job));
+        }
     }
 
-    fn give_back(&self, agenda: &mut Agenda, state: &State, jobs: Vec<JobNumber>) {
-        for job in jobs {
-            agenda.give_back(state, self.queue, job);
+    fn give_back(
+        &self,
+        agenda: &mut Agenda,
+        state: &State,
+        is_unwanted: impl Fn(&Options) -> bool,
+    ) {
+        for _ in 0..agenda.give_back(state, self.queue, is_unwanted) {
             self.leader.has_news.notify_one();
         }
     }
@@ -195,7 +201,7 @@ impl Feeder {
     /// Returns the time of the group at which the feeder has something to do even without news.
     fn next_due(&self, agenda: &Agenda, now: Duration) -> Option<Duration> {
         let lending = agenda.queues.get(&self.queue)?;
-        let expiry = lending.held.first_expiry().map(Duration::from_millis);
+        let expiry = lending.loans.held().first_expiry().map(Duration::from_millis);
         match lending.brake(now) {
             Some(Brake::Rate(until)) => Some(expiry.map_or(until, |expiry| expiry.min(until))),
             Some(Brake::AtOnce) | None => expiry,
@@ -212,7 +218,8 @@ impl Feeder {
     ) -> Result<Delivery, Need> {
         let lending = agenda.queues.get_mut(&self.queue).ok_or(Need::End)?;
         let has_waiting = state.jobs().ready().best(self.queue).is_some();
-        let may_begin = lending.brake(now).is_none() && (has_waiting || !lending.held.is_empty());
+        let may_begin =
+            lending.brake(now).is_none() && (has_waiting || !lending.loans.held().is_empty());
         if !(has_slot && may_begin) {
             lending.is_starved = false;
             return Err(if may_begin { Need::Slot } else { Need::News });

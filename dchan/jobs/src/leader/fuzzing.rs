@@ -26,7 +26,7 @@ pub(crate) fn propose(
     request.check(MAX_MESSAGE).ok()?;
     let mut agenda = Agenda::new(state, now);
     agenda.timetable.set_offset(1 << 40, state, now.as_millis() as u64);
-    if let Some(&job) = agenda.sought.first() {
+    if let Some(job) = agenda.running().min() {
         let failure = Failure::Failed("busy".into(), None);
         agenda.fail_attempt(state, job, &failure, &LogLimit::default());
     }

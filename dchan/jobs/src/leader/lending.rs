@@ -4,17 +4,13 @@
 //! *window* of jobs ahead, which follows the rate at which workers take them. So a lent job has not necessarily begun,
 //! and attempts are counted by their outcomes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dchan_core::{JobCounts, QueueActivity};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
-    held::Held,
+    loans::Loans,
     pacer::{self, Pacer},
     turns::{Choice, Turn, Turns},
 };
@@ -23,7 +19,7 @@ use crate::{
     entry::{JobNumber, Op},
     limits::Limits,
     setbacks::Setbacks,
-    state::{GroupKey, Job, Phase, Queue, QueueNumber, State, Tally, UNGROUPED},
+    state::{GroupKey, Job, Options, Phase, Queue, QueueNumber, State, Tally, UNGROUPED},
 };
 
 const MIN_WINDOW: usize = 8;
@@ -38,14 +34,7 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// The leader's view of one queue.
 #[derive(Default)]
 pub(super) struct Lending {
-    /// The lent jobs that no worker has.
-    pub(super) held: Held,
-    /// The jobs that were held, and whose return is not committed yet.
-    pub(super) returning: Held,
-    /// The jobs that workers have or may have, and those whose outcome is not committed yet.
-    pub(super) running: BTreeSet<JobNumber>,
-    /// Those whose outcome is not committed yet, if that may make room in their groups.
-    pub(super) settling: BTreeSet<JobNumber>,
+    pub(super) loans: Loans,
     /// An entry that pauses the queue or discards jobs is in flight, so no job may begin.
     pub(super) is_suspended: bool,
     /// The feeder has a worker's slot, and no job for it.
@@ -59,7 +48,7 @@ pub(super) struct Lending {
     /// The limits under which the held jobs were lent.
     pub(super) limits: Limits,
     /// A commit has changed the queue since the held jobs were compared with the others of their groups.
-    has_changed: bool,
+    pub(super) has_changed: bool,
     pacer: Pacer,
     window: Window,
     /// For each priority, the group of the last job that was lent.
@@ -93,11 +82,11 @@ struct Window {
 impl Lending {
     /// Returns the view of a leader whose term begins now.
     pub(super) fn new(state: &State, queue: QueueNumber, now: Duration) -> Self {
-        let running: BTreeSet<_> = state.jobs().in_phase(queue, Phase::Lent, 0).collect();
+        let loans = Loans::new(state.jobs().in_phase(queue, Phase::Lent, 0));
         let throttle = state.throttle(queue);
         let settled_at = throttle.settled_at.map(|at| Duration::from_millis(at.saturating_add(1)));
-        let pacer = Pacer::after(if running.is_empty() { settled_at } else { Some(now) });
-        Self { running, pacer, limits: throttle.limits, ..Self::default() }
+        let pacer = Pacer::after(if loans.running_count() == 0 { settled_at } else { Some(now) });
+        Self { loans, pacer, limits: throttle.limits, ..Self::default() }
     }
 
     /// Adds the next loans to `ops`, at most `most`. Returns the room for new jobs in the same entry.
@@ -121,7 +110,8 @@ impl Lending {
             is_alone(job) || count == most
         });
         if let Some(last) = turns.last().filter(|last| is_alone(last.job)) {
-            let is_due = turns.len() == 1 && self.is_starved && self.held.ahead(last.priority) == 0;
+            let is_due =
+                turns.len() == 1 && self.is_starved && self.loans.held().ahead(last.priority) == 0;
             turns.truncate(turns.len() - usize::from(!is_due));
         }
         for Turn { job, priority, group } in turns.iter().copied() {
@@ -132,7 +122,7 @@ impl Lending {
         let may_lend = !is_slow && queue.settings.retry_policy().attempts > 1;
         Room(Priority::ALL.map(|priority| {
             let chosen = turns.iter().take_while(|turn| turn.priority <= priority).count();
-            let room = self.window.size.saturating_sub(self.held.ahead(priority) + chosen);
+            let room = self.window.size.saturating_sub(self.loans.held().ahead(priority) + chosen);
             if may_lend && left.is_none_or(|left| priority < left) { room } else { 0 }
         }))
     }
@@ -156,19 +146,19 @@ impl Lending {
     pub(super) fn may_run_low(&self, state: &State, job: JobNumber) -> bool {
         let options = state.jobs().options(job);
         let (priority, group) = (options.priority, options.group_key());
-        self.held.ahead(priority) <= self.window.size / 2
-            || (group != UNGROUPED && !self.held.has_group(priority, group))
+        self.loans.held().ahead(priority) <= self.window.size / 2
+            || (group != UNGROUPED && !self.loans.held().has_group(priority, group))
     }
 
     fn turns<'a>(&'a self, state: &'a State, queue: QueueNumber) -> Turns<'a> {
         let (ready, window) = (state.jobs().ready(), self.window.size);
-        Turns { ready, queue, held: &self.held, window, last: self.last_lent }
+        Turns { ready, queue, held: self.loans.held(), window, last: self.last_lent }
     }
 
     /// Returns the limit of the whole queue that allows no further job at the time `now` of the group.
     pub(super) fn brake(&self, now: Duration) -> Option<Brake> {
         let Limits { at_once, rate, .. } = self.limits;
-        if at_once.is_some_and(|most| self.running.len() >= most as usize) {
+        if at_once.is_some_and(|most| self.loans.running_count() >= most as usize) {
             return Some(Brake::AtOnce);
         }
         rate.map(|rate| self.pacer.ready_at(rate)).filter(|at| *at > now).map(Brake::Rate)
@@ -182,20 +172,21 @@ impl Lending {
         now: Duration,
     ) -> Option<(JobNumber, &'a Job)> {
         loop {
-            let best = self.held.best()?;
+            let best = self.loans.held().best()?;
             if self.would_overtake(state, queue, best) {
                 return None;
             }
             self.returned.take_if(|_| best == Priority::Low);
-            let number = self.held.pop()?;
+            let number = self.loans.begin_next()?;
             // A worker that was considered lost may have completed the job since it was lent.
-            if let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) {
-                self.running.insert(number);
-                self.window.taken = self.window.taken.saturating_add(1);
-                self.limits.rate.inspect(|rate| self.pacer.take(*rate, now));
-                self.is_starved = false;
-                return Some((number, job));
-            }
+            let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) else {
+                self.loans.end(number);
+                continue;
+            };
+            self.window.taken = self.window.taken.saturating_add(1);
+            self.limits.rate.inspect(|rate| self.pacer.take(*rate, now));
+            self.is_starved = false;
+            return Some((number, job));
         }
     }
 
@@ -203,7 +194,7 @@ impl Lending {
     fn would_overtake(&self, state: &State, queue: QueueNumber, best: Priority) -> bool {
         let (jobs, ready) = (state.jobs(), state.jobs().ready());
         let is_higher = |priority: Option<Priority>| priority.is_some_and(|it| it < best);
-        if is_higher(self.returning.best()) {
+        if is_higher(self.loans.returning().best()) {
             return true;
         }
         if self.limits.per_group.is_none() {
@@ -213,22 +204,7 @@ impl Lending {
         let makes_room =
             |job: &JobNumber| is_higher(ready.best_of_group(queue, jobs.options(*job).group_key()));
         is_higher(ready.best(queue))
-            || (best != Priority::High && self.settling.iter().any(makes_room))
-    }
-
-    /// Removes and returns the held jobs whose group has a limit, and a waiting job with a higher priority. They would
-    /// take up the room of that job.
-    pub(super) fn take_outranked(&mut self, state: &State, queue: QueueNumber) -> Vec<JobNumber> {
-        let is_due = std::mem::take(&mut self.has_changed);
-        let Some(limit) = self.limits.per_group.filter(|_| is_due) else { return Vec::new() };
-        let jobs = state.jobs();
-        self.held.retain(|job| {
-            let options = jobs.options(job);
-            let best = || jobs.ready().best_of_group(queue, options.group_key());
-            // With a limit of 1, a job that has begun holds up its group until it is over.
-            let may_yield = options.group.is_some() && (limit > 1 || !options.is_started);
-            (!may_yield || best().is_none_or(|best| best >= options.priority)).then_some(options)
-        })
+            || (best != Priority::High && self.loans.leaving_groups().iter().any(makes_room))
     }
 
     /// Notes that a worker has a free slot while jobs wait that are not lent.
@@ -240,9 +216,7 @@ impl Lending {
 
     /// Notes that the end of a job's loan is committed.
     pub(super) fn on_settled(&mut self, job: JobNumber) {
-        self.running.remove(&job);
-        self.settling.remove(&job);
-        if let Some(priority) = self.returning.remove(job) {
+        if let Some(priority) = self.loans.end(job) {
             self.returned = Some(self.returned.map_or(priority, |other| other.min(priority)));
             // If the job was discarded meanwhile, this commit has not changed the queue.
             self.wake_feeder();
@@ -268,7 +242,7 @@ impl Lending {
     /// Returns the state of a job as users see it.
     pub(super) fn state_of(&self, number: JobNumber, job: &Job) -> JobState {
         match job.phase {
-            Phase::Lent if self.running.contains(&number) => JobState::Running,
+            Phase::Lent if self.loans.is_running(number) => JobState::Running,
             phase => phase.idle_state(),
         }
     }
@@ -286,7 +260,7 @@ impl Lending {
         for shown in shown {
             let of = |phase| state.jobs().in_phase(queue, phase, first);
             let lent = |is_running| {
-                of(Phase::Lent).filter(move |job| self.running.contains(job) == is_running)
+                of(Phase::Lent).filter(move |job| self.loans.is_running(*job) == is_running)
             };
             match shown {
                 JobState::Waiting => {
@@ -305,13 +279,21 @@ impl Lending {
     pub(super) fn counts(&self, state: &State, queue: QueueNumber) -> JobCounts {
         let (jobs, mut counts) = (state.jobs(), JobCounts::default());
         counts.running =
-            jobs.in_phase(queue, Phase::Lent, 0).filter(|job| self.running.contains(job)).count();
+            jobs.in_phase(queue, Phase::Lent, 0).filter(|job| self.loans.is_running(*job)).count();
         counts.waiting =
             jobs.count(queue, Phase::Waiting) + jobs.count(queue, Phase::Lent) - counts.running;
         counts.delayed = jobs.count(queue, Phase::Delayed);
         counts.failed = jobs.count(queue, Phase::Failed);
         counts
     }
+}
+
+/// Returns whether a held job would take up the room of a waiting job with a higher priority, in a group with this limit.
+pub(super) fn is_outranked(state: &State, queue: QueueNumber, limit: u32, job: &Options) -> bool {
+    let best = || state.jobs().ready().best_of_group(queue, job.group_key());
+    // With a limit of 1, a job that has begun holds up its group until it is over.
+    let may_yield = job.group.is_some() && (limit > 1 || !job.is_started);
+    may_yield && best().is_some_and(|best| best < job.priority)
 }
 
 /// Returns whether a job is lent alone, only when a worker has a slot for it, and uses an attempt even if it is missing

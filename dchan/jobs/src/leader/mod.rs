@@ -5,6 +5,8 @@
 //! Meanwhile, the [`search`] looks for the jobs that earlier leaders have lent, and the [`canceller`] for those that must
 //! stop. The [`timetable`] adds the ticks of schedules to the entries, by the time that [`clocks`] finds.
 //!
+//! The state of each lent job is in [`loans`].
+//!
 //! The agenda's lock is taken before that of the state.
 
 mod agenda;
@@ -16,6 +18,7 @@ mod feeder;
 pub(crate) mod fuzzing;
 mod held;
 mod lending;
+mod loans;
 mod pacer;
 mod proposal;
 mod proposer;

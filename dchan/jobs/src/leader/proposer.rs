@@ -119,16 +119,16 @@ fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Ap
         }
     }
     for (queue, job) in &applied.lent {
-        // A lost worker may have completed the job meanwhile.
-        let lending = agenda.queues.get_mut(queue).filter(|lending| !lending.running.contains(job));
-        if let Some(lending) = lending.filter(|_| state.jobs().get(*job).is_some()) {
-            lending.held.insert(*job, state.jobs().options(*job));
+        if let Some(lending) = agenda.queues.get_mut(queue)
+            && state.jobs().get(*job).is_some()
+        {
+            lending.loans.hold(*job, state.jobs().options(*job));
         }
     }
     for queue in &proposal.suspended {
         let lending = agenda.queues.entry(*queue).or_default();
         if std::mem::take(&mut lending.is_suspended) {
-            lending.held.retain(|job| state.jobs().get(job).map(|_| state.jobs().options(job)));
+            lending.loans.drop_removed(state.jobs());
         }
     }
 }
@@ -147,7 +147,8 @@ fn on_changed(
     agenda.hungry.insert(number);
     let lending = agenda.queues.entry(number).or_default();
     lending.wake_feeder();
-    let has_jobs = !lending.held.is_empty() || state.jobs().count(number, Phase::Waiting) > 0;
+    let has_jobs =
+        !lending.loans.held().is_empty() || state.jobs().count(number, Phase::Waiting) > 0;
     if lending.feeder.is_none() && has_jobs {
         let wake = lending.feeder.insert(Arc::new(Notify::new())).clone();
         feeders.spawn(environment::task(feeder::run(

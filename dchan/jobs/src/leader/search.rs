@@ -88,16 +88,14 @@ pub(super) fn on_last_outcomes(
 ) {
     let reported: HashMap<_, _> =
         outcomes.iter().map(|last| ((last.id, last.stamp), last)).collect();
-    let running: Vec<_> =
-        agenda.queues.values().flat_map(|lending| lending.running.iter().copied()).collect();
-    for number in running {
+    for number in Vec::from_iter(agenda.running()) {
         let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) else {
             continue;
         };
         match reported.get(&(job.id(), job.stamp(number))).map(|last| last.outcome()) {
             Some(JobOutcome::Done) => agenda.settle(job.queue, number, None),
             // The failures of this term's jobs reach their feeders.
-            Some(outcome) if agenda.sought.contains(&number) => {
+            Some(outcome) if agenda.sought(state, number).is_some() => {
                 failure_of(outcome)
                     .inspect(|failure| agenda.fail_attempt(state, number, failure, &leader.log));
             }
@@ -110,9 +108,9 @@ impl<'a> Search<'a> {
     fn new(leader: &'a Leader) -> Self {
         let numbers = leader.with(|agenda, state| {
             let key = |number| {
-                state.jobs().get(number).map(|job| ((job.id(), job.stamp(number)), number))
+                agenda.sought(state, number).map(|job| ((job.id(), job.stamp(number)), number))
             };
-            agenda.sought.iter().copied().filter_map(key).collect()
+            agenda.running().filter_map(key).collect()
         });
         Self {
             leader,
@@ -184,9 +182,7 @@ impl<'a> Search<'a> {
         }
         self.leader.with(|agenda, state| {
             for number in done {
-                if let Some(job) =
-                    state.jobs().get(number).filter(|_| agenda.sought.contains(&number))
-                {
+                if let Some(job) = agenda.sought(state, number) {
                     agenda.settle(job.queue, number, None);
                 }
             }
@@ -200,14 +196,13 @@ impl<'a> Search<'a> {
         let waits_for_all = !unknown.is_empty() && self.began.elapsed() < BYSTANDER_TIMEOUT;
         let in_hand: BTreeSet<_> =
             processes.values().flat_map(|process| &process.in_hand).collect();
+        let is_absent = |number: &JobNumber| !waits_for_all && !in_hand.contains(number);
+        let mut absent: Vec<_> = numbers.values().copied().filter(is_absent).collect();
+        // The order of a hash map must not decide that of the outcomes.
+        absent.sort_unstable();
         leader.with(|agenda, state| {
-            let absent =
-                agenda.sought.iter().filter(|number| !waits_for_all && !in_hand.contains(number));
-            for number in absent.copied().collect::<Vec<_>>() {
-                let Some(job) = state.jobs().get(number) else {
-                    agenda.sought.remove(&number);
-                    continue;
-                };
+            for number in absent {
+                let Some(job) = agenda.sought(state, number) else { continue };
                 let name = state.queue(job.queue).map(|queue| &queue.name);
                 if unknown
                     .iter()
@@ -220,7 +215,7 @@ impl<'a> Search<'a> {
                     None => agenda.settle(job.queue, number, Some(Return::Missing)),
                 }
             }
-            numbers.retain(|_, number| agenda.sought.contains(number));
+            numbers.retain(|_, number| agenda.sought(state, *number).is_some());
         });
         leader.has_news.notify_one();
     }

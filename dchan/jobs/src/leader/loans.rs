@@ -1,0 +1,272 @@
+//! The state of each lent job of a queue. The log only says that a job is lent, and the leader knows the rest.
+//!
+//! ```text
+//! new                          Sought  ──settle──┐
+//! hold → Held ──begin_next──→  Running ──settle──┴→ Settling      ──end→
+//!         ├─────give_back───→  Returning                          ──end→
+//!         │                        └─────settle───→ DoneReturning ──end→
+//!         └─────drop_removed→
+//! ```
+//!
+//! A worker that was considered lost can complete a job at any time. So `settle` also takes a job that is held, or is not
+//! lent at all, to `Settling`.
+
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+
+use super::held::Held;
+use crate::{
+    Priority,
+    entry::JobNumber,
+    state::{Jobs, Options},
+};
+
+/// The lent jobs of a queue. All fields but `states` are its indexes.
+#[derive(Default)]
+pub(super) struct Loans {
+    states: BTreeMap<JobNumber, LoanState>,
+    held: Held,
+    /// The jobs that are `Returning` or `DoneReturning`.
+    returning: Held,
+    /// The number of jobs that count as running.
+    running: usize,
+    /// The jobs whose loans have ended under a limit for each group, until that is committed.
+    leaving_groups: BTreeSet<JobNumber>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LoanState {
+    /// An earlier leader has lent the job, and a worker may have it.
+    Sought,
+    /// The job is lent ahead, and no worker has it.
+    Held,
+    /// A worker has got the job from this leader.
+    Running,
+    /// The job's outcome is not committed yet.
+    Settling,
+    /// The job was held, and its return is not committed yet.
+    Returning,
+    /// The job was returning when a worker that was considered lost completed it. Both are on the agenda.
+    DoneReturning,
+}
+
+impl Loans {
+    /// Begins with the jobs that earlier leaders have lent.
+    pub(super) fn new(lent: impl Iterator<Item = JobNumber>) -> Self {
+        let states: BTreeMap<_, _> = lent.map(|job| (job, LoanState::Sought)).collect();
+        Self { running: states.len(), states, ..Self::default() }
+    }
+
+    /// Holds a job whose loan is committed, unless a lost worker has completed it meanwhile.
+    pub(super) fn hold(&mut self, job: JobNumber, options: &Options) {
+        if let Entry::Vacant(state) = self.states.entry(job) {
+            state.insert(LoanState::Held);
+            self.held.insert(job, options);
+        }
+    }
+
+    /// Takes the held job whose turn it is, for a worker.
+    pub(super) fn begin_next(&mut self) -> Option<JobNumber> {
+        let job = self.held.pop()?;
+        self.states.insert(job, LoanState::Running);
+        self.running += 1;
+        Some(job)
+    }
+
+    /// Gives back the held jobs that are unwanted, and returns them for the agenda. `per_group` is the queue's limit.
+    pub(super) fn give_back(
+        &mut self,
+        jobs: &Jobs,
+        per_group: Option<u32>,
+        is_unwanted: impl Fn(&Options) -> bool,
+    ) -> Vec<JobNumber> {
+        let unwanted =
+            self.held.retain(|job| Some(jobs.options(job)).filter(|it| !is_unwanted(it)));
+        for &job in &unwanted {
+            self.states.insert(job, LoanState::Returning);
+            self.returning.insert(job, jobs.options(job));
+        }
+        if per_group.is_some() {
+            self.leaving_groups.extend(&unwanted);
+        }
+        unwanted
+    }
+
+    /// Forgets the held jobs that an entry has removed from the queue.
+    pub(super) fn drop_removed(&mut self, jobs: &Jobs) {
+        for job in self.held.retain(|job| jobs.get(job).map(|_| jobs.options(job))) {
+            self.states.remove(&job);
+        }
+    }
+
+    /// Notes that the outcome of a job is on the agenda. `per_group` is the queue's limit.
+    pub(super) fn settle(&mut self, job: JobNumber, per_group: Option<u32>) {
+        let before = self.states.get(&job).copied();
+        let after = match before {
+            Some(LoanState::Returning | LoanState::DoneReturning) => LoanState::DoneReturning,
+            _ => LoanState::Settling,
+        };
+        self.states.insert(job, after);
+        if before == Some(LoanState::Held) {
+            self.held.remove(job);
+        }
+        if !before.is_some_and(LoanState::is_running) {
+            self.running += 1;
+        }
+        if per_group.is_some() {
+            self.leaving_groups.insert(job);
+        }
+    }
+
+    /// Forgets a job whose outcome or return is committed. Returns its priority if it was given back.
+    pub(super) fn end(&mut self, job: JobNumber) -> Option<Priority> {
+        let Entry::Occupied(state) = self.states.entry(job) else { return None };
+        // The outcome is that of an earlier loan.
+        if *state.get() == LoanState::Held {
+            return None;
+        }
+        if state.remove().is_running() {
+            self.running -= 1;
+        }
+        self.leaving_groups.remove(&job);
+        self.returning.remove(job)
+    }
+
+    pub(super) fn held(&self) -> &Held {
+        &self.held
+    }
+
+    pub(super) fn returning(&self) -> &Held {
+        &self.returning
+    }
+
+    /// Returns the jobs that make room in their groups with one of the next commits.
+    pub(super) fn leaving_groups(&self) -> &BTreeSet<JobNumber> {
+        &self.leaving_groups
+    }
+
+    pub(super) fn is_sought(&self, job: JobNumber) -> bool {
+        self.states.get(&job) == Some(&LoanState::Sought)
+    }
+
+    pub(super) fn is_running(&self, job: JobNumber) -> bool {
+        self.states.get(&job).is_some_and(|state| state.is_running())
+    }
+
+    pub(super) fn running_count(&self) -> usize {
+        self.running
+    }
+
+    /// Iterates over the jobs that count as running, in the order of their numbers.
+    pub(super) fn running(&self) -> impl Iterator<Item = JobNumber> {
+        let running = self.states.iter().filter(|(_, state)| state.is_running());
+        // The held jobs are usually the newer ones, and need not be looked at.
+        running.map(|(job, _)| *job).take(self.running)
+    }
+}
+
+impl LoanState {
+    /// Returns whether the job counts as running, for users and for the limit of its queue.
+    fn is_running(self) -> bool {
+        match self {
+            Self::Sought | Self::Running | Self::Settling | Self::DoneReturning => true,
+            Self::Held | Self::Returning => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        LoanState::{DoneReturning, Held, Returning, Running, Settling, Sought},
+        *,
+    };
+
+    const JOB: JobNumber = 7;
+    const STATES: [Option<LoanState>; 7] = [
+        None,
+        Some(Sought),
+        Some(Held),
+        Some(Running),
+        Some(Settling),
+        Some(Returning),
+        Some(DoneReturning),
+    ];
+
+    /// Returns loans whose only job has come to this state, under a limit for each group.
+    fn loans_in(state: Option<LoanState>) -> Loans {
+        let Some(state) = state else { return Loans::default() };
+        let mut loans = loans_in(match state {
+            Sought => return Loans::new([JOB].into_iter()),
+            Held => None,
+            Running | Returning => Some(Held),
+            Settling => Some(Running),
+            DoneReturning => Some(Returning),
+        });
+        match state {
+            Sought | Held => loans.hold(JOB, &Options::default()),
+            Running => assert_eq!(loans.begin_next(), Some(JOB)),
+            Returning => assert_eq!(loans.give_back(&Jobs::default(), Some(1), |_| true), [JOB]),
+            Settling | DoneReturning => loans.settle(JOB, Some(1)),
+        }
+        loans
+    }
+
+    /// Applies a transition to each state, and compares the next state and all indexes with what is expected.
+    #[track_caller]
+    fn check<R>(
+        transition: impl Fn(&mut Loans) -> R,
+        expected: impl Fn(Option<LoanState>) -> Option<LoanState>,
+    ) {
+        for before in STATES {
+            let mut loans = loans_in(before);
+            transition(&mut loans);
+            let after = expected(before);
+            assert_eq!(loans.states.get(&JOB).copied(), after, "from {before:?}");
+            let is_running = matches!(after, Some(Sought | Running | Settling | DoneReturning));
+            let is_returning = matches!(after, Some(Returning | DoneReturning));
+            let is_leaving = is_returning || after == Some(Settling);
+            assert_eq!(loans.is_running(JOB), is_running, "from {before:?}");
+            assert_eq!(loans.running_count(), usize::from(is_running), "from {before:?}");
+            assert_eq!(loans.running().next(), is_running.then_some(JOB), "from {before:?}");
+            assert_eq!(loans.is_sought(JOB), after == Some(Sought), "from {before:?}");
+            assert_eq!(!loans.held().is_empty(), after == Some(Held), "from {before:?}");
+            assert_eq!(!loans.returning().is_empty(), is_returning, "from {before:?}");
+            assert_eq!(loans.leaving_groups().contains(&JOB), is_leaving, "from {before:?}");
+        }
+    }
+
+    #[test]
+    fn each_transition_leads_from_each_state_to_the_expected_one() {
+        let jobs = Jobs::default();
+        let from_held_to = |after| move |before| if before == Some(Held) { after } else { before };
+        check(|loans| loans.hold(JOB, &Options::default()), |before| before.or(Some(Held)));
+        check(Loans::begin_next, from_held_to(Some(Running)));
+        check(|loans| loans.give_back(&jobs, Some(1), |_| true), from_held_to(Some(Returning)));
+        check(|loans| loans.give_back(&jobs, Some(1), |_| false), |before| before);
+        check(|loans| loans.drop_removed(&jobs), from_held_to(None));
+        check(
+            |loans| loans.settle(JOB, Some(1)),
+            |before| match before {
+                Some(Returning | DoneReturning) => Some(DoneReturning),
+                _ => Some(Settling),
+            },
+        );
+        check(|loans| loans.end(JOB), |before| before.filter(|state| *state == Held));
+    }
+
+    #[test]
+    fn only_the_end_of_a_return_tells_a_priority() {
+        for state in STATES {
+            let is_returning = matches!(state, Some(Returning | DoneReturning));
+            assert_eq!(loans_in(state).end(JOB), is_returning.then_some(Priority::Normal));
+        }
+    }
+
+    #[test]
+    fn no_job_leaves_a_group_without_a_limit() {
+        let mut loans = loans_in(Some(Held));
+        loans.give_back(&Jobs::default(), None, |_| true);
+        loans.settle(JOB, None);
+        assert!(loans.leaving_groups().is_empty());
+    }
+}
