@@ -32,7 +32,6 @@ pub(super) struct Agenda {
     pub(super) queues: BTreeMap<QueueNumber, Lending>,
     /// The queues that may need more lent jobs.
     pub(super) hungry: BTreeSet<QueueNumber>,
-
     /// The requests for the next entries.
     pub(super) requests: VecDeque<(Request, oneshot::Sender<Answer>)>,
     /// The outcomes of jobs for the next entries.
@@ -64,10 +63,9 @@ impl Agenda {
             agenda.queues.insert(queue, Lending::new(state, queue, now));
             agenda.hungry.insert(queue);
         }
-        state
-            .schedules()
-            .keys()
-            .for_each(|key| agenda.timetable.update(state, key, group_time(now)));
+        for key in state.schedules().keys() {
+            agenda.timetable.update(state, key, group_time(now));
+        }
         agenda
     }
 
@@ -80,7 +78,11 @@ impl Agenda {
         if self.requests.len() >= MAX_REQUESTS {
             self.requests.retain(|(_, answer)| !answer.is_closed());
         }
-        (!self.is_closed).then(|| self.requests.push_back((request, answer)))
+        if self.is_closed {
+            return None;
+        }
+        self.requests.push_back((request, answer));
+        Some(())
     }
 
     /// Iterates over the jobs of all queues that count as running.
@@ -109,14 +111,10 @@ impl Agenda {
         is_unwanted: impl Fn(&Options) -> bool,
     ) -> usize {
         let Some(lending) = self.queues.get_mut(&queue) else { return 0 };
-        let jobs = lending.loans.give_back(state.jobs(), lending.limits.per_group, is_unwanted);
+        let limits = lending.limits;
+        let jobs = lending.loans.give_back(state.jobs(), limits.per_group, is_unwanted);
         for &job in &jobs {
-            self.outcomes.push_back(Settlement::new(
-                queue,
-                job,
-                Some(Return::Unbegun),
-                lending.limits,
-            ));
+            self.outcomes.push_back(Settlement::new(queue, job, Some(Return::Unbegun), limits));
         }
         jobs.len()
     }
@@ -131,8 +129,8 @@ impl Agenda {
     ) {
         let Some(job) = state.jobs().get(number) else { return };
         let Some(queue) = state.queue(job.queue) else { return };
-        let (attempt, reason) =
-            (u32::from(job.attempts) + 1, truncated(failure.reason(), MAX_TEXT_LEN));
+        let attempt = u32::from(job.attempts) + 1;
+        let reason = truncated(failure.reason(), MAX_TEXT_LEN);
         let back = match queue.settings.retry_policy().decide(failure, attempt, fastrand::f64()) {
             Retry::After(delay) if failure.is_snooze() => Return::Snoozed { delay: millis(delay) },
             Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,

@@ -1,7 +1,7 @@
 //! Tells workers to stop the jobs that were cancelled while they ran.
 //!
 //! The leader does not know which worker has a job, least of all after a failover. So it asks the processes until one
-//! of them has the job, or the job is over.
+//! of them has the job, or the job is over. The proposer wakes it after each commit while any job is cancelled.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,9 +33,12 @@ struct Sought {
 }
 
 pub(super) async fn run(leader: &Leader) {
-    let (host, fence) = (QueueHost(&leader.node), leader.term.fence());
-    let (mut sought, mut busy) = (BTreeMap::<JobNumber, Sought>::new(), BTreeSet::new());
-    let (mut rounds, mut asked) = (interval(ROUND_PERIOD), FuturesUnordered::new());
+    let host = QueueHost(&leader.node);
+    let fence = leader.term.fence();
+    let mut sought = BTreeMap::<JobNumber, Sought>::new();
+    let mut busy = BTreeSet::new();
+    let mut rounds = interval(ROUND_PERIOD);
+    let mut asked = FuturesUnordered::new();
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         for (node, loans) in begin_round(leader, &mut sought) {
@@ -49,7 +52,9 @@ pub(super) async fn run(leader: &Leader) {
                 busy.remove(&node);
                 // A process that has not answered is asked again.
                 let told = BTreeSet::from_iter(told.unwrap_or_default());
-                sought.values_mut().for_each(|job| job.is_told |= told.contains(&job.loan));
+                for job in sought.values_mut() {
+                    job.is_told |= told.contains(&job.loan);
+                }
             }
             () = leader.has_cancellations.notified() => {}
             _ = rounds.tick(), if !sought.is_empty() => {}
@@ -62,7 +67,8 @@ fn begin_round(
     leader: &Leader,
     sought: &mut BTreeMap<JobNumber, Sought>,
 ) -> BTreeMap<NodeId, Vec<Loan>> {
-    let (view, now) = (leader.node.view().borrow().clone(), Instant::now());
+    let view = leader.node.view().borrow().clone();
+    let now = Instant::now();
     let mut questions = BTreeMap::<_, Vec<_>>::new();
     leader.group.read(|state| {
         let cancelled = state.jobs().cancelled();
@@ -85,7 +91,9 @@ fn begin_round(
                 true => view.receivers_of(&queue.name).map(|(_, node)| node).collect(),
                 false => view.nodes.keys().copied().collect(),
             };
-            nodes.into_iter().for_each(|node| questions.entry(node).or_default().push(loan));
+            for node in nodes {
+                questions.entry(node).or_default().push(loan);
+            }
         }
     });
     questions

@@ -2,6 +2,8 @@
 //!
 //! A leader whose own clock is wrong thus ticks at the right time. Between two agreements, and if the clocks stop
 //! agreeing, the time follows the monotonic clock of the group.
+//!
+//! The proposer wakes this task when a schedule has changed. The task wakes the proposer after each agreement.
 
 use std::time::Duration;
 

@@ -23,6 +23,19 @@ const MAX_SHOWN_GROUPS: usize = 5;
 const MAX_SHOWN_SCHEDULES: usize = 50;
 const MAX_SHOWN_RUNNING: usize = 20;
 
+/// The waiting jobs of a queue that have one priority.
+pub(super) struct Backlog {
+    jobs: usize,
+    /// How long the first of them has been ready.
+    pub(super) oldest: Duration,
+}
+
+/// The waiting jobs of a queue, while a limit keeps all of them from beginning.
+pub(super) struct HeldBack {
+    pub(super) jobs: u64,
+    limit: &'static str,
+}
+
 impl Leader {
     pub(super) fn describe_dispatch(
         &self,
@@ -30,14 +43,16 @@ impl Leader {
         state: &State,
         queue: QueueNumber,
     ) -> Option<Dispatch> {
-        let (lending, now, jobs) = (agenda.queues.get(&queue)?, self.group.now(), state.jobs());
+        let lending = agenda.queues.get(&queue)?;
+        let now = self.group.now();
+        let jobs = state.jobs();
         let priority_row = |priority: Priority| {
-            let (waiting, oldest) = lending.waiting(state, queue, priority, group_time(now));
+            let Backlog { jobs, oldest } = lending.backlog(state, queue, priority, group_time(now));
             let mut row = PriorityRow::default();
             row.priority = priority.to_string();
-            row.waiting = waiting as u64;
+            row.waiting = jobs as u64;
             row.oldest = oldest.as_secs_f64();
-            (waiting > 0).then_some(row)
+            (jobs > 0).then_some(row)
         };
         let mut priorities = Priority::ALL.map(priority_row);
         if let [None, normal, None] = &mut priorities {
@@ -66,8 +81,8 @@ impl Leader {
         let schedules = state.schedules_of(queue).take(MAX_SHOWN_SCHEDULES);
         let mut dispatch = Dispatch::default();
         dispatch.limits = state.throttle(queue).limits.to_string();
-        if let Some((limit, jobs)) = lending.held_back(state, queue, now) {
-            dispatch.held_back = jobs as u64;
+        if let Some(HeldBack { jobs, limit }) = lending.held_back(state, queue, now) {
+            dispatch.held_back = jobs;
             dispatch.held_back_by = limit.into();
         }
         dispatch.priorities = priorities.into_iter().flatten().collect();
@@ -82,13 +97,14 @@ impl Leader {
         key: &ScheduleKey,
         schedule: &Schedule,
     ) -> ScheduleStatus {
-        let (due, now) = (agenda.timetable.due(key), group_time(self.group.now()));
+        let due = agenda.timetable.due(key);
+        let now = group_time(self.group.now());
         let by_own_clock =
             |due: Millis| self.wall_clock.now().saturating_add(due).saturating_sub(now);
         let wall =
             due.as_ref().ok().map(|due| agenda.timetable.wall(*due).unwrap_or(by_own_clock(*due)));
         ScheduleStatus {
-            name: key.1.to_string(),
+            name: key.name.to_string(),
             timing: schedule.recurring.timing.clone(),
             next: wall.and_then(|wall| UNIX_EPOCH.checked_add(Duration::from_millis(wall))),
             last_job: schedule.job,
@@ -99,29 +115,27 @@ impl Leader {
 }
 
 impl Lending {
-    /// Returns the number of waiting jobs with a priority, and how long the first of them has been ready.
-    pub(super) fn waiting(
+    pub(super) fn backlog(
         &self,
         state: &State,
         queue: QueueNumber,
         priority: Priority,
         now: Millis,
-    ) -> (usize, Duration) {
+    ) -> Backlog {
         let (count, first) = state.jobs().ready().waiting(queue, priority);
         let lent = [self.loans.held(), self.loans.returning()];
         let first = lent.iter().filter_map(|jobs| jobs.oldest(priority)).chain(first).min();
         let count = count + lent.iter().map(|jobs| jobs.count(priority)).sum::<usize>();
         let since = first.and_then(|job| state.jobs().get(job)).map_or(now, |job| job.time);
-        (count, Duration::from_millis(now.saturating_sub(since)))
+        Backlog { jobs: count, oldest: Duration::from_millis(now.saturating_sub(since)) }
     }
 
-    /// Returns the limit that keeps all waiting jobs from beginning, and their number.
     pub(super) fn held_back(
         &self,
         state: &State,
         queue: QueueNumber,
         now: Duration,
-    ) -> Option<(&'static str, usize)> {
+    ) -> Option<HeldBack> {
         let waiting = self.counts(state, queue).waiting;
         let has_next = !self.loans.held().is_empty() || state.jobs().ready().best(queue).is_some();
         let limit = match self.brake(now) {
@@ -133,7 +147,7 @@ impl Lending {
             Some(Brake::Rate(_)) => "rate",
             None => return None,
         };
-        Some((limit, waiting))
+        Some(HeldBack { jobs: waiting as u64, limit })
     }
 }
 

@@ -1,4 +1,7 @@
 //! Hands the lent jobs of one queue to workers, and puts their outcomes on the agenda.
+//!
+//! The proposer wakes the feeder after a commit that concerns its queue, and the leader when it stops feeding or a test
+//! moves its clock. The feeder wakes the proposer when it has added an outcome, or needs more loans.
 
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
@@ -65,6 +68,15 @@ struct Delivery {
     blobs: Vec<u64>,
 }
 
+/// What the feeder has decided under the locks.
+struct Decision {
+    next: Result<Delivery, Need>,
+    /// No job may begin.
+    is_halted: bool,
+    /// The time of the group at which the feeder has something to do even without news.
+    due: Option<Duration>,
+}
+
 /// What the feeder waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
@@ -94,7 +106,8 @@ pub(super) async fn run(
     };
     let mut feeder =
         Feeder { leader, queue, sender: sender.clone(), sent: HashMap::new(), wake_at: None };
-    let (mut outcomes, mut slot) = (Vec::new(), None);
+    let mut outcomes = Vec::new();
+    let mut slot = None;
     let mut recalls = interval(RECALL_PERIOD);
     recalls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -130,15 +143,9 @@ impl Feeder {
                 return Need::Lease;
             }
             let has_slot = slot.is_some() || self.sender.has_room_now();
-            let (now, mut is_halted) = (self.leader.group.now(), false);
-            let (next, due) = self.leader.with(|agenda, state| {
-                self.give_back_outdated(agenda, state, now);
-                is_halted = self.is_halted(agenda, state);
-                (
-                    self.take_next(agenda, state, has_slot && !is_halted, now),
-                    self.next_due(agenda, now),
-                )
-            });
+            let now = self.leader.group.now();
+            let Decision { next, is_halted, due } =
+                self.leader.with(|agenda, state| self.decide(agenda, state, has_slot, now));
             self.wake_at = due.map(|due| Instant::now() + due.saturating_sub(now).min(MAX_SLEEP));
             match next {
                 Ok(delivery) => {
@@ -160,22 +167,31 @@ impl Feeder {
         Need::Slot
     }
 
-    /// Returns whether no job may begin. Gives back the held jobs if that is going to last.
-    fn is_halted(&self, agenda: &mut Agenda, state: &State) -> bool {
+    /// Gives back the held jobs that are not going to begin, and takes the next one if it may.
+    fn decide(
+        &self,
+        agenda: &mut Agenda,
+        state: &State,
+        has_slot: bool,
+        now: Duration,
+    ) -> Decision {
+        self.give_back_outdated(agenda, state, now);
         let is_paused =
             agenda.is_stopping || state.queue(self.queue).is_none_or(|queue| queue.is_paused);
-        let Some(lending) = agenda.queues.get_mut(&self.queue) else { return true };
-        if !is_paused {
-            return lending.is_suspended;
+        if is_paused {
+            self.give_back(agenda, state, |_| true);
         }
-        self.give_back(agenda, state, |_| true);
-        true
+        let is_halted =
+            is_paused || agenda.queues.get(&self.queue).is_none_or(|it| it.is_suspended);
+        let next = self.take_next(agenda, state, has_slot && !is_halted, now);
+        Decision { next, is_halted, due: self.next_due(agenda, now) }
     }
 
     /// Gives back the held jobs that have expired or are outranked in their groups, and all of them if the limits have changed.
     fn give_back_outdated(&self, agenda: &mut Agenda, state: &State, now: Duration) {
         let Some(lending) = agenda.queues.get_mut(&self.queue) else { return };
-        let (limits, now) = (state.throttle(self.queue).limits, group_time(now));
+        let limits = state.throttle(self.queue).limits;
+        let now = group_time(now);
         let has_new_limits = std::mem::replace(&mut lending.limits, limits) != limits;
         let has_expired = lending.loans.held().first_expiry().is_some_and(|at| at <= now);
         let may_be_outranked = std::mem::take(&mut lending.has_changed);
@@ -198,7 +214,6 @@ impl Feeder {
         }
     }
 
-    /// Returns the time of the group at which the feeder has something to do even without news.
     fn next_due(&self, agenda: &Agenda, now: Duration) -> Option<Duration> {
         let lending = agenda.queues.get(&self.queue)?;
         let expiry = lending.loans.held().first_expiry().map(Duration::from_millis);
@@ -225,30 +240,29 @@ impl Feeder {
             return Err(if may_begin { Need::Slot } else { Need::News });
         }
         let fence = self.leader.term.fence();
-        let next = lending.hand_out(state, self.queue, now).map(|(number, job)| {
-            lending
-                .activity
-                .waits
-                .record(Duration::from_millis(group_time(now).saturating_sub(job.time)));
-            Delivery {
-                number,
-                id: job.id(),
-                attempts: job.attempts.into(),
-                loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0 },
-                lost: lending.setbacks.take_lost(job.id(), Some(number)),
-                blobs: job.blobs(number).collect(),
+        let next = lending.hand_out(state, self.queue, now);
+        if next.is_none() {
+            if has_waiting {
+                lending.on_starved();
+            } else {
+                lending.is_starved = false;
             }
-        });
-        match (&next, has_waiting) {
-            (None, true) => lending.on_starved(),
-            (None, false) => lending.is_starved = false,
-            (Some(_), _) => {}
         }
-        let is_low = next.as_ref().is_none_or(|next| lending.may_run_low(state, next.number));
+        let is_low = next.is_none_or(|(number, _)| lending.may_run_low(state, number));
         if has_waiting && is_low && agenda.hungry.insert(self.queue) {
             self.leader.has_news.notify_one();
         }
-        next.ok_or(if has_waiting { Need::Loan } else { Need::News })
+        let (number, job) = next.ok_or(if has_waiting { Need::Loan } else { Need::News })?;
+        let waited = Duration::from_millis(group_time(now).saturating_sub(job.time));
+        lending.activity.waits.record(waited);
+        Ok(Delivery {
+            number,
+            id: job.id(),
+            attempts: job.attempts.into(),
+            loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0 },
+            lost: lending.setbacks.take_lost(job.id(), Some(number)),
+            blobs: job.blobs(number).collect(),
+        })
     }
 
     async fn deliver(&mut self, delivery: Delivery) -> io::Result<()> {

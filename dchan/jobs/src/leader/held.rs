@@ -14,14 +14,21 @@ use crate::{
 /// They are handed out by priority. Within a priority, their groups take turns (round robin).
 #[derive(Default)]
 pub(super) struct Held {
-    order: BTreeSet<(Priority, GroupKey, JobNumber)>,
-    places: BTreeMap<JobNumber, (Priority, GroupKey)>,
+    order: BTreeSet<(Place, JobNumber)>,
+    places: BTreeMap<JobNumber, Place>,
     /// By priority.
     counts: [usize; 3],
     /// For each priority, the group that has had the last turn.
     last: [GroupKey; 3],
     /// No job expires before this time.
     first_expiry: Option<Millis>,
+}
+
+/// The order of the fields is that of the jobs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    priority: Priority,
+    group: GroupKey,
 }
 
 impl Held {
@@ -31,7 +38,7 @@ impl Held {
 
     /// Returns the highest priority of the jobs.
     pub(super) fn best(&self) -> Option<Priority> {
-        self.order.first().map(|(priority, ..)| *priority)
+        self.order.first().map(|(place, _)| place.priority)
     }
 
     pub(super) fn count(&self, priority: Priority) -> usize {
@@ -44,12 +51,13 @@ impl Held {
     }
 
     pub(super) fn has_group(&self, priority: Priority, group: GroupKey) -> bool {
-        self.order.range((priority, group, 0)..=(priority, group, JobNumber::MAX)).next().is_some()
+        let place = Place { priority, group };
+        self.order.range((place, 0)..=(place, JobNumber::MAX)).next().is_some()
     }
 
     /// Returns the job with this priority that was pushed first.
     pub(super) fn oldest(&self, priority: Priority) -> Option<JobNumber> {
-        self.places.iter().find(|(_, place)| place.0 == priority).map(|(job, _)| *job)
+        self.places.iter().find(|(_, place)| place.priority == priority).map(|(job, _)| *job)
     }
 
     pub(super) fn first_expiry(&self) -> Option<Millis> {
@@ -57,31 +65,31 @@ impl Held {
     }
 
     pub(super) fn insert(&mut self, job: JobNumber, options: &Options) {
-        let (priority, group) = (options.priority, options.group_key());
-        if self.places.insert(job, (priority, group)).is_none() {
-            self.order.insert((priority, group, job));
-            self.counts[priority as usize] += 1;
+        let place = Place { priority: options.priority, group: options.group_key() };
+        if self.places.insert(job, place).is_none() {
+            self.order.insert((place, job));
+            self.counts[place.priority as usize] += 1;
             self.note_expiry(options);
         }
     }
 
     /// Removes the job whose turn it is.
     pub(super) fn pop(&mut self) -> Option<JobNumber> {
-        let first @ (priority, ..) = *self.order.first()?;
-        let last = (priority, self.last[priority as usize], JobNumber::MAX);
-        let later = self.order.range((Excluded(last), Unbounded)).next();
-        let (_, group, job) = later.copied().filter(|it| it.0 == priority).unwrap_or(first);
-        self.last[priority as usize] = group;
+        let first @ (Place { priority, .. }, _) = *self.order.first()?;
+        let last = Place { priority, group: self.last[priority as usize] };
+        let later = self.order.range((Excluded((last, JobNumber::MAX)), Unbounded)).next().copied();
+        let (place, job) = later.filter(|(place, _)| place.priority == priority).unwrap_or(first);
+        self.last[priority as usize] = place.group;
         self.remove(job);
         Some(job)
     }
 
     /// Removes a job, and returns its priority if it was there.
     pub(super) fn remove(&mut self, job: JobNumber) -> Option<Priority> {
-        let (priority, group) = self.places.remove(&job)?;
-        self.order.remove(&(priority, group, job));
-        self.counts[priority as usize] -= 1;
-        Some(priority)
+        let place = self.places.remove(&job)?;
+        self.order.remove(&(place, job));
+        self.counts[place.priority as usize] -= 1;
+        Some(place.priority)
     }
 
     /// Removes and returns the jobs for which `kept` returns no options.
@@ -97,7 +105,9 @@ impl Held {
                 None => removed.push(job),
             }
         }
-        removed.iter().for_each(|job| _ = self.remove(*job));
+        for job in &removed {
+            self.remove(*job);
+        }
         removed
     }
 

@@ -104,7 +104,8 @@ impl Lending {
         let rate = state.throttle(number).limits.rate;
         let is_slow = rate.is_some_and(|rate| pacer::interval(rate) >= SLOW_INTERVAL);
         let is_counted = |job| state.jobs().get(job).is_some_and(|job| must_count(job, queue));
-        let (is_alone, mut count) = (|job| is_slow || is_counted(job), 0);
+        let is_alone = |job| is_slow || is_counted(job);
+        let mut count = 0;
         let Choice { mut turns, left } = self.turns(state, number).choose(|job| {
             count += 1;
             is_alone(job) || count == most
@@ -112,7 +113,9 @@ impl Lending {
         if let Some(last) = turns.last().filter(|last| is_alone(last.job)) {
             let is_due =
                 turns.len() == 1 && self.is_starved && self.loans.held().ahead(last.priority) == 0;
-            turns.truncate(turns.len() - usize::from(!is_due));
+            if !is_due {
+                turns.pop();
+            }
         }
         for Turn { job, priority, group } in turns.iter().copied() {
             self.last_lent[priority as usize] = group;
@@ -145,14 +148,16 @@ impl Lending {
     /// Returns whether the queue may be running low now that this job is handed out. It takes no search.
     pub(super) fn may_run_low(&self, state: &State, job: JobNumber) -> bool {
         let options = state.jobs().options(job);
-        let (priority, group) = (options.priority, options.group_key());
+        let priority = options.priority;
+        let group = options.group_key();
         self.loans.held().ahead(priority) <= self.window.size / 2
             || (group != UNGROUPED && !self.loans.held().has_group(priority, group))
     }
 
     fn turns<'a>(&'a self, state: &'a State, queue: QueueNumber) -> Turns<'a> {
-        let (ready, window) = (state.jobs().ready(), self.window.size);
-        Turns { ready, queue, held: self.loans.held(), window, last: self.last_lent }
+        let ready = state.jobs().ready();
+        let held = self.loans.held();
+        Turns { ready, queue, held, window: self.window.size, last: self.last_lent }
     }
 
     /// Returns the limit of the whole queue that allows no further job at the time `now` of the group.
@@ -176,7 +181,9 @@ impl Lending {
             if self.would_overtake(state, queue, best) {
                 return None;
             }
-            self.returned.take_if(|_| best == Priority::Low);
+            if best == Priority::Low {
+                self.returned = None;
+            }
             let number = self.loans.begin_next()?;
             // A worker that was considered lost may have completed the job since it was lent.
             let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) else {
@@ -184,7 +191,9 @@ impl Lending {
                 continue;
             };
             self.window.taken = self.window.taken.saturating_add(1);
-            self.limits.rate.inspect(|rate| self.pacer.take(*rate, now));
+            if let Some(rate) = self.limits.rate {
+                self.pacer.take(rate, now);
+            }
             self.is_starved = false;
             return Some((number, job));
         }
@@ -192,7 +201,8 @@ impl Lending {
 
     /// Returns whether a job with a higher priority than `best` can be lent, now or after the next commit.
     fn would_overtake(&self, state: &State, queue: QueueNumber, best: Priority) -> bool {
-        let (jobs, ready) = (state.jobs(), state.jobs().ready());
+        let jobs = state.jobs();
+        let ready = jobs.ready();
         let is_higher = |priority: Option<Priority>| priority.is_some_and(|it| it < best);
         if is_higher(self.loans.returning().best()) {
             return true;
@@ -209,7 +219,8 @@ impl Lending {
 
     /// Notes that a worker has a free slot while jobs wait that are not lent.
     pub(super) fn on_starved(&mut self) {
-        if !std::mem::replace(&mut self.is_starved, true) {
+        if !self.is_starved {
+            self.is_starved = true;
             self.window.size = (self.window.size * 2).min(MAX_WINDOW);
         }
     }
@@ -236,7 +247,9 @@ impl Lending {
     }
 
     pub(super) fn wake_feeder(&self) {
-        self.feeder.iter().for_each(|feeder| feeder.notify_one());
+        if let Some(feeder) = &self.feeder {
+            feeder.notify_one();
+        }
     }
 
     /// Returns the state of a job as users see it.
@@ -277,7 +290,8 @@ impl Lending {
     }
 
     pub(super) fn counts(&self, state: &State, queue: QueueNumber) -> JobCounts {
-        let (jobs, mut counts) = (state.jobs(), JobCounts::default());
+        let jobs = state.jobs();
+        let mut counts = JobCounts::default();
         counts.running =
             jobs.in_phase(queue, Phase::Lent, 0).filter(|job| self.loans.is_running(*job)).count();
         counts.waiting =

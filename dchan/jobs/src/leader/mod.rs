@@ -5,7 +5,14 @@
 //! Meanwhile, the [`search`] looks for the jobs that earlier leaders have lent, and the [`canceller`] for those that must
 //! stop. The [`timetable`] adds the ticks of schedules to the entries, by the time that [`clocks`] finds.
 //!
-//! The state of each lent job is in [`loans`].
+//! The state of each lent job is in [`loans`]. The tasks wake each other as follows.
+//!
+//! | sleeper | on | woken by |
+//! |---|---|---|
+//! | proposer | `has_news` | [`Leader::answer`], [`Leader::skip`], the feeders, the search and the clocks |
+//! | a feeder | `Lending::feeder` | the proposer after a commit, [`Leader::stop_feeding`] and [`Leader::skip`] |
+//! | canceller | `has_cancellations` | the proposer, after each commit while any job is cancelled |
+//! | clocks | `has_schedules` | the proposer, after a commit that has changed a schedule |
 //!
 //! The agenda's lock is taken before that of the state.
 
@@ -65,7 +72,6 @@ pub struct Leader {
     group: Group<State>,
     term: Term<State>,
     agenda: Mutex<Agenda>,
-    /// Wakes the proposer.
     has_news: Notify,
     has_schedules: Notify,
     has_cancellations: Notify,
@@ -147,8 +153,8 @@ impl Leader {
 
     /// Returns a reason if the disks are so full that not even the refusal of a push can be committed.
     fn why_stuck(&self) -> Option<String> {
-        self.agenda.lock().proposed_at.filter(|since| since.elapsed() >= FULL_TIMEOUT)?;
-        self.term.lack_of_room()
+        let proposed_at = self.agenda.lock().proposed_at?;
+        if proposed_at.elapsed() >= FULL_TIMEOUT { self.term.lack_of_room() } else { None }
     }
 
     /// Hands out no more jobs, because the node is shutting down. Outcomes are still committed.

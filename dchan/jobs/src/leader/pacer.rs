@@ -52,7 +52,9 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         for jobs in [1, 2, 10, 19, 20, 21, 100, 3000] {
             let rate = Rate { jobs, per: Duration::from_secs(1) };
-            let (mut pacer, mut now, mut begun) = (Pacer::default(), Duration::ZERO, Vec::new());
+            let mut pacer = Pacer::default();
+            let mut now = Duration::ZERO;
+            let mut begun = Vec::new();
             for _ in 0..20 * jobs {
                 match random.u32(..4 * jobs) {
                     0 => now += Duration::from_millis(random.u64(..1500)),
@@ -72,7 +74,8 @@ mod tests {
     fn late_timers_cost_less_than_a_tenth_of_the_rate() {
         for jobs in [10, 19, 100, 3000, 100_000] {
             let rate = Rate { jobs, per: Duration::from_secs(1) };
-            let (mut pacer, mut now) = (Pacer::default(), Duration::ZERO);
+            let mut pacer = Pacer::default();
+            let mut now = Duration::ZERO;
             for _ in 0..9 * jobs {
                 if pacer.ready_at(rate) > now {
                     now = pacer.ready_at(rate) + Duration::from_millis(2);

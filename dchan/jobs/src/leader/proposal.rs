@@ -15,7 +15,7 @@ use crate::{
     JobState, Priority, QueueChange,
     entry::{Cursor, Entry, JobNumber, Millis, NewJob, Op, Outcome, PushOptions, Recurring, Step},
     protocol::{Action, Answer, Command, Request},
-    state::{GroupKey, Phase, QueueNumber, State, UNGROUPED, group_key, group_time},
+    state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, group_time},
 };
 
 /// The limits for the parts of one entry. Together they stay below the group's limit.
@@ -75,9 +75,16 @@ impl Proposal {
     /// Takes the oldest outcomes and requests from the agenda, and lends jobs. Outcomes come first in the entry, so
     /// that a worker which has completed a job can push another one with the same key.
     pub(super) fn build(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Self {
-        let (proposal, loans, room, entered) = Default::default();
-        let mut builder =
-            Builder { agenda, state, conditions, proposal, loans, room, entered, scanned: 0 };
+        let mut builder = Builder {
+            agenda,
+            state,
+            conditions,
+            proposal: Self::default(),
+            loans: Vec::new(),
+            room: BTreeMap::new(),
+            entered: BTreeSet::new(),
+            scanned: 0,
+        };
         builder.add_outcomes();
         builder.add_ticks();
         builder.add_requests();
@@ -110,16 +117,18 @@ impl Builder<'_> {
     }
 
     fn add_ticks(&mut self) {
-        let (mut bytes, times) = (0, (group_time(self.conditions.now), self.conditions.wall));
+        let now = group_time(self.conditions.now);
+        let mut bytes = 0;
         while bytes < MAX_TICK_BYTES
             && self.conditions.full.is_none()
             && let payload = self.proposal.payloads.len() as u32
             && let Some((tick, content)) =
-                self.agenda.timetable.take_due(self.state, times, payload)
+                self.agenda.timetable.take_due(self.state, now, self.conditions.wall, payload)
         {
             bytes += 128 + tick.name.len() + content.len();
-            let group = self.state.schedules().get(&(tick.queue, tick.name.clone()));
-            self.enter_group(tick.queue, group.and_then(|it| it.recurring.group.as_deref()));
+            let key = ScheduleKey { queue: tick.queue, name: tick.name.clone() };
+            let schedule = self.state.schedules().get(&key);
+            self.enter_group(tick.queue, schedule.and_then(|it| it.recurring.group.as_deref()));
             self.add_payload(content);
             self.proposal.entry.ops.push(Op::Tick(tick));
         }
@@ -173,11 +182,13 @@ impl Builder<'_> {
                 self.push(name, job, options, size, content)
             }
             (Action::Cancel(id), queue) => {
-                let running = queue.and_then(|queue| self.running_job(queue, id));
+                let running = queue.and_then(|queue| self.suspend_unless_running(queue, id));
                 Step::Cancel { queue: name, id, running }
             }
             (Action::Limit(limits, clears), queue) => {
-                queue.inspect(|queue| self.suspend(*queue));
+                if let Some(queue) = queue {
+                    self.suspend(queue);
+                }
                 Step::Limit(name, limits, clears)
             }
             (Action::Schedule(schedule, recurring), _) => self.schedule(name, schedule, recurring),
@@ -209,10 +220,9 @@ impl Builder<'_> {
             if let Some(lending) = queue.and_then(|queue| self.agenda.queues.get_mut(&queue)) {
                 lending.activity.pushes_failed += u64::from(refusal == Outcome::Full);
             }
-            self.proposal
-                .entry
-                .ops
-                .extend(job.upload.map(|upload| Op::Abandon { upload: upload.id }));
+            if let Some(upload) = job.upload {
+                self.proposal.entry.ops.push(Op::Abandon { upload: upload.id });
+            }
             return Step::Answer(refusal);
         }
         let is_ready = job.delay == 0 && job.past.is_none();
@@ -226,7 +236,7 @@ impl Builder<'_> {
             return Step::Push { queue: name, job, payload, lend };
         }
         let key = job.unique.as_deref().filter(|_| options.replaces);
-        let held = queue.zip(key).and_then(|(queue, key)| self.held_job(queue, key));
+        let held = queue.zip(key).and_then(|(queue, key)| self.suspend_if_held(queue, key));
         Step::PushWith { queue: name, job, options, payload, lend, held }
     }
 
@@ -240,14 +250,16 @@ impl Builder<'_> {
     }
 
     /// Returns the job with this key if it is lent, and keeps it from beginning until the entry is committed.
-    fn held_job(&mut self, queue: QueueNumber, key: &str) -> Option<JobNumber> {
+    fn suspend_if_held(&mut self, queue: QueueNumber, key: &str) -> Option<JobNumber> {
         let (_, job) =
             self.state.jobs().by_key(queue, key).filter(|(_, job)| job.phase == Phase::Lent)?;
-        self.idle_job(queue, job.id()).inspect(|_| self.suspend(queue))
+        let number = self.idle_job(queue, job.id())?;
+        self.suspend(queue);
+        Some(number)
     }
 
     /// Returns the job with this id if it is running. Otherwise it does not begin until the entry is committed.
-    fn running_job(&mut self, queue: QueueNumber, id: JobId) -> Option<JobNumber> {
+    fn suspend_unless_running(&mut self, queue: QueueNumber, id: JobId) -> Option<JobNumber> {
         let (number, _) = self.state.jobs().by_id(queue, id)?;
         if self.idle_job(queue, id).is_none() {
             return Some(number);
@@ -278,14 +290,16 @@ impl Builder<'_> {
 
     /// Decides on the loans of a queue, unless that is done.
     fn lend(&mut self, queue: QueueNumber) {
-        let Self { agenda, state, loans, room, .. } = self;
-        room.entry(queue).or_insert_with(|| {
-            let most = if agenda.is_stopping { 0 } else { MAX_LOANS.saturating_sub(loans.len()) };
-            agenda
-                .queues
-                .get_mut(&queue)
-                .map_or_else(Room::default, |lending| lending.lend(state, queue, most, loans))
-        });
+        if self.room.contains_key(&queue) {
+            return;
+        }
+        let most =
+            if self.agenda.is_stopping { 0 } else { MAX_LOANS.saturating_sub(self.loans.len()) };
+        let room = match self.agenda.queues.get_mut(&queue) {
+            Some(lending) => lending.lend(self.state, queue, most, &mut self.loans),
+            None => Room::default(),
+        };
+        self.room.insert(queue, room);
     }
 
     fn change(

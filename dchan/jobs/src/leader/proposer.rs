@@ -1,4 +1,7 @@
 //! Commits one entry at a time, with all that has gathered since the last one (group commit).
+//!
+//! Whoever adds to the agenda wakes the proposer through `has_news`. After a commit, the proposer wakes the feeders of
+//! the queues that have changed, the canceller and the clocks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,9 +39,9 @@ enum Next {
 /// Commits entries until the term ends, and starts the feeders of queues that have jobs.
 pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
     leader.with(|agenda, state| {
-        state
-            .queues_after(None)
-            .for_each(|queue| on_changed(leader, agenda, state, queue, feeders));
+        for queue in state.queues_after(None) {
+            on_changed(leader, agenda, state, queue, feeders);
+        }
     });
     loop {
         let conditions = Conditions {
@@ -71,8 +74,9 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
             if !state.jobs().cancelled().is_empty() {
                 leader.has_cancellations.notify_one();
             }
-            let queues = applied.changed.keys().chain(&proposal.suspended);
-            queues.for_each(|queue| on_changed(leader, agenda, state, *queue, feeders));
+            for queue in applied.changed.keys().chain(&proposal.suspended) {
+                on_changed(leader, agenda, state, *queue, feeders);
+            }
             answer(agenda, state, proposal, applied, &conditions);
         });
         while feeders.try_join_next().is_some() {}
@@ -142,7 +146,10 @@ fn on_changed(
     feeders: &mut JoinSet<()>,
 ) {
     let Some(queue) = state.queue(number) else {
-        return agenda.queues.remove(&number).iter().for_each(|lending| lending.wake_feeder());
+        if let Some(lending) = agenda.queues.remove(&number) {
+            lending.wake_feeder();
+        }
+        return;
     };
     agenda.hungry.insert(number);
     let lending = agenda.queues.entry(number).or_default();
@@ -167,16 +174,16 @@ fn answer(
     applied: Applied,
     conditions: &Conditions,
 ) {
-    let (mut verdicts, seen) = (applied.verdicts.into_iter(), applied.entries);
+    let mut verdicts = applied.verdicts.into_iter();
+    let seen = applied.entries;
     for (waiter, client) in proposal.waiters {
         let answer = match waiter {
             Waiter::Fixed(answer) => answer,
             Waiter::Batch(queues) => match verdicts.next() {
                 Some(Verdict::Applied(mut outcomes)) => {
-                    outcomes
-                        .iter_mut()
-                        .zip(queues)
-                        .for_each(|(known, queue)| _ = refine(agenda, state, queue, known));
+                    for (outcome, queue) in outcomes.iter_mut().zip(queues) {
+                        refine(agenda, state, queue, outcome);
+                    }
                     Answer::Applied { outcomes, seen, full: conditions.full.clone() }
                 }
                 Some(Verdict::Forgotten) | None => Answer::Forgotten { seen },
@@ -188,14 +195,12 @@ fn answer(
 }
 
 /// Corrects the state of a known job, as the log does not say whether it is running.
-fn refine(
-    agenda: &Agenda,
-    state: &State,
-    queue: Option<QueueNumber>,
-    outcome: &mut Outcome,
-) -> Option<()> {
-    let Outcome::Known { id, state: Some(shown) } = outcome else { return None };
-    let (number, job) = state.jobs().by_id(queue?, *id)?;
-    *shown = agenda.queues.get(&job.queue)?.state_of(number, job);
-    Some(())
+fn refine(agenda: &Agenda, state: &State, queue: Option<QueueNumber>, outcome: &mut Outcome) {
+    if let Outcome::Known { id, state: Some(shown) } = outcome
+        && let Some(queue) = queue
+        && let Some((number, job)) = state.jobs().by_id(queue, *id)
+        && let Some(lending) = agenda.queues.get(&queue)
+    {
+        *shown = lending.state_of(number, job);
+    }
 }

@@ -69,7 +69,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
         Query::Schedules { queue, after } => Answer::Schedules(leader.with(|agenda, state| {
             let all =
                 state.number_of(&queue).into_iter().flat_map(|queue| state.schedules_of(queue));
-            let page = all.filter(|(key, _)| Some(&key.1) > after.as_ref()).take(MAX_LISTED);
+            let page = all.filter(|(key, _)| Some(&key.name) > after.as_ref()).take(MAX_LISTED);
             page.map(|(key, schedule)| leader.describe_schedule(agenda, key, schedule)).collect()
         })),
         Query::Copies => {
@@ -87,8 +87,8 @@ fn all_jobs(
     now: Millis,
 ) -> JobPage {
     let Some(queue) = state.number_of(queue) else { return JobPage::default() };
-    let (lending, first) =
-        (agenda.queues.entry(queue).or_default(), after.map_or(0, |after| after.saturating_add(1)));
+    let lending = agenda.queues.entry(queue).or_default();
+    let first = after.map_or(0, |after| after.saturating_add(1));
     let numbers = lending.list(state, queue, &JobState::ALL, first, MAX_LISTED);
     let jobs = numbers.into_iter().filter_map(|number| {
         let job = state.jobs().get(number)?;
@@ -98,7 +98,10 @@ fn all_jobs(
 }
 
 async fn excerpt(leader: Arc<Leader>, queue: &Namespace, id: JobId) -> Option<Answer> {
-    let found = leader.group.read(|state| Some(state.jobs().by_id(state.number_of(queue)?, id)?.0));
+    let found = leader.group.read(|state| {
+        let (number, _) = state.jobs().by_id(state.number_of(queue)?, id)?;
+        Some(number)
+    });
     let Some(job) = found else { return Some(Answer::Excerpt(None)) };
     let text = environment::spawn_blocking(move || leader.excerpt(job)).await.ok()?.ok()?;
     Some(Answer::Excerpt(text))

@@ -40,7 +40,8 @@ impl Leader {
 
     /// Returns the metrics of all queues, without those of the copies.
     pub(crate) fn metrics(&self) -> QueueLeaderMetrics {
-        let (mut metrics, now) = (QueueLeaderMetrics::default(), group_time(self.group.now()));
+        let mut metrics = QueueLeaderMetrics::default();
+        let now = group_time(self.group.now());
         metrics.full = self.lack_of_room().is_some();
         self.with(|agenda, state| {
             for number in state.queues_after(None) {
@@ -49,12 +50,11 @@ impl Leader {
                 let mut activity = lending.activity.clone();
                 activity.paused = queue.is_paused;
                 activity.oldest_by_priority =
-                    Priority::ALL.map(|it| lending.waiting(state, number, it, now).1);
+                    Priority::ALL.map(|it| lending.backlog(state, number, it, now).oldest);
                 activity.oldest_waiting =
                     activity.oldest_by_priority.into_iter().max().unwrap_or_default();
-                activity.held_back = lending
-                    .held_back(state, number, self.group.now())
-                    .map_or(0, |(_, jobs)| jobs as u64);
+                activity.held_back =
+                    lending.held_back(state, number, self.group.now()).map_or(0, |it| it.jobs);
                 metrics.queues.insert(queue.name.clone(), lending.counts(state, number));
                 metrics.queue_activity.insert(queue.name.clone(), activity);
             }
@@ -80,9 +80,8 @@ impl Leader {
     pub(super) fn excerpt(&self, job: JobNumber) -> io::Result<Option<String>> {
         let blobs =
             self.group.read(|state| Some(Vec::from_iter(state.jobs().get(job)?.blobs(job))));
-        let (Some(blobs), Some(mut content)) = (blobs, self.group.read_blob(job)?) else {
-            return Ok(None);
-        };
+        let Some(mut content) = self.group.read_blob(job)? else { return Ok(None) };
+        let Some(blobs) = blobs else { return Ok(None) };
         if let [first, _, ..] = blobs[..] {
             let Some(start) = self.group.read_blob(first)? else { return Ok(None) };
             content = padded(&start, (blobs.len() - 1) * PART_LEN + content.len());
@@ -117,7 +116,8 @@ impl Leader {
 }
 
 fn counts(agenda: &mut Agenda, state: &State, number: QueueNumber) -> Option<SeenQueue> {
-    let (queue, lending) = (state.queue(number)?, agenda.queues.entry(number).or_default());
+    let queue = state.queue(number)?;
+    let lending = agenda.queues.entry(number).or_default();
     let report = QueueReport {
         name: queue.name.as_str().into(),
         counts: lending.counts(state, number),

@@ -2,6 +2,8 @@
 //!
 //! The new leader asks all processes for these jobs. The question *fences* a process: from then on, it begins no job of
 //! an earlier leader. So a job that no process has can be lent again. All other jobs are served meanwhile.
+//!
+//! The search wakes the proposer after each round and each answer, for the outcomes that it has added.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -60,9 +62,11 @@ struct Process {
 
 /// Returns once all jobs of earlier terms are accounted for.
 pub(super) async fn run(leader: &Leader) {
-    let (host, fence) = (QueueHost(&leader.node), leader.term.fence());
+    let host = QueueHost(&leader.node);
+    let fence = leader.term.fence();
     let mut search = Search::new(leader);
-    let (mut rounds, mut asked) = (interval(ROUND_PERIOD), FuturesUnordered::new());
+    let mut rounds = interval(ROUND_PERIOD);
+    let mut asked = FuturesUnordered::new();
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     if !search.numbers.is_empty() {
         info!(target: targets::LEADER_SEARCH, jobs = search.numbers.len(), "asking workers for the jobs of the previous leader");
@@ -71,8 +75,8 @@ pub(super) async fn run(leader: &Leader) {
         tokio::select! {
             biased;
             Some((process, answer)) = asked.next() => search.on_answer(process, answer),
-            _ = rounds.tick() => for (process, jobs) in search.begin_round() {
-                asked.push(async move { (process, host.fence_and_find(process.0, fence, &jobs).await) });
+            _ = rounds.tick() => for (process @ (node, _), jobs) in search.begin_round() {
+                asked.push(async move { (process, host.fence_and_find(node, fence, &jobs).await) });
             },
         }
         search.conclude();
@@ -96,8 +100,9 @@ pub(super) fn on_last_outcomes(
             Some(JobOutcome::Done) => agenda.settle(job.queue, number, None),
             // The failures of this term's jobs reach their feeders.
             Some(outcome) if agenda.sought(state, number).is_some() => {
-                failure_of(outcome)
-                    .inspect(|failure| agenda.fail_attempt(state, number, failure, &leader.log));
+                if let Some(failure) = failure_of(outcome) {
+                    agenda.fail_attempt(state, number, &failure, &leader.log);
+                }
             }
             Some(_) | None => {}
         }
@@ -123,16 +128,18 @@ impl<'a> Search<'a> {
 
     /// Updates the processes from the view. Returns those to ask now, each with its jobs.
     fn begin_round(&mut self) -> Vec<((NodeId, Boot), Asked)> {
-        let (host, view) = (QueueHost(&self.leader.node), self.leader.node.view().borrow().clone());
+        let host = QueueHost(&self.leader.node);
+        let view = self.leader.node.view().borrow().clone();
         for (node, entry) in &view.nodes {
             self.processes.entry((*node, entry.boot)).or_default();
         }
         if self.processes.values().any(|process| !process.is_known) {
             for ((channel, receiver), node) in &view.receivers {
-                let process = self.processes.get_mut(&(*node, receiver.boot));
-                process
-                    .filter(|process| !process.is_known)
-                    .map(|process| process.channels.insert(channel.clone()));
+                if let Some(process) = self.processes.get_mut(&(*node, receiver.boot))
+                    && !process.is_known
+                {
+                    process.channels.insert(channel.clone());
+                }
             }
         }
         let mut questions = Vec::new();
@@ -147,7 +154,8 @@ impl<'a> Search<'a> {
                 for job in std::mem::take(&mut process.in_hand) {
                     self.failures.entry(job).or_insert(Failure::Lost);
                 }
-            } else if !std::mem::replace(&mut process.is_asked, true) {
+            } else if !process.is_asked {
+                process.is_asked = true;
                 let may_have = |number| !process.is_known || process.in_hand.contains(number);
                 let jobs = self.numbers.iter().filter(|(_, number)| may_have(*number));
                 let mut jobs: Vec<_> = jobs.map(|(key, _)| *key).collect();
@@ -172,13 +180,17 @@ impl<'a> Search<'a> {
                 JobState::InHand => _ = process.in_hand.insert(number),
                 JobState::Over(JobOutcome::Done) => done.push(number),
                 JobState::Over(outcome) => {
-                    self.failures.extend(failure_of(outcome).map(|why| (number, why)))
+                    if let Some(failure) = failure_of(outcome) {
+                        self.failures.insert(number, failure);
+                    }
                 }
             }
         }
         // The answer has come from the successor of the process.
         if QueueHost(&self.leader.node).has_ended(node, boot) {
-            had.into_iter().for_each(|job| _ = self.failures.entry(job).or_insert(Failure::Lost));
+            for job in had {
+                self.failures.entry(job).or_insert(Failure::Lost);
+            }
         }
         self.leader.with(|agenda, state| {
             for number in done {

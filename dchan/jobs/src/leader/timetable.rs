@@ -62,7 +62,9 @@ impl Timetable {
     pub(super) fn set_offset(&mut self, offset: i64, state: &State, now: Millis) {
         if self.offset.is_none_or(|known| known.abs_diff(offset) > OFFSET_TOLERANCE) {
             self.offset = Some(offset);
-            state.schedules().keys().for_each(|key| self.update(state, key, now));
+            for key in state.schedules().keys() {
+                self.update(state, key, now);
+            }
         }
     }
 
@@ -73,7 +75,9 @@ impl Timetable {
         }
         let Some(schedule) = state.schedules().get(key) else { return };
         let next = self.plan(schedule, now);
-        self.order.extend(next.iter().map(|next| (next.due, key.clone())));
+        if let Ok(next) = &next {
+            self.order.insert((next.due, key.clone()));
+        }
         self.next.insert(key.clone(), next);
     }
 
@@ -100,13 +104,16 @@ impl Timetable {
     pub(super) fn take_due(
         &mut self,
         state: &State,
-        (now, own_wall): (Millis, Millis),
+        now: Millis,
+        own_wall: Millis,
         payload: u32,
     ) -> Option<(Tick, Bytes)> {
-        self.first_due().filter(|due| *due <= now)?;
+        if self.first_due()? > now {
+            return None;
+        }
         let (_, key) = self.order.pop_first()?;
-        let (Next { slot, .. }, schedule) =
-            (*self.next.get(&key)?.as_ref().ok()?, state.schedules().get(&key)?);
+        let Next { slot, .. } = *self.next.get(&key)?.as_ref().ok()?;
+        let schedule = state.schedules().get(&key)?;
         let wall = self.wall(now).unwrap_or(own_wall);
         let (last, slot_wall) = match schedule.recurring.timing.0 {
             Rule::Every(interval) => {
@@ -115,7 +122,8 @@ impl Timetable {
             }
             Rule::Cron { .. } => (LastTick { time: now, wall: Some(wall.max(slot)) }, slot),
         };
-        let (id, (queue, name)) = (job_id(&state.queue(key.0)?.name, &key.1, slot), key);
+        let ScheduleKey { queue, name } = key;
+        let id = job_id(&state.queue(queue)?.name, &name, slot);
         let content = with_tick(&schedule.recurring.content, slot_wall);
         Some((Tick { queue, name, after: schedule.last, last, id, payload }, content))
     }

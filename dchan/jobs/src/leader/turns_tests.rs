@@ -17,18 +17,26 @@ const GROUPS: [GroupKey; 5] = [0, 1, 2, 77, GroupKey::MAX];
 
 #[derive(Default)]
 struct Model {
-    jobs: BTreeMap<JobNumber, (GroupKey, Standing)>,
+    jobs: BTreeMap<JobNumber, Job>,
     limit: Option<u32>,
     ready: Ready,
 }
 
+#[derive(Clone, Copy)]
+struct Job {
+    group: GroupKey,
+    standing: Standing,
+}
+
 impl Model {
     fn set(&mut self, job: JobNumber, group: GroupKey, standing: Option<Standing>) {
-        let before = self.jobs.remove(&job).map(|(_, standing)| standing);
-        self.jobs.extend(standing.map(|standing| (job, (group, standing))));
+        let before = self.jobs.remove(&job).map(|it| it.standing);
+        if let Some(standing) = standing {
+            self.jobs.insert(job, Job { group, standing });
+        }
         // A second queue with the same groups must not matter.
-        self.ready.update((0, group, job), before, standing);
-        self.ready.update((1, group, job), before, standing);
+        self.ready.update(0, group, job, before, standing);
+        self.ready.update(1, group, job, before, standing);
     }
 
     fn change_at_random(&mut self, new: JobNumber, random: &mut fastrand::Rng) {
@@ -38,7 +46,7 @@ impl Model {
                 self.limit = random.choice([None, Some(1), Some(2), Some(3)]).unwrap();
                 self.ready.set_limit(0, self.limit);
             }
-            (1..12, Some((job, (group, standing)))) => {
+            (1..12, Some((job, Job { group, standing }))) => {
                 let phases = [Phase::Waiting, Phase::Delayed, Phase::Lent, Phase::Failed];
                 let phase = phases.get(random.usize(..6)).copied();
                 let is_started = standing.is_started || standing.phase == Phase::Lent;
@@ -54,10 +62,12 @@ impl Model {
 
     /// Returns the jobs of a group that may be lent, in their order.
     fn expected(&self, group: GroupKey) -> Vec<JobNumber> {
-        let all = || self.jobs.iter().filter(|it| it.1.0 == group).map(|(job, it)| (*job, it.1));
-        let mut waiting: Vec<_> = all().filter(|it| it.1.phase == Phase::Waiting).collect();
-        let lent = all().filter(|it| it.1.phase == Phase::Lent).count();
-        let backs_off = all().any(|it| it.1.phase == Phase::Delayed && it.1.is_started);
+        let members = self.jobs.iter().filter(|(_, it)| it.group == group);
+        let all = members.map(|(job, it)| (*job, it.standing));
+        let in_phase = |phase| all.clone().filter(move |(_, it)| it.phase == phase);
+        let mut waiting: Vec<_> = in_phase(Phase::Waiting).collect();
+        let lent = in_phase(Phase::Lent).count();
+        let backs_off = in_phase(Phase::Delayed).any(|(_, it)| it.is_started);
         let limit = self.limit.filter(|_| group != GROUPS[0]).map_or(usize::MAX, |it| it as usize);
         waiting.sort_by_key(|(job, it)| (limit == 1 && !it.is_started, it.priority, *job));
         let room = if limit == 1 && backs_off { 0 } else { limit.saturating_sub(lent) };
@@ -73,7 +83,8 @@ impl Model {
 
 fn for_all_states(check: impl Fn(&Model, GroupKey)) {
     for seed in 0..100 {
-        let (mut model, mut random) = (Model::default(), fastrand::Rng::with_seed(seed));
+        let mut model = Model::default();
+        let mut random = fastrand::Rng::with_seed(seed);
         for step in 1..80 {
             model.change_at_random(step, &mut random);
             check(&model, random.choice(GROUPS).unwrap());
@@ -98,7 +109,7 @@ fn priorities_are_strict_and_groups_take_turns_within_them() {
     for_all_states(|model, last| {
         let mut counts = BTreeMap::new();
         let rounds = model.choose(1000, last).into_iter().map(|turn| {
-            assert_eq!(turn.priority, model.jobs[&turn.job].1.priority);
+            assert_eq!(turn.priority, model.jobs[&turn.job].standing.priority);
             let count = counts.entry((turn.priority, turn.group)).or_insert(0);
             *count += 1;
             (turn.priority, *count)
@@ -110,7 +121,8 @@ fn priorities_are_strict_and_groups_take_turns_within_them() {
 #[test]
 fn a_small_window_only_cuts_the_choice_short() {
     for_all_states(|model, last| {
-        let (all, few) = (model.choose(1000, last), model.choose(2, last));
+        let all = model.choose(1000, last);
+        let few = model.choose(2, last);
         assert!(
             all.starts_with(&few) && (all.len().min(2)..=4).contains(&few.len()),
             "{few:?} of {all:?}"
@@ -125,8 +137,9 @@ fn the_largest_groups_are_counted() {
             Phase::Delayed => it.is_started,
             phase => phase != Phase::Failed,
         };
-        let size =
-            |group| model.jobs.values().filter(|it| it.0 == group && is_member(it.1)).count();
+        let size = |group| {
+            model.jobs.values().filter(|it| it.group == group && is_member(it.standing)).count()
+        };
         let mut sizes: Vec<_> =
             GROUPS[1..].iter().map(|group| size(*group)).filter(|size| *size > 1).collect();
         sizes.sort_unstable_by(|a, b| b.cmp(a));

@@ -69,10 +69,13 @@ pub(super) fn apply(
     now: Millis,
     blobs: &mut dyn Blobs,
 ) -> Applied {
-    (state.now, state.entries) = (state.now.max(now), state.entries.saturating_add(1));
+    state.now = state.now.max(now);
+    state.entries = state.entries.saturating_add(1);
     let applied = Applied { entries: state.entries, ..Applied::default() };
     let mut applier = Applier { state, blobs, wall: entry.wall, applied };
-    entry.ops.into_iter().for_each(|op| applier.apply(op));
+    for op in entry.ops {
+        applier.apply(op);
+    }
     applier.expire();
     applier.applied
 }
@@ -114,22 +117,25 @@ impl Applier<'_> {
             }
             Step::PushWith { queue, job, options, payload, lend, held } => {
                 let upload = job.upload;
-                let outcome = self.push(queue, (job, options), payload, lend, held);
-                upload.inspect(|upload| self.state.uploads.abandon(upload.id, self.blobs));
+                let outcome = self.push(queue, job, options, payload, lend, held);
+                if let Some(upload) = upload {
+                    self.state.uploads.abandon(upload.id, self.blobs);
+                }
                 outcome
             }
             Step::SetPaused(name, is_paused) => self.set_paused(&name, is_paused),
             Step::Resume(name) => self.resume(&name),
-            Step::Retry(jobs, rest) => changed(jobs, rest, |job| self.retry(job)),
+            Step::Retry(jobs, rest) => change_each(jobs, rest, |job| self.retry(job)),
             Step::Discard(jobs, rest) => {
-                changed(jobs, rest, |job| self.finish(job, End::Cancelled))
+                change_each(jobs, rest, |job| self.finish(job, End::Cancelled))
             }
             Step::Delete(name) => self.delete(&name),
             Step::Answer(outcome) => outcome,
             Step::Adopt(name, settings, pause) => self.adopt(name, settings, pause),
             Step::Release(jobs, keep) => {
-                let State { receipts, now, .. } = &mut *self.state;
-                jobs.into_iter().for_each(|job| receipts.release(job, *now, keep));
+                for job in jobs {
+                    self.state.receipts.release(job, self.state.now, keep);
+                }
                 Outcome::OK
             }
             Step::Cancel { queue, id, running } => {
@@ -139,7 +145,8 @@ impl Applier<'_> {
             Step::Schedule(queue, name, recurring) => self.declare(queue, name, recurring),
             Step::Unschedule(queue, name) => match self.state.number_of(&queue) {
                 Some(queue) => {
-                    Outcome::Changed { jobs: self.unschedule((queue, name)).into(), rest: None }
+                    let is_found = self.unschedule(ScheduleKey { queue, name });
+                    Outcome::Changed { jobs: is_found.into(), rest: None }
                 }
                 None => Outcome::NoQueue,
             },
@@ -160,7 +167,7 @@ impl Applier<'_> {
         state
             .queues
             .insert(number, Queue { name, settings: Settings::default(), is_paused: false });
-        self.tally(number);
+        self.mark_changed(number);
         Some(number)
     }
 
@@ -168,10 +175,13 @@ impl Applier<'_> {
         let Some(number) = self.open(name) else { return Outcome::TooManyQueues };
         let State { receipts, now, .. } = &mut *self.state;
         let pause = pause.filter(|pause| !receipts.has(*pause));
-        pause.inspect(|pause| receipts.add(*pause, *now, Millis::MAX));
+        if let Some(pause) = pause {
+            receipts.add(pause, *now, Millis::MAX);
+        }
         self.change_queue(number, |queue| {
             settings.set(&queue.settings);
-            (queue.settings, queue.is_paused) = (settings, queue.is_paused || pause.is_some());
+            queue.settings = settings;
+            queue.is_paused |= pause.is_some();
         })
     }
 
@@ -189,8 +199,10 @@ impl Applier<'_> {
     }
 
     fn change_queue(&mut self, number: QueueNumber, change: impl FnOnce(&mut Queue)) -> Outcome {
-        self.state.queues.get_mut(&number).map(change);
-        self.tally(number);
+        if let Some(queue) = self.state.queues.get_mut(&number) {
+            change(queue);
+        }
+        self.mark_changed(number);
         Outcome::OK
     }
 
@@ -205,7 +217,7 @@ impl Applier<'_> {
             self.state.throttles.insert(queue, throttle);
         }
         self.state.jobs.set_group_limit(queue, throttle.limits.per_group);
-        self.tally(queue);
+        self.mark_changed(queue);
         Outcome::OK
     }
 
@@ -223,8 +235,10 @@ impl Applier<'_> {
         self.state.throttles.remove(&number);
         let schedules: Vec<_> =
             self.state.schedules_of(number).map(|(key, _)| key.clone()).collect();
-        schedules.into_iter().for_each(|key| _ = self.unschedule(key));
-        self.tally(number);
+        for key in schedules {
+            self.unschedule(key);
+        }
+        self.mark_changed(number);
         Outcome::OK
     }
 
@@ -232,7 +246,8 @@ impl Applier<'_> {
 
     fn declare(&mut self, queue: Namespace, name: Box<str>, recurring: Box<Recurring>) -> Outcome {
         let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
-        let (key, State { schedules, now, .. }) = ((queue, name), &mut *self.state);
+        let key = ScheduleKey { queue, name };
+        let State { schedules, now, .. } = &mut *self.state;
         if let Some(known) = schedules.get_mut(&key) {
             known.recurring = recurring;
         } else if schedules.len() < MAX_SCHEDULES {
@@ -253,7 +268,8 @@ impl Applier<'_> {
 
     /// Adds the job of a tick, unless that of an earlier one is in its way. A failed job is in nobody's way.
     fn tick(&mut self, Tick { queue, name, after, last, id, payload }: Tick) {
-        let (key, State { schedules, jobs, .. }) = ((queue, name), &mut *self.state);
+        let key = ScheduleKey { queue, name };
+        let State { schedules, jobs, .. } = &mut *self.state;
         self.applied.schedules.push(key.clone());
         let Some(schedule) = schedules.get_mut(&key).filter(|it| it.last == after) else { return };
         let previous = schedule.job.and_then(|id| jobs.by_id(queue, id));
@@ -264,10 +280,11 @@ impl Applier<'_> {
             self.tally(queue).ticks_skipped += 1;
             return;
         }
-        (schedule.job, schedule.skipped) = (Some(id), 0);
+        schedule.job = Some(id);
+        schedule.skipped = 0;
         let Recurring { priority, ref group, .. } = *schedule.recurring;
         let options = PushOptions { priority, group: group.clone(), ..PushOptions::default() };
-        if self.add(queue, (NewJob::new(id), options), payload, None).is_some() {
+        if self.add(queue, NewJob::new(id), options, payload, None).is_some() {
             self.tally(queue).ticks += 1;
         }
     }
@@ -277,7 +294,8 @@ impl Applier<'_> {
     fn push(
         &mut self,
         queue: Namespace,
-        (mut new, options): (NewJob, PushOptions),
+        mut new: NewJob,
+        options: PushOptions,
         payload: u32,
         lend: bool,
         held: Option<JobNumber>,
@@ -290,7 +308,7 @@ impl Applier<'_> {
         {
             return outcome;
         }
-        let Some(number) = self.add(queue, (new, options), payload, held) else {
+        let Some(number) = self.add(queue, new, options, payload, held) else {
             return Outcome::PartsMissing;
         };
         if lend {
@@ -349,17 +367,23 @@ impl Applier<'_> {
     fn add(
         &mut self,
         queue: QueueNumber,
-        (new, options): (NewJob, PushOptions),
+        new: NewJob,
+        options: PushOptions,
         payload: u32,
         held: Option<JobNumber>,
     ) -> Option<JobNumber> {
         let NewJob { id, delay, unique, remember, upload, past, .. } = new;
-        let parts = upload.map_or(Some(Vec::new()), |upload| self.state.uploads.take(upload))?;
+        let parts = match upload {
+            Some(upload) => self.state.uploads.take(upload)?,
+            None => Vec::new(),
+        };
         let Some(number) = self.blobs.keep(payload as usize) else {
             parts.into_iter().for_each(|part| self.blobs.release(part));
             return None;
         };
-        unique.as_deref().inspect(|key| self.free_key(queue, key, held));
+        if let Some(key) = &unique {
+            self.free_key(queue, key, held);
+        }
         let details = Details { unique, reason: None, parts, remember };
         let mut job = Job {
             id: id.0.to_le_bytes(),
@@ -375,10 +399,12 @@ impl Applier<'_> {
         };
         schedule(&mut job, self.state.now, delay);
         if let Some(past) = past {
-            (job.pushed_at, job.attempts) = (past.pushed_at, past.attempts);
+            job.pushed_at = past.pushed_at;
+            job.attempts = past.attempts;
             job.set_reason(past.reason);
             if past.is_failed {
-                (job.phase, job.time) = (Phase::Failed, self.state.now);
+                job.phase = Phase::Failed;
+                job.time = self.state.now;
             }
         }
         let PushOptions { priority, group, expires_in, .. } = options;
@@ -424,9 +450,11 @@ impl Applier<'_> {
 
     fn lend(&mut self, number: JobNumber, is_counted: bool) {
         let Some(queue) = self.queue_if(number, &[Phase::Waiting]) else { return };
+        self.mark_changed(queue);
         self.state.jobs.update(number, |job, _| {
-            (job.phase, job.is_counted, job.loans) =
-                (Phase::Lent, is_counted, job.loans.wrapping_add(1));
+            job.phase = Phase::Lent;
+            job.is_counted = is_counted;
+            job.loans = job.loans.wrapping_add(1);
         });
         self.applied.lent.push((queue, number));
     }
@@ -438,25 +466,27 @@ impl Applier<'_> {
             return;
         }
         self.on_settled(queue);
-        let (now, tally) = (self.state.now, self.tally(queue));
+        let now = self.state.now;
+        let tally = self.tally(queue);
         tally.attempts_failed +=
             u64::from(matches!(how, Return::Retry { .. } | Return::Fail { .. }));
         tally.failed += u64::from(matches!(how, Return::Fail { .. }));
         let end_attempt = |job: &mut Job, reason| {
-            (job.attempts, job.misses) = (job.attempts.saturating_add(1), 0);
+            job.attempts = job.attempts.saturating_add(1);
+            job.misses = 0;
             job.set_reason(Some(reason));
         };
-        let is_started = |before| match &how {
-            Return::Unbegun => before,
+        let is_started = match how {
+            Return::Unbegun => self.state.jobs.options(number).is_started,
             Return::Fail { .. } => false,
             _ => true,
         };
-        let is_started = is_started(self.state.jobs.options(number).is_started);
         let settle = |job: &mut Job| match how {
             Return::Snoozed { delay } => schedule(job, now, delay),
             Return::Unbegun => job.phase = Phase::Waiting,
             Return::Missing => {
-                (job.phase, job.misses) = (Phase::Waiting, job.misses.saturating_add(1))
+                job.phase = Phase::Waiting;
+                job.misses = job.misses.saturating_add(1);
             }
             Return::Unreadable { delay } => {
                 job.set_reason(Some(UNREADABLE.into()));
@@ -468,7 +498,8 @@ impl Applier<'_> {
             }
             Return::Fail { reason } => {
                 end_attempt(job, reason);
-                (job.phase, job.time) = (Phase::Failed, now);
+                job.phase = Phase::Failed;
+                job.time = now;
             }
         };
         self.state.jobs.update(number, |job, options| {
@@ -486,15 +517,18 @@ impl Applier<'_> {
 
     fn retry(&mut self, number: JobNumber) -> bool {
         let now = self.state.now;
-        let is_found = self.queue_if(number, &[Phase::Failed, Phase::Delayed]).is_some();
-        if is_found {
-            self.state.jobs.update(number, |job, options| {
-                (job.attempts, job.misses, options.expires) = (0, 0, Options::NEVER);
-                job.set_reason(None);
-                schedule(job, now, 0);
-            });
-        }
-        is_found
+        let Some(queue) = self.queue_if(number, &[Phase::Failed, Phase::Delayed]) else {
+            return false;
+        };
+        self.mark_changed(queue);
+        self.state.jobs.update(number, |job, options| {
+            job.attempts = 0;
+            job.misses = 0;
+            options.expires = Options::NEVER;
+            job.set_reason(None);
+            schedule(job, now, 0);
+        });
+        true
     }
 
     /// Removes a job in any phase, as a worker that was considered lost can still complete it.
@@ -512,11 +546,11 @@ impl Applier<'_> {
             self.on_settled(job.queue);
         }
         let tally = self.tally(job.queue);
-        *match end {
-            End::Done => &mut tally.done,
-            End::Cancelled => &mut tally.cancelled,
-            End::Expired => &mut tally.expired,
-        } += 1;
+        match end {
+            End::Done => tally.done += 1,
+            End::Cancelled => tally.cancelled += 1,
+            End::Expired => tally.expired += 1,
+        }
         true
     }
 
@@ -535,7 +569,9 @@ impl Applier<'_> {
             else {
                 break;
             };
-            self.queue_if(number, &[Phase::Delayed]);
+            if let Some(queue) = self.queue_if(number, &[Phase::Delayed]) {
+                self.mark_changed(queue);
+            }
             self.state.jobs.update(number, |job, _| job.phase = Phase::Waiting);
         }
         while let Some((_, upload)) = self.state.uploads.first_due().filter(|(due, _)| *due <= now)
@@ -547,11 +583,13 @@ impl Applier<'_> {
         self.state.receipts.prune(now, MAX_EXPIRIES);
     }
 
-    /// Returns the queue of a job that is in one of these phases, and notes that the queue changes.
-    fn queue_if(&mut self, number: JobNumber, phases: &[Phase]) -> Option<QueueNumber> {
-        let queue = self.state.jobs.get(number).filter(|job| phases.contains(&job.phase))?.queue;
-        self.tally(queue);
-        Some(queue)
+    /// Returns the queue of a job that is in one of these phases.
+    fn queue_if(&self, number: JobNumber, phases: &[Phase]) -> Option<QueueNumber> {
+        self.state.jobs.get(number).filter(|job| phases.contains(&job.phase)).map(|job| job.queue)
+    }
+
+    fn mark_changed(&mut self, queue: QueueNumber) {
+        self.applied.changed.entry(queue).or_default();
     }
 
     /// Notes that a queue changes, and returns its counts for this entry.
@@ -562,17 +600,24 @@ impl Applier<'_> {
 
 /// Makes a job ready after a delay.
 fn schedule(job: &mut Job, now: Millis, delay: Millis) {
-    (job.phase, job.time) = match delay {
-        0 => (Phase::Waiting, now),
+    if delay == 0 {
+        job.phase = Phase::Waiting;
+        job.time = now;
+    } else {
+        job.phase = Phase::Delayed;
         // `now` is rounded down.
-        _ => (Phase::Delayed, now.saturating_add(delay).saturating_add(1)),
-    };
+        job.time = now.saturating_add(delay).saturating_add(1);
+    }
 }
 
-fn changed(
+fn change_each(
     jobs: Vec<JobNumber>,
     rest: Option<Cursor>,
     mut change: impl FnMut(JobNumber) -> bool,
 ) -> Outcome {
-    Outcome::Changed { jobs: jobs.into_iter().filter(|job| change(*job)).count() as u32, rest }
+    let mut changed = 0;
+    for job in jobs {
+        changed += u32::from(change(job));
+    }
+    Outcome::Changed { jobs: changed, rest }
 }

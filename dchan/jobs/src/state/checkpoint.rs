@@ -33,11 +33,15 @@ struct Head {
 pub(super) fn freeze(state: &State) -> Frozen {
     let State { now, entries, next_queue, .. } = *state;
     let head = Head { now, entries, next_queue, evicted_until: state.sessions.evicted_until };
-    let (queues, jobs) = (state.queues.clone(), state.jobs.table().clone());
-    let (outcomes, remembered) = (state.outcomes.ends().clone(), state.remembered.ends().clone());
-    let (sessions, uploads) = (state.sessions.all().clone(), state.uploads.clone());
+    let queues = state.queues.clone();
+    let jobs = state.jobs.table().clone();
+    let outcomes = state.outcomes.ends().clone();
+    let remembered = state.remembered.ends().clone();
+    let sessions = state.sessions.all().clone();
+    let uploads = state.uploads.clone();
     let receipts = state.receipts.all().clone();
-    let (throttles, schedules) = (state.throttles.clone(), state.schedules.clone());
+    let throttles = state.throttles.clone();
+    let schedules = state.schedules.clone();
     let options = state.jobs.all_options().clone();
     let is_extended = !(throttles.is_empty() && schedules.is_empty() && options.is_empty());
     Box::new(move |to| {
@@ -54,7 +58,7 @@ pub(super) fn freeze(state: &State) -> Frozen {
         write_list(to, outcomes.iter())?;
         write_list(to, remembered.iter())?;
         write_list(to, sessions.iter())?;
-        write_list(to, uploads.0.iter())?;
+        write_list(to, uploads.by_id.iter())?;
         write_list(to, receipts.iter())
     })
 }
@@ -90,7 +94,7 @@ pub(super) fn load(from: &mut dyn Read) -> io::Result<State> {
     read_list(from, |((until, key), end)| state.outcomes.insert(key, end, until))?;
     read_list(from, |((until, key), end)| state.remembered.insert(key, end, until))?;
     read_list(from, |(id, session)| state.sessions.insert(id, session))?;
-    read_list(from, |(id, parts)| _ = state.uploads.0.insert(id, parts))?;
+    read_list(from, |(id, parts)| _ = state.uploads.by_id.insert(id, parts))?;
     read_list(from, |(job, receipt)| state.receipts.insert(job, receipt))?;
     is_consistent.then_some(state).ok_or_else(malformed)
 }

@@ -54,7 +54,8 @@ impl IdIndex {
     /// Returns the table and the slot of a job. The last table gets twice as many jobs as the first, so the tables
     /// double their sizes one after the other, and are never all half empty.
     fn place(&self, key: Key, number: u64) -> (usize, Slot) {
-        let (hash, square) = (self.hasher.hash_one(key), TABLES * TABLES);
+        let hash = self.hasher.hash_one(key);
+        let square = TABLES * TABLES;
         let table = (square + (hash >> 32) % (3 * square)).isqrt() - TABLES;
         (table as usize, Slot { hash: hash as u32, low: number as u32 })
     }

@@ -258,8 +258,8 @@ impl Jobs {
 
     /// Adds a job, whose number, id and key must be free.
     pub(super) fn insert(&mut self, number: JobNumber, job: Job, options: Options) {
-        let place = (job.queue, options.group_key(), number);
-        self.reindex(place, None, Some(Indexed::of(&job, &options)));
+        let after = Indexed::of(&job, &options);
+        self.reindex(job.queue, options.group_key(), number, None, Some(after));
         if let Some(key) = job.unique() {
             self.keys.insert((job.queue, key.into()), number);
         }
@@ -280,13 +280,15 @@ impl Jobs {
         let Some(job) = self.table.get_mut(number) else { return };
         let mut default = Options::default();
         let options = self.options.get_mut(number).unwrap_or(&mut default);
-        let (place, before) = ((job.queue, options.group_key(), number), Indexed::of(job, options));
+        let queue = job.queue;
+        let group = options.group_key();
+        let before = Indexed::of(job, options);
         change(job, options);
         let after = Indexed::of(job, options);
         if default != NO_OPTIONS {
             self.options.insert(number, default);
         }
-        self.reindex(place, Some(before), Some(after));
+        self.reindex(queue, group, number, Some(before), Some(after));
     }
 
     /// Frees the unique key of a job, which stays in its queue.
@@ -300,8 +302,8 @@ impl Jobs {
     pub(super) fn remove(&mut self, number: JobNumber) -> Option<Job> {
         let job = self.table.remove(number)?;
         let options = self.options.remove(number).unwrap_or_default();
-        let place = (job.queue, options.group_key(), number);
-        self.reindex(place, Some(Indexed::of(&job, &options)), None);
+        let before = Indexed::of(&job, &options);
+        self.reindex(job.queue, options.group_key(), number, Some(before), None);
         if let Some(key) = job.unique() {
             self.keys.remove(&(job.queue, key.into()));
         }
@@ -321,13 +323,20 @@ impl Jobs {
 
     fn reindex(
         &mut self,
-        place @ (queue, _, number): (QueueNumber, GroupKey, JobNumber),
+        queue: QueueNumber,
+        group: GroupKey,
+        number: JobNumber,
         before: Option<Indexed>,
         after: Option<Indexed>,
     ) {
-        before.inspect(|before| self.leave(queue, number, before));
-        after.inspect(|after| self.enter(queue, number, after));
-        self.ready.update(place, before.map(|it| it.standing), after.map(|it| it.standing));
+        if let Some(before) = &before {
+            self.leave(queue, number, before);
+        }
+        if let Some(after) = &after {
+            self.enter(queue, number, after);
+        }
+        let standing = |job: Indexed| job.standing;
+        self.ready.update(queue, group, number, before.map(standing), after.map(standing));
     }
 
     fn enter(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {

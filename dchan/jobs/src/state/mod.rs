@@ -104,7 +104,8 @@ impl State {
         &self,
         queue: QueueNumber,
     ) -> impl Iterator<Item = (&ScheduleKey, &Schedule)> {
-        self.schedules.range((queue, Box::default())..).take_while(move |(key, _)| key.0 == queue)
+        let first = ScheduleKey { queue, name: Box::default() };
+        self.schedules.range(first..).take_while(move |(key, _)| key.queue == queue)
     }
 
     pub(crate) fn number_of(&self, name: &Namespace) -> Option<QueueNumber> {

@@ -50,8 +50,9 @@ mod tests {
 
     #[test]
     fn it_behaves_like_a_btree_set() {
-        let (mut rng, mut set, mut model) =
-            (fastrand::Rng::with_seed(1), NumberSet::default(), BTreeSet::new());
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut set = NumberSet::default();
+        let mut model = BTreeSet::new();
         for step in 0..4000 {
             let number = u64::MAX - rng.u64(..200);
             if rng.u32(..4000) > step {

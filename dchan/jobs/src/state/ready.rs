@@ -37,13 +37,44 @@ enum Role {
     Waiting(Priority),
 }
 
+/// The roles of one job.
+#[derive(Clone, Copy, Default)]
+struct Roles {
+    /// The role under which it counts as a member of its group.
+    counted: Option<Role>,
+    resumed: Option<Role>,
+}
+
+/// Names a set of waiting jobs.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Class {
+    queue: QueueNumber,
+    priority: Priority,
+    is_grouped: bool,
+}
+
+/// A job in one of its roles. Members sort by their fields, in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Member {
+    queue: QueueNumber,
+    group: GroupKey,
+    role: Role,
+    job: JobNumber,
+}
+
+/// A group that has a job which may be lent, under the priority of that job. Heads sort by their fields, in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Head {
+    queue: QueueNumber,
+    priority: Priority,
+    group: GroupKey,
+}
+
 #[derive(Default)]
 pub(crate) struct Ready {
-    /// The waiting jobs with (`true`) and without a group.
-    waiting: BTreeMap<(QueueNumber, Priority, bool), NumberSet>,
-    members: BTreeSet<(QueueNumber, GroupKey, Role, JobNumber)>,
-    /// The groups that have a job which may be lent, under the priority of that job.
-    heads: BTreeSet<(QueueNumber, Priority, GroupKey)>,
+    waiting: BTreeMap<Class, NumberSet>,
+    members: BTreeSet<Member>,
+    heads: BTreeSet<Head>,
     /// The sizes of the groups with more than one member.
     sizes: BTreeMap<(QueueNumber, GroupKey), usize>,
     /// How many jobs of one group may be lent at a time.
@@ -61,15 +92,15 @@ pub(crate) fn group_key(name: Option<&str>) -> GroupKey {
 impl Ready {
     /// Returns the highest priority of the jobs that may be lent.
     pub(crate) fn best(&self, queue: QueueNumber) -> Option<Priority> {
-        let grouped = self.heads.range((queue, Priority::High, 0)..).next();
-        let grouped = grouped.filter(|head| head.0 == queue).map(|head| head.1);
+        let grouped = self.heads.range(Head { queue, priority: Priority::High, group: 0 }..).next();
+        let grouped = grouped.filter(|head| head.queue == queue).map(|head| head.priority);
         Priority::ALL.into_iter().find(|it| Some(*it) == grouped || self.has_ungrouped(queue, *it))
     }
 
     /// Returns the highest priority of the waiting jobs of a group, whether or not its limit lets them be lent.
     pub(crate) fn best_of_group(&self, queue: QueueNumber, group: GroupKey) -> Option<Priority> {
-        match self.members(queue, group, Role::Waiting(Priority::High)).next()? {
-            (Role::Waiting(priority), _) => Some(priority),
+        match self.members(queue, group, Role::Waiting(Priority::High)).next()?.role {
+            Role::Waiting(priority) => Some(priority),
             _ => None,
         }
     }
@@ -81,12 +112,12 @@ impl Ready {
         priority: Priority,
         last: GroupKey,
     ) -> impl Iterator<Item = GroupKey> {
-        let key = |group| (queue, priority, group);
+        let key = |group| Head { queue, priority, group };
         let later = self.heads.range((Excluded(key(last)), Included(key(GroupKey::MAX))));
         let earlier = self.heads.range(key(UNGROUPED)..=key(last));
         let best = Priority::ALL.into_iter().find(|it| self.has_ungrouped(queue, *it));
         let ungrouped = (best == Some(priority)).then_some(UNGROUPED);
-        later.map(|head| head.2).chain(ungrouped).chain(earlier.map(|head| head.2))
+        later.map(|head| head.group).chain(ungrouped).chain(earlier.map(|head| head.group))
     }
 
     /// Iterates over the jobs of a group that may be lent together, in their order.
@@ -97,7 +128,7 @@ impl Ready {
     ) -> impl Iterator<Item = (Priority, JobNumber)> {
         let ungrouped = Priority::ALL.into_iter().filter(move |_| group == UNGROUPED);
         let ungrouped = ungrouped.flat_map(move |priority| {
-            let all = self.waiting.get(&(queue, priority, false)).into_iter();
+            let all = self.waiting.get(&Class { queue, priority, is_grouped: false }).into_iter();
             all.flat_map(|all| all.iter_from(0)).map(move |job| (priority, job))
         });
         let grouped = (group != UNGROUPED).then(|| self.grouped(queue, group));
@@ -116,18 +147,18 @@ impl Ready {
             Some(1) => (Role::Lent, 1),
             Some(limit) => {
                 let all = self.members(queue, group, Role::Lent).take(limit);
-                (waiting, limit - all.take_while(|(role, _)| *role == Role::Lent).count())
+                (waiting, limit - all.take_while(|it| it.role == Role::Lent).count())
             }
         };
-        self.members(queue, group, first).take(most).map_while(|(role, job)| match role {
-            Role::Resumed(priority) | Role::Waiting(priority) => Some((priority, job)),
+        self.members(queue, group, first).take(most).map_while(|it| match it.role {
+            Role::Resumed(priority) | Role::Waiting(priority) => Some((priority, it.job)),
             Role::Lent | Role::Backoff => None,
         })
     }
 
     /// Returns a job of the group that is lent, waits, or is between two attempts.
     pub(crate) fn any_member(&self, queue: QueueNumber, group: GroupKey) -> Option<JobNumber> {
-        self.members(queue, group, Role::Lent).next().map(|(_, job)| job)
+        self.members(queue, group, Role::Lent).next().map(|it| it.job)
     }
 
     /// Returns the number of waiting jobs with this priority, and the one that was pushed first.
@@ -136,20 +167,19 @@ impl Ready {
         queue: QueueNumber,
         priority: Priority,
     ) -> (usize, Option<JobNumber>) {
-        let sets =
-            || [false, true].into_iter().filter_map(|it| self.waiting.get(&(queue, priority, it)));
+        let set = |is_grouped| self.waiting.get(&Class { queue, priority, is_grouped });
+        let sets = || [false, true].into_iter().filter_map(set);
         (sets().map(NumberSet::len).sum(), sets().filter_map(|all| all.iter_from(0).next()).min())
     }
 
     /// Returns the largest groups with their numbers of members, the largest first.
     pub(crate) fn largest(&self, queue: QueueNumber, most: usize) -> Vec<(usize, GroupKey)> {
-        let single = self.members.range((queue, UNGROUPED, Role::Lent, 0)..).take(most);
-        let single = single.filter(|it| it.0 == queue && !self.sizes.contains_key(&(queue, it.1)));
+        let single = self.members_from(queue, UNGROUPED, Role::Lent).take(most);
+        let single = single.filter(|it| !self.sizes.contains_key(&(queue, it.group)));
         let large = self.sizes.range((queue, UNGROUPED)..=(queue, GroupKey::MAX));
+        let large = large.map(|((_, group), size)| (*size, *group));
         let mut largest = BTreeSet::new();
-        for group in
-            large.map(|((_, group), size)| (*size, *group)).chain(single.map(|it| (1, it.1)))
-        {
+        for group in large.chain(single.map(|it| (1, it.group))) {
             if largest.len() < most || largest.first().is_some_and(|least| group > *least) {
                 largest.insert(group);
             }
@@ -163,43 +193,52 @@ impl Ready {
     /// Records that a job has changed. A standing of `None` means that it does not exist.
     pub(crate) fn update(
         &mut self,
-        (queue, group, job): (QueueNumber, GroupKey, JobNumber),
+        queue: QueueNumber,
+        group: GroupKey,
+        job: JobNumber,
         before: Option<Standing>,
         after: Option<Standing>,
     ) {
         let is_grouped = group != UNGROUPED;
         let is_waiting = |it: &Standing| it.phase == Phase::Waiting;
         if let Some(Standing { priority, .. }) = before.filter(is_waiting) {
-            self.waiting.entry((queue, priority, is_grouped)).or_default().remove(job);
+            self.waiting.entry(Class { queue, priority, is_grouped }).or_default().remove(job);
         }
         if let Some(Standing { priority, .. }) = after.filter(is_waiting) {
-            self.waiting.entry((queue, priority, is_grouped)).or_default().insert(job);
+            self.waiting.entry(Class { queue, priority, is_grouped }).or_default().insert(job);
         }
         if is_grouped {
-            self.update_group((queue, group, job), [before, after].map(roles));
+            self.update_group(queue, group, job, Roles::of(before), Roles::of(after));
         }
     }
 
     fn update_group(
         &mut self,
-        (queue, group, job): (QueueNumber, GroupKey, JobNumber),
-        [before, after]: [[Option<Role>; 2]; 2],
+        queue: QueueNumber,
+        group: GroupKey,
+        job: JobNumber,
+        before: Roles,
+        after: Roles,
     ) {
         let head = self.head(queue, group);
-        for role in before.into_iter().flatten() {
-            self.members.remove(&(queue, group, role, job));
+        for role in before.all() {
+            self.members.remove(&Member { queue, group, role, job });
         }
-        if before[0].is_some() != after[0].is_some() && self.any_member(queue, group).is_some() {
+        if before.counted.is_some() != after.counted.is_some()
+            && self.any_member(queue, group).is_some()
+        {
             let size = self.sizes.entry((queue, group)).or_insert(1);
-            *size = if after[0].is_some() { *size + 1 } else { *size - 1 };
+            *size = if after.counted.is_some() { *size + 1 } else { *size - 1 };
             if *size < 2 {
                 self.sizes.remove(&(queue, group));
             }
         }
-        self.members.extend(after.into_iter().flatten().map(|role| (queue, group, role, job)));
+        self.members.extend(after.all().map(|role| Member { queue, group, role, job }));
         let new_head = self.head(queue, group);
         if head != new_head {
-            head.map(|head| self.heads.remove(&head));
+            if let Some(head) = head {
+                self.heads.remove(&head);
+            }
             self.heads.extend(new_head);
         }
     }
@@ -213,13 +252,13 @@ impl Ready {
         if before == limit {
             return;
         }
-        self.heads.retain(|head| head.0 != queue);
+        self.heads.retain(|head| head.queue != queue);
         let mut next = Some(UNGROUPED);
-        while let Some(first) = next
-            && let Some(&(of, group, ..)) =
-                self.members.range((queue, first, Role::Lent, 0)..).next()
-            && of == queue
-        {
+        while let Some(first) = next {
+            let Some(&Member { group, .. }) = self.members_from(queue, first, Role::Lent).next()
+            else {
+                break;
+            };
             let head = self.head(queue, group);
             self.heads.extend(head);
             next = group.checked_add(1);
@@ -228,42 +267,57 @@ impl Ready {
 
     /// Drops what is left of a queue without jobs.
     pub(super) fn forget_queue(&mut self, queue: QueueNumber) {
-        self.waiting.retain(|(of, ..), _| *of != queue);
+        self.waiting.retain(|class, _| class.queue != queue);
         self.limits.remove(&queue);
     }
 
-    fn head(
-        &self,
-        queue: QueueNumber,
-        group: GroupKey,
-    ) -> Option<(QueueNumber, Priority, GroupKey)> {
-        self.grouped(queue, group).next().map(|(priority, _)| (queue, priority, group))
+    fn head(&self, queue: QueueNumber, group: GroupKey) -> Option<Head> {
+        self.grouped(queue, group).next().map(|(priority, _)| Head { queue, priority, group })
     }
 
     fn has_ungrouped(&self, queue: QueueNumber, priority: Priority) -> bool {
-        self.waiting.get(&(queue, priority, false)).is_some_and(|all| all.len() > 0)
+        let class = Class { queue, priority, is_grouped: false };
+        self.waiting.get(&class).is_some_and(|all| all.len() > 0)
     }
 
+    /// Iterates over the members of a group, from the role `first` on.
     fn members(
         &self,
         queue: QueueNumber,
         group: GroupKey,
         first: Role,
-    ) -> impl Iterator<Item = (Role, JobNumber)> {
-        let all = self.members.range((queue, group, first, 0)..);
-        all.take_while(move |it| (it.0, it.1) == (queue, group)).map(|it| (it.2, it.3))
+    ) -> impl Iterator<Item = &Member> {
+        self.members_from(queue, group, first).take_while(move |it| it.group == group)
+    }
+
+    /// Iterates over the members of all groups of a queue, from this group and role on.
+    fn members_from(
+        &self,
+        queue: QueueNumber,
+        group: GroupKey,
+        role: Role,
+    ) -> impl Iterator<Item = &Member> {
+        let all = self.members.range(Member { queue, group, role, job: 0 }..);
+        all.take_while(move |it| it.queue == queue)
     }
 }
 
-/// Returns the role under which a job counts as a member of its group, and its second role.
-fn roles(standing: Option<Standing>) -> [Option<Role>; 2] {
-    let Some(Standing { phase, priority, is_started }) = standing else { return [None; 2] };
-    match phase {
-        Phase::Lent => [Some(Role::Lent), None],
-        Phase::Delayed => [is_started.then_some(Role::Backoff), None],
-        Phase::Waiting => {
-            [Some(Role::Waiting(priority)), is_started.then_some(Role::Resumed(priority))]
-        }
-        Phase::Failed => [None; 2],
+impl Roles {
+    fn of(standing: Option<Standing>) -> Self {
+        let Some(Standing { phase, priority, is_started }) = standing else {
+            return Self::default();
+        };
+        let counted = match phase {
+            Phase::Lent => Some(Role::Lent),
+            Phase::Delayed => is_started.then_some(Role::Backoff),
+            Phase::Waiting => Some(Role::Waiting(priority)),
+            Phase::Failed => None,
+        };
+        let is_resumed = phase == Phase::Waiting && is_started;
+        Self { counted, resumed: is_resumed.then_some(Role::Resumed(priority)) }
+    }
+
+    fn all(self) -> impl Iterator<Item = Role> {
+        self.counted.into_iter().chain(self.resumed)
     }
 }

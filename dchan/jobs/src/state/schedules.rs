@@ -11,8 +11,12 @@ use crate::entry::{LastTick, Recurring};
 /// The number of schedules that all queues together can have.
 pub(crate) const MAX_SCHEDULES: usize = 4096;
 
-/// A schedule's queue and its name.
-pub(crate) type ScheduleKey = (QueueNumber, Box<str>);
+/// The order of the fields is part of the format.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ScheduleKey {
+    pub(crate) queue: QueueNumber,
+    pub(crate) name: Box<str>,
+}
 
 pub(crate) type Schedules = BTreeMap<ScheduleKey, Schedule>;
 

@@ -61,7 +61,8 @@ impl Replica {
     }
 
     fn number(&self, id: u128) -> u64 {
-        self.state.jobs().by_id(0, JobId(id)).unwrap().0
+        let (number, _) = self.state.jobs().by_id(0, JobId(id)).unwrap();
+        number
     }
 
     fn complete(&mut self, id: u128) {
@@ -89,7 +90,8 @@ fn push(job: NewJob) -> Step {
 
 #[test]
 fn a_repeated_batch_adds_nothing_although_its_job_is_done() {
-    let (mut replica, batch) = (Replica::default(), BatchId { session: 7, sequence: 1, seen: 0 });
+    let mut replica = Replica::default();
+    let batch = BatchId { session: 7, sequence: 1, seen: 0 };
     let added = Verdict::Applied(vec![Outcome::Added]);
     assert_eq!(replica.batch(batch, vec![push(job(1))]), added);
     replica.complete(1);
@@ -118,7 +120,8 @@ fn ids_are_found_although_the_numbers_of_their_jobs_end_alike() {
 
 #[test]
 fn a_repeat_from_an_evicted_session_is_not_applied() {
-    let (mut replica, batch) = (Replica::default(), BatchId { session: 0, sequence: 1, seen: 0 });
+    let mut replica = Replica::default();
+    let batch = BatchId { session: 0, sequence: 1, seen: 0 };
     replica.batch(batch, vec![push(job(1))]);
     replica.complete(1);
     for session in 1..300 {
@@ -225,8 +228,10 @@ fn parts_are_released_if_their_job_is_known_incomplete_or_never_pushed() {
 
 /// Returns any operation, whether or not a leader would propose it.
 fn random_op(rng: &mut fastrand::Rng, sequence: u64, blobs: u64) -> Op {
-    let (number, queue) = (blobs.saturating_sub(rng.u64(..12)), name(["a", "b"][rng.usize(..2)]));
-    let (delay, reason) = (rng.u64(..3) * 20, || Box::from("why"));
+    let number = blobs.saturating_sub(rng.u64(..12));
+    let queue = name(["a", "b"][rng.usize(..2)]);
+    let delay = rng.u64(..3) * 20;
+    let reason = || Box::from("why");
     let new = NewJob {
         delay,
         unique: (rng.u8(..3) == 0).then(|| rng.u8(..4).to_string().into()),
@@ -276,7 +281,8 @@ fn random_op(rng: &mut fastrand::Rng, sequence: u64, blobs: u64) -> Op {
 fn a_member_that_restarts_from_checkpoints_agrees_with_one_that_never_does() {
     for seed in 0..20 {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let (mut steady, mut restarted) = (Replica::default(), Replica::default());
+        let mut steady = Replica::default();
+        let mut restarted = Replica::default();
         for sequence in 1..400 {
             steady.now += rng.u64(..10);
             restarted.now = steady.now;
@@ -298,7 +304,8 @@ fn a_member_that_restarts_from_checkpoints_agrees_with_one_that_never_does() {
 
 #[test]
 fn a_damaged_checkpoint_causes_no_panic() {
-    let (mut rng, mut replica) = (fastrand::Rng::with_seed(1), Replica::default());
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut replica = Replica::default();
     for sequence in 1..100 {
         replica.apply(vec![random_op(&mut rng, sequence, replica.blobs.next)]);
     }

@@ -11,7 +11,9 @@ use crate::entry::{Millis, Upload};
 const KEEP_PARTS: Millis = 5 * 60_000;
 
 #[derive(Clone, Default)]
-pub(super) struct Uploads(pub(super) BTreeMap<u64, Parts>);
+pub(super) struct Uploads {
+    pub(super) by_id: BTreeMap<u64, Parts>,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Parts {
@@ -29,26 +31,30 @@ impl Uploads {
         now: Millis,
         keep: impl FnOnce() -> Option<u64>,
     ) {
-        let parts = self.0.entry(upload).or_default();
+        let parts = self.by_id.entry(upload).or_default();
         parts.until = now.saturating_add(KEEP_PARTS);
-        if !parts.blobs.contains_key(&index) {
-            parts.blobs.extend(keep().map(|blob| (index, blob)));
+        if !parts.blobs.contains_key(&index)
+            && let Some(blob) = keep()
+        {
+            parts.blobs.insert(index, blob);
         }
     }
 
     /// Removes an upload and returns its blobs in order, if it is complete.
     pub(super) fn take(&mut self, upload: Upload) -> Option<Vec<u64>> {
-        self.0.get(&upload.id).filter(|parts| parts.blobs.keys().copied().eq(0..upload.parts))?;
-        Some(self.0.remove(&upload.id)?.blobs.into_values().collect())
+        if !self.by_id.get(&upload.id)?.blobs.keys().copied().eq(0..upload.parts) {
+            return None;
+        }
+        Some(self.by_id.remove(&upload.id)?.blobs.into_values().collect())
     }
 
     pub(super) fn abandon(&mut self, upload: u64, blobs: &mut dyn Blobs) {
-        let parts = self.0.remove(&upload).unwrap_or_default();
+        let parts = self.by_id.remove(&upload).unwrap_or_default();
         parts.blobs.into_values().for_each(|blob| blobs.release(blob));
     }
 
     /// Returns the upload that expires first, and when.
     pub(super) fn first_due(&self) -> Option<(Millis, u64)> {
-        self.0.iter().map(|(upload, parts)| (parts.until, *upload)).min()
+        self.by_id.iter().map(|(upload, parts)| (parts.until, *upload)).min()
     }
 }
