@@ -1,31 +1,38 @@
-//! The requests and answers of the node services 40 to 42 and 47, as release 0.4.0 writes them.
+//! The requests and answers of the node services 40 to 42 and 47, and a leader's report to the overview, as release
+//! 0.4.0 writes them.
 //!
 //! Each line of the files in `recorded-0.4.0` has bytes in hexadecimal, and then their value as JSON. Fields and variants
 //! are matched by name, so they may be added, but not renamed or removed. If a test fails, fix the code and not the files.
 
 use dchan_core::replay;
 use dchan_raft::internal::Status;
+use dchan_report::report::Report;
 use dchan_test_support::recorded::{assert_includes, recordings};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::protocol::{Answer, Request, STATUS};
+use crate::protocol::{Answer, Request, STATUS, WALL_CLOCK};
 
 const REQUESTS: &str = include_str!("recorded-0.4.0/requests.txt");
+/// Push options, limits, schedules, `Cancel` and `Ends`.
+const EXTENDED_REQUESTS: &str = include_str!("recorded-0.4.0/extended-requests.txt");
 
 #[test]
 fn recorded_requests_are_read() {
     assert_readable::<Request>(REQUESTS);
+    assert_readable::<Request>(EXTENDED_REQUESTS);
 }
 
 #[test]
 fn recorded_answers_are_read() {
     assert_readable::<Answer>(include_str!("recorded-0.4.0/answers.txt"));
+    assert_readable::<Answer>(include_str!("recorded-0.4.0/extended-answers.txt"));
     assert_readable::<Status>(include_str!("recorded-0.4.0/status.txt"));
+    assert_readable::<Report>(include_str!("recorded-0.4.0/report.txt"));
 }
 
 #[test]
 fn recorded_requests_keep_their_services() {
-    for (_, value) in recordings(REQUESTS) {
+    for (_, value) in [REQUESTS, EXTENDED_REQUESTS].into_iter().flat_map(recordings) {
         let service = match value.as_object().unwrap().keys().next().unwrap().as_str() {
             "Batch" | "Outcomes" => 40,
             "Part" => 41,
@@ -34,6 +41,7 @@ fn recorded_requests_keep_their_services() {
         assert_eq!(serde_json::from_value::<Request>(value).unwrap().service(), service);
     }
     assert_eq!(STATUS, 47);
+    assert_eq!(WALL_CLOCK, 48);
 }
 
 fn assert_readable<T: Serialize + DeserializeOwned>(file: &str) {

@@ -12,6 +12,8 @@ mod number_set;
 mod ready;
 mod receipts;
 #[cfg(test)]
+mod recorded_log_tests;
+#[cfg(test)]
 mod recorded_tests;
 mod schedules;
 mod sessions;

@@ -150,3 +150,22 @@ impl Queues {
         Ok(replied.await.map_err(|_| OpenError::NodeStopped)?)
     }
 }
+
+/// The bytes of release 0.4.0. If the test fails, fix the code and not the file.
+#[cfg(test)]
+mod recorded_tests {
+    use dchan_core::replay;
+
+    use super::*;
+    use dchan_test_support::recorded::{assert_includes, recordings};
+
+    #[test]
+    fn a_recorded_move_and_its_answer_are_read() {
+        let [request, answer] = &recordings(include_str!("recorded-0.4.0/move.txt"))[..] else {
+            panic!("expected a request and an answer");
+        };
+        assert_includes(&replay::<Move>(&request.0).unwrap(), &request.1);
+        assert_includes(&replay::<Moved>(&answer.0).unwrap(), &answer.1);
+        assert_eq!(MOVES, 43);
+    }
+}
