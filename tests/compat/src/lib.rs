@@ -14,6 +14,7 @@
 pub mod by_hand;
 pub mod channel;
 pub mod facade;
+pub mod fifth;
 pub mod fourth;
 pub mod membership;
 pub mod metrics;

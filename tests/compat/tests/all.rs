@@ -1,6 +1,8 @@
 //! The programs and data directories of all releases, in one executable, which builds faster than one for each.
 
 mod directories;
+mod fifth_program;
+mod fifth_serde;
 mod fourth_program;
 mod log_targets;
 mod program;
