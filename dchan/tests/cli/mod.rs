@@ -38,6 +38,8 @@ mod process;
 #[cfg(target_os = "linux")]
 mod progress;
 mod promised;
+#[cfg(unix)]
+mod promised_fourth;
 mod promised_second;
 #[cfg(unix)]
 mod promised_third;
