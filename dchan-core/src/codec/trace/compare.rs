@@ -148,10 +148,10 @@ impl<'de, 't> Reader<'de, 't> {
         Ok(result)
     }
 
-    /// Compares a list or a map with the type trace, and decodes its elements with `read`.
+    /// Compares a list or a map with the type trace, and decodes its elements with `read`, which gets their number.
     fn list<R>(
         &mut self,
-        read: impl FnOnce(&mut Elements<'_, 'de, 't>) -> Result<R, Stop>,
+        read: impl FnOnce(&mut Self, usize) -> Result<R, Stop>,
     ) -> Result<R, Stop> {
         self.compare_kind(Kind::List)?;
         let len = usize::deserialize(&mut self.bytes)?;
@@ -160,7 +160,7 @@ impl<'de, 't> Reader<'de, 't> {
             return Err(Stop);
         }
         self.within(|reader| {
-            let result = read(&mut Elements::new(reader, len))?;
+            let result = read(reader, len)?;
             if !reader.is_compared() || !std::mem::take(&mut reader.is_in_text) {
                 reader.compare_kind(Kind::End)?;
             }
@@ -251,11 +251,11 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
-        self.list(|elements| visitor.visit_seq(elements))
+        self.list(|reader, len| visitor.visit_seq(&mut Elements::new(reader, len)))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
-        self.list(|elements| visitor.visit_map(elements))
+        self.list(|reader, len| visitor.visit_map(&mut Elements::new(reader, len)))
     }
 
     /// Decodes the fields only, as a tuple has no bytes of its own and is not in the type trace.
