@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use dchan_core::{JobId, Namespace, NodeId};
-use dchan_jobs::report::copy_rows;
+use dchan_jobs::{
+    JobEnd, JobStatus, PushError, PushOutcome, QueueError, ScheduleStatus, report::copy_rows,
+};
 pub use dchan_jobs::{exported::ExportedJob, stopped::StoppedQueues};
+use dchan_local_queue::QueueAt;
 pub use dchan_local_queue::{export::Export, owner::other_owner};
 
-use crate::{
-    JobEnd, JobStatus, Node, PushError, PushOutcome, QueueAt, QueueError, ScheduleStatus,
-    overview::CopyRow,
-};
+use crate::{Node, overview::CopyRow};
 
 /// Returns a handle for the own queues of the node `at`, without the replicated ones that it may lead.
 pub fn own_queues(node: &Node, at: NodeId) -> QueueAt {

@@ -90,7 +90,8 @@ pub mod parse;
 mod prebound;
 mod same_addr;
 pub mod testing;
-#[cfg(all(test, feature = "queue"))]
+#[cfg(feature = "queue")]
+#[cfg(test)]
 mod tests;
 #[cfg(feature = "opentelemetry")]
 mod traces;

@@ -136,6 +136,25 @@ where
     }
 }
 
+impl<Req, Resp> Client<Req, Resp>
+where
+    Req: Serialize + Send + 'static,
+    Resp: DeserializeOwned + Send + 'static,
+{
+    /// Makes a call without options. Unlike [`call`](Self::call), this compiles no retries or hedging for the types.
+    pub(crate) async fn call_once(
+        &self,
+        request: Req,
+        within: Duration,
+    ) -> Result<Resp, CallError> {
+        let mut attempt = CallSettings::new(Some(within), false, None);
+        let span = attempt.begin_span(self.service.sender.name());
+        let answer = self.service.ask(request, &attempt, Destination::Any, &Mutex::default()).await;
+        span.end(answer.as_ref().err().map(CallError::kind));
+        answer
+    }
+}
+
 impl<Req, Resp> Service<Req, Resp>
 where
     Req: Serialize + Send + 'static,

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::{Inner, Node, guard::NodeGuard, open::CAPACITY};
 use crate::{
     Boot, CallError, Client, Namespace, NodeId, ReceiverId,
+    base::Erased,
     call::{Request, Serving, service, size_limit_of},
     channel::{OpenError, Sender, Worker},
     inbox::Inbox,
@@ -247,7 +248,7 @@ impl Inner {
     {
         let answer = tokio::select! {
             biased;
-            answer = client.call(request).within(within) => answer,
+            answer = Erased::new(client.call_once(request, within)) => answer,
             () = self.peers.replaced_or_gone(to, process) => Err(CallError::ServerLost),
         };
         match answer {

@@ -1,4 +1,4 @@
-//! Changes the set of voters at an operator's request, with Raft's joint consensus and a strict reconfiguration check.
+//! Changes the set of voters at an operator's request, with Raft's membership change and a strict reconfiguration check.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -230,8 +230,8 @@ async fn prepare_voter(
     Ok(())
 }
 
-/// Refuses the change unless a majority of the old voters and a majority of the new voters answer now. Joint consensus
-/// needs both for every commit from its first entry on, so without them the cluster could not even undo the change.
+/// Refuses the change unless a majority of the old voters and a majority of the new voters answer now. A change
+/// can need both for every commit from its first entry on, so without them the cluster could not even undo the change.
 async fn refuse_unless_majorities_answer(
     shared: &Shared,
     raft: &Raft,

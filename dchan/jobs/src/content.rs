@@ -5,6 +5,8 @@ use dchan_core::{Headers, StoredMessage};
 
 /// A job with more content is stored in parts of this size, so that it does not hold up small ones.
 pub const PART_LEN: usize = 256 << 10;
+/// The header with the time for which a job was scheduled, in milliseconds since 1970.
+pub(crate) const TICK_HEADER: &str = "tick-ms";
 
 pub fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
     let headers: Vec<(&str, &str)> = headers.iter().collect();

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
 use serde::{Deserialize, Serialize};
 
+pub use crate::millis::{Millis, millis};
 use crate::{JobState, JobStatus, Priority, Timing, limits::Limits, retry::retry_policy};
 
 /// The version of entries and checkpoints.
@@ -18,8 +19,6 @@ const DEFAULT_KEEP_OUTCOMES: Duration = Duration::from_secs(3600);
 
 /// Identifies a job within the group, in push order. It is also the number of the blob with the job's content.
 pub(crate) type JobNumber = u64;
-/// A duration or a time of the group, in milliseconds.
-pub type Millis = u64;
 
 /// All that the leader has decided since its last entry.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -345,9 +344,4 @@ pub(crate) fn check_format(format: u32) -> io::Result<()> {
             format!("the replicated queues have format {format}: expected {FORMAT}. Upgrade dchan"),
         )),
     }
-}
-
-/// Converts a duration, and rounds it up.
-pub fn millis(time: Duration) -> Millis {
-    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

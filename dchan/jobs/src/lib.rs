@@ -21,7 +21,8 @@
 //!    the agenda, and `leader/lending` adds the *loans* of the next jobs. A job is usually lent in the entry of its push.
 //! 3. **Apply.** Each member applies the entry. The job's content stays in the log's files, and the state holds 48 bytes
 //!    and its indexes. `state/sessions` recognises a batch that a client has repeated.
-//! 4. **Deliver.** The queue's feeder sends lent jobs to workers. Only the leader knows which lent jobs are running.
+//! 4. **Deliver.** The queue's feeder sends lent jobs to workers. Only the leader knows which lent jobs are running
+//!    (`leader/loans`).
 //! 5. **Finish.** The outcome waits up to 5 ms for an entry. The job counts as running until that entry is committed.
 //!
 //! `leader/turns` chooses the next jobs by priority and group. It is a pure function of `state/ready`, an index of the
@@ -29,20 +30,16 @@
 //! `leader/canceller` tells workers of cancellations. Only a job with a priority, a group or an expiry has a record for
 //! these. After a failover, `leader/search` fences the workers and asks them for the jobs that are lent.
 
-#[cfg(feature = "cron")]
-mod cron;
 mod error;
 mod handle;
 mod info;
 mod leader;
 mod member;
+mod millis;
 mod open;
 mod priority;
-mod push;
-mod push_all;
 #[cfg(test)]
 mod recorded_tests;
-mod schedule;
 mod state;
 mod status;
 mod targets;
@@ -89,17 +86,14 @@ pub mod stopped;
 #[doc(hidden)]
 pub mod wall_clock;
 
-#[cfg(feature = "cron")]
-pub use cron::{Cron, CronError};
 pub use error::{OpenQueueError, PushError, QueueError};
-pub use handle::ReplicatedQueue;
+pub use handle::{DeclareSchedule, PushAll, PushAllError, ReplicatedPush, ReplicatedQueue};
 #[doc(hidden)]
 pub use info::{JobPage, truncated};
 pub use info::{JobState, PushOutcome, QueueChange, QueueJob, QueueStatus};
 pub use open::OpenJobs;
 pub use priority::Priority;
-pub use push::ReplicatedPush;
-pub use push_all::{PushAll, PushAllError};
-pub use schedule::{DeclareSchedule, ScheduleStatus};
-pub use status::{JobEnd, JobStatus};
+pub use status::{JobEnd, JobStatus, ScheduleStatus};
+#[cfg(feature = "cron")]
+pub use timing::{Cron, CronError};
 pub use timing::{Timing, every};

@@ -6,7 +6,7 @@ use dchan_raft::internal::Replica;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    JobState, QueueChange, QueueJob, QueueStatus,
+    JobState, QueueChange, QueueJob, QueueStatus, ScheduleStatus,
     content::PART_LEN,
     entry::{
         BatchId, Cursor, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions, Recurring,
@@ -14,7 +14,6 @@ use crate::{
     },
     info::JobPage,
     limits::Limits,
-    schedule::ScheduleStatus,
     status::{JobEnd, JobStatus},
 };
 

@@ -1,6 +1,9 @@
+use std::time::SystemTime;
+
+use dchan_core::JobId;
 use serde::{Deserialize, Serialize};
 
-use crate::JobState;
+use crate::{JobState, Timing};
 
 /// What has become of a job of a replicated queue. Returned by
 /// [`ReplicatedQueue::state`](super::ReplicatedQueue::state).
@@ -52,4 +55,22 @@ impl From<JobState> for JobStatus {
             JobState::Failed => Self::Failed,
         }
     }
+}
+
+/// A schedule of a queue, as listed by [`ReplicatedQueue::schedules`](crate::ReplicatedQueue::schedules).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ScheduleStatus {
+    /// The name of the schedule.
+    pub name: String,
+    /// When it ticks.
+    pub timing: Timing,
+    /// The time of its next tick, if that is known.
+    pub next: Option<SystemTime>,
+    /// The last job that it has added.
+    pub last_job: Option<JobId>,
+    /// The number of ticks that were skipped since then, because that job was not over.
+    pub skipped: u64,
+    /// Why the schedule does not tick at present.
+    pub problem: Option<String>,
 }

@@ -7,7 +7,7 @@ use dchan_core::internal::environment;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::entry::Millis;
+use crate::millis::Millis;
 
 /// The clock by which a founder follows cron schedules.
 #[derive(Clone, Debug)]

@@ -24,12 +24,11 @@ use self::{
     session::Session,
 };
 use crate::{
-    JobState, QueueChange, QueueError, QueueJob, QueueStatus,
+    JobState, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
     content::{self, PART_LEN},
     entry::{Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings, Upload},
     limits::Limits,
     protocol::{Action, Answer, Command, ContentPart, MAX_TEXT_LEN, Query, Request},
-    schedule::ScheduleStatus,
     state::{MAX_QUEUES, MAX_SCHEDULES},
     status::{JobEnd, JobStatus},
 };

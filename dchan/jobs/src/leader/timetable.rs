@@ -13,8 +13,8 @@ use dchan_core::{JobId, Namespace};
 
 use crate::{
     content,
+    content::TICK_HEADER,
     entry::{LastTick, Millis, Tick},
-    schedule::TICK_HEADER,
     state::{Schedule, ScheduleKey, State},
     timing::Rule,
 };

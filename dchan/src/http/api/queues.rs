@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
 use dchan_core::{JobId, Namespace};
-use dchan_jobs::{client::ClientError, local::inherit_pause};
+use dchan_jobs::{
+    JobEnd, JobStatus, Priority, PushError, PushOutcome, ReplicatedPush, ReplicatedQueue,
+    client::ClientError, local::inherit_pause,
+};
 use dchan_local_queue::queues::Queues;
 use hyper::{HeaderMap, Method, StatusCode};
 use parking_lot::Mutex;
@@ -12,7 +15,6 @@ use tokio::time::Instant;
 
 use super::{Backend, JsonBody, Params, Problem, json};
 use crate::{
-    JobEnd, JobStatus, Priority, PushError, PushOutcome, ReplicatedPush, ReplicatedQueue,
     http::answers::Answer,
     parse::{delay, duration, job_id},
 };

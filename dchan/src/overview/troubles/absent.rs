@@ -41,11 +41,11 @@ pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
 mod stranded {
     use std::time::Duration;
 
+    use dchan_jobs::QueueError;
+    use dchan_local_queue::StrandedJobs;
+
     use super::*;
-    use crate::{
-        QueueError, StrandedJobs,
-        overview::troubles::{CRITICAL, count, quoted},
-    };
+    use crate::overview::troubles::{CRITICAL, count, quoted};
 
     /// Jobs are only a warning for this long after a graceful shutdown, because their node may be restarting.
     const RESTART_TIME: Duration = Duration::from_secs(300);

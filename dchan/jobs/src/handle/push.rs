@@ -77,7 +77,7 @@ impl<T> ReplicatedPush<T> {
     }
 
     /// Removes the job if it is still waiting or delayed at this time after its push, also between two attempts. Its
-    /// state is then [`Expired`](super::JobStatus::Expired). An attempt that has begun is not stopped.
+    /// state is then [`Expired`](crate::JobStatus::Expired). An attempt that has begun is not stopped.
     #[doc(alias = "ttl")]
     pub fn expires_after(mut self, time: Duration) -> Self {
         self.options.expires_in = Some(millis(time));

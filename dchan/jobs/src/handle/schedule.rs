@@ -1,14 +1,12 @@
-use std::{fmt, future::IntoFuture, pin::Pin, time::SystemTime};
+use std::{fmt, future::IntoFuture, pin::Pin};
 
-use dchan_core::{Headers, JobId, StoredMessage};
-use serde::{Deserialize, Serialize};
+use dchan_core::{Headers, StoredMessage};
+use serde::Serialize;
 
 use crate::{Priority, QueueError, ReplicatedQueue, Timing, content, entry::Recurring};
 
 /// The header with the name of a job's schedule.
 const NAME_HEADER: &str = "schedule";
-/// The header with the time for which a job was scheduled, in milliseconds since 1970.
-pub(crate) const TICK_HEADER: &str = "tick-ms";
 
 /// A builder for a schedule, returned by [`ReplicatedQueue::schedule`]. Await it to declare the schedule.
 #[must_use = "a schedule is declared when this is awaited"]
@@ -18,24 +16,6 @@ pub struct DeclareSchedule<T> {
     job: T,
     /// Without its content.
     recurring: Recurring,
-}
-
-/// A schedule of a queue, as listed by [`ReplicatedQueue::schedules`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ScheduleStatus {
-    /// The name of the schedule.
-    pub name: String,
-    /// When it ticks.
-    pub timing: Timing,
-    /// The time of its next tick, if that is known.
-    pub next: Option<SystemTime>,
-    /// The last job that it has added.
-    pub last_job: Option<JobId>,
-    /// The number of ticks that were skipped since then, because that job was not over.
-    pub skipped: u64,
-    /// Why the schedule does not tick at present.
-    pub problem: Option<String>,
 }
 
 impl<T> DeclareSchedule<T> {
@@ -55,13 +35,13 @@ impl<T> DeclareSchedule<T> {
         self
     }
 
-    /// Sets the [priority](super::ReplicatedPush::priority) of the jobs.
+    /// Sets the [priority](crate::ReplicatedPush::priority) of the jobs.
     pub fn priority(mut self, priority: Priority) -> Self {
         self.recurring.priority = priority;
         self
     }
 
-    /// Puts the jobs into a [group](super::ReplicatedPush::group).
+    /// Puts the jobs into a [group](crate::ReplicatedPush::group).
     pub fn group(mut self, name: impl Into<String>) -> Self {
         self.recurring.group = Some(name.into().into());
         self
@@ -78,7 +58,8 @@ impl<T: Serialize + Send + 'static> IntoFuture for DeclareSchedule<T> {
             let message = StoredMessage::new(&job).map_err(|error| {
                 QueueError::Refused(format!("the job cannot be encoded: {error}"))
             })?;
-            let headers = Headers::from_iter([(NAME_HEADER, name.as_str()), (TICK_HEADER, "")]);
+            let headers =
+                Headers::from_iter([(NAME_HEADER, name.as_str()), (content::TICK_HEADER, "")]);
             let recurring = Recurring { content: content::encode(&headers, &message), ..recurring };
             Ok(queue.client().schedule(queue.name(), name.into(), recurring).await?)
         })

@@ -7,14 +7,14 @@ use chrono_tz::Tz;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 
 use crate::{
-    entry::Millis,
+    millis::Millis,
     timing::{Rule, Timing},
 };
 
 /// The maximum length of an expression, in bytes.
 const MAX_LEN: usize = 256;
 
-/// The times of a [schedule](super::ReplicatedQueue::schedule): a cron expression in a time zone.
+/// The times of a [schedule](crate::ReplicatedQueue::schedule): a cron expression in a time zone.
 ///
 /// ```
 /// # fn main() -> Result<(), dchan::CronError> {

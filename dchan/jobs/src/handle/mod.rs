@@ -1,12 +1,20 @@
+mod push;
+mod push_all;
+mod schedule;
+
 use std::{fmt, marker::PhantomData, sync::Arc};
 
 use dchan_core::{JobCounts, JobId, Namespace, Node};
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::{
+    push::ReplicatedPush,
+    push_all::{PushAll, PushAllError},
+    schedule::DeclareSchedule,
+};
 use crate::{
-    DeclareSchedule, JobEnd, JobState, JobStatus, PushAll, QueueChange, QueueError, QueueJob,
-    ReplicatedPush, ScheduleStatus, Timing, client::Client, entry::Settings,
-    replicated::Replicated,
+    JobEnd, JobState, JobStatus, QueueChange, QueueError, QueueJob, ScheduleStatus, Timing,
+    client::Client, entry::Settings, replicated::Replicated,
 };
 
 /// One job queue for the whole cluster, which the founders (Raft voters) replicate on their disks.

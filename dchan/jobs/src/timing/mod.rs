@@ -1,10 +1,15 @@
 //! When a schedule ticks: at a fixed interval, or by a cron expression in a time zone.
 
+#[cfg(feature = "cron")]
+mod cron;
+
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{Millis, millis};
+#[cfg(feature = "cron")]
+pub use self::cron::{Cron, CronError};
+use crate::millis::{Millis, millis};
 
 /// The shortest interval of a schedule. Each tick costs a commit.
 const MIN_INTERVAL: Millis = 100;
@@ -44,7 +49,7 @@ impl Timing {
     #[cfg(feature = "cron")]
     pub(crate) fn next_by_wall(&self, wall: Millis) -> Result<Option<Millis>, String> {
         let Rule::Cron { expression, zone } = &self.0 else { return Ok(None) };
-        let cron = super::Cron::new(expression).and_then(|cron| cron.zone(zone));
+        let cron = Cron::new(expression).and_then(|cron| cron.zone(zone));
         Ok(cron.map_err(|error| error.to_string())?.next_after_millis(wall))
     }
 

@@ -12,7 +12,7 @@ use crate::{
 
 /// A builder for the push of many jobs, returned by [`ReplicatedQueue::push_all`]. Await it to add them.
 ///
-/// Its options apply to each job, like those of [`ReplicatedPush`](super::ReplicatedPush).
+/// Its options apply to each job, like those of [`ReplicatedPush`](crate::ReplicatedPush).
 #[must_use = "the jobs are added when this is awaited"]
 pub struct PushAll<T> {
     queue: ReplicatedQueue<T>,
@@ -37,24 +37,24 @@ impl<T> PushAll<T> {
         Self { queue, jobs, delay: Duration::ZERO, options: PushOptions::default() }
     }
 
-    /// [Delays](super::ReplicatedPush::after) the jobs.
+    /// [Delays](crate::ReplicatedPush::after) the jobs.
     pub fn after(self, delay: Duration) -> Self {
         Self { delay, ..self }
     }
 
-    /// Sets the [priority](super::ReplicatedPush::priority) of the jobs.
+    /// Sets the [priority](crate::ReplicatedPush::priority) of the jobs.
     pub fn priority(mut self, priority: Priority) -> Self {
         self.options.priority = priority;
         self
     }
 
-    /// Puts the jobs into a [group](super::ReplicatedPush::group).
+    /// Puts the jobs into a [group](crate::ReplicatedPush::group).
     pub fn group(mut self, name: impl Into<String>) -> Self {
         self.options.group = Some(name.into().into());
         self
     }
 
-    /// Lets the jobs [expire](super::ReplicatedPush::expires_after).
+    /// Lets the jobs [expire](crate::ReplicatedPush::expires_after).
     pub fn expires_after(mut self, time: Duration) -> Self {
         self.options.expires_in = Some(millis(time));
         self

@@ -1,0 +1,9 @@
+use std::time::Duration;
+
+/// A duration or a time of the group, in milliseconds.
+pub type Millis = u64;
+
+/// Converts a duration, and rounds it up.
+pub fn millis(time: Duration) -> Millis {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
