@@ -3,9 +3,9 @@
 mod dispatch;
 mod ends;
 mod failover;
-mod jobs;
 mod operators;
 mod schedules;
+mod without_faults;
 
 use std::time::Duration;
 
