@@ -58,6 +58,8 @@
 //! Jobs that were running when the previous process ended are not redelivered at once: the queue asks all nodes about them,
 //! records the outcomes that workers remember, waits for jobs that still run, and redelivers the rest (protocol rule 46).
 
+#![allow(rustdoc::private_intra_doc_links, reason = "the hidden modules link to their own insides")]
+
 mod activity;
 mod answer;
 mod excerpt;

@@ -13,14 +13,14 @@ use crate::{
     targets,
 };
 
-/// A durable job queue, which stores each job on disk until a worker has finished it.
+/// A local queue, which stores each job on one disk until a worker has finished it.
 ///
 /// [`push`](Self::push) returns once the job is fsynced, even if no worker is running. From then
 /// on, the job survives a crash of this process. The [workers](dchan_core::Node::worker) of the
 /// channel with the same name get the jobs as they have free slots, with at-least-once delivery.
 /// Plain receivers get no jobs.
 ///
-/// This queue is not [replicated](OpenQueue::replicated): each node with a data directory has its own queue of a given name. A
+/// This queue is not [replicated](dchan_jobs::ReplicatedQueue): each node with a data directory has its own queue of a given name. A
 /// node without one pushes to a *keeper*, a node that stores queues for
 /// others.
 ///
@@ -110,7 +110,7 @@ impl<T: Serialize + Send + 'static> Queue<T> {
     ///
     /// # Errors
     ///
-    /// See [`PushError`], which gives the job back.
+    /// See [`PushError`](dchan_jobs::PushError), which gives the job back.
     ///
     /// # Cancel safety
     ///
