@@ -106,8 +106,9 @@ impl Leadership {
         let now = metrics.borrow_watched();
         let age = now.last_quorum_acked.as_ref().map(|acked| openraft::Instant::elapsed(&**acked));
         let is_fresh = age.is_some_and(|age| age < self.timing.election_max * 9 / 10);
-        let is_sole = now.membership_config.voter_ids().eq([self.me()]);
-        self.is_current(&now) && (is_fresh || is_sole)
+        // Listing the voters allocates, and this runs for each job that is handed out.
+        let is_sole = || now.membership_config.voter_ids().eq([self.me()]);
+        self.is_current(&now) && (is_fresh || is_sole())
     }
 
     pub(crate) async fn confirm(&self) -> Result<(), Deposed> {
