@@ -1,6 +1,6 @@
 //! Ids of nodes, processes, lanes and receivers, and names of channels.
 
-use std::{fmt, num::ParseIntError, str::FromStr, sync::Arc};
+use std::{borrow::Cow, fmt, num::ParseIntError, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +49,10 @@ number!(
 );
 number!(
     /// The id of a job, which is the same in every attempt: see [`Job::id`](crate::Job::id).
+    ///
+    /// For JSON, use `#[serde(with = "dchan::hex_id")]` or `to_string`. Both give the 32 hexadecimal digits that the command line and
+    /// the HTTP API use. The id's own serde form is a number of 128 bits, which `serde_json::Value` refuses and most
+    /// readers of JSON round.
     JobId, u128, "{:032x}"
 );
 number!(
@@ -228,16 +232,16 @@ impl Namespace {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NamespaceError {
     /// The name is empty.
-    #[error("the name of a namespace is empty: expected 1 to {} bytes", Namespace::MAX)]
+    #[error("the name is empty: expected 1 to {} bytes", Namespace::MAX)]
     Empty,
     /// The name is longer than [`Namespace::MAX`] bytes.
-    #[error("the name of a namespace has {len} bytes: expected 1 to {}", Namespace::MAX)]
+    #[error("the name has {len} bytes: expected 1 to {}", Namespace::MAX)]
     TooLong {
         /// The length of the name, in bytes.
         len: usize,
     },
     /// The name contains a character that is reserved for patterns.
-    #[error("the namespace {name:?} contains {found:?}, which is reserved")]
+    #[error("the name {name:?} contains {found:?}, which is reserved")]
     Reserved {
         /// The invalid name.
         name: String,
@@ -259,11 +263,25 @@ impl From<Namespace> for String {
     }
 }
 
+/// Control characters are escaped. [`Namespace::as_str`] returns the name as it is.
 impl fmt::Display for Namespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Internal names are displayed without their prefix, which is a control character.
-        f.write_str(self.0.strip_prefix(Self::INTERNAL).unwrap_or(&self.0))
+        f.write_str(&printable(self.0.strip_prefix(Self::INTERNAL).unwrap_or(&self.0)))
     }
+}
+
+/// Escapes the characters of a text that would control a terminal or break a line of a log.
+pub(crate) fn printable(text: &str) -> Cow<'_, str> {
+    let controls = |char: char| {
+        char.is_control() || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    if !text.contains(controls) {
+        return text.into();
+    }
+    let escape =
+        |char: char| if controls(char) { char.escape_default().to_string() } else { char.into() };
+    text.chars().map(escape).collect()
 }
 
 impl fmt::Debug for Namespace {
@@ -303,5 +321,11 @@ mod tests {
             Namespace::new("orders.*"),
             Err(NamespaceError::Reserved { found: '*', .. })
         ));
+    }
+
+    #[test]
+    fn a_name_is_displayed_without_control_characters() {
+        let name = Namespace::new("ä\n\u{1b}[2J\u{202e}").unwrap();
+        assert_eq!(name.to_string(), r"ä\n\u{1b}[2J\u{202e}");
     }
 }

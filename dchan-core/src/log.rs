@@ -135,6 +135,19 @@ impl fmt::Display for ErrorChain<'_> {
     }
 }
 
+/// Returns the value in `range` that is nearest to that of a setting, and logs a warning if that is another one.
+pub fn clamp_setting<T: Copy + Ord + std::fmt::Debug>(
+    name: &str,
+    value: T,
+    range: std::ops::RangeInclusive<T>,
+) -> T {
+    let used = value.clamp(*range.start(), *range.end());
+    if used != value {
+        tracing::warn!("`{name}` is {value:?}, which is out of range: {used:?} is used instead");
+    }
+    used
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

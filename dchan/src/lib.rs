@@ -77,6 +77,7 @@
 
 mod builder;
 mod error;
+pub mod hex_id;
 #[cfg(feature = "http")]
 mod http;
 #[cfg(feature = "queue")]

@@ -93,6 +93,8 @@ impl Node {
             queues: Arc::downgrade(&self.queues),
             #[cfg(feature = "queue")]
             known_queues: Default::default(),
+            #[cfg(feature = "queue")]
+            replica_probe: Default::default(),
         };
         server.attach(backend);
         self.http = Some(server);

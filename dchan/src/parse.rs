@@ -17,9 +17,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a time, such as `0`, `500ms`, `5 min`, `1.5h` or `1h30m`. A number without a unit is in seconds.
+/// Parses a time, such as `0`, `500ms`, `5 min`, `1.5h`, `1h30m` or `PT5M`. A number without a unit is in seconds.
 pub fn delay(text: &str) -> Result<Duration, String> {
     let text = text.trim();
+    if let Some(period) = text.strip_prefix('P') {
+        return delay(&from_iso(period)?);
+    }
     if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
         return Err("`M` is ambiguous: write `m` for minutes, or `months`".into());
     }
@@ -39,11 +42,25 @@ pub fn delay(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Rewrites a duration of ISO 8601, which lacks its `P` here.
+fn from_iso(period: &str) -> Result<String, String> {
+    let (days, time) = period.split_once('T').unwrap_or((period, ""));
+    if days.contains(['Y', 'M']) {
+        return Err("years and months differ in length: write days, as in P30D".into());
+    }
+    let is_valid = |part: &str, units: &str| {
+        part.chars().all(|char| char.is_ascii_digit() || char == '.' || units.contains(char))
+            && part.chars().last().is_none_or(|last| units.contains(last))
+    };
+    if !is_valid(days, "WD") || !is_valid(time, "HMS") {
+        return Err(EXPECTED.into());
+    }
+    Ok(format!("{days}{time}").to_ascii_lowercase())
+}
+
 /// Parses the id of a job, which may be written as a uuid.
 pub fn job_id(text: &str) -> Result<JobId, &'static str> {
-    let digits = text.replace('-', "");
-    let is_whole = digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    digits.parse().ok().filter(|_| is_whole).ok_or("expected 32 hexadecimal digits")
+    crate::hex_id::parse(text)
 }
 
 #[cfg(test)]
@@ -63,6 +80,14 @@ mod tests {
         );
         for wrong in ["", "s", "0s", "-1s", "99999999999999999999s", "9999999999999999999h"] {
             assert!(duration(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_time_may_follow_iso_8601() {
+        assert_eq!(["PT5M", "P1DT1.5H"].map(|text| delay(text).unwrap().as_secs()), [300, 91_800]);
+        for wrong in ["P", "PT", "PT5", "P1M", "P1Y", "PT1D", "PP1D"] {
+            assert!(delay(wrong).is_err(), "{wrong}");
         }
     }
 

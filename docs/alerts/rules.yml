@@ -97,6 +97,14 @@ groups:
           summary: "The copy of the replicated queues on {{ $labels.instance }} has a fault that needs an operator."
           description: "The log of that node and dchan top name the fault."
 
+      - alert: DchanSlowDisk
+        expr: avg_over_time(dchan_replica_slow_disk[5m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk under the replicated queues on {{ $labels.instance }} is slow."
+          description: "Check that disk. Pushes and jobs slow down once a majority of the founders is slow."
+
       - alert: DchanQueuesFull
         expr: dchan_replicas_full == 1
         for: 1m

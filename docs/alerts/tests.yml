@@ -160,6 +160,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'dchan_replica_slow_disk{instance="a"}', values: 1x60}
+      - {series: 'dchan_replica_slow_disk{instance="b"}', values: 0x25 1 0x35}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DchanSlowDisk
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: "The disk under the replicated queues on a is slow."
+              description: "Check that disk. Pushes and jobs slow down once a majority of the founders is slow."
+
+  - interval: 1m
+    input_series:
       - {series: 'dchan_replicas_full{instance="a"}', values: 1x60}
       - {series: 'dchan_replicas_full{instance="b"}', values: 0x60}
     alert_rule_test:

@@ -47,8 +47,46 @@ pub trait Environment: Send + Sync {
     /// Returns how long the next piece of blocking work on the disk takes.
     fn disk_latency(&self) -> Duration;
 
+    /// Returns how long the next piece of work takes that only reads.
+    fn read_latency(&self) -> Duration;
+
     /// Returns the place for the schemas that this process has learned, which a real process keeps in a `static`.
     fn schemas(&self) -> &OnceLock<Box<dyn Any + Send + Sync>>;
+
+    /// Learns of something that the process has just done.
+    fn observe(&self, _step: Step) {}
+}
+
+/// A step whose mistake shows to users only under a rare second fault. A simulation checks it directly.
+///
+/// A `member` is one replica of the queues, and an `entry` is a term with an index.
+#[derive(Clone, Copy, Debug)]
+#[expect(missing_docs, reason = "the variants describe their fields")]
+pub enum Step {
+    /// The member has granted its vote, or has asked for votes.
+    Voted { member: u64, term: u64 },
+    /// The member has told a leader that it has stored the entries up to this one.
+    Stored { member: u64, entry: (u64, u64) },
+    /// The member drops its entries from this index on, because a leader lacks them.
+    Truncated { member: u64, from: u64 },
+    /// The member has read its files, which have this term and end with this entry.
+    Opened { member: u64, term: u64, last: Option<(u64, u64)> },
+    /// The leader with this fencing token believes that no later one exists.
+    Leased { group: u64, fence: u64 },
+    /// The leader with this token has got a node's answer about the jobs of earlier leaders.
+    Searched { node: u64, fence: u64 },
+    /// From now on, the process begins no job with a lower token.
+    Fenced { fence: u64 },
+    /// A worker of the process begins a job with this token.
+    Began { fence: u64 },
+}
+
+/// Tells a simulation of a step. `step` is not called anywhere else.
+#[inline]
+pub fn observe(step: impl FnOnce() -> Step) {
+    if let Some(environment) = current() {
+        environment.observe(step());
+    }
 }
 
 /// A simulated file system. The methods behave like the functions of [`fs`](super::fs) with the same names.
@@ -116,10 +154,27 @@ where
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    // Boxing lets all callers with the same result share tokio's task code.
-    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
+    spawn_after(|environment| environment.disk_latency(), Box::new(work))
+}
+
+/// Like [`spawn_blocking`], for work that only reads.
+pub fn spawn_reading<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    spawn_after(|environment| environment.read_latency(), Box::new(work))
+}
+
+/// Boxing lets all callers with the same result share tokio's task code.
+fn spawn_after<T: Send + 'static>(
+    latency: fn(&dyn Environment) -> Duration,
+    work: Box<dyn FnOnce() -> T + Send>,
+) -> JoinHandle<T> {
     let Some(environment) = current() else { return tokio::task::spawn_blocking(work) };
-    let working = sleep(environment.disk_latency()).map(|()| work());
+    let latency = latency(&*environment);
+    let working = async move {
+        sleep(latency).await;
+        work()
+    };
     tokio::spawn(adopted(environment, Box::pin(working)))
 }
 

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -303,6 +304,9 @@ impl<T: Send + 'static> Job<T> {
     /// Settles the job with a negative acknowledgement. A sender in this process gets the message back, because it has
     /// not kept a copy.
     fn nack(&mut self, why: NackReason) {
+        // An attempt that was told to stop says nothing about the job or its worker.
+        let why =
+            if self.cancelled().now_or_never().is_some() { NackReason::Returned } else { why };
         let Some(value) = self.value.take() else { return };
         let return_parts =
             std::mem::replace(self.guard.return_parts.get_mut(), ReturnParts::Nothing);

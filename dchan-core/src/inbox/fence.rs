@@ -10,9 +10,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-use crate::{JobId, wire::NackReason};
+use crate::{
+    JobId,
+    base::environment::{Step, observe},
+    wire::NackReason,
+};
 
 /// The number of outcomes that are remembered for the present leader, and as many for all earlier ones.
 const MAX_OUTCOMES: usize = 64 * 1024;
@@ -27,6 +31,8 @@ pub(crate) struct Fence {
     state: Mutex<State>,
     /// Locked before an inbox.
     pub(crate) cancelled: watch::Sender<CancelledJobs>,
+    /// Notified when a job passes.
+    pub(crate) passed: Notify,
 }
 
 /// The ids and stamps of fenced jobs that were cancelled while workers of this process had them.
@@ -71,6 +77,7 @@ impl Fence {
         let mut state = self.state.lock();
         if to > state.highest {
             state.highest = to;
+            observe(|| Step::Fenced { fence: to });
             for outcome in std::mem::take(&mut state.present).0 {
                 state.earlier.push(outcome);
             }
@@ -80,6 +87,7 @@ impl Fence {
 
     /// Raises the fence to that of a job, and returns whether the job may begin.
     pub(crate) fn pass(&self, job: FencedJob) -> bool {
+        self.passed.notify_one();
         self.raise(job.fence.get()) == job.fence.get()
     }
 

@@ -3,4 +3,7 @@
 pub mod overview;
 pub mod queue;
 
-pub use crate::base::{ADDRESS_CLAIM, Erased, WITH_TEXT_FORMS, environment, files, fs, retry};
+pub use crate::{
+    base::{ADDRESS_CLAIM, Erased, WITH_TEXT_FORMS, environment, files, fs, retry},
+    log::clamp_setting,
+};

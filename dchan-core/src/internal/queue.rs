@@ -2,5 +2,8 @@
 
 pub use crate::{
     lane::JobOutcome,
-    node::{Farewell, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob},
+    node::{
+        BegunJob, Farewell, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender,
+        QueuedJob,
+    },
 };

@@ -217,7 +217,7 @@ fn the_text_keeps_the_rules_of_the_format() {
     assert_eq!(value("dchan_received_messages_total", &[peer]), 6.0);
     assert_eq!(value("dchan_link_cuts_total", &[peer, ("reason", "silent")]), 3.0);
     assert_eq!(value("dchan_queue_lanes", &[peer]), 11.0);
-    let quoted = ("namespace", "a \"quoted\\\nname\"");
+    let quoted = ("namespace", r#"a "quoted\\nname""#);
     assert_eq!(value("dchan_sends_waiting", &[quoted]), 2.0);
     assert_eq!(value("dchan_dropped_messages_total", &[quoted, ("reason", "decode")]), 3.0);
     assert_eq!(value("dchan_node_in_flight_messages", &[]), 5.0);

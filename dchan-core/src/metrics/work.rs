@@ -53,6 +53,10 @@ pub struct ReplicaMetrics {
     pub has_leader: bool,
     /// Why the node's copy does not take part, and the remedy.
     pub fault: Option<String>,
+    /// How long the writes to the node's log took, including their fsyncs.
+    pub writes: Durations,
+    /// What is slow about the node's disk, if it has been slow for some seconds.
+    pub slow_disk: Option<String>,
     /// What only the leader reports, so that sums over all nodes count each job once. `None` on other nodes.
     pub leader: Option<QueueLeaderMetrics>,
 }

@@ -54,7 +54,9 @@ pub use activity::{
 pub use call::{OpenClient, OpenServer};
 pub use health::{Health, NotReady};
 pub use open::{OpenReceiver, OpenSender};
-pub use queue::{FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob};
+pub use queue::{
+    BegunJob, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
+};
 pub use shutdown::{Farewell, ShutdownError};
 pub use tags::TagError;
 pub use work::{OpenWorker, TimedWorker};

@@ -15,7 +15,7 @@ use std::{
 use parking_lot::Mutex;
 
 pub use self::{
-    fence::FencedOutcome,
+    fence::{BegunJob, FencedOutcome},
     find::JobState,
     sender::{LentJob, Loan, QueueSender, QueuedJob},
 };

@@ -1,7 +1,10 @@
 //! Opening workers, setting the policy for failed jobs, and finishing jobs during shutdown.
 
 use std::{
-    fmt, future::IntoFuture, marker::PhantomData, sync::Arc, sync::atomic::Ordering::Relaxed,
+    fmt,
+    future::IntoFuture,
+    marker::PhantomData,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -18,6 +21,7 @@ use crate::{
     Namespace, NamespaceError,
     channel::{Job, OpenError, Worker},
     lane::Volume,
+    log::clamp_setting,
     router::{AttemptRules, Policy, Router},
 };
 
@@ -84,7 +88,7 @@ impl<T> OpenWorker<T> {
     ///
     /// If the process dies, each of these jobs uses up one of its [`attempts`](crate::OpenSender::attempts).
     pub fn at_once(mut self, jobs: usize) -> Self {
-        self.capacity.messages = jobs.max(1) as u64;
+        self.capacity.messages = clamp_setting("at_once", jobs, 1..=usize::MAX) as u64;
         self
     }
 

@@ -58,7 +58,7 @@ impl Choice {
 
     /// Returns the options for the sender `number` of a replicated queue.
     pub(crate) fn for_fenced_lender(number: u64) -> Self {
-        Self { fenced: Some(number), ..Self::for_lender() }
+        Self { fenced: Some(number), pick: Some(Pick::LeastBusy), ..Self::for_lender() }
     }
 
     /// Whether the router carries the jobs of a replicated queue.

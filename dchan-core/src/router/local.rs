@@ -366,6 +366,11 @@ impl LocalLane {
         (settled, account.ledger.in_flight)
     }
 
+    /// The number of messages that the receiver holds at most.
+    pub(super) fn slots(&self) -> u64 {
+        self.inbox.read(|core| core.slots())
+    }
+
     /// Calls `look` with what [`settled_and_open`](Self::settled_and_open) returns, while no message can get into the
     /// lane.
     pub(super) fn look_at_settled<R>(&self, look: impl FnOnce(u64, u64) -> R) -> R {

@@ -9,7 +9,7 @@ use tracing::Level;
 
 use super::{
     log_capture::LogCapture,
-    net::{Cluster, Node, WAIT, config, leader, receiver_count},
+    net::{Cluster, Node, WAIT, config, leader, open_when_free, receiver_count},
 };
 
 fn copy(from: &Path, to: &Path) {
@@ -159,4 +159,24 @@ async fn founders_wiped_one_after_another_are_replaced_while_a_majority_is_healt
         nodes.insert(0, cluster.start(down).await);
     }
     assert_eq!(receiver_count(&learner.view()), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_ahead_of_restored_founders_says_what_to_do() {
+    let cluster = Cluster::new(config(1));
+    let founder = cluster.start(1).await;
+    let watcher = cluster.start(2).await;
+    copy(&cluster.path(1), &cluster.path(11));
+    for counter in 0..50 {
+        founder.raft.apply(vec![founder.receiver(counter)]).await.unwrap();
+    }
+    watcher.wait_for_view("it has the changes", |view| receiver_count(view) == 50).await;
+    founder.kill();
+    drop(open_when_free(&cluster.path(1)).await);
+    cluster.wipe(1);
+    copy(&cluster.path(11), &cluster.path(1));
+    let _restored = cluster.start(1).await;
+    let wait = Wait::at_most(Duration::from_secs(600)).every(Duration::from_millis(100));
+    let fault = wait.until("it has a fault", || watcher.raft.status().fault).await;
+    assert!(fault.contains("restart this node"), "{fault}");
 }

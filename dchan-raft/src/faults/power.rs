@@ -109,7 +109,12 @@ async fn perform(store: &mut Store, operation: &Operation) -> io::Result<()> {
             store.blocking_append(entries.clone()).await.map_err(io::Error::other)
         }
         Operation::TruncateAfter(last) => store.truncate_after(*last).await,
-        Operation::Purge(upto) => store.purge(*upto).await,
+        Operation::Purge(upto) => {
+            store.purge(*upto).await?;
+            // A purge does not wait for the disk. This removes nothing, and does wait.
+            let last = store.get_log_state().await?.last_log_id;
+            store.truncate_after(last).await
+        }
         Operation::RecordInitialCluster(initial) => {
             store.record_initial_cluster(initial.clone()).await.map(drop)
         }

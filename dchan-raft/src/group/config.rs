@@ -38,8 +38,8 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// Derives the times. A follower answers a heartbeat only after its pending fsync, so heartbeats get more time than
-    /// those of the membership.
+    /// Derives the times. Heartbeats share their connections with large entries, so they get more time than those of
+    /// the membership.
     pub(crate) fn new(times: &Times) -> Self {
         let heartbeat = times.heartbeat.max(Duration::from_millis(2)) * 5 / 2;
         let election_min = times.election_min.max(heartbeat * 6 / 5);

@@ -7,6 +7,7 @@ mod config;
 mod disk;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
+mod latency;
 mod member;
 mod network;
 mod offline;
@@ -32,7 +33,7 @@ pub use self::{
     offline::{StoppedCopy, SurvivingQueues},
     seq_map::SeqMap,
     state_machine::{Blobs, Frozen, StateMachine},
-    status::{Deposed, FoundError, Replica, ReplicaState, Status},
+    status::{Deposed, DiskSpeed, FoundError, Replica, ReplicaState, Status},
     types::{MAX_ENTRY, MEMBER_TAG},
 };
 use self::{
@@ -89,6 +90,26 @@ impl<S: StateMachine> Group<S> {
         self.0.read_blob(blob)
     }
 
+    /// Returns a blob if it is one of the latest, which are in memory.
+    pub fn recent_blob(&self, blob: u64) -> Option<Bytes> {
+        self.0.recent_blob(blob)
+    }
+
+    /// Like [`read_blob`](Self::read_blob), on a thread that may block. Reads the first of the blobs, and more of them
+    /// while that is quick and takes less than `max_bytes`. A leader hands over if this hangs.
+    pub fn read_blobs(
+        &self,
+        blobs: Vec<u64>,
+        max_bytes: usize,
+    ) -> BoxFuture<'static, io::Result<Vec<Option<Bytes>>>> {
+        self.0.read_blobs(blobs, max_bytes)
+    }
+
+    /// Returns how fast this member's disk is.
+    pub fn disk_speed(&self) -> DiskSpeed {
+        self.0.disk_speed()
+    }
+
     /// Returns the time of the group: a monotonic clock that goes on across leaders and restarts, whatever the wall
     /// clocks of the members say.
     pub fn now(&self) -> Duration {
@@ -143,8 +164,9 @@ impl<S: StateMachine> Term<S> {
         self.0.has_lease()
     }
 
-    /// Confirms with a majority that this member still leads, so that a following read is linearizable. Fails within
-    /// about a second otherwise. The term need not have ended then.
+    /// Confirms with a majority that this member still leads, so that a following read sees every entry whose
+    /// [`commit`](Self::commit) has returned on any member. It waits for no disk, and fails within about a second
+    /// otherwise. The term need not have ended then.
     pub async fn confirm(&self) -> Result<(), Deposed> {
         confirm(&self.0).await
     }
@@ -176,7 +198,7 @@ fn start(node: &Node, config: &GroupConfig, state_type: StateType) -> Arc<Engine
     engine
 }
 
-fn found(engine: &Engine) -> BoxFuture<'_, Result<(), FoundError>> {
+fn found(engine: &Arc<Engine>) -> BoxFuture<'_, Result<(), FoundError>> {
     Box::pin(birth::found(engine))
 }
 

@@ -22,7 +22,7 @@ use super::{
         writer::LogWriter,
     },
     state_machine::{Blobs, Frozen, StateMachine, StateType},
-    store::{Stored, applied::Applied},
+    store::{Stored, applied::Applied, recent_blobs::RecentBlobs},
     types::{Entry, GroupId, Host, Membership, StoredMembership, Vote, log_id},
 };
 
@@ -109,7 +109,12 @@ impl Replayed {
             Stored::read(&disk, state_type)?;
         let (first, mut applied) = (header.applied.next_index(), Applied::new(header, state));
         for slot in scan.slots.iter().filter(|slot| slot.id.index >= first) {
-            applied.apply(&slot.read(&disk)?, Some(slot), &mut blobs)?;
+            applied.apply(
+                &slot.read(&disk)?,
+                Some(slot),
+                &mut blobs,
+                &mut RecentBlobs::default(),
+            )?;
         }
         let voted = scan.meta.vote.map_or(0, |vote| vote.leader_id.term);
         Ok(Self {

@@ -1,6 +1,6 @@
 //! What a member tells its user.
 
-use dchan_core::{Addr, NodeId};
+use dchan_core::{Addr, Durations, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The member does not lead any more. An entry that it has proposed may still be committed by its successor.
@@ -31,6 +31,11 @@ pub struct Status {
     pub fault: Option<String>,
     /// On the leader, one entry for each founder and each other member. Otherwise it is empty.
     pub copies: Vec<Replica>,
+    /// The path of a copy that this node has set aside, because it has committed entries that the others have lost.
+    pub diverged: Option<String>,
+    /// The node has read its directory since its start. Until then, the other fields say nothing.
+    #[serde(skip)]
+    pub has_read: bool,
 }
 
 /// A node that has a copy of the group, or should have one.
@@ -57,4 +62,13 @@ pub enum ReplicaState {
     CatchingUp,
     /// The node does not answer or cannot keep a copy, for this reason.
     Missing(String),
+}
+
+/// How fast the disk under a running copy is.
+#[derive(Clone, Debug, Default)]
+pub struct DiskSpeed {
+    /// The writes to the log since the copy was opened, each with its fsync.
+    pub writes: Durations,
+    /// What has been slow for some seconds.
+    pub slowness: Option<String>,
 }

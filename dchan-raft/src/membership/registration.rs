@@ -123,7 +123,15 @@ fn warn_if_due(shared: &Shared, no_vote: &mut LogBackoff) {
 /// Renews this node's lease with the leader, and returns the next step.
 async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     let instance = shared.instance();
-    let status = request_renewal(shared, instance).await?;
+    let seen = shared.view().version;
+    let status =
+        request_renewal(shared, instance).await.inspect_err(|_| shared.set_ahead(false))?;
+    shared.set_ahead(shared.watches() && status.version < seen);
+    if let Some(fault) = shared.ahead_fault()
+        && shared.telemetry().log_limit.pass("ahead").is_some()
+    {
+        tracing::error!(target: targets::LEASE, "{fault}");
+    }
     shared.telemetry().record_leader_response();
     raise(&shared.state.watching.named, status.version);
     let addr = (!shared.watches()).then_some(shared.me.addr.as_str());

@@ -104,7 +104,7 @@ async fn respond(
 }
 
 /// Returns the response to a request. Returns `None` for a Raft RPC while openraft is not running (during startup or
-/// shutdown, or after a disk failure), and for an initial cluster that cannot be stored.
+/// shutdown, or after a disk failure), for a pre-vote that must wait, and for an initial cluster that cannot be stored.
 async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Option<Response> {
     match request {
         Request::Recovered(notice) => {
@@ -117,6 +117,11 @@ async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Opti
         Request::ForwardLease => Some(leader_client::forward_lease(shared, from).await),
         Request::RunRaft => Some(run_raft(shared, from).await),
         Request::ViewChanged(changed) => Some(views::on_changed(shared, from, &changed)),
+        Request::PreVote(_)
+            if shared.store.election_hold().is_active(shared.config.times.election_min) =>
+        {
+            None
+        }
         Request::Append(_)
         | Request::Vote(_)
         | Request::PreVote(_)

@@ -12,6 +12,7 @@ use crate::{
     state::Shared,
     storage::{Raft, StateMachine, StoredCluster, storage_error},
     telemetry::targets,
+    types::election_hold::DISK_TIMEOUT,
     views,
 };
 
@@ -28,7 +29,8 @@ pub(super) async fn start_raft(
     let stopped = CancellationToken::new();
     let network = NetworkFactory {
         peers: shared.peers.clone(),
-        data_timeout: shared.config.times.request,
+        data_timeout: shared.config.times.request.max(DISK_TIMEOUT),
+        election_min: shared.config.times.election_min,
         chunk_size: shared.config.limits.snapshot_chunk,
         stopped: stopped.clone(),
         _token: tracker.token(),

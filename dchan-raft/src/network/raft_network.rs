@@ -27,8 +27,9 @@ const MAX_IN_FLIGHT: usize = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkFactory {
     pub(crate) peers: PeerClient,
-    /// How long to wait for the response to a request that carries entries or a part of a snapshot.
+    /// How long to wait for a response that follows an fsync. A request ends earlier if its connection breaks.
     pub(crate) data_timeout: Duration,
+    pub(crate) election_min: Duration,
     /// The size of the chunks of a snapshot, in bytes.
     pub(crate) chunk_size: usize,
     /// Cancelled when openraft has stopped. It would otherwise hold the network until its last requests time out.
@@ -91,9 +92,9 @@ impl RaftPeer {
     async fn request_vote(
         &self,
         request: Request,
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        match self.call(request, option.soft_ttl()).await.map_err(rpc_error)? {
+        match self.call(request, timeout).await.map_err(rpc_error)? {
             Response::Vote(response) => Ok(response),
             _ => Err(rpc_error(CallError::Unexpected)),
         }
@@ -161,9 +162,9 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::Vote(rpc.into()), &option).await
+        self.request_vote(Request::Vote(rpc.into()), self.network.data_timeout).await
     }
 
     async fn pre_vote(
@@ -171,7 +172,10 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::PreVote(rpc.into()), &option).await
+        if self.network.peers.store.election_hold().is_active(self.network.election_min) {
+            return Err(rpc_error(CallError::Refused("this node has only just voted".into())));
+        }
+        self.request_vote(Request::PreVote(rpc.into()), option.soft_ttl()).await
     }
 
     async fn full_snapshot(

@@ -14,7 +14,10 @@ use futures::future::BoxFuture;
 use imbl::OrdMap;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, SetOnce, mpsc, oneshot, watch};
+use tokio::{
+    sync::{Notify, SetOnce, mpsc, oneshot, watch},
+    time::Instant,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, Span};
 
@@ -184,6 +187,23 @@ impl Shared {
             .or_else(passing)
             .or_else(|| self.state.address_claim.fault())
             .or_else(|| self.disk_fault())
+            .or_else(|| self.ahead_fault())
+    }
+
+    /// Notes whether the leader has answered with an older view than this node had before it asked.
+    pub(crate) fn set_ahead(&self, is_ahead: bool) {
+        let mut since = self.state.watching.ahead_since.lock();
+        *since = is_ahead.then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    /// Describes a view that has been ahead of the leader's for the duration of a lease.
+    pub(crate) fn ahead_fault(&self) -> Option<String> {
+        let since = (*self.state.watching.ahead_since.lock())?;
+        (since.elapsed() >= self.config.times.removal_after).then(|| {
+            "this node has seen changes of the membership that the founders do not have, so they were started from \
+             older files: restart this node"
+                .into()
+        })
     }
 
     /// Describes a disk that has not completed a write for the duration of a lease.

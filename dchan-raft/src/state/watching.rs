@@ -5,7 +5,10 @@ use std::sync::{
 
 use dchan_core::{Addr, NodeId, Version};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
 /// A watcher's state in addition to the view. It is no longer updated once the node runs Raft.
 #[derive(Debug, Default)]
@@ -21,6 +24,11 @@ pub(crate) struct Watching {
     pub(crate) committed: watch::Sender<Version>,
     /// The newest version that the leader has reported.
     pub(crate) named: watch::Sender<Version>,
+    /// A source has been restarted, maybe from older files. Its later changes would then not fit this node's view, so
+    /// the whole view is fetched until it has been compared.
+    pub(crate) is_in_doubt: AtomicBool,
+    /// Since when the leader's view has been older than this node's.
+    pub(crate) ahead_since: Mutex<Option<Instant>>,
     /// Notified when the source has pushed changes that leave a gap after this node's view.
     pub(crate) missed: Notify,
     /// Notified when this node must run Raft, because it is becoming a voter or no other node can serve the view.

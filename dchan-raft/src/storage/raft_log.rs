@@ -13,7 +13,7 @@ use super::{
     tables::{COMMITTED, VOTE, encode_value},
     writer::WriteOp,
 };
-use crate::types::{Entry, LogId, TypeConfig, Vote};
+use crate::types::{Entry, LogId, TypeConfig, Vote, election_hold::only_confirms};
 
 /// The maximum size of the entries in one request to a follower, in bytes. A larger entry is sent alone.
 const MAX_APPEND_BYTES: usize = 1 << 20;
@@ -58,7 +58,13 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let encoded = encode_value(vote)?;
-        self.inner.writer.write(WriteOp::Put(vec![(VOTE, encoded)])).await?;
+        let stored = self.inner.contents.lock().vote;
+        let writer = &self.inner.writer;
+        if only_confirms(vote, stored) {
+            writer.queue(WriteOp::PutUnsynced(VOTE, encoded)).await?;
+        } else {
+            self.election_hold().during(writer.write(WriteOp::Put(vec![(VOTE, encoded)]))).await?;
+        }
         self.inner.contents.lock().vote = Some(*vote);
         Ok(())
     }
@@ -68,7 +74,7 @@ impl RaftLogStorage<TypeConfig> for Store {
         self.inner.contents.lock().committed = committed;
         // The commit index needs no fsync: if a crash loses it, openraft applies these entries again once there is a
         // leader.
-        self.inner.writer.write_unsynced(WriteOp::PutUnsynced(COMMITTED, encoded)).await
+        self.inner.writer.queue(WriteOp::PutUnsynced(COMMITTED, encoded)).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -92,7 +98,7 @@ impl RaftLogStorage<TypeConfig> for Store {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index + 1);
         self.inner.contents.lock().remove(from..);
-        self.inner.writer.write(WriteOp::Truncate(from)).await
+        self.election_hold().during(self.inner.writer.write(WriteOp::Truncate(from))).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
@@ -102,6 +108,7 @@ impl RaftLogStorage<TypeConfig> for Store {
             contents.purged = Some(upto);
             contents.remove(..=upto.index);
         }
-        self.inner.writer.write(WriteOp::Purge(upto.index, encoded)).await
+        // The snapshot has these entries. A leader that waited for the disk would send no heartbeats meanwhile.
+        self.inner.writer.queue(WriteOp::Purge(upto.index, encoded)).await
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use dchan_core::internal::{files as durable, fs};
+use dchan_core::internal::{environment, files as durable, fs};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -99,6 +99,9 @@ impl SnapshotStore {
     ) -> io::Result<T> {
         match self.writes {
             Writes::Inline => work(),
+            Writes::Thread if environment::current().is_some() => {
+                environment::spawn_blocking(work).await?
+            }
             Writes::Thread => {
                 let (reply, done) = oneshot::channel();
                 // An error means that the caller no longer waits.

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Writes,
-    types::{Entry, Epoch, InitialCluster, LogId, PastVoters},
+    types::{Entry, Epoch, InitialCluster, LogId, PastVoters, election_hold::ElectionHold},
 };
 
 /// A node's log, vote and cluster. They are stored on disk and cached in memory, so reads never wait for the disk.
@@ -33,6 +33,7 @@ pub(super) struct Inner {
     pub(super) writer: Writer,
     snapshots: SnapshotStore,
     history: Arc<Mutex<History>>,
+    election_hold: ElectionHold,
     // Dropped last, so that the directory stays locked until the writer has ended.
     dir: Arc<DataDir>,
 }
@@ -78,7 +79,9 @@ impl Store {
     ) -> Self {
         let (contents, recording_cluster) = (Mutex::new(contents), tokio::sync::Mutex::default());
         let history = Arc::default();
-        let inner = Inner { contents, recording_cluster, writer, snapshots, history, dir };
+        let election_hold = ElectionHold::default();
+        let inner =
+            Inner { contents, recording_cluster, writer, snapshots, history, election_hold, dir };
         Self { inner: Arc::new(inner) }
     }
 
@@ -95,6 +98,11 @@ impl Store {
     /// The last changes of the membership view, which the state machine adds.
     pub(crate) fn history(&self) -> &Arc<Mutex<History>> {
         &self.inner.history
+    }
+
+    /// Tells whether openraft has just waited for the disk.
+    pub(crate) fn election_hold(&self) -> &ElectionHold {
+        &self.inner.election_hold
     }
 
     /// The cluster that this node belongs to.

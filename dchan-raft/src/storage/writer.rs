@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use dchan_core::internal::environment;
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 use redb::{Database, Durability, WriteTransaction};
@@ -63,6 +64,8 @@ enum Target {
         busy_since: Arc<Mutex<Option<Instant>>>,
     },
     Inline(Box<Mutex<DatabaseWriter>>),
+    /// In a simulation, a task stands in for the thread.
+    Task(mpsc::Sender<QueuedWrite>),
 }
 
 /// The open database, which commits the writes.
@@ -112,6 +115,11 @@ impl Writer {
         let writer = DatabaseWriter { database, watermark, transaction, error: None };
         let target = match writes {
             Writes::Inline => Target::Inline(Box::new(Mutex::new(writer))),
+            Writes::Thread if environment::current().is_some() => {
+                let (queue, queued) = mpsc::channel(MAX_BATCH_WRITES);
+                tokio::spawn(environment::task(writer.simulate(queued, dir)));
+                Target::Task(queue)
+            }
             Writes::Thread => {
                 let (queue, queued) = mpsc::channel(MAX_BATCH_WRITES);
                 let builder = thread::Builder::new().name("dchan-raft-store".into());
@@ -157,8 +165,8 @@ impl Writer {
         self.submit(op, Completion::Raft(flushed)).await
     }
 
-    /// Queues a write that a crash may undo, [`WriteOp::PutUnsynced`], and returns. Its outcome is ignored.
-    pub(super) async fn write_unsynced(&self, op: WriteOp) -> io::Result<()> {
+    /// Queues a write that a crash may undo, and returns. If it fails, so do all later ones.
+    pub(super) async fn queue(&self, op: WriteOp) -> io::Result<()> {
         self.submit(op, Completion::Ignore).await
     }
 
@@ -173,6 +181,9 @@ impl Writer {
             Target::Inline(writer) => {
                 writer.lock().commit(vec![QueuedWrite { op, completion }]);
                 Ok(())
+            }
+            Target::Task(queue) => {
+                queue.send(QueuedWrite { op, completion }).await.map_err(|_| stopped())
             }
             Target::Thread { queue, .. } => {
                 let queue = queue.as_ref().ok_or_else(stopped)?;
@@ -203,6 +214,7 @@ impl fmt::Debug for Writer {
             Target::Memory => "Writer(Memory)",
             Target::Thread { .. } => "Writer(Thread)",
             Target::Inline(_) => "Writer(Inline)",
+            Target::Task(_) => "Writer(Task)",
         })
     }
 }
@@ -215,15 +227,21 @@ impl DatabaseWriter {
         busy_since: &Mutex<Option<Instant>>,
     ) {
         while let Some(first) = queued.blocking_recv() {
-            let mut writes = vec![first];
-            while writes.len() < MAX_BATCH_WRITES
-                && let Ok(next) = queued.try_recv()
-            {
-                writes.push(next);
-            }
+            let writes = batch(first, &mut queued);
             *busy_since.lock() = Some(Instant::now());
             self.commit(writes);
             *busy_since.lock() = None;
+        }
+    }
+
+    /// Like [`run`](Self::run), on a simulated disk. The directory stays locked until this ends.
+    async fn simulate(mut self, mut queued: mpsc::Receiver<QueuedWrite>, _dir: Arc<DataDir>) {
+        while let Some(first) = queued.recv().await {
+            let writes = batch(first, &mut queued);
+            if let Some(process) = environment::current().filter(|_| needs_fsync(&writes)) {
+                tokio::time::sleep(process.disk_latency()).await;
+            }
+            self.commit(writes);
         }
     }
 
@@ -248,7 +266,7 @@ impl DatabaseWriter {
     /// Commits the writes in one numbered transaction, and fsyncs it. If none of the writes has to survive a crash,
     /// skips both the number and the fsync.
     fn transact(&mut self, writes: &[QueuedWrite]) -> io::Result<()> {
-        if writes.iter().all(|write| matches!(write.op, WriteOp::PutUnsynced(..))) {
+        if !needs_fsync(writes) {
             return self.write(writes, Durability::None, None).map_err(io::Error::other);
         }
         let number = self.transaction + 1;
@@ -277,6 +295,16 @@ impl DatabaseWriter {
         transaction.commit()?;
         Ok(())
     }
+}
+
+/// Returns a write together with those that are queued behind it.
+fn batch(first: QueuedWrite, queued: &mut mpsc::Receiver<QueuedWrite>) -> Vec<QueuedWrite> {
+    let rest = std::iter::from_fn(|| queued.try_recv().ok());
+    std::iter::once(first).chain(rest).take(MAX_BATCH_WRITES).collect()
+}
+
+fn needs_fsync(writes: &[QueuedWrite]) -> bool {
+    writes.iter().any(|write| !matches!(write.op, WriteOp::PutUnsynced(..)))
 }
 
 /// Adds a write to a transaction.

@@ -1,6 +1,7 @@
 //! The types that openraft is configured with, and the content of the log.
 
 mod command;
+pub(crate) mod election_hold;
 mod epoch;
 mod past_voters;
 pub(crate) mod runtime;

@@ -1,6 +1,6 @@
 //! Decodes a view update, and applies it on a watcher.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use dchan_core::{Change, ClusterId, Version, View};
 
@@ -36,7 +36,12 @@ pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) 
     shared.state.watching.set_voters(update.term, update.voters.clone());
     shared.publish_leader(update.leader, update.term);
     // Publish the view last, because tasks that wait for a version, such as the node's start, resume immediately.
-    shared.peers.view.send_if_modified(|view| decoded.apply_to(view));
+    shared.peers.view.send_if_modified(|view| {
+        if decoded.replaces(view) {
+            shared.state.watching.is_in_doubt.store(false, Relaxed);
+        }
+        decoded.apply_to(view)
+    });
     shared.view().version >= update.version()
 }
 
@@ -68,15 +73,31 @@ impl DecodedUpdate {
         Ok(Self { whole, after: update.after, changes })
     }
 
+    /// Returns whether the update has a whole view, which is not older than this one.
+    fn replaces(&self, view: &View) -> bool {
+        self.whole.is_some() && self.after.0 + self.changes.len() as u64 >= view.version.0
+    }
+
     /// Adds what is new to a view, and returns whether there was anything. Does nothing if earlier changes are missing.
     pub(crate) fn apply_to(self, view: &mut Arc<View>) -> bool {
         let before = view.version;
-        if let Some(mut whole) = self.whole.filter(|whole| whole.version > before) {
+        let replaces = self.replaces(view);
+        if let Some(mut whole) = self.whole.filter(|_| replaces) {
             whole.leader = view.leader;
-            *view = Arc::new(whole);
+            for changes in &self.changes {
+                whole.apply(changes);
+            }
+            // Equal versions differ only if the founders were started from older files.
+            let is_new = whole.version > before
+                || whole.nodes != view.nodes
+                || whole.receivers != view.receivers;
+            if is_new {
+                *view = Arc::new(whole);
+            }
+            return is_new;
         }
-        let known = view.version.0.checked_sub(self.after.0);
         // Some changes are already known if two nodes have sent them.
+        let known = before.0.checked_sub(self.after.0);
         let new = known.and_then(|known| self.changes.get(usize::try_from(known).ok()?..));
         new.into_iter().flatten().for_each(|changes| Arc::make_mut(view).apply(changes));
         view.version != before

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -127,12 +127,15 @@ async fn follow(shared: &Shared) {
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
         let has_failed = tokio::select! {
-            biased;
-            () = shared.timers.sleep(pause) => false,
-            () = watching.missed.notified() => false,
-            () = lags(shared, &mut named) => true,
-            () = loses_source(shared) => true,
-        };
+                    biased;
+                    () = shared.timers.sleep(pause) => false,
+                    () = watching.missed.notified() => false,
+                    () = lags(shared, &mut named) => true,
+                    () = loses_source(shared) => {
+        watching.is_in_doubt.store(true, Relaxed);
+        true
+        }
+                };
         // A subscription fails only once. Otherwise its node would stay behind a dead one that fails as often.
         if has_failed && failed.is_empty() {
             failed.extend(watching.source.lock().map(|source| (source, 1)));
@@ -244,7 +247,8 @@ async fn fetch_parts(
     let (mut part, mut whole) = (None, Vec::new());
     loop {
         let known = shared.view().version;
-        let since = (known > Version(0)).then_some(known);
+        let is_in_doubt = shared.state.watching.is_in_doubt.load(Relaxed);
+        let since = (known > Version(0) && !is_in_doubt).then_some(known);
         let request = ViewRequest { since, until, part, follows };
         let response =
             shared.peers.call(*id, addr, Request::View(request), shared.config.times.request);

@@ -54,7 +54,13 @@ async fn check(node: &Node, client: &Client, change: &FounderChange) -> Result<(
             sleep(POLL_INTERVAL).await;
         }
     }
-    client.copies().await.map(drop).map_err(|error| error.to_string())
+    let copies = client.copies().await.map_err(|error| error.to_string())?.all;
+    let voters = copies.iter().filter(|copy| copy.votes);
+    let working = voters.clone().filter(|copy| !matches!(copy.state, ReplicaState::Missing(_)));
+    if working.count() > voters.count() / 2 {
+        return Ok(());
+    }
+    Err(format!("the replicated queues have stopped, and cannot move: {}", describe_stall(&copies)))
 }
 
 /// The reason why a node cannot keep a copy.
@@ -120,13 +126,14 @@ async fn wait_for_move(
 }
 
 fn describe_stall(copies: &[Replica]) -> String {
-    let missing = copies.iter().filter(|copy| copy.is_founder).find_map(|copy| {
-        match (&copy.addr, &copy.state) {
-            (Some(addr), ReplicaState::Missing(reason)) => {
-                Some(format!("the copy on {addr} is missing ({reason})"))
+    let missing =
+        copies.iter().filter(|copy| copy.is_founder || copy.votes).find_map(|copy| {
+            match (&copy.addr, &copy.state) {
+                (Some(addr), ReplicaState::Missing(reason)) => {
+                    Some(format!("the copy on {addr} is missing ({reason})"))
+                }
+                _ => None,
             }
-            _ => None,
-        }
-    });
+        });
     missing.unwrap_or_else(|| format!("their voters have not changed for {STALL_TIMEOUT:?}"))
 }

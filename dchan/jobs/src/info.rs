@@ -53,6 +53,9 @@ impl JobState {
 }
 
 /// The metadata of an unfinished job, as listed by [`ReplicatedQueue::jobs`](crate::ReplicatedQueue::jobs).
+///
+/// For JSON, copy the fields that you need into a type of your own, with `#[serde(with = "dchan::hex_id")]` on the id.
+/// The serde form of this type has the id as a number of 128 bits, which `serde_json::json!` refuses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueJob {

@@ -51,6 +51,8 @@ pub mod client;
 #[doc(hidden)]
 pub mod content;
 #[doc(hidden)]
+pub mod doubts;
+#[doc(hidden)]
 pub mod entry;
 #[doc(hidden)]
 pub mod excerpt;

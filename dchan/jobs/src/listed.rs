@@ -1,6 +1,6 @@
 //! Describes the running, failed and delayed jobs of a queue for the overview.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use dchan_core::internal::environment;
 use dchan_report::{
@@ -21,8 +21,8 @@ pub const MAX_SHOWN_RUNNING: usize = 100;
 
 /// The jobs of a queue that its report describes.
 pub struct Listed {
-    /// When the next waiting job was pushed.
-    pub oldest: Option<SystemTime>,
+    /// The longest wait of a job that is ready.
+    pub oldest: Option<Duration>,
     pub running: Vec<QueueJob>,
     /// The most recent failure comes first.
     pub failed: Vec<QueueJob>,
@@ -32,7 +32,7 @@ pub struct Listed {
 impl Listed {
     /// `text` returns the excerpt of a job.
     pub fn add_to(self, report: &mut QueueReport, mut text: impl FnMut(&QueueJob) -> String) {
-        report.oldest = self.oldest.map(age);
+        report.oldest = self.oldest.map(|wait| wait.as_secs_f64());
         report.running = self.running.iter().map(|job| (job.id, text(job))).collect();
         report.failed = by_reason(&self.failed, text);
         report.retried = most_frequent(&self.delayed);

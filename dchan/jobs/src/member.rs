@@ -146,7 +146,7 @@ impl Member {
 
     /// Tells a client where to ask.
     fn redirect(&self) -> Answer {
-        let Status { is_known, leader, fault, copies } = self.group.status().borrow().clone();
+        let Status { is_known, leader, fault, copies, .. } = self.group.status().borrow().clone();
         let reason = fault.or_else(|| wait_for_copies(&copies)).unwrap_or_else(|| match is_known {
             true => "it knows no leader, which a majority of the founders must elect".into(),
             false => "it knows no replicated queues".into(),

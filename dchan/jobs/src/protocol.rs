@@ -40,7 +40,7 @@ pub(crate) const MAX_TEXT_LEN: usize = 4096;
 const MAX_NAME_LEN: usize = 256;
 /// The maximum size of the job of a schedule, in bytes. Each founder keeps it in memory.
 const MAX_SCHEDULED_LEN: usize = 32 << 10;
-/// The maximum number of jobs in [`Query::Ends`].
+/// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`].
 pub(crate) const MAX_ENDS: usize = 500;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -134,6 +134,8 @@ pub(crate) enum Query {
         queue: Namespace,
         after: Option<Box<str>>,
     },
+    /// Whether workers should stop these jobs, which they have got with these stamps. Release 0.4 cannot decode it.
+    Loans(Vec<(Namespace, JobId, u64)>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -173,6 +175,16 @@ pub(crate) enum Answer {
     Unconfirmed,
     Ends(Vec<Option<JobEnd>>),
     Schedules(Vec<ScheduleStatus>),
+    Loans(Vec<Option<Void>>),
+}
+
+/// Why a worker should stop a job whose lane it has lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Void {
+    Done,
+    Cancelled,
+    /// A worker has a later loan of the job.
+    Superseded,
 }
 
 /// The copies of the replicated queues, as their leader sees them.
@@ -218,6 +230,7 @@ impl Request {
             }
             Self::Part { content, .. } => content.len() == PART_LEN,
             Self::Query(Query::Ends(jobs)) => jobs.len() <= MAX_ENDS,
+            Self::Query(Query::Loans(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Outcomes(_) | Self::Query(_) => true,
         };
         is_valid

@@ -62,6 +62,11 @@ impl Replicated {
         self.member.get().is_some_and(|member| member.leader().is_some())
     }
 
+    /// Returns whether this node has not yet read whether it has a replica.
+    pub fn is_reading(&self) -> bool {
+        self.member.get().is_some_and(|member| !member.group().status().borrow().has_read)
+    }
+
     /// Begins a graceful shutdown: hands the leadership to another founder at once.
     ///
     /// The farewell then reports the last outcomes of this node's workers. A new leader that has not learned of them

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dchan_core::{NodeId, QueueLeaderMetrics, ReplicaMetrics};
-use dchan_raft::internal::{MEMBER_TAG, Replica, ReplicaState, Status};
+use dchan_raft::internal::{DiskSpeed, MEMBER_TAG, Replica, ReplicaState, Status};
 use dchan_report::{
     CopyRow, CopyState,
     report::{LeaderReport, ReplicaReport, SeenQueue},
@@ -29,6 +29,8 @@ impl Replicated {
         Some(ReplicaReport {
             has_copy: member.has_copy(&status),
             fault: status.fault,
+            slow_disk: member.group().disk_speed().slowness,
+            diverged: status.diverged,
             leader,
             lack_of_majority,
             unreported_queues: without_majority.map(|it| it.queue_names()).unwrap_or_default(),
@@ -69,6 +71,9 @@ impl Member {
         let follows = status.leader.is_some_and(|leader| leader != self.node.id());
         metrics.has_leader = follows || metrics.leader.is_some();
         metrics.fault = status.fault;
+        let DiskSpeed { writes, slowness } = self.group().disk_speed();
+        metrics.writes = writes;
+        metrics.slow_disk = slowness;
         Some(metrics)
     }
 

@@ -73,4 +73,8 @@ pub struct ScheduleStatus {
     pub skipped: u64,
     /// Why the schedule does not tick at present.
     pub problem: Option<String>,
+    /// For a cron expression, the release of the IANA time zone database that the leader follows, such as `2026f`.
+    /// A leader of dchan 0.4 does not tell.
+    #[serde(default)]
+    pub zone_rules: Option<String>,
 }

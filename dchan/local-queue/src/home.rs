@@ -50,6 +50,8 @@ pub struct Home {
     pub(crate) name: Namespace,
     pub store: Store,
     settings: Mutex<Settings>,
+    /// Only threads that may block take this.
+    writing_settings: Mutex<()>,
     /// Notified when the settings have changed.
     pub(crate) changed_settings: Notify,
     pub copies: Copies,
@@ -147,6 +149,7 @@ impl Home {
             dir,
             pause: Mutex::new(pause),
             is_paused: pause.is_some().into(),
+            writing_settings: Mutex::default(),
             is_stopping: false.into(),
             is_deleted: false.into(),
             changed: Notify::new(),
@@ -156,24 +159,45 @@ impl Home {
     }
 
     /// Returns the current settings.
-    pub(crate) fn settings(&self) -> Settings {
+    pub fn settings(&self) -> Settings {
         self.settings.lock().clone()
     }
 
     /// Applies and persists the given settings. If the write fails, they still apply until the
     /// process ends.
-    pub(crate) fn set(&self, settings: &Settings) {
+    pub(crate) async fn set(self: &Arc<Self>, settings: &Settings) {
+        if self.apply_settings(settings) {
+            let this = self.clone();
+            if let Err(error) = environment::spawn_blocking(move || this.persist_settings()).await {
+                warn!(target: targets::HOME, queue = %self.name, %error, "the settings of the queue are not written down");
+            }
+        }
+    }
+
+    /// Like [`set`](Self::set), on a thread that may block.
+    pub(crate) fn set_blocking(&self, settings: &Settings) {
+        if self.apply_settings(settings) {
+            self.persist_settings();
+        }
+    }
+
+    /// Returns whether the settings have changed.
+    fn apply_settings(&self, settings: &Settings) -> bool {
         let mut now = self.settings.lock();
         let before = now.clone();
         now.set(settings);
-        if *now == before {
-            return;
+        let has_changed = *now != before;
+        if has_changed {
+            self.changed_settings.notify_one();
         }
-        if let Err(error) = write_settings(&self.dir, &now) {
+        has_changed
+    }
+
+    fn persist_settings(&self) {
+        let _writing = self.writing_settings.lock();
+        if let Err(error) = write_settings(&self.dir, &self.settings()) {
             warn!(target: targets::HOME, queue = %self.name, %error, "cannot write down the settings of the queue: after a restart they are as before");
         }
-        drop(now);
-        self.changed_settings.notify_one();
     }
 
     /// Stores a job, unless the queue has one with its id or its unique key.

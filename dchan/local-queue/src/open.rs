@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{Namespace, Node, internal::retry::RetryPolicy};
+use dchan_core::{
+    Namespace, Node,
+    internal::{clamp_setting, retry::RetryPolicy},
+};
 use dchan_jobs::{OpenQueueError, entry, retry::retry_policy};
 use serde::{Deserialize, Serialize};
 
@@ -32,14 +35,19 @@ impl Settings {
         self.copies = other.copies.or(self.copies);
     }
 
+    pub(crate) fn has_copies_set(&self) -> bool {
+        self.copies.is_some()
+    }
+
     pub(crate) fn with_attempts(attempts: u8) -> Self {
-        let most = u32::from(attempts).clamp(1, RetryPolicy::MAX_ATTEMPTS);
+        let most = clamp_setting("attempts", attempts.into(), 1..=RetryPolicy::MAX_ATTEMPTS);
         Self { most: Some(most), ..Self::default() }
     }
 
     pub(crate) fn with_backoff(pauses: RangeInclusive<Duration>) -> Self {
         let (first, longest) = pauses.into_inner();
-        Self { pauses: Some((first, longest.max(first))), ..Self::default() }
+        let longest = clamp_setting("the end of retry_after", longest, first..=Duration::MAX);
+        Self { pauses: Some((first, longest)), ..Self::default() }
     }
 
     pub(crate) fn with_copies(copies: usize) -> Self {

@@ -148,7 +148,7 @@ impl Queues {
         settings: Settings,
     ) -> Result<Arc<Home>, OpenQueueError> {
         if let Some(home) = self.find(&name) {
-            home.set(&settings);
+            home.set(&settings).await;
             return Ok(home);
         }
         // This runs in its own task. Otherwise a cancelled caller would leave the directory locked
@@ -179,7 +179,7 @@ impl Queues {
         let dir = self.dir_of(&name)?;
         let _opening = self.opening.lock().await;
         if let Some(home) = self.find(&name) {
-            home.set(&settings);
+            home.set(&settings).await;
             return Ok(home);
         }
         answer::offer(self)?;
@@ -226,7 +226,7 @@ impl Queues {
         let (limit, lasting_id, news) = (sender.max_message(), self.lasting_id, self.news.clone());
         let opening = environment::spawn_blocking(move || {
             let home = Home::open(node, opened, dir, limit, recent, lasting_id, news)?;
-            home.set(&settings);
+            home.set_blocking(&settings);
             if pause.is_some() {
                 home.set_paused(pause);
             }

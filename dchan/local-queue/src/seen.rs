@@ -138,7 +138,7 @@ impl Home {
         report.refusal = self.seen.refusal(|len| self.store.has_room(len));
         report.has_copies = self.settings().copies() > 0;
         let listed = Listed {
-            oldest: self.jobs(State::Waiting, None, 1).first().map(|job| job.pushed_at),
+            oldest: self.store.longest_wait(),
             running: self.jobs(State::Running, None, MAX_SHOWN_RUNNING),
             failed: self.store.last_failed(MAX_SCANNED_JOBS).into_iter().map(Into::into).collect(),
             delayed: self.jobs(State::Delayed, None, MAX_SCANNED_JOBS),

@@ -50,6 +50,10 @@ pub struct ReplicaReport {
     pub has_copy: bool,
     /// Why its copy does not take part.
     pub fault: Option<String>,
+    /// What is slow about its disk.
+    pub slow_disk: Option<String>,
+    /// The path of a copy that it has set aside, because the other founders have lost some of its changes.
+    pub diverged: Option<String>,
     /// Set if the node leads, and a majority follows it.
     pub leader: Option<LeaderReport>,
     /// Which copies the node waits for, if it is elected and no majority follows it.

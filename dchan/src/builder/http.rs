@@ -1,4 +1,5 @@
 use dchan_core::{Addr, tls::Tls};
+use std::num::NonZeroUsize;
 
 use super::{Builder, addrs::parse};
 use crate::{
@@ -12,6 +13,7 @@ pub(super) struct HttpSettings {
     addr: Option<String>,
     token: Option<Result<Token, &'static str>>,
     is_behind_proxy: bool,
+    connections: Option<NonZeroUsize>,
 }
 
 /// The settings of an HTTP server that has not started yet.
@@ -21,6 +23,7 @@ pub(super) struct ServerToStart {
     tls: Option<Tls>,
     cluster: String,
     auth: Option<Auth>,
+    connections: Option<usize>,
 }
 
 impl Builder {
@@ -32,6 +35,7 @@ impl Builder {
     /// | Path | Response |
     /// |---|---|
     /// | `/live`, `/ready` | Status 200 or 503, with the [health](dchan_core::Node::health) as text. A node that is waiting for other nodes at startup is live. |
+    /// | `/ready/replica` | Like `/ready`, but a founder also waits until its replica of the queues has caught up. |
     /// | `/metrics` | The [metrics](dchan_core::Node::metrics) in the Prometheus format, at most one second old. |
     /// | `/` | A page that shows the state of the cluster and can modify its queues. |
     /// | `/queues/…`, `/channels/…`, `/calls/…`, `/openapi.json` | The API, which needs a [token](Self::http_token). |
@@ -62,6 +66,15 @@ impl Builder {
         self
     }
 
+    /// Sets how many requests and event streams the [HTTP server](Self::http) serves at a time. Further ones get the
+    /// status 503. The default is 4,096, or a quarter of the process's limit of open files if that is less.
+    ///
+    /// Each takes up to about 1 MiB of memory. Up to 256 more connections may be idle.
+    pub fn http_connections(mut self, most: NonZeroUsize) -> Self {
+        self.http.connections = Some(most);
+        self
+    }
+
     /// Validates the address of the HTTP server and returns the server's settings.
     pub(super) fn http_server(&self) -> Result<ServerToStart, StartError> {
         let at = self.http.addr.as_deref().map(|addr| parse("http", addr)).transpose()?;
@@ -74,7 +87,13 @@ impl Builder {
             self.http.token.or(is_behind_proxy.then_some(Err("a server behind a proxy needs one")));
         let token = token.transpose().map_err(|reason| StartError::HttpToken { reason })?;
         let auth = token.map(|token| Auth { token, is_behind_proxy });
-        Ok(ServerToStart { at, tls, cluster: self.config.cluster_name.clone(), auth })
+        Ok(ServerToStart {
+            at,
+            tls,
+            cluster: self.config.cluster_name.clone(),
+            auth,
+            connections: self.http.connections.map(usize::from),
+        })
     }
 }
 
@@ -86,7 +105,8 @@ impl ServerToStart {
         starting: impl Future<Output = Result<Node, StartError>>,
     ) -> Result<Node, StartError> {
         let Some(at) = self.at else { return starting.await };
-        let server = Server::listen(&at, self.tls, self.cluster, self.auth).await?;
+        let server =
+            Server::listen(&at, self.tls, self.cluster, self.auth, self.connections).await?;
         let stop_if_dropped = server.stop_if_dropped();
         match starting.await {
             Ok(node) => {

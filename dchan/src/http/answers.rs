@@ -10,12 +10,13 @@ use http_body_util::{
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::{Body, Frame, Incoming},
-    header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE},
+    header::{ALLOW, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use tokio::time::timeout;
 
 use super::{
     api::Api,
+    connections::Exchange,
     guard::{Access, Refusal, is_json},
     page,
     site::Site,
@@ -30,23 +31,35 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 pub(super) const WRONG_METHOD: &str = "expected another method";
+pub(super) const OVERLOADED: &str =
+    "this node has too many open requests: see `--http-connections`";
 const TEXT: &str = "text/plain; charset=utf-8";
 /// The version of the format is required.
 const METRICS: &str = "text/plain; version=0.0.4";
 
 impl Site {
     /// Answers a request on a connection with this `access`.
-    pub(super) async fn answer(&self, request: Request<Incoming>, access: &Access) -> Answer {
+    pub(super) async fn answer(
+        &self,
+        request: Request<Incoming>,
+        access: &Access,
+        exchange: &Exchange,
+    ) -> Answer {
         let proxy = self.api.auth.filter(|it| it.is_behind_proxy).map(|it| Access::Proxy(it.token));
-        let mut answer = self.route(request, proxy.as_ref().unwrap_or(access)).await;
+        let mut answer = self.route(request, proxy.as_ref().unwrap_or(access), exchange).await;
         page::forbid_other_uses(answer.headers_mut());
         answer
     }
 
-    async fn route(&self, request: Request<Incoming>, access: &Access) -> Answer {
+    async fn route(
+        &self,
+        request: Request<Incoming>,
+        access: &Access,
+        exchange: &Exchange,
+    ) -> Answer {
         let path = request.uri().path().to_owned();
         if Api::serves(&path) {
-            return self.api.answer(request, access).await;
+            return self.api.answer(request, access, exchange).await;
         }
         let allowed =
             if path == "/act" { &[Method::POST][..] } else { &[Method::GET, Method::HEAD] };
@@ -56,12 +69,16 @@ impl Site {
         let headers = request.headers();
         match &*path {
             "/live" | "/ready" => self.probe(&path),
+            "/ready/replica" => self.probe_replica().await,
             "/metrics" => self.metrics().map_or_else(starting, |text| ok(METRICS, text)),
             "/" | "/events" | "/act" if access.lacks_password(headers) => ask_for_password(),
             "/" => access.check_host(headers).map_or_else(forbidden, |()| page::page()),
-            "/events" => access.check_origin(headers).map_or_else(forbidden, |()| self.stream()),
+            "/events" => access.check_origin(headers).map_or_else(forbidden, |()| {
+                if exchange.admit() { self.stream() } else { overloaded() }
+            }),
             "/act" => match access.check_origin(headers) {
-                Ok(()) => self.act(request).await,
+                Ok(()) if exchange.admit() => self.act(request).await,
+                Ok(()) => overloaded(),
                 Err(refusal) => forbidden(refusal),
             },
             _ => text(StatusCode::NOT_FOUND, "expected /live, /ready, /metrics or /"),
@@ -73,6 +90,18 @@ impl Site {
         let (live, ready, health) = self.health();
         let is_fine = if path == "/live" { live } else { ready };
         text(if is_fine { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, health)
+    }
+
+    /// Like `/ready`, but also waits for this node's replica of the queues.
+    async fn probe_replica(&self) -> Answer {
+        let (_, ready, health) = self.health();
+        if !ready {
+            return text(StatusCode::SERVICE_UNAVAILABLE, health);
+        }
+        match self.api.why_replica_lags().await {
+            Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}")),
+            None => text(StatusCode::OK, health),
+        }
     }
 
     /// One snapshot after the other, without an end.
@@ -137,7 +166,11 @@ pub(super) fn whole(status: StatusCode, kind: &'static str, body: impl Into<Byte
 /// Returns a response with server-sent events, which are encoded already.
 pub(super) fn event_stream(events: impl Stream<Item = Bytes> + Send + 'static) -> Answer {
     let frames = events.map(|event| Ok(Frame::data(event)));
-    answer(StatusCode::OK, "text/event-stream", StreamBody::new(frames).boxed_unsync())
+    let mut answer =
+        answer(StatusCode::OK, "text/event-stream", StreamBody::new(frames).boxed_unsync());
+    // nginx would hold the events back until its buffer is full.
+    answer.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    answer
 }
 
 fn ask_for_password() -> Answer {
@@ -155,6 +188,16 @@ fn text(status: StatusCode, text: impl Into<Bytes>) -> Answer {
 
 fn forbidden(refusal: Refusal) -> Answer {
     text(StatusCode::FORBIDDEN, refusal)
+}
+
+fn overloaded() -> Answer {
+    retry_later(text(StatusCode::SERVICE_UNAVAILABLE, OVERLOADED))
+}
+
+/// Tells the client to repeat its request in a second.
+pub(super) fn retry_later(mut answer: Answer) -> Answer {
+    answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    answer
 }
 
 fn starting() -> Answer {

@@ -2,6 +2,7 @@
 
 mod answers;
 mod api;
+mod connections;
 mod events;
 mod guard;
 mod page;

@@ -15,7 +15,7 @@ const PAGE: &str = include_str!("page.html");
 /// Markup in the name of a job could do nothing, even if the page did not show it as text.
 const POLICY: &str = "default-src 'none'; \
     script-src 'sha256-o0y4A2chvP6KPrLGhHRUjzMGe95WTZczPzOO2lu7QNQ='; \
-    style-src 'sha256-pNHYBev4m5mgzTQuBziEHINVD7SXUUE+39tN0jT3zOY='; \
+    style-src 'sha256-GQIkSQoSO1+yCkygpC4s0o00lmp9RHt4yCUFxEzw2B4='; \
     img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 

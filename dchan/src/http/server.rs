@@ -1,5 +1,11 @@
 use std::{
-    collections::VecDeque, convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration,
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
 };
 
 use dchan_core::{
@@ -7,13 +13,16 @@ use dchan_core::{
     tls::{Tls, identity_of},
 };
 use futures::stream;
-use hyper::{server::conn::http1, service::service_fn};
+use hyper::{
+    body::{Body, Frame, SizeHint},
+    server::conn::http1,
+    service::service_fn,
+};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    task::{AbortHandle, JoinSet},
     time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
@@ -21,13 +30,19 @@ use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
 };
-use tracing::{debug, warn};
+use tracing::warn;
 
-use super::{Auth, Backend, guard::Access, site::Site, socket::TimedWrites};
+use super::{
+    Auth, Backend,
+    connections::{Connection, Connections, Exchange},
+    guard::Access,
+    site::Site,
+    socket::TimedWrites,
+};
 use crate::{StartError, overview::Overview};
 
-/// The maximum number of concurrent connections.
-const MAX_CONNECTIONS: usize = 256;
+/// How long a client may go on sending a body that is not read. It could not read the response if the socket closed.
+const LINGER: Duration = Duration::from_secs(5);
 /// How long a client may take for a TLS handshake, for the head of a request, and until it sends the next one.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest head of a request in bytes. Browsers send the cookies of all servers on the machine.
@@ -60,6 +75,7 @@ impl Server {
         tls: Option<Tls>,
         cluster: String,
         auth: Option<Auth>,
+        connections: Option<usize>,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Http { addr: at.clone(), source };
         let listener = TcpListener::bind(at.as_str()).await.map_err(failed)?;
@@ -71,7 +87,7 @@ impl Server {
             warn!(%addr, "the HTTP API refuses all requests: beyond loopback it needs a certificate, or a declared proxy");
         }
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        tasks.spawn(run(listener, site.clone(), stop.clone()));
+        tasks.spawn(run(listener, site.clone(), Connections::new(connections), stop.clone()));
         tasks.close();
         Ok(Self { addr, site, stop, tasks })
     }
@@ -107,8 +123,12 @@ impl Server {
 }
 
 /// Accepts connections until the server or its node is stopped.
-async fn run(listener: TcpListener, site: Arc<Site>, stop: CancellationToken) {
-    let mut connections = Connections::default();
+async fn run(
+    listener: TcpListener,
+    site: Arc<Site>,
+    mut connections: Connections,
+    stop: CancellationToken,
+) {
     tokio::select! {
         () = accept(&listener, &site, &mut connections) => {}
         () = stop.cancelled() => {}
@@ -125,7 +145,7 @@ async fn accept(listener: &TcpListener, site: &Arc<Site>, connections: &mut Conn
         match listener.accept().await {
             Ok((socket, _)) => {
                 has_failed = false;
-                connections.add(serve(site.clone(), socket));
+                connections.add(|connection| serve(site.clone(), socket, connection));
             }
             Err(error) => {
                 if !has_failed {
@@ -146,47 +166,20 @@ async fn node_stopped(site: &Site) {
     }
 }
 
-/// The open connections.
-#[derive(Default)]
-struct Connections {
-    tasks: JoinSet<()>,
-    /// The oldest first.
-    open: VecDeque<AbortHandle>,
-}
-
-impl Connections {
-    /// Serves a connection. If there are too many, the oldest one is closed for it: so a probe gets through whatever
-    /// others do, and a browser connects again.
-    fn add(&mut self, serving: impl Future<Output = io::Result<()>> + Send + 'static) {
-        while self.tasks.try_join_next().is_some() {}
-        self.open.retain(|connection| !connection.is_finished());
-        if self.open.len() >= MAX_CONNECTIONS
-            && let Some(oldest) = self.open.pop_front()
-        {
-            oldest.abort();
-        }
-        self.open.push_back(self.tasks.spawn(async {
-            if let Err(error) = serving.await {
-                debug!(%error, "HTTP connection ended");
-            }
-        }));
-    }
-}
-
 /// Serves a connection to its end: with TLS if the client begins with that and the node has certificates.
-async fn serve(site: Arc<Site>, socket: TcpStream) -> io::Result<()> {
+async fn serve(site: Arc<Site>, socket: TcpStream, connection: Arc<Connection>) -> io::Result<()> {
     SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER)?;
     socket.set_nodelay(true)?;
     let Some(tls) = site.tls.clone() else {
         let access = site.access_without_tls();
-        return answer_requests(site, TimedWrites::new(socket), access).await;
+        return answer_requests(site, TimedWrites::new(socket), access, connection).await;
     };
     let mut first = [0];
     timeout(HEAD_TIMEOUT, socket.peek(&mut first)).await??;
     let socket = TimedWrites::new(socket);
     if first != [TLS_HANDSHAKE] {
         let access = site.access_without_tls();
-        return answer_requests(site, socket, access).await;
+        return answer_requests(site, socket, access, connection).await;
     }
     let config =
         if site.api.auth.is_some() { tls.open_server(PROTOCOL) } else { tls.server(PROTOCOL) };
@@ -194,20 +187,51 @@ async fn serve(site: Arc<Site>, socket: TcpStream) -> io::Result<()> {
     let socket = timeout(HEAD_TIMEOUT, accepting).await??;
     let client = socket.get_ref().1.peer_certificates().and_then(identity_of);
     let access = Access::of_client(tls, client.as_ref(), &site.cluster);
-    answer_requests(site, socket, access).await
+    answer_requests(site, socket, access, connection).await
 }
 
 /// Answers the requests of a connection.
 async fn answer_requests(
     site: Arc<Site>,
-    socket: impl AsyncRead + AsyncWrite + Send + Unpin,
+    mut socket: impl AsyncRead + AsyncWrite + Send + Unpin,
     access: Access,
+    connection: Arc<Connection>,
 ) -> io::Result<()> {
-    let answer =
-        service_fn(async |request| Ok::<_, Infallible>(site.answer(request, &access).await));
+    let answer = service_fn(async |request| {
+        let exchange = Exchange(connection.clone());
+        let answer = site.answer(request, &access, &exchange).await;
+        Ok::<_, Infallible>(answer.map(|body| Keeping { body, _kept: exchange }))
+    });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(MAX_HEAD_SIZE);
-    http.serve_connection(TokioIo::new(socket), answer).await.map_err(io::Error::other)
+    http.serve_connection(TokioIo::new(&mut socket), answer).await.map_err(io::Error::other)?;
+    timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await?.map(drop)
+}
+
+/// The body of a response, with which its exchange ends.
+struct Keeping<B> {
+    body: B,
+    _kept: Exchange,
+}
+
+impl<B: Body + Unpin> Body for Keeping<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
 }
 
 #[cfg(test)]
@@ -223,12 +247,12 @@ mod tests {
     async fn ask(request: &str) -> String {
         let site = Arc::new(Site::new(([127, 0, 0, 1], 1).into(), None, "dchan".into(), None));
         let (mut client, server) = duplex(1 << 20);
-        let serving = tokio::spawn(answer_requests(site, server, Access::Machine));
+        let mut connections = Connections::new(None);
+        connections.add(|connection| answer_requests(site, server, Access::Machine, connection));
         client.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         client.read_to_string(&mut answer).await.unwrap();
-        // An error, if the client was cut off.
-        let _ended = serving.await.unwrap();
+        connections.tasks.join_next().await.unwrap().unwrap();
         answer
     }
 

@@ -13,7 +13,7 @@ use dchan_report::report::{CopyReport, PositionalReport, Report, SeenQueue, Stal
 use futures::future::join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
     losses::Losses,
@@ -33,6 +33,9 @@ pub(super) const OVERVIEW: u8 = 17;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const SAMPLES_PER_MINUTE: u32 = 6;
 
+/// How long a report waits for the excerpts of jobs.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// What is asked. Fields may be added.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Question {}
@@ -42,6 +45,8 @@ struct Observer {
     node: Node,
     recorder: Mutex<Recorder>,
     losses: Losses,
+    /// Held while excerpts are read, so that a disk that hangs takes only one thread.
+    reading: Arc<tokio::sync::Mutex<()>>,
     #[cfg_attr(not(feature = "queue"), expect(dead_code, reason = "there are none"))]
     queues: Queues,
 }
@@ -52,6 +57,7 @@ pub(crate) fn offer(node: &Node, queues: Queues) -> Result<(), OpenError> {
         node: node.that_lets_stop(),
         recorder: Mutex::new(Recorder::new(Instant::now())),
         losses: Losses::default(),
+        reading: Arc::default(),
         queues,
     });
     tokio::spawn(environment::task(observer.clone().observe()));
@@ -60,7 +66,7 @@ pub(crate) fn offer(node: &Node, queues: Queues) -> Result<(), OpenError> {
         let observer = observer.upgrade();
         async move {
             match observer {
-                Some(observer) => observer.report(),
+                Some(observer) => observer.report().await,
                 None => Report::default(),
             }
         }
@@ -73,8 +79,8 @@ pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Rep
 }
 
 impl Observer {
-    fn report(&self) -> Report {
-        let seen = self.see(true);
+    async fn report(self: Arc<Self>) -> Report {
+        let seen = self.see(self.detailed_queues().await);
         let report = self.recorder.lock().report(Instant::now(), seen);
         let (losses, wall_clock) = (self.losses.report(), dchan_report::report::wall_clock());
         Report {
@@ -148,7 +154,7 @@ impl Observer {
         let begin = Instant::now();
         for step in 1.. {
             sleep_until(begin + SAMPLE_INTERVAL * step).await;
-            let (seen, now) = (self.see(false), Instant::now());
+            let (seen, now) = (self.see(self.queues(false)), Instant::now());
             let mut recorder = self.recorder.lock();
             if step % SAMPLES_PER_MINUTE == 0 {
                 recorder.end_minute(now, seen);
@@ -158,15 +164,32 @@ impl Observer {
         }
     }
 
-    /// `details`: with what only those want who look.
-    fn see(&self, details: bool) -> Seen {
+    /// Returns the queues with excerpts of their jobs, which come from the disk. If that is slow, it returns only counts.
+    async fn detailed_queues(self: &Arc<Self>) -> Vec<SeenQueue> {
+        let counted = self.queues(false);
+        if counted.is_empty() {
+            return counted;
+        }
+        let reading = async {
+            let turn = self.reading.clone().lock_owned().await;
+            let this = self.clone();
+            let read = move || {
+                let _turn = turn;
+                this.queues(true)
+            };
+            environment::spawn_reading(read).await.ok()
+        };
+        timeout(READ_TIMEOUT, reading).await.ok().flatten().unwrap_or(counted)
+    }
+
+    fn see(&self, queues: Vec<SeenQueue>) -> Seen {
         let (metrics, activity) = (self.node.metrics(), self.node.activity());
         Seen {
             metrics,
             outages: outages(&self.node),
             detours: detours(&self.node),
             activity,
-            queues: self.queues(details),
+            queues,
         }
     }
 

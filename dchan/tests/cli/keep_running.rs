@@ -70,14 +70,15 @@ fn outcomes_settle_their_jobs_and_wrong_answers_settle_none() {
         '"snooze"1') say snooze ',"seconds":3600';;
         '"fail"1') say fail ',"reason":"busy"';;
         '"odd"1') say perhaps;;
-        '"twice"1') echo "{'id': '$id', 'outcome': 'refuse'}"; say done; say refuse;;
+        '"twice"1') printf 50%%; say done; say refuse;;
         *) say done;;
     esac; done"#;
     let worker = worker(&cluster, &[], script);
     let states = || each(&json(&cluster, "jobs q --json"), "state");
     until("two jobs are left", || states() == json!(["Failed", "Delayed"]));
     assert_eq!(each(&json(&cluster, "jobs q --json"), "attempts"), json!([1, 0]));
-    for said in ["has failed: busy", "expected the outcome", "which is no answer", "answered twice"]
+    for said in
+        ["has failed: busy", "expected the outcome", "which is no proper answer", "answered twice"]
     {
         until(said, || worker.stderr().contains(said));
     }

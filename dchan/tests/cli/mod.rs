@@ -50,6 +50,7 @@ mod queues;
 mod replicated;
 mod secure;
 mod stopping;
+mod timeouts;
 mod top;
 mod upgrade;
 mod usage;

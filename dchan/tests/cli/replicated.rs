@@ -327,3 +327,22 @@ fn a_change_of_founders_that_the_queues_cannot_follow_is_not_reported_as_done() 
     assert!(removed.code == 7 && removed.err.contains("have not moved to them yet"), "{removed:?}");
     assert!(ok(&cluster, "founders", "").out.contains("former founder, still needed"));
 }
+
+#[test]
+fn as_many_jobs_are_listed_as_are_asked_for() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --replicated", &"a\n".repeat(1500));
+    assert_eq!(json(&cluster, "jobs q --json --count 1200").as_array().unwrap().len(), 1200);
+}
+
+#[test]
+fn options_that_can_hardly_be_meant_get_a_warning() {
+    let (cluster, _node) = one();
+    for (args, warning) in [
+        ("push q --replicated --unique=", "the unique key is empty"),
+        ("push q --replicated --after 1h --expires-after 1m", "expires before its delay ends"),
+    ] {
+        let ended = ok(&cluster, args, "a\n");
+        assert!(ended.err.contains(warning), "{ended:?}");
+    }
+}

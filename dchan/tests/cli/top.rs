@@ -155,7 +155,7 @@ fn jobs_on_a_stopped_keeper_are_shown_until_they_are_forgotten() {
     let rows: Value = serde_json::from_str(&output(&cluster, &["jobs", "--json"], 0)).unwrap();
     assert!(rows[0]["out_of_reach"] == true && rows[0]["waiting"] == 3, "{rows}");
     let mut listing = cluster.run(&["jobs", "q"], Stdio::null(), Stdio::null());
-    listing.ends_with(1);
+    listing.ends_with(4);
     assert!(
         listing.stderr().contains("only on nodes that are out of reach"),
         "{}",

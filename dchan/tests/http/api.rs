@@ -402,3 +402,65 @@ async fn beyond_loopback_the_api_needs_tls_and_the_token_does_not_open_the_page(
     }
     served.node.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listener_outlasts_idle_connections_and_further_requests_are_told_to_wait() {
+    let one = std::num::NonZeroUsize::MIN;
+    let served =
+        Served::with(|it| it.http("127.0.0.1:0").http_token(TOKEN).http_connections(one)).await;
+    let mut listener = send(served.at, "GET /channels/c/events", &[HOST, BEARER], "");
+    let head = block_in_place(|| read_head(&mut listener));
+    assert_eq!((head.status, head.header("x-accel-buffering")), (200, Some("no")));
+    let _idle: Vec<_> = (0..300).map(|_| TcpStream::connect(served.at).unwrap()).collect();
+    let refused = served.ask("POST /queues/q/jobs", &[BEARER, JSON], "1");
+    assert_eq!((refused.status, refused.header("retry-after")), (503, Some("1")));
+    assert_eq!(served.ask("GET /ready", &[], "").status, 200);
+
+    let sender = served.node.sender::<u32>("c").await.unwrap();
+    sender.broadcast(4711).await.unwrap();
+    let mut lines = listener.lines();
+    assert!(block_in_place(|| lines.any(|line| line.unwrap().contains("4711"))));
+    drop(lines);
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn usual_forms_are_accepted_and_doubtful_ones_get_a_warning() {
+    let served = Served::start().await;
+    let (status, pushed) =
+        served.json("POST /queues/q/jobs/?after=PT5M&unique=k&replace=True", "1");
+    assert_eq!((status, pushed.get("warning")), (201, None));
+    let request = format!("HEAD /queues/q/jobs/{}", pushed["id"].as_str().unwrap());
+    let head = block_in_place(|| read_head(&mut send(served.at, &request, &[HOST, BEARER], "")));
+    assert_eq!(head.status, 200);
+    for (query, warning) in [("unique=", "is empty"), ("after=1h&expires-after=1m", "never runs")] {
+        let pushed = served.json(&format!("POST /queues/q/jobs?{query}"), "1").1;
+        assert!(pushed["warning"].as_str().unwrap().contains(warning), "{pushed}");
+    }
+    let keyed =
+        served.ask("POST /channels/c/broadcast", &[BEARER, JSON, "idempotency-key: a"], "1");
+    assert!(keyed.header("dchan-warning").unwrap().contains("has no effect"));
+    let zipped = served.ask("POST /queues/q/jobs", &[BEARER, JSON, "content-encoding: gzip"], "1");
+    assert_refused(parsed(&zipped), 415, "gzip");
+    // This client sends the whole body before it reads.
+    assert_refused(served.json("POST /queues/q/jobs", &"1".repeat(32 << 20)), 413, "more than");
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_probe_for_the_replica_fails_while_the_founder_has_no_copy() {
+    let served = Served::start().await;
+    assert_eq!(served.ask("GET /ready/replica", &[], "").status, 200);
+    assert_eq!(served.json("POST /queues/q/jobs", "1").0, 201);
+    until("it has its copy", || served.ask("GET /ready/replica", &[], "").status == 200).await;
+    let Served { node, _dir: dir, .. } = served;
+    node.shutdown().await.unwrap();
+
+    std::fs::remove_file(dir.path().join("replicated/copy/mark")).unwrap();
+    let served =
+        Served::with(|_| Node::builder("127.0.0.1:0").data_dir(dir.path()).http("127.0.0.1:0"))
+            .await;
+    until("it is ready", || served.ask("GET /ready", &[], "").status == 200).await;
+    assert_eq!(served.ask("GET /ready/replica", &[], "").status, 503);
+    served.node.shutdown().await.unwrap();
+}

@@ -12,7 +12,8 @@ const MANY: usize = 300;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_probe_gets_through_whatever_others_hold_open() {
-    let node = Node::builder("127.0.0.1:0").http("127.0.0.1:0").start().await.unwrap();
+    let builder = Node::builder("127.0.0.1:0").http("127.0.0.1:0");
+    let node = builder.http_connections(std::num::NonZeroUsize::MIN).start().await.unwrap();
     let at = node.http_addr().unwrap();
     let mut idle: Vec<_> = (0..MANY).map(|_| TcpStream::connect(at).unwrap()).collect();
     assert_eq!(get(at, "/ready").status, 200);

@@ -88,6 +88,7 @@ goals! {
     "replicated: damaged copy set aside": Event::CopyGivenUp(Disposal::SetAsideAsDamaged),
     "replicated: copy of a former founder deleted": Event::CopyGivenUp(Disposal::Deleted),
     "replicated: files lost once all copies are in step": Event::Operated("in step", _),
+    "replicated: goes on with slow disks": Event::Operated("went on", _),
     "task: snoozed": Event::Task(TaskEvent::Ended(_, TaskEnding::Snoozed)),
     "task: stopped": Event::Task(TaskEvent::Ended(_, TaskEnding::Stopped)),
     "task: cancelled while running": Event::Task(TaskEvent::Cancelled(_, JobStatus::Running)),

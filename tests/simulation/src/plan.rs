@@ -85,7 +85,13 @@ switches! {
         /// The disk has no more free space than the reserve of its queues.
         DiskLow,
         DiskStall,
-        DiskLost,
+/// Each write takes from 0.3 to 2 s, on one founder or on all.
+SlowDisk,
+/// Reads do not complete for a while.
+ReadsHang,
+/// A follower's replica of the queues is put back as it was some seconds ago.
+Rollback,
+DiskLost,
         Damage,
         ClockJump,
         /// An operator adds, removes or replaces a random founder.
@@ -238,7 +244,8 @@ impl Plan {
         let share = pick(&[0.0, 0.1, 0.25, 0.5, 0.9]);
         let mut faults: Vec<_> = FaultKind::ALL.iter().copied().filter(|_| chance(share)).collect();
         // Only the model of replicated queues knows what a recovery may lose.
-        faults.retain(|kind| *kind != FaultKind::Disaster);
+        // A rollback loses jobs if any other fault meets it.
+        faults.retain(|kind| !matches!(kind, FaultKind::Disaster | FaultKind::Rollback));
         faults.extend(chance(0.3).then_some(FaultKind::Kill));
         let founders = pick(&[1, 3, 3]);
         let machines = (0..fastrand::usize(3..=5)).map(|at| MachinePlan::draw(at, founders));
@@ -347,13 +354,13 @@ impl Plan {
         self.founders = pick(&[1, 3, 3, 3, 3, 3]);
         let of_processes = [Kill, Kill, Shutdown, Shutdown, Freeze, Freeze, PowerLoss, Blackout];
         let of_network = [Partition, Partition, LeaderCutOff, OneWay, HalfOpen, Cut, Flaky];
-        let of_machines = [DiskFull, DiskLow, DiskStall, ClockJump];
+        let of_machines = [DiskFull, DiskLow, DiskStall, SlowDisk, ReadsHang, ClockJump];
         let share = pick(&[0.15, 0.3, 0.7]);
         let faults = of_processes.into_iter().chain(of_network).chain(of_machines);
         self.faults = faults.filter(|_| chance(share)).collect();
         (self.active, self.fault_gap) =
             (Duration::from_secs(fastrand::u64(10..=30)), pick(&[1500, 4000, 12_000]));
-        match fastrand::u8(..12) {
+        match fastrand::u8(..14) {
             0..3 => {
                 self.faults.extend([FounderChange, FounderChange]);
                 self.faults.push(pick(&[Partition, Partition, CopyDamage, DiskLost]));
@@ -365,7 +372,15 @@ impl Plan {
                 self.faults.push(Disaster);
                 (self.founders, self.fault_gap) = (3, 12_000);
             }
-            7 => self.faults.push(pick(&[Kill, Shutdown, Freeze, Blackout])),
+            7 => self.faults.extend([pick(&[Kill, Shutdown, Freeze, Blackout]), PowerLoss]),
+            8..10 => {
+                // The fault checks how soon the queues go on, so nothing else may hold them up.
+                self.features.retain(|it| !matches!(it, PoisonJobs | Floods | LargeMessages));
+                self.faults = vec![pick(&[SlowDisk, SlowDisk, SlowDisk, Rollback])];
+                self.founders = 3;
+                self.fault_gap = 4000;
+                self.active = Duration::from_secs(30);
+            }
             _ => {
                 // Leaders change, and little else happens that would excuse a repeat.
                 self.features.retain(|it| !matches!(it, PoisonJobs | Feature::Pauses));
@@ -399,7 +414,7 @@ impl Plan {
         self.tasks = chance(0.5).then(|| TaskPlan {
             at_once: pick(&[None, None, Some(1), Some(2), Some(3)]),
             per_group: pick(&[None, Some(1), Some(1), Some(2)]),
-            rate: pick(&[None, None, Some(8)]),
+            rate: pick(&[None, None, None, Some(8), Some(2), Some(1)]),
         });
     }
 
@@ -484,9 +499,7 @@ impl Plan {
     pub(crate) fn configure_raft(&self, config: &mut RaftConfig) {
         config.times = dchan::raft::Times::for_round_trip(Duration::from_millis(150));
         config.times.removal_after = self.lease();
-        if self.clock == Clock::Virtual {
-            config.writes = dchan::raft::Writes::Inline;
-        }
+
         if self.has(Feature::LowLimits) {
             let limits = &mut config.limits;
             (limits.log_entries, limits.kept_entries, limits.snapshot_chunk) = (30, 5, 1 << 10);

@@ -23,6 +23,7 @@ pub(crate) async fn play(world: Arc<World>) -> Result<(), String> {
     for machine in &world.machines {
         world.simulator.spawn(supervise(world.clone(), machine.clone()));
     }
+    world.simulator.spawn(world.clone().watch_space());
     wait_until(|| started(&world).map(drop)).await?;
     faults::inject(world.clone()).await;
     sleep_until(world.calm_at()).await;

@@ -343,6 +343,11 @@ impl Core {
         self.activity.ignore_times();
     }
 
+    /// How many jobs the worker holds at most.
+    pub(crate) fn slots(&self) -> u64 {
+        self.window.capacity().messages
+    }
+
     /// How many jobs wait for the application, or are processed by it.
     pub(crate) fn jobs_in_hand(&self) -> u64 {
         self.lanes.values().map(|lane| lane.work.open).sum()

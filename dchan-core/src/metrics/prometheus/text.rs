@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use crate::metrics::{Durations, Histogram};
+use crate::{
+    id::printable,
+    metrics::{Durations, Histogram},
+};
 
 /// The type of a metric family.
 #[derive(Clone, Copy)]
@@ -97,6 +100,7 @@ impl Text {
 
 /// Escapes a text as the format requires. In labels, quotes are escaped, too.
 fn escaped(text: &str, label: bool) -> String {
+    let text = if label { printable(text) } else { text.into() };
     let mut escaped = text.replace('\\', "\\\\").replace('\n', "\\n");
     if label {
         escaped = escaped.replace('"', "\\\"");

@@ -83,6 +83,13 @@ impl Text {
         self.values(&member, ("dchan_replica_has_leader", Gauge, help), |r| u8::from(r.has_leader));
         let help = "1 if this node's copy of the replicated queues has a fault, otherwise 0.";
         self.values(&member, ("dchan_replica_fault", Gauge, help), |r| u8::from(r.fault.is_some()));
+        let help =
+            "1 if the disk under this node's copy has been slow for some seconds, otherwise 0.";
+        self.values(&member, ("dchan_replica_slow_disk", Gauge, help), |r| {
+            u8::from(r.slow_disk.is_some())
+        });
+        let help = "Time until an entry of the replicated queues was fsynced on this node.";
+        self.histograms(&member, ("dchan_replica_write_seconds", help), |r| Some(&r.writes));
         let leader = replica.and_then(|replica| replica.leader.as_ref());
         let led = Vec::from_iter(leader.map(|led| (Vec::new(), led)));
         let help = "1 if the replicated queues refuse pushes for lack of disk space, otherwise 0.";

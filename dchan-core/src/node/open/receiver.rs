@@ -18,6 +18,7 @@ use crate::{
     channel::{HostNode, OpenError, RawReceiver, Receiver, Settings},
     inbox::Inbox,
     lane::Volume,
+    log::clamp_setting,
     node::{Inner, guard::NodeGuard, tap::TapHost},
 };
 
@@ -87,7 +88,7 @@ impl<T> OpenReceiver<T> {
     /// The value is clamped to the range 1 to 100,000. The default is 65,536. Regardless of this limit, each sending
     /// node can always have one message here.
     pub fn capacity(mut self, messages: usize) -> Self {
-        self.options.capacity.messages = messages.max(1) as u64;
+        self.options.capacity.messages = clamp_setting("capacity", messages, 1..=usize::MAX) as u64;
         self
     }
 
@@ -99,7 +100,7 @@ impl<T> OpenReceiver<T> {
     /// In the worst case, memory use is the sum of this limit, 64 KiB for each sending node, one larger message, and 2
     /// MiB for reassembling such messages.
     pub fn capacity_bytes(mut self, bytes: usize) -> Self {
-        self.options.capacity.bytes = bytes.max(1) as u64;
+        self.options.capacity.bytes = clamp_setting("capacity_bytes", bytes, 1..=usize::MAX) as u64;
         self
     }
 

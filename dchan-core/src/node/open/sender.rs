@@ -11,6 +11,7 @@ use crate::{
     base::retry::ExponentialBackoff,
     channel::{KeyOf, OpenError, Sender},
     lane::Key,
+    log::clamp_setting,
     node::guard::NodeGuard,
     router::{AttemptRules, Choice, Pick},
     wire::Flags,
@@ -115,7 +116,8 @@ impl<T> OpenSender<T> {
     ///
     /// All senders of a channel on one node must use the same value.
     pub fn attempts(mut self, attempts: u8) -> Self {
-        self.options.rules.attempts = Some(attempts.clamp(1, Flags::MAX_ATTEMPTS));
+        self.options.rules.attempts =
+            Some(clamp_setting("attempts", attempts, 1..=Flags::MAX_ATTEMPTS));
         self
     }
 

@@ -14,7 +14,7 @@ use super::{
     find::{ANSWER_TIMEOUT, MAX_JOBS_PER_REQUEST},
 };
 use crate::{
-    CallError, JobId, NodeId,
+    CallError, JobId, Namespace, NodeId,
     inbox::Ended,
     lane::JobOutcome,
     node::{
@@ -33,6 +33,20 @@ pub struct FencedOutcome {
     /// The [stamp](super::Loan::stamp) with which the job was lent.
     pub stamp: u64,
     nack: Option<NackReason>,
+}
+
+/// A [fenced](super::QueueSender::lend_fenced) job that a worker of this process has begun.
+#[derive(Clone, Debug)]
+pub struct BegunJob {
+    /// The name of its queue.
+    pub queue: Namespace,
+    /// The id of the job.
+    pub id: JobId,
+    /// The [stamp](super::Loan::stamp) with which the job was lent.
+    pub stamp: u64,
+    /// Its lane is lost or has no connection, so a leader may have lent it to another worker. Its handler has not been
+    /// told to stop.
+    pub is_orphan: bool,
 }
 
 /// A request to raise the fence, and then to report the state of jobs. Each job is named by its id and its stamp.
@@ -110,6 +124,31 @@ impl QueueHost<'_> {
     /// leader before it exits, because nobody can ask it afterwards.
     pub fn fenced_outcomes(self, most: usize) -> Vec<FencedOutcome> {
         self.0.inner().shared.fence.newest(most).into_iter().map(FencedOutcome::new).collect()
+    }
+
+    /// Returns the fenced jobs that this process's workers are processing.
+    pub fn begun_fenced(self) -> Vec<BegunJob> {
+        let shared = &self.0.inner().shared;
+        let cancelled = shared.fence.cancelled.borrow().clone();
+        let inboxes: Vec<_> = shared.inboxes.lock().values().cloned().collect();
+        let mut all = Vec::new();
+        for inbox in inboxes {
+            for (job, is_orphan) in inbox.read(|core| core.begun_fenced_jobs()) {
+                let is_orphan = is_orphan && !cancelled.contains(&(job.id, job.stamp));
+                all.push(BegunJob {
+                    queue: inbox.namespace.clone(),
+                    id: job.id,
+                    stamp: job.stamp,
+                    is_orphan,
+                });
+            }
+        }
+        all
+    }
+
+    /// Waits until a fenced job may have begun in this process since the last call. Only one task may call it.
+    pub async fn fenced_job_begun(self) {
+        self.0.inner().shared.fence.passed.notified().await;
     }
 
     async fn ask_fenced(

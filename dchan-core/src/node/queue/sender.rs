@@ -98,6 +98,11 @@ impl QueueSender {
         self.router.keep_place().await
     }
 
+    /// Asks each worker for slots. Returns whether all have lent some, or there is no choice among workers.
+    pub fn ask_all_for_places(&self) -> bool {
+        self.router.ask_all_for_places()
+    }
+
     /// Like [`send`](Self::send), but returns a handle to the job.
     ///
     /// `stamp` distinguishes the job from earlier and later jobs with the same id. `lost` is the handle from an earlier

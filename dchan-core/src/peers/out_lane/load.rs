@@ -7,11 +7,15 @@ use super::{Missing, OutLane};
 /// A cache of the lane's number of unsettled messages, plus one. 0 means that the lane has changed and must be read
 /// again. It saves each send from locking every lane.
 #[derive(Debug, Default)]
-pub(super) struct KnownLoad(AtomicU64);
+pub(super) struct KnownLoad {
+    load: AtomicU64,
+    /// The unsettled messages and the credit together, when the lane was last read.
+    slots: AtomicU64,
+}
 
 impl KnownLoad {
     pub(super) fn forget(&self) {
-        self.0.store(0, Relaxed);
+        self.load.store(0, Relaxed);
     }
 }
 
@@ -19,7 +23,12 @@ impl OutLane {
     /// How many messages are not settled. `None` if the lane has no credit for another one.
     #[inline]
     pub(crate) fn load(&self) -> Option<u64> {
-        self.known_load.0.load(Relaxed).checked_sub(1).or_else(|| self.count_load())
+        self.known_load.load.load(Relaxed).checked_sub(1).or_else(|| self.count_load())
+    }
+
+    /// How many messages the receiver has granted this lane at a time, as of the last [`load`](Self::load).
+    pub(crate) fn slots(&self) -> u64 {
+        self.known_load.slots.load(Relaxed)
     }
 
     #[cold]
@@ -27,8 +36,9 @@ impl OutLane {
         self.read(|out| {
             let has_credit = out.admission() != Err(Missing::Credit);
             let load = has_credit.then(|| out.lane.unsettled())?;
+            self.known_load.slots.store(load + out.lane.credit(), Relaxed);
             // Under the lock, so that no change comes in between.
-            self.known_load.0.store(load + 1, Relaxed);
+            self.known_load.load.store(load + 1, Relaxed);
             Some(load)
         })
     }
@@ -36,9 +46,9 @@ impl OutLane {
     /// Updates the [`load`](Self::load) after the lane was offered a message. The caller holds the lock of the lane.
     #[inline]
     pub(crate) fn on_offered(&self, has_accepted: bool) {
-        let known = self.known_load.0.load(Relaxed);
+        let known = self.known_load.load.load(Relaxed);
         if known > 0 {
-            self.known_load.0.store(if has_accepted { known + 1 } else { 0 }, Relaxed);
+            self.known_load.load.store(if has_accepted { known + 1 } else { 0 }, Relaxed);
         }
     }
 }

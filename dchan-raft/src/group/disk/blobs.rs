@@ -108,25 +108,33 @@ impl Place {
 /// Reads blobs whose places mostly ascend. Its user must keep their files from being collected.
 pub(crate) struct BlobReader {
     disk: Arc<Disk>,
-    /// The number of a file, an offset, and the bytes there.
-    window: (u32, usize, Vec<u8>),
+    window: Window,
+}
+
+/// The bytes at an offset of a file.
+#[derive(Default)]
+struct Window {
+    file: u32,
+    start: usize,
+    bytes: Vec<u8>,
 }
 
 impl BlobReader {
     pub(crate) fn new(disk: Arc<Disk>) -> Self {
-        Self { disk, window: (0, 0, Vec::new()) }
+        Self { disk, window: Window::default() }
     }
 
     /// Reads and verifies a blob.
     pub(crate) fn read(&mut self, place: Place) -> io::Result<&[u8]> {
         let (at, len) = (place.at as usize, place.len as usize);
-        let (file, start, bytes) = &self.window;
+        let Window { file, start, bytes } = &self.window;
         if *file != place.file || at < *start || at + len > start + bytes.len() {
             let file = self.disk.file(place.file)?;
             let ahead = (file.size() as usize).saturating_sub(at).min(BUFFER_LEN);
-            self.window = (place.file, at, self.disk.read(&file, at as u64, ahead.max(len))?);
+            let bytes = self.disk.read_ahead(&file, at as u64, len, ahead)?;
+            self.window = Window { file: place.file, start: at, bytes };
         }
-        let bytes = &self.window.2[at - self.window.1..][..len];
+        let bytes = &self.window.bytes[at - self.window.start..][..len];
         place.verify(bytes)?;
         Ok(bytes)
     }

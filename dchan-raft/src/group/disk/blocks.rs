@@ -7,7 +7,10 @@ use std::{io, sync::Arc};
 
 use dchan_core::internal::fs::File;
 
-use super::{Disk, failure::damaged};
+use super::{
+    Disk,
+    failure::{damaged, of_read},
+};
 
 const HEADER_LEN: usize = 8;
 const MAX_BLOCK: usize = 256 << 10;
@@ -117,11 +120,11 @@ impl BlockReader {
     fn read_block(&mut self) -> io::Result<()> {
         self.disk.check()?;
         let mut header = [0; HEADER_LEN];
-        self.file.read_at(&mut header, self.at)?;
+        self.file.read_at(&mut header, self.at).map_err(of_read)?;
         let header = u64::from_le_bytes(header);
         let (len, stored) = (header as u32 as usize, (header >> 32) as u32);
         let mut block = vec![0; len.min(MAX_BLOCK)];
-        self.file.read_at(&mut block, self.at + HEADER_LEN as u64)?;
+        self.file.read_at(&mut block, self.at + HEADER_LEN as u64).map_err(of_read)?;
         if block.len() != len || checksum(self.checksum, &block) != stored {
             return Err(damaged(format!("the checksum at {} does not match", self.at)));
         }

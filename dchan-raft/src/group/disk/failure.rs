@@ -1,12 +1,28 @@
-//! The three ways in which a copy can fail, and the I/O errors that stand for them.
+//! The ways in which a copy can fail, and the I/O errors that stand for them.
 
 use std::io;
+
+/// `EIO`, and on Linux `EBADMSG` and `EUCLEAN`. On Windows, `ERROR_CRC` and `ERROR_DATA_CHECKSUM_ERROR`.
+const UNREADABLE_CODES: &[i32] = match (cfg!(windows), cfg!(target_os = "linux")) {
+    (true, _) => &[23, 323],
+    (_, true) => &[5, 74, 117],
+    _ => &[5],
+};
+
+/// Marks the damage that the system has reported.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unreadable(String);
 
 /// The reason why a copy cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// Something that was stored is missing or has changed. The copy must be replaced.
     Damaged(String),
+    /// The disk has failed to read something. If it keeps failing, that is damage.
+    Unreadable(String),
+    /// The copy is intact, and has committed entries that the other members have lost.
+    Diverged,
     /// The copy is intact, but this program does not understand it.
     Unsupported(String),
     /// Anything else, such as a full disk. The copy is opened again later.
@@ -16,6 +32,7 @@ pub(crate) enum Failure {
 impl From<&io::Error> for Failure {
     fn from(error: &io::Error) -> Self {
         match error.kind() {
+            _ if is_unreadable(error) => Self::Unreadable(error.to_string()),
             _ if is_damage(error) => Self::Damaged(error.to_string()),
             io::ErrorKind::Unsupported => Self::Unsupported(error.to_string()),
             _ => Self::Transient(error.to_string()),
@@ -36,9 +53,32 @@ pub(crate) fn unsupported(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, reason.into())
 }
 
+/// Classifies the error of a read. File systems with checksums report damage as an error of the device.
+pub(crate) fn of_read(error: io::Error) -> io::Error {
+    match error.raw_os_error() {
+        Some(code) if UNREADABLE_CODES.contains(&code) => unreadable(error.to_string()),
+        _ => error,
+    }
+}
+
+fn unreadable(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, Unreadable(reason))
+}
+
+fn is_unreadable(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<Unreadable>())
+}
+
 /// Returns a function that adds the name of a file to an error.
 pub(crate) fn in_file(name: &str) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{name}: {error}"))
+    move |error| {
+        let reason = format!("{name}: {error}");
+        if is_unreadable(&error) {
+            unreadable(reason)
+        } else {
+            io::Error::new(error.kind(), reason)
+        }
+    }
 }
 
 /// Separates damage, as the inner error, from errors that say nothing about the files.

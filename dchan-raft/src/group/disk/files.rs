@@ -8,6 +8,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use dchan_core::internal::{
@@ -18,9 +19,10 @@ use parking_lot::Mutex;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    failure::{Failure, damaged, in_file},
+    failure::{Failure, damaged, in_file, is_damage, of_read},
     small_file::Fsync,
 };
+use crate::group::latency::Latency;
 
 /// The number of files that stay open for reading.
 const MAX_HANDLES: usize = 32;
@@ -31,6 +33,9 @@ pub(crate) struct Disk {
     pub(crate) fsync: Fsync,
     /// The size at which a file is full, in bytes.
     pub(crate) segment: u64,
+    /// The writes to the log, each until its fsync.
+    pub(crate) writes: Latency,
+    pub(crate) reads: Latency,
     table: Mutex<Table>,
     /// The free bytes at the last measurement, less those that were written since.
     free: AtomicU64,
@@ -76,6 +81,8 @@ impl Disk {
             path,
             fsync,
             segment: segment.clamp(1 << 10, 1 << 30),
+            writes: Latency::default(),
+            reads: Latency::default(),
             table: Mutex::default(),
             free: AtomicU64::new(u64::MAX),
             checkpoint_size: AtomicU64::new(0),
@@ -115,6 +122,36 @@ impl Disk {
         async move { job.await? }
     }
 
+    /// Like [`run`](Self::run), for a job that only reads, and takes a moment unless the disk hangs.
+    pub(crate) fn run_reads<T, F>(
+        self: &Arc<Self>,
+        job: F,
+    ) -> impl Future<Output = io::Result<T>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> io::Result<T> + Send + 'static,
+    {
+        let disk = self.clone();
+        let held = (self.jobs.token(), self.reads.begin());
+        let job = environment::spawn_reading(move || {
+            let _held = held;
+            disk.check().and_then(|()| job())
+        });
+        async move { job.await? }
+    }
+
+    /// Describes what has been slow for some seconds.
+    pub(crate) fn slowness(&self) -> Option<String> {
+        let seconds = |time: Duration| time.as_secs_f64();
+        if let Some(time) = self.reads.hanging() {
+            return Some(format!("a read has been hanging for {:.0} s", seconds(time)));
+        }
+        if let Some(time) = self.writes.hanging() {
+            return Some(format!("a write has been hanging for {:.0} s", seconds(time)));
+        }
+        Some(format!("each write takes about {:.1} s", seconds(self.writes.slow()?)))
+    }
+
     /// Fails if the copy has failed or is closed. Long jobs call this between their steps.
     pub(crate) fn check(&self) -> io::Result<()> {
         if self.stopped.is_cancelled() { Err(Self::stopped_error()) } else { Ok(()) }
@@ -126,8 +163,13 @@ impl Disk {
 
     /// Stops the copy because of an error. Only the first one counts.
     pub(crate) fn fail(&self, error: &io::Error) {
+        self.stop(error.into());
+    }
+
+    /// Stops the copy for this reason, unless it has stopped.
+    pub(crate) fn stop(&self, failure: Failure) {
         if !self.stopped.is_cancelled() {
-            self.failure.get_or_init(|| error.into());
+            self.failure.get_or_init(|| failure);
         }
         self.stopped.cancel();
     }
@@ -169,12 +211,27 @@ impl Disk {
         self.path.join(file.name())
     }
 
+    /// Reads `len` bytes of a file, and up to `ahead` bytes in all if those can be read too.
+    pub(crate) fn read_ahead(
+        &self,
+        file: &DataFile,
+        at: u64,
+        len: usize,
+        ahead: usize,
+    ) -> io::Result<Vec<u8>> {
+        match self.read(file, at, len.max(ahead)) {
+            Err(error) if is_damage(&error) && ahead > len => self.read(file, at, len),
+            read => read,
+        }
+    }
+
     /// Reads `len` bytes of a file.
     pub(crate) fn read(&self, file: &DataFile, at: u64, len: usize) -> io::Result<Vec<u8>> {
         self.check()?;
+        let _measurement = self.reads.begin();
         let mut bytes = vec![0; len];
         let read = self.handle(file).and_then(|handle| handle.read_at(&mut bytes, at));
-        read.map_err(|error| in_file(&file.name())(error))?;
+        read.map_err(|error| in_file(&file.name())(of_read(error)))?;
         Ok(bytes)
     }
 

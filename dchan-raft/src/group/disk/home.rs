@@ -35,6 +35,8 @@ const NEW_COPY: &str = "copy.new";
 /// A copy that is being deleted.
 const OLD_COPY: &str = "copy.old";
 
+/// The beginning of the names of the copies that have diverged.
+const DIVERGED: &str = "diverged-";
 /// The number of damaged copies that are kept. A failing disk can produce any number of them.
 const MAX_DAMAGED: usize = 2;
 
@@ -62,6 +64,8 @@ pub(crate) enum Aside {
     Damaged,
     /// The cluster was recovered from another node.
     Superseded,
+    /// It has committed entries that the other members have lost.
+    Diverged,
 }
 
 /// The directory, which is locked from its first use until this value is dropped.
@@ -145,12 +149,13 @@ impl Home {
         self.remove_dir(OLD_COPY)
     }
 
-    /// Moves the copy out of the way, and returns its new path. Deletes the oldest damaged copies, but never a
-    /// superseded one, which may have the only copy of some jobs.
+    /// Moves the copy out of the way, and returns its new path. Deletes the oldest damaged copies, but never
+    /// another one, which may have the only copy of some jobs.
     pub(crate) fn set_aside(&self, reason: Aside) -> io::Result<PathBuf> {
         let (prefix, kept) = match reason {
             Aside::Damaged => ("damaged-", MAX_DAMAGED),
             Aside::Superseded => ("superseded-", usize::MAX),
+            Aside::Diverged => (DIVERGED, usize::MAX),
         };
         let number_of = |name: &String| name.strip_prefix(prefix)?.parse::<u32>().ok();
         let mut numbers: Vec<_> = fs::names(&self.path)?.iter().filter_map(number_of).collect();
@@ -166,6 +171,15 @@ impl Home {
             }
         }
         Ok(self.path.join(name))
+    }
+
+    /// Returns the path of a copy that was set aside because it has diverged, and that no operator has removed yet.
+    pub(crate) fn find_diverged(&self) -> io::Result<Option<PathBuf>> {
+        if !fs::try_exists(&self.path)? {
+            return Ok(None);
+        }
+        let names = fs::names(&self.path)?.into_iter().filter(|name| name.starts_with(DIVERGED));
+        Ok(names.min().map(|name| self.path.join(name)))
     }
 
     /// Creates and locks the directory, unless that has been done.

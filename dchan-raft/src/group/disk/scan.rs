@@ -126,7 +126,10 @@ impl Window {
                 return record::parse(rest, file.number, at);
             }
             let len = (disk.segment / WINDOWS_PER_SEGMENT).clamp(needed, left);
-            *self = Self { start: at, bytes: disk.read(file, at.into(), len as usize)? };
+            *self = Self {
+                start: at,
+                bytes: disk.read_ahead(file, at.into(), needed as usize, len as usize)?,
+            };
         }
     }
 }

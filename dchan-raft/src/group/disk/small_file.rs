@@ -8,7 +8,7 @@ use dchan_core::internal::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::failure::{damaged, in_file, unsupported};
+use super::failure::{damaged, in_file, of_read, unsupported};
 use crate::{group::types::PREFIX, types::decode};
 
 /// A file that is longer is damaged.
@@ -30,7 +30,7 @@ impl Fsync {
 
 pub(crate) fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<T> {
     let read = || unseal(name, &File::open(&dir.join(name), false)?.read_up_to(MAX_LEN, 0)?);
-    read().map_err(in_file(name))
+    read().map_err(of_read).map_err(in_file(name))
 }
 
 /// Replaces a file. After a crash, it has either the old or the new content.

@@ -10,25 +10,29 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use dchan_core::{Addr, NodeId, internal::environment};
-use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use futures::{FutureExt, future::join_all};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
 
 use super::{
     engine::{Engine, Order},
     server,
 };
-use crate::group::{
-    network::{
-        AskError, ask,
-        messages::{Bind, CopyState, Report, Request, Response, Rpc, Standing},
+use crate::{
+    group::{
+        network::{
+            AskError, ask,
+            messages::{Bind, CopyState, Report, Request, Response, Rpc, Standing},
+        },
+        status::FoundError,
+        types::{GroupId, Host, MemberId, TARGET},
     },
-    status::FoundError,
-    types::{GroupId, Host, MemberId, TARGET},
+    types::election_hold::DISK_TIMEOUT,
 };
 
 /// The tag of the nodes that have a data directory.
@@ -58,13 +62,26 @@ enum Setback {
     Lasting(FoundError),
 }
 
-/// Makes sure that the cluster has a group.
-pub(crate) async fn found(engine: &Engine) -> Result<(), FoundError> {
-    let (began, mut last) = (Instant::now(), "the founders have not answered in time".to_owned());
+/// Makes sure that the cluster has a group. On slow disks, an attempt goes on after this has returned.
+pub(crate) async fn found(engine: &Arc<Engine>) -> Result<(), FoundError> {
+    let began = Instant::now();
+    let deadline = began + PATIENCE + engine.timing.request * 2;
+    let mut last = "the founders have not answered in time".to_owned();
     let attempts = async {
-        let _one_at_a_time = engine.founding.lock().await;
+        let mut turn = engine.founding.clone().lock_owned().await;
         loop {
-            match attempt(engine, began).await {
+            let own = engine.clone();
+            let attempting = async move {
+                let outcome = own.closed.run_until_cancelled(attempt(&own, began)).await;
+                Some((outcome?, turn))
+            };
+            let Ok(Some((outcome, kept))) =
+                tokio::spawn(environment::task(attempting.boxed())).await
+            else {
+                return Err(FoundError::Unanswered("the node has stopped".into()));
+            };
+            turn = kept;
+            match outcome {
                 Ok(()) => return Ok(()),
                 Err(Setback::Lasting(error)) => return Err(error),
                 Err(Setback::Passing(reason)) => last = reason,
@@ -73,7 +90,7 @@ pub(crate) async fn found(engine: &Engine) -> Result<(), FoundError> {
             sleep(Duration::from_millis(pause)).await;
         }
     };
-    let outcome = timeout(PATIENCE + engine.timing.request * 2, attempts).await;
+    let outcome = timeout_at(deadline, attempts).await;
     outcome.unwrap_or(Err(FoundError::Unanswered(last)))
 }
 
@@ -280,10 +297,11 @@ async fn announce(engine: &Engine, group: GroupId, voters: &BTreeMap<MemberId, H
 }
 
 async fn report_of(engine: &Engine, party: &Party, request: Request) -> Result<Report, AskError> {
-    let within = engine.timing.request;
+    let silence = engine.timing.request;
+    let within = if matches!(request, Request::Bind(_)) { DISK_TIMEOUT } else { silence };
     let response = match party.node == engine.node.id() {
         true => server::answer(engine, request).await.map_err(AskError::Refused)?,
-        false => ask(&engine.node, party.node, &request, within, within).await?,
+        false => ask(&engine.node, party.node, &request, silence, within).await?,
     };
     if let Response::Report(report) = response { Ok(report) } else { Err(AskError::UNEXPECTED) }
 }

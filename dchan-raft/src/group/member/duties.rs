@@ -24,8 +24,10 @@ use crate::group::{
     types::{Data, Host, LogId, MemberId, StoredMembership, TARGET},
 };
 
-/// For how long a leader may apply no committed entry before it hands over, because its disk hangs.
-const MAX_STALL: Duration = Duration::from_secs(5);
+/// A leader hands over if its writes are so many times slower than those of a majority.
+const SLOWER: u32 = 3;
+/// For how long a copy may catch up without any progress, before it counts as missing.
+const MAX_STALL: Duration = Duration::from_secs(20);
 
 /// Why a copy is missing, if no more is known.
 const SILENT: &str = "it does not answer";
@@ -33,7 +35,7 @@ const SILENT: &str = "it does not answer";
 /// Runs for as long as the term lasts.
 pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadership>) -> Infallible {
     let committed = running.metrics(|now| now.local_committed);
-    let mut duties = Duties { engine, running, term, committed, stalled: None };
+    let mut duties = Duties { engine, running, term, committed, behind: BTreeMap::new() };
     let opening = async {
         if open_term(engine, running, term).await.is_none() {
             term.ended.cancel();
@@ -133,8 +135,8 @@ struct Duties<'a> {
     term: &'a Leadership,
     /// The last committed entry after the previous round. A member that has it is in step.
     committed: Option<LogId>,
-    /// The last applied entry, and since when a committed one has been waiting behind it.
-    stalled: Option<(Option<LogId>, Instant)>,
+    /// Since when each member has been catching up.
+    behind: BTreeMap<MemberId, Instant>,
 }
 
 impl Duties<'_> {
@@ -149,7 +151,8 @@ impl Duties<'_> {
             }
         };
         let found = join_all(founders.iter().map(|founder| self.examine(founder))).await;
-        let (seats, states): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        let (seats, mut states): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        self.find_stalled(&seats, &mut states);
         let (members, committed) = self.running.metrics(|now| {
             (now.membership_config.clone(), now.committed_membership_config.clone())
         });
@@ -166,27 +169,50 @@ impl Duties<'_> {
         has_changed || is_catching_up
     }
 
-    /// Hands over if the node is about to shut down, if its disk holds up entries that the others have committed, or if
-    /// only its own disk is full.
-    async fn hand_over_if_unfit(&mut self) {
-        let (applied, committed) =
-            self.running.metrics(|now| (now.last_applied, now.local_committed));
-        let stalled =
-            self.stalled.filter(|(at, _)| *at == applied).or(Some((applied, Instant::now())));
-        // After a start, openraft reports nothing until the whole log is applied.
-        let is_open = has_applied_own_entry(self.running, self.term);
-        self.stalled = stalled.filter(|_| is_open && applied < committed);
-        let hangs = self.stalled.is_some_and(|(_, since)| since.elapsed() > MAX_STALL);
-        if (hangs || self.engine.is_leaving())
-            && let Some(successor) = self.term.successor(|_| true)
-        {
-            if hangs {
-                warn!(target: TARGET, "the disk of this node is too slow to lead the replicated queues");
+    /// Hands over if the node is about to shut down, or if its disk holds the group up and another one would not.
+    async fn hand_over_if_unfit(&self) {
+        let disk = &self.running.store.disk;
+        let has_to = self.engine.is_leaving() || disk.reads.hanging().is_some();
+        let anyone = has_to.then(|| self.term.successor(|_| true)).flatten();
+        if let Some(successor) = anyone.or_else(|| self.faster_successor()) {
+            if let Some(reason) = disk.slowness() {
+                warn!(target: TARGET, reason, "the disk of this node is too slow to lead the replicated queues");
             }
             self.term.hand_over(successor).await;
         } else if let Some(successor) = self.successor_with_room() {
             warn!(target: TARGET, "the disk of this node is too full to lead the replicated queues");
             self.term.hand_over(successor).await;
+        }
+    }
+
+    /// Returns a voter of a majority that writes much faster than this leader, whose writes are slow.
+    fn faster_successor(&self) -> Option<MemberId> {
+        let own = self.running.store.disk.writes.slow()?;
+        let followers = &self.running.followers;
+        let is_faster = |voter: MemberId| {
+            followers.answering(voter).is_some_and(|follower| !follower.is_full())
+                && followers.appends(voter).worst().is_some_and(|time| time * SLOWER <= own)
+        };
+        let members = self.running.metrics(|now| now.membership_config.clone());
+        let faster = members.voter_ids().filter(|voter| is_faster(*voter)).count();
+        (faster > members.voter_ids().count() / 2).then(|| self.term.successor(is_faster))?
+    }
+
+    /// Reports the copies as missing that catch up without getting anywhere.
+    fn find_stalled(&mut self, seats: &[Seat], states: &mut [ReplicaState]) {
+        let before = std::mem::take(&mut self.behind);
+        for (seat, state) in seats.iter().zip(states) {
+            let Some(member) = seat.member.filter(|_| *state == ReplicaState::CatchingUp) else {
+                continue;
+            };
+            let since = before.get(&member).copied().unwrap_or_else(Instant::now);
+            self.behind.insert(member, since);
+            let (progressed_at, error) = self.running.followers.progress(member);
+            if progressed_at.map_or(since, |at| at.max(since)).elapsed() >= MAX_STALL {
+                let cause = error.map(|error| format!(": {error}")).unwrap_or_default();
+                *state =
+                    ReplicaState::Missing(format!("it is behind, and makes no progress{cause}"));
+            }
         }
     }
 
@@ -301,9 +327,11 @@ impl Duties<'_> {
             // A founder that has lost its whole disk returns at its address with a new id.
             let is_lost =
                 seats.iter().any(|seat| seat.host.node == host.node || seat.host.addr == host.addr);
-            let reason = if is_lost { "the node has lost this copy" } else { SILENT };
-            let state =
-                self.state_of(*member).unwrap_or_else(|| ReplicaState::Missing(reason.into()));
+            let state = match self.state_of(*member) {
+                _ if is_lost => ReplicaState::Missing("the node has lost this copy".into()),
+                Some(state) => state,
+                None => ReplicaState::Missing(SILENT.into()),
+            };
             describe(host, Some(*member), false, state)
         });
         let founders = seats.iter().zip(states);

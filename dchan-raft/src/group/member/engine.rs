@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use dchan_core::{Node, NodeId, Timers, internal::environment};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::{leadership::Leadership, running::Running};
 use crate::{
     group::{
+        DiskSpeed,
         clock::Clock,
         config::Timing,
         disk::{Disk, checkpoint::Header},
@@ -54,7 +56,7 @@ pub(crate) struct Engine {
     offered: Mutex<Option<Arc<Leadership>>>,
     on_offer: Notify,
     /// Held during an attempt to found the group.
-    pub(super) founding: tokio::sync::Mutex<()>,
+    pub(super) founding: Arc<tokio::sync::Mutex<()>>,
     is_leaving: AtomicBool,
     /// Cancelled when the supervisor has ended.
     pub(crate) closed: CancellationToken,
@@ -113,7 +115,7 @@ impl Engine {
             orders,
             offered: Mutex::new(None),
             on_offer: Notify::new(),
-            founding: tokio::sync::Mutex::new(()),
+            founding: Arc::default(),
             is_leaving: AtomicBool::new(false),
             closed: CancellationToken::new(),
         };
@@ -145,6 +147,28 @@ impl Engine {
         self.running().ok_or_else(Disk::stopped_error)?.store.read_blob(blob)
     }
 
+    pub(crate) fn recent_blob(&self, blob: u64) -> Option<Bytes> {
+        self.running.lock().as_ref()?.store.recent.lock().get(blob)
+    }
+
+    pub(crate) fn read_blobs(
+        &self,
+        blobs: Vec<u64>,
+        max_bytes: usize,
+    ) -> BoxFuture<'static, io::Result<Vec<Option<Bytes>>>> {
+        let reading = self.running().map(|running| {
+            let store = running.store.clone();
+            running.store.disk.run_reads(move || store.read_blobs(&blobs, max_bytes))
+        });
+        Box::pin(async move { reading.ok_or_else(Disk::stopped_error)?.await })
+    }
+
+    pub(crate) fn disk_speed(&self) -> DiskSpeed {
+        let Some(running) = self.running() else { return DiskSpeed::default() };
+        let disk = &running.store.disk;
+        DiskSpeed { writes: disk.writes.histogram(), slowness: disk.slowness() }
+    }
+
     /// Waits until the supervisor has carried out an order, and returns the report afterwards.
     pub(super) async fn order(&self, order: Order) -> Result<Report, String> {
         let (reply, outcome) = oneshot::channel();
@@ -166,7 +190,8 @@ impl Engine {
     }
 
     pub(super) fn condition(&self, disk: &Disk) -> Condition {
-        let (version, is_leaving) = (self.state_type.version, self.is_leaving());
+        let version = self.state_type.version;
+        let is_leaving = self.is_leaving() || disk.reads.hanging().is_some();
         Condition { version, free: disk.free(), reserve: disk.reserve(), is_leaving }
     }
 

@@ -7,7 +7,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use dchan_core::{Addr, Timers, internal::environment};
+use dchan_core::{
+    Addr, Timers,
+    internal::{
+        environment,
+        environment::{Step, observe},
+    },
+};
 use openraft::{
     LogIdOptionExt, RaftMetrics, ReadPolicy, ServerState, async_runtime::watch::WatchReceiver,
     errors::ClientWriteError, impls::ProgressResponder,
@@ -22,7 +28,7 @@ use crate::{
         network::followers::Followers,
         status::Deposed,
         store::raft_storage::Raft,
-        types::{Batch, Data, MAX_ENTRY, MemberId, Output, TypeConfig, Vote, log_id},
+        types::{Batch, Data, GroupId, MAX_ENTRY, MemberId, Output, TypeConfig, Vote, log_id},
     },
     types::runtime,
 };
@@ -36,7 +42,7 @@ const MAX_LAG_OF_SUCCESSOR: u64 = 16;
 pub(crate) struct Leadership {
     pub(super) raft: Raft,
     pub(super) vote: Vote,
-    pub(super) epoch: u32,
+    pub(super) group: GroupId,
     pub(super) version: u32,
     pub(super) addr: Addr,
     pub(super) timing: Timing,
@@ -60,7 +66,7 @@ impl Leadership {
     }
 
     pub(crate) fn fence(&self) -> u64 {
-        u64::from(self.epoch) << 32 | self.term()
+        u64::from(self.group.epoch) << 32 | self.term()
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -108,11 +114,15 @@ impl Leadership {
         let is_fresh = age.is_some_and(|age| age < self.timing.election_max * 9 / 10);
         // Listing the voters allocates, and this runs for each job that is handed out.
         let is_sole = || now.membership_config.voter_ids().eq([self.me()]);
-        self.is_current(&now) && (is_fresh || is_sole())
+        let has_lease = self.is_current(&now) && (is_fresh || is_sole());
+        if has_lease {
+            observe(|| Step::Leased { group: self.group.random, fence: self.fence() });
+        }
+        has_lease
     }
 
     pub(crate) async fn confirm(&self) -> Result<(), Deposed> {
-        let reading = self.scope(self.raft.ensure_linearizable(ReadPolicy::ReadIndex));
+        let reading = self.scope(self.raft.get_read_linearizer(ReadPolicy::ReadIndex));
         let read =
             self.ended.run_until_cancelled(timeout(self.timing.election_max * 2, reading)).await;
         let is_current = self.is_current(&self.raft.metrics().borrow_watched());
@@ -143,10 +153,10 @@ impl Leadership {
             let follower = self.followers.answering(voter)?;
             let next = follower.matched(self.term())?.index + 1;
             let is_near = next + MAX_LAG_OF_SUCCESSOR >= committed.next_index();
-            (is_near && !follower.is_full() && !follower.condition.is_leaving)
-                .then_some((next, voter))
+            let is_fit = is_near && !follower.is_full() && !follower.condition.is_leaving;
+            is_fit.then(|| (self.followers.appends(voter).slow().is_none(), next, voter))
         });
-        suited.max().map(|(_, voter)| voter)
+        suited.max().map(|(.., voter)| voter)
     }
 
     /// Ends the term in favour of another voter. The entry that is on its way gets a moment to be committed.

@@ -2,13 +2,17 @@
 
 use std::{convert::Infallible, io, time::Duration};
 
-use dchan_core::Timers;
+use dchan_core::{LogLimit, Timers};
 use openraft::{LogIdOptionExt, async_runtime::watch::WatchReceiver};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use super::running::Running;
-use crate::group::{disk::failure::is_damage, store::compaction::Compaction, types::TARGET};
+use crate::group::{
+    disk::{Disk, failure::is_damage},
+    store::compaction::Compaction,
+    types::TARGET,
+};
 
 /// The interval at which the watermark is fsynced, the free space is measured, and a checkpoint is considered.
 const TICK: Duration = Duration::from_millis(500);
@@ -24,11 +28,12 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
     let mut compactor = Compactor { running, timers, last: Instant::now(), has_failed: false };
     let Err(error) = tokio::select! {
-        biased;
-        failed = watch_disk(running, timers) => failed,
-        failed = compactor.run() => failed,
-        failed = scrub(running, timers) => failed,
-    };
+            biased;
+            failed = watch_disk(running, timers) => failed,
+            failed = compactor.run() => failed,
+            failed = scrub(running, timers) => failed,
+    never = report_disk(&running.store.disk, timers) => match never {},
+        };
     running.store.disk.fail(&error);
     std::future::pending().await
 }
@@ -43,6 +48,22 @@ async fn watch_disk(running: &Running, timers: &Timers) -> io::Result<Infallible
             store.log.sync_mark()
         };
         running.store.disk.run(job).await?;
+    }
+}
+
+/// Logs that the disk is slow or full, for as long as it is. It never waits for the disk.
+async fn report_disk(disk: &Disk, timers: &Timers) -> Infallible {
+    let log = LogLimit::new(1, Duration::from_secs(60));
+    loop {
+        timers.sleep(TICK).await;
+        if let Some(reason) = disk.slowness()
+            && log.pass("slow").is_some()
+        {
+            warn!(target: TARGET, reason, "the disk under the replicated queues is slow: check it");
+        }
+        if disk.lacks_room() && log.pass("full").is_some() {
+            warn!(target: TARGET, free = disk.free(), needed = disk.reserve(), "the disk under the replicated queues is nearly full: make room on it");
+        }
     }
 }
 

@@ -121,7 +121,7 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
     let term = Arc::new(Leadership {
         raft: running.raft.clone(),
         vote,
-        epoch: running.store.group.epoch,
+        group: running.store.group,
         version: engine.state_type.version,
         addr: engine.node.addr().clone(),
         timing: engine.timing,

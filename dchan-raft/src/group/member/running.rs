@@ -48,15 +48,24 @@ impl Running {
         let (group, me) = (store.group, store.member);
         let followers = Arc::new(Followers::new(me, store.disk.clone(), timing.election_max * 2));
         let stopped = store.disk.stopped.clone();
-        let network =
-            Network { node, group, me, timing, clock, followers: followers.clone(), stopped };
+        let election_hold = store.log.election_hold.clone();
+        let network = Network {
+            node,
+            group,
+            me,
+            timing,
+            clock,
+            followers: followers.clone(),
+            election_hold,
+            stopped,
+        };
         let config = Arc::new(timing.for_openraft().map_err(io::Error::other)?);
         let first_voters = match store.log.read(0..1, 0).await?.pop().map(|entry| entry.payload) {
             Some(EntryPayload::Membership(members)) => members.voter_ids().collect(),
             _ => Vec::new(),
         };
-        let followed =
-            store.log.vote().filter(|vote| vote.committed && vote.leader_id.voted_for != me);
+        // The disk may not know that the candidate has won.
+        let followed = store.log.vote().filter(|vote| vote.leader_id.voted_for != me);
         let quiet_until = Instant::now() + timing.election_max * u32::from(followed.is_some());
         let storage = RaftStorage(store.clone());
         let raft = Raft::new(me, config, network, storage.clone(), storage).await;
@@ -81,6 +90,7 @@ impl Running {
     pub(super) fn own(&self) -> Own {
         let (term, committed) = self.metrics(|now| (now.current_term, now.local_committed));
         let stored = self.store.log.vote().map_or(0, |vote| vote.leader_id.term);
+        let committed = committed.max(self.store.committed);
         Own { member: self.store.member, term: term.max(stored), committed }
     }
 

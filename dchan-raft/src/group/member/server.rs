@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use dchan_core::internal::environment::{Step, observe};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -12,8 +13,11 @@ use super::{
 };
 use crate::{
     group::{
-        disk::failure::damaged,
-        network::messages::{self, Append, Request, Response, Rpc, SERVICES},
+        disk::failure::{Failure, damaged},
+        network::{
+            messages::{self, Append, Request, Response, Rpc, SERVICES},
+            validate::CONTRADICTION,
+        },
         store::raft_storage::{Snapshot, SnapshotData},
         types::{GroupId, MemberId, TARGET, batch_of, size_of_entry},
     },
@@ -52,7 +56,12 @@ pub(super) async fn answer(engine: &Engine, request: Request) -> Answer {
         Request::Dismiss { group, since } => Order::Dismiss { group, since },
         Request::Member { group, member, rpc } => {
             let running = find(engine, group, member).await?;
-            running.own().check(&rpc).map_err(|what| format!("the request has {what}"))?;
+            if let Err(violation) = running.own().check(&rpc) {
+                if violation == CONTRADICTION {
+                    running.store.disk.stop(Failure::Diverged);
+                }
+                return Err(format!("the request has {violation}"));
+            }
             return engine.scope(answer_rpc(engine, &running, rpc)).await;
         }
     };
@@ -83,8 +92,18 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
         {
             Err("it has only just started".into())
         }
+        Rpc::PreVote(_) if store.log.election_hold.is_active(engine.timing.election_min) => {
+            Err("it has only just voted".into())
+        }
         Rpc::Vote(request) => {
-            raft.vote(request.for_openraft(own_vote())).await.map(Response::Voted).map_err(text)
+            let response = raft.vote(request.for_openraft(own_vote())).await.map_err(text)?;
+            if response.vote_granted {
+                observe(|| Step::Voted {
+                    member: store.member,
+                    term: response.vote.leader_id.term,
+                });
+            }
+            Ok(Response::Voted(response))
         }
         Rpc::PreVote(request) => {
             raft.pre_vote(request.for_openraft(own_vote())).await.map(Response::Voted).map_err(text)
@@ -119,10 +138,17 @@ async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
     }
     let Append { time, needed_from, request, .. } = append;
     let arrived = Instant::now();
+    let last = request.entries.last().map(|entry| entry.log_id);
     let response = running.raft.append_entries(request).await.map_err(text)?.into();
     if !matches!(response, AppendEntriesResponse::HigherVote(_)) && running.term.lock().is_none() {
         engine.clock.follow(time + arrived.elapsed().as_micros() as u64);
         running.followers.set_needed_from(needed_from);
+    }
+    if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
+        observe(|| Step::Stored {
+            member: running.store.member,
+            entry: (last.leader_id.term, last.index),
+        });
     }
     Ok(Response::Appended(response, engine.condition(disk)))
 }

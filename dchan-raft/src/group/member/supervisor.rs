@@ -3,7 +3,7 @@
 //! A copy runs only in the epoch of the view. A damaged copy stays where it is until a leader invites the node, which
 //! proves that the group goes on without it. After any other error, everything is read from the disk again.
 
-use std::{collections::BTreeMap, future::pending, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, future::pending, io, path::PathBuf, sync::Arc, time::Duration};
 
 use dchan_core::{Backoff, Node, View, internal::environment};
 use futures::FutureExt;
@@ -44,6 +44,15 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// For how long a founder waits for its copy before that is a fault.
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// So many failed reads in a row are damage.
+const MAX_FAILED_READS: u32 = 3;
+/// Failed reads are in a row within this time. After a start, the verification of a large copy takes minutes.
+const UNREADABLE_MEMORY: Duration = Duration::from_secs(3600);
+/// The pause before such a copy is tried again. The whole disk may have been away.
+const UNREADABLE_RETRY: Duration = Duration::from_secs(30);
+/// How often the supervisor looks whether an operator has removed a copy that has diverged.
+const DIVERGED_CHECK: Duration = Duration::from_secs(5);
+
 /// Whether an order was carried out, or why it was refused. An I/O error stops the copy.
 type Outcome = io::Result<Result<(), &'static str>>;
 
@@ -55,7 +64,10 @@ enum State {
     /// The copy is not open yet, or belongs to a later epoch than the view.
     Closed,
     Running(Arc<Running>, JoinHandle<Option<Failure>>),
-    Damaged(String),
+    /// It may be tried again at a time.
+    Damaged(String, Option<Instant>),
+    /// It has committed entries that the leader lacks.
+    Diverged,
     Unsupported(String),
 }
 
@@ -77,6 +89,9 @@ struct Supervisor {
     /// The error because of which the directory is read again.
     error: Option<String>,
     failed_at: Option<Instant>,
+    failed_reads: u32,
+    /// A copy that was set aside because it has diverged, and when to look for it again.
+    diverged: Option<(PathBuf, Instant)>,
     backoff: Backoff,
     /// The last view in which tags were looked for.
     searched: Option<Arc<View>>,
@@ -94,6 +109,8 @@ pub(crate) fn start(node: &Node, config: &GroupConfig, state_type: StateType) ->
         next_member: environment::unpredictable(),
         error: None,
         failed_at: None,
+        failed_reads: 0,
+        diverged: None,
         backoff: new_backoff(),
         searched: None,
         tag: None,
@@ -145,6 +162,9 @@ impl Supervisor {
         match self.state {
             State::Unread(due) if due > Instant::now() => return Ok(()),
             State::Unread(_) => self.read_directory(epoch).await?,
+            State::Damaged(_, Some(due)) if due <= Instant::now() => {
+                self.read_directory(epoch).await?
+            }
             State::Unsupported(_) if self.knowledge.is_none() => return Ok(()),
             _ => {}
         }
@@ -158,6 +178,9 @@ impl Supervisor {
             self.open_copy().await?;
         }
         self.learn_from_tags().await?;
+        if self.diverged.as_ref().is_some_and(|(_, due)| *due <= Instant::now()) {
+            self.find_diverged().await?;
+        }
         if let State::Absent(since) = self.state {
             let has_group =
                 matches!(self.knowledge, Some(Knowledge::Founding(_) | Knowledge::Known(_)));
@@ -168,7 +191,9 @@ impl Supervisor {
     }
 
     async fn read_directory(&mut self, epoch: u32) -> io::Result<()> {
-        let (knowledge, has_copy) = self.with_home(move |home| home.open(epoch)).await?;
+        let open = move |home: &Home| Ok((home.open(epoch)?, home.find_diverged()?));
+        let ((knowledge, has_copy), diverged) = self.with_home(open).await?;
+        self.set_diverged(diverged);
         self.next_member = match knowledge {
             Some(Knowledge::Promised { member, .. }) => member,
             _ => environment::unpredictable(),
@@ -177,6 +202,17 @@ impl Supervisor {
         self.state = if has_copy { State::Closed } else { State::Absent(None) };
         self.error.take_if(|_| !has_copy);
         Ok(())
+    }
+
+    async fn find_diverged(&mut self) -> io::Result<()> {
+        self.diverged = None;
+        let found = self.with_home(Home::find_diverged).await?;
+        self.set_diverged(found);
+        Ok(())
+    }
+
+    fn set_diverged(&mut self, path: Option<PathBuf>) {
+        self.diverged = path.map(|path| (path, Instant::now() + DIVERGED_CHECK));
     }
 
     async fn open_copy(&mut self) -> io::Result<()> {
@@ -258,7 +294,7 @@ impl Supervisor {
     async fn bind(&mut self, bind: Bind) -> Outcome {
         let Bind { ballot, group, votes, replaces } = bind;
         let knowledge = self.knowledge;
-        let is_damaged = matches!(self.state, State::Damaged(_));
+        let is_damaged = matches!(self.state, State::Damaged(..));
         let is_lost = is_damaged || matches!(self.state, State::Absent(_));
         let is_replaced = match knowledge {
             None if !votes => return Ok(Ok(())),
@@ -318,7 +354,8 @@ impl Supervisor {
                     ));
                 }
             },
-            State::Damaged(_) => Some(Aside::Damaged),
+            State::Damaged(..) => Some(Aside::Damaged),
+            State::Diverged => Some(Aside::Diverged),
             // The view has reached the epoch of the copy only just now.
             State::Closed if !self.is_ahead() => return Ok(Err("it is opening its copy")),
             _ => Some(Aside::Superseded),
@@ -345,7 +382,8 @@ impl Supervisor {
                 self.give_up_copy(None).await?;
                 info!(target: TARGET, "this node is no founder, so its copy of the replicated queues is deleted");
             }
-            State::Damaged(_) => self.give_up_copy(Some(Aside::Damaged)).await?,
+            State::Damaged(..) => self.give_up_copy(Some(Aside::Damaged)).await?,
+            State::Diverged => self.give_up_copy(Some(Aside::Diverged)).await?,
             _ => {}
         }
         Ok(Ok(()))
@@ -391,13 +429,18 @@ impl Supervisor {
             None => self.with_home(Home::remove_copy).await?,
             Some(reason) => {
                 let path = self.with_home(move |home| home.set_aside(reason)).await?;
+                if matches!(reason, Aside::Diverged) {
+                    self.set_diverged(Some(path.clone()));
+                }
                 let reason = match reason {
                     Aside::Damaged => "it is damaged",
+                    Aside::Diverged => "it has confirmed changes that the other founders have lost",
                     Aside::Superseded => "the cluster was recovered from another node",
                 };
                 warn!(target: TARGET, path = %path.display(), "this node's copy of the replicated queues is set aside, because {reason}");
             }
         }
+        self.failed_reads = 0;
         self.state = State::Absent(None);
         self.engine.forget_state();
         self.engine.clock.reset();
@@ -430,7 +473,9 @@ impl Supervisor {
         self.engine.running.lock().take();
         match failure {
             None => self.state = State::Closed,
-            Some(Failure::Damaged(reason)) => self.state = State::Damaged(reason),
+            Some(Failure::Damaged(reason)) => self.state = State::Damaged(reason, None),
+            Some(Failure::Diverged) => self.state = State::Diverged,
+            Some(Failure::Unreadable(reason)) => self.on_unreadable(reason),
             Some(Failure::Unsupported(reason)) => self.state = State::Unsupported(reason),
             Some(Failure::Transient(reason)) => self.retry_later(reason),
         }
@@ -440,7 +485,18 @@ impl Supervisor {
         self.stop().await;
         match Failure::from(error) {
             Failure::Unsupported(reason) => self.state = State::Unsupported(reason),
-            Failure::Damaged(reason) | Failure::Transient(reason) => self.retry_later(reason),
+            _ => self.retry_later(error.to_string()),
+        }
+    }
+
+    fn on_unreadable(&mut self, reason: String) {
+        if self.failed_at.is_some_and(|last| last.elapsed() > UNREADABLE_MEMORY) {
+            self.failed_reads = 0;
+        }
+        self.failed_reads = self.failed_reads.saturating_add(1);
+        self.retry_later(reason.clone());
+        if self.failed_reads >= MAX_FAILED_READS {
+            self.state = State::Damaged(reason, Some(Instant::now() + UNREADABLE_RETRY));
         }
     }
 
@@ -453,13 +509,16 @@ impl Supervisor {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        match self.state {
-            State::Unread(due) => Some(due),
+        let of_state = match self.state {
+            // Nothing else is done until then.
+            State::Unread(due) => return Some(due),
+            State::Damaged(_, due) => due,
             State::Absent(since) => {
-                Some(since? + INVITATION_TIMEOUT).filter(|due| *due > Instant::now())
+                since.map(|since| since + INVITATION_TIMEOUT).filter(|due| *due > Instant::now())
             }
             _ => None,
-        }
+        };
+        of_state.into_iter().chain(self.diverged.as_ref().map(|(_, due)| *due)).min()
     }
 
     async fn store(&mut self, knowledge: Knowledge) -> io::Result<()> {
@@ -508,7 +567,12 @@ impl Supervisor {
         if let Some(fault) = fault.as_ref().filter(|_| engine.status.borrow().fault != fault) {
             warn!(target: TARGET, "{fault}");
         }
-        engine.update_status(|status| (status.is_known, status.fault) = (known.is_some(), fault));
+        engine.update_status(|status| {
+            status.has_read |= !matches!(self.state, State::Unread(_));
+            status.is_known = known.is_some();
+            status.fault = fault;
+            status.diverged = self.diverged.as_ref().map(|(path, _)| path.display().to_string());
+        });
     }
 
     fn report(&self, fault: Option<String>) -> Report {
@@ -525,7 +589,7 @@ impl Supervisor {
         let (copy, member) = match &self.state {
             State::Running(running, _) => (CopyState::Running, running.store.member),
             State::Absent(_) => (CopyState::Absent, self.next_member),
-            State::Damaged(_) => (CopyState::Unusable, self.next_member),
+            State::Damaged(..) | State::Diverged => (CopyState::Unusable, self.next_member),
             State::Closed if self.is_ahead() => (CopyState::Unusable, self.next_member),
             _ => (CopyState::Unavailable, self.next_member),
         };
@@ -541,7 +605,12 @@ impl Supervisor {
         let path = self.home.path.join(COPY);
         let path = path.display();
         Some(match &self.state {
-            State::Damaged(reason) => format!(
+            State::Diverged => format!(
+                "the copy of the replicated queues in {path} has confirmed changes that their leader lacks, because \
+                 other founders were started from older files. It is set aside as soon as a majority of the founders \
+                 without this one has a leader. If there can be no such majority, run `dchan recover` on one founder"
+            ),
+            State::Damaged(reason, _) => format!(
                 "the copy of the replicated queues in {path} is damaged ({reason}). It stays as it is until a \
                  majority of the founders without this one has a leader, and is then replaced. If there can be no \
                  such majority, run `dchan recover` on a founder with an intact copy. If this is the only copy, \

@@ -16,11 +16,15 @@ use tokio::time::Instant;
 use super::messages::Condition;
 use crate::group::{
     disk::Disk,
+    latency::Latency,
     types::{LogId, MemberId, StoredMembership},
 };
 
 /// For how long after the last part of a snapshot its receiver counts as catching up.
 const CATCH_UP_TIME: Duration = Duration::from_secs(60);
+
+/// After so many failed snapshots in a row, the parts of another one are no progress.
+const MAX_FAILED_SNAPSHOTS: u32 = 2;
 
 pub(crate) struct Followers {
     me: MemberId,
@@ -38,6 +42,18 @@ pub(crate) struct Followers {
 struct State {
     members: Arc<StoredMembership>,
     followers: BTreeMap<MemberId, Follower>,
+    replications: BTreeMap<MemberId, Replication>,
+}
+
+/// How the replication to a member goes, whether or not it answers.
+#[derive(Default)]
+struct Replication {
+    /// The requests with entries. Each includes the member's fsync.
+    appends: Latency,
+    progressed_at: Option<Instant>,
+    /// The last error since then.
+    error: Option<String>,
+    failed_snapshots: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +84,7 @@ impl Followers {
     pub(crate) fn set_members(&self, members: Arc<StoredMembership>) {
         let mut state = self.state.lock();
         state.followers.retain(|member, _| members.get_node(member).is_some());
+        state.replications.retain(|member, _| members.get_node(member).is_some());
         state.members = members;
     }
 
@@ -81,12 +98,42 @@ impl Followers {
 
     /// Records that a follower has acknowledged the entries up to `last` to the leader of `term`.
     pub(crate) fn on_matched(&self, member: MemberId, term: u64, last: Option<LogId>) {
-        self.update(member, |follower| {
-            let matched = last.map(|last| (term, last));
-            if matched > follower.matched {
-                (follower.matched, follower.refused) = (matched, None);
-            }
-        });
+        let state = &mut *self.state.lock();
+        let matched = last.map(|last| (term, last));
+        if let Some(follower) = state.followers.get_mut(&member)
+            && matched > follower.matched
+        {
+            follower.matched = matched;
+            follower.refused = None;
+            let replication = state.replications.entry(member).or_default();
+            replication.failed_snapshots = 0;
+            replication.on_progress();
+        }
+    }
+
+    pub(super) fn on_error(&self, member: MemberId, error: String) {
+        self.state.lock().replications.entry(member).or_default().error = Some(error);
+    }
+
+    pub(super) fn on_snapshot_failed(&self, member: MemberId) {
+        let mut state = self.state.lock();
+        let failed = &mut state.replications.entry(member).or_default().failed_snapshots;
+        *failed = failed.saturating_add(1);
+    }
+
+    /// Returns how long a member takes to store entries, including the round trip.
+    pub(crate) fn appends(&self, member: MemberId) -> Latency {
+        self.state.lock().replications.entry(member).or_default().appends.clone()
+    }
+
+    /// Returns when a member has last got entries or a part of a snapshot, and the last error since then.
+    pub(crate) fn progress(&self, member: MemberId) -> (Option<Instant>, Option<String>) {
+        let state = self.state.lock();
+        state
+            .replications
+            .get(&member)
+            .map(|it| (it.progressed_at, it.error.clone()))
+            .unwrap_or_default()
     }
 
     pub(super) fn on_full(&self, member: MemberId, condition: Condition, refused: Refused) {
@@ -97,6 +144,11 @@ impl Followers {
     pub(crate) fn on_part_taken(&self, member: MemberId) {
         let now = Some(Instant::now());
         self.update(member, |follower| (follower.received_at, follower.refused) = (now, None));
+        let mut state = self.state.lock();
+        let replication = state.replications.entry(member).or_default();
+        if replication.failed_snapshots < MAX_FAILED_SNAPSHOTS {
+            replication.on_progress();
+        }
     }
 
     fn update(&self, member: MemberId, change: impl FnOnce(&mut Follower)) {
@@ -190,6 +242,13 @@ impl Followers {
 
     pub(crate) fn set_purged_before(&self, index: u64) {
         self.purged_before.fetch_max(index, Relaxed);
+    }
+}
+
+impl Replication {
+    fn on_progress(&mut self) {
+        self.progressed_at = Some(Instant::now());
+        self.error = None;
     }
 }
 

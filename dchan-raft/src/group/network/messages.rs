@@ -120,7 +120,7 @@ pub(crate) struct Condition {
     pub(crate) free: u64,
     /// The bytes that it needs to keep free.
     pub(crate) reserve: u64,
-    /// Whether its node is about to shut down.
+    /// Whether it should not lead, because its node is about to shut down or its reads hang.
     pub(crate) is_leaving: bool,
 }
 

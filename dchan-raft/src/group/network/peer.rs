@@ -2,7 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{Node, NodeId, internal::environment};
+use dchan_core::{
+    Node, NodeId,
+    internal::{
+        environment,
+        environment::{Step, observe},
+    },
+};
 use futures::{Stream, StreamExt, stream};
 use openraft::{
     LogIdOptionExt, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
@@ -33,11 +39,11 @@ use crate::{
         },
         types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote},
     },
-    types::wire::AppendEntriesResponse,
+    types::{
+        election_hold::{DISK_TIMEOUT, ElectionHold},
+        wire::AppendEntriesResponse,
+    },
 };
-
-/// The timeout of a request with entries or with a part of a snapshot, to a node that is not silent.
-const DATA_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time that a member has for loading a snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
@@ -53,6 +59,7 @@ pub(crate) struct Network {
     pub(crate) timing: Timing,
     pub(crate) clock: Arc<Clock>,
     pub(crate) followers: Arc<Followers>,
+    pub(crate) election_hold: ElectionHold,
     /// Cancelled when the copy has stopped. openraft would otherwise hold it until its last requests time out.
     pub(crate) stopped: CancellationToken,
 }
@@ -101,8 +108,11 @@ impl Peer {
             may_refuse: has_entries && followers.lack_of_room().is_none(),
             request,
         };
-        let within = if has_entries { DATA_TIMEOUT } else { self.network.timing.request };
-        let (response, condition) = match self.call(Rpc::Append(append), within).await? {
+        let within = if has_entries { DISK_TIMEOUT } else { self.network.timing.request };
+        let measurement = has_entries.then(|| followers.appends(self.member).begin());
+        let answer = self.call(Rpc::Append(append), within).await;
+        drop(measurement);
+        let (response, condition) = match answer? {
             Response::Appended(response, condition) => (response, condition),
             Response::Full(condition) => return Err(self.on_full(condition, Refused::Entries)),
             _ => return Err(AskError::UNEXPECTED),
@@ -121,6 +131,12 @@ impl Peer {
             followers.on_matched(self.member, vote.leader_id.term, last);
         }
         response.for_openraft(prev, last).ok_or(AskError::UNEXPECTED)
+    }
+
+    /// Notes why entries or a snapshot have not reached the member.
+    fn on_error(&self, error: AskError) -> RPCError<TypeConfig> {
+        self.network.followers.on_error(self.member, error.to_string());
+        unreachable(error)
     }
 
     fn on_full(&self, condition: Condition, refused: Refused) -> AskError {
@@ -145,7 +161,9 @@ impl Peer {
         own: Vote,
         rpc: Rpc,
     ) -> Result<VoteResponse<TypeConfig>, AskError> {
-        let Response::Voted(response) = self.call(rpc, self.network.timing.request).await? else {
+        let within =
+            if matches!(rpc, Rpc::Vote(_)) { DISK_TIMEOUT } else { self.network.timing.request };
+        let Response::Voted(response) = self.call(rpc, within).await? else {
             return Err(AskError::UNEXPECTED);
         };
         self.check_vote(&own, &response.vote)?;
@@ -162,7 +180,7 @@ impl Peer {
         let (transfer, header) = (environment::unpredictable(), checkpoint.header.clone());
         let (last, size) = (header.applied, Outgoing::size_of(&checkpoint));
         let mut response =
-            self.call(Rpc::Offer { transfer, vote, header, size }, DATA_TIMEOUT).await?;
+            self.call(Rpc::Offer { transfer, vote, header, size }, DISK_TIMEOUT).await?;
         if let Response::Done = response {
             let parts = self.send_parts(transfer, checkpoint).await?;
             response = self.call(Rpc::Install { transfer, parts }, INSTALL_TIMEOUT).await?;
@@ -194,7 +212,7 @@ impl Peer {
             let (part, rest) = read(&disk, move || Ok((outgoing.next_part()?, outgoing))).await?;
             let Some(part) = part else { return Ok(number) };
             let Response::Done =
-                self.call(Rpc::Part { transfer, number, part }, DATA_TIMEOUT).await?
+                self.call(Rpc::Part { transfer, number, part }, DISK_TIMEOUT).await?
             else {
                 return Err(AskError::UNEXPECTED);
             };
@@ -231,7 +249,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             while !is_first && request.entries.is_empty() {
                 request = input.next().await?;
             }
-            let result = peer.append(request).await.map_err(unreachable);
+            let result = peer.append(request).await.map_err(|error| peer.on_error(error));
             let rest = matches!(result, Ok(Ok(_))).then_some((input, false));
             Some((result, rest))
         });
@@ -243,6 +261,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
+        observe(|| Step::Voted { member: self.network.me, term: request.vote.leader_id.term });
         self.request_vote(request.vote, Rpc::Vote(request.into())).await.map_err(unreachable)
     }
 
@@ -251,6 +270,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
+        if self.network.election_hold.is_active(self.network.timing.election_min) {
+            return Err(unreachable(AskError::Refused("this member has only just voted".into())));
+        }
         self.request_vote(request.vote, Rpc::PreVote(request.into())).await.map_err(unreachable)
     }
 
@@ -265,12 +287,15 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return Err(ReplicationClosed::new("the snapshot is not in effect").into());
         };
         tokio::select! {
-            biased;
-            closed = cancel => Err(closed.into()),
-            sent = self.send_snapshot(vote, checkpoint) => {
-                Ok(SnapshotResponse::new(sent.map_err(unreachable)?))
-            }
+                    biased;
+                    closed = cancel => Err(closed.into()),
+                    sent = self.send_snapshot(vote, checkpoint) => {
+                        if sent.is_err() {
+        self.network.followers.on_snapshot_failed(self.member);
         }
+        Ok(SnapshotResponse::new(sent.map_err(|error| self.on_error(error))?))
+                    }
+                }
     }
 
     async fn transfer_leader(

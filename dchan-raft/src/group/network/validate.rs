@@ -21,6 +21,9 @@ const MAX_SKIPPED_TERMS: u64 = 1 << 24;
 /// The most voters and learners together.
 const MAX_MEMBERS: usize = 256;
 
+/// The violation of a leader whose majority has lost committed entries.
+pub(crate) const CONTRADICTION: &str = "an entry that contradicts a committed one";
+
 /// The result of a check. The error describes the violation.
 pub(crate) type Validity = Result<(), &'static str>;
 
@@ -104,11 +107,7 @@ impl Own {
     fn check_against_committed(&self, id: LogId, vote: &Vote) -> Validity {
         let contradicts = self.committed.is_some_and(|committed| !share_a_log(id, committed));
         let is_current = vote.leader_id.term >= self.term;
-        if contradicts && is_current {
-            Err("an entry that contradicts a committed one")
-        } else {
-            Ok(())
-        }
+        if contradicts && is_current { Err(CONTRADICTION) } else { Ok(()) }
     }
 
     /// Checks the vote of a request. A leader's vote must be committed, and a candidate's must not.

@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 use openraft::EntryPayload;
 
+use super::recent_blobs::RecentBlobs;
 use crate::group::{
     disk::{
         blobs::{BlobIndex, Place},
@@ -50,6 +51,7 @@ impl Applied {
         entry: &Entry,
         slot: Option<&Slot>,
         blobs: &mut BlobIndex,
+        recent: &mut RecentBlobs,
     ) -> io::Result<Option<Box<dyn Any + Send>>> {
         let mut output = None;
         match &entry.payload {
@@ -60,7 +62,7 @@ impl Applied {
             EntryPayload::Normal(Data::Established) => self.header.is_established = true,
             EntryPayload::Normal(Data::Batch(batch)) => {
                 let slot = slot.ok_or_else(|| io::Error::other("a batch is not in the log"))?;
-                output = Some(self.apply_batch(batch, slot, blobs)?);
+                output = Some(self.apply_batch(batch, slot, blobs, recent)?);
             }
         }
         self.header.applied = Some(entry.log_id);
@@ -73,12 +75,18 @@ impl Applied {
         batch: &Batch,
         slot: &Slot,
         index: &mut BlobIndex,
+        recent: &mut RecentBlobs,
     ) -> io::Result<Box<dyn Any + Send>> {
         self.header.time = self.header.time.max(batch.time);
         let (now, offsets) =
             (Duration::from_micros(self.header.time), slot.offsets(&batch.payloads));
-        let mut blobs =
-            EntryBlobs { index, payloads: &batch.payloads, file: slot.file.number, offsets };
+        let mut blobs = EntryBlobs {
+            index,
+            recent,
+            payloads: &batch.payloads,
+            file: slot.file.number,
+            offsets,
+        };
         let apply = AssertUnwindSafe(|| self.state.apply_any(&batch.command, now, &mut blobs));
         let applied =
             catch_unwind(apply).unwrap_or_else(|_| Err(io::Error::other("it has panicked")));
@@ -94,6 +102,7 @@ impl Applied {
 /// The blobs, and the payloads of the entry that is being applied.
 struct EntryBlobs<'a> {
     index: &'a mut BlobIndex,
+    recent: &'a mut RecentBlobs,
     payloads: &'a [Bytes],
     file: u32,
     offsets: Vec<u32>,
@@ -106,10 +115,12 @@ impl Blobs for EntryBlobs<'_> {
         let (len, checksum) = (bytes.len() as u32, crc32fast::hash(bytes));
         self.index.insert(blob, Place { file: self.file, at, len, checksum });
         self.index.next += 1;
+        self.recent.push(blob, bytes.clone());
         Some(blob)
     }
 
     fn release(&mut self, blob: u64) {
         self.index.remove(blob);
+        self.recent.remove(blob);
     }
 }

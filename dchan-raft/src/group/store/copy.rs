@@ -1,16 +1,20 @@
 //! A copy: its log, the state after the applied entries, and the checkpoint from which it would start again.
 //!
-//! The locks are taken in this order: `writing`, `applied`, `blobs`, `checkpoint`. Each file that holds a live blob is
-//! referred to by the log or by the checkpoint, so a file that is looked up under the lock `blobs` exists.
+//! The locks are taken in this order: `writing`, `applied`, `blobs`, `recent`, `checkpoint`. Each file that holds a live
+//! blob is referred to by the log or by the checkpoint, so a file that is looked up under the lock `blobs` exists.
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::internal::fs::File;
+use dchan_core::internal::{
+    environment::{Step, observe},
+    fs::File,
+};
 use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use super::{applied::Applied, log::Log, transfer::Received};
+use super::{applied::Applied, log::Log, recent_blobs::RecentBlobs, transfer::Received};
 use crate::group::{
     clock::Clock,
     disk::{
@@ -19,10 +23,11 @@ use crate::group::{
         checkpoint::{Checkpoint, CheckpointWriter, Contents, Header},
         failure::damaged,
         scan::Scan,
+        watermark::read_committed,
         writer::LogWriter,
     },
     state_machine::{Frozen, StateType},
-    types::{Entry, GroupId, MemberId, Output, batch_of},
+    types::{Entry, GroupId, LogId, MemberId, Output, batch_of},
 };
 
 /// The number of blobs that are looked at while the index is locked once.
@@ -30,6 +35,9 @@ const BLOBS_PER_LOCK: usize = 8192;
 
 /// The most bytes that one step of a verification reads, apart from its last blob.
 const BYTES_PER_VERIFICATION: u64 = 4 << 20;
+
+/// After this time, the blobs that have been read do not wait for further ones.
+const MAX_READING_TIME: Duration = Duration::from_millis(50);
 
 /// Blobs with their places.
 type Places = Vec<(u64, Place)>;
@@ -91,6 +99,9 @@ pub(crate) struct Store {
     writing: Mutex<()>,
     pub(crate) applied: Arc<Mutex<Applied>>,
     pub(crate) blobs: Mutex<BlobIndex>,
+    pub(crate) recent: Mutex<RecentBlobs>,
+    /// The last entry that the copy knew as committed when it was opened.
+    pub(crate) committed: Option<LogId>,
     checkpoint: Mutex<Option<Arc<Checkpoint>>>,
 }
 
@@ -110,6 +121,7 @@ impl Store {
         disk.set_checkpoint_size(checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.size));
         clock.resume(scan.mark.clocks);
         clock.raise(header.time);
+        let committed = read_committed(&disk.path)?.max(header.applied);
         let store = Self {
             group: scan.meta.group,
             member: scan.meta.member,
@@ -120,9 +132,16 @@ impl Store {
             writing: Mutex::new(()),
             applied: Arc::new(Mutex::new(Applied::new(header, state))),
             blobs: Mutex::new(blobs),
+            recent: Mutex::new(RecentBlobs::new(disk.segment as usize / 4)),
+            committed,
             checkpoint: Mutex::new(checkpoint),
         };
         disk.collect()?;
+        observe(|| Step::Opened {
+            member: store.member,
+            term: store.log.vote().map_or(0, |vote| vote.leader_id.term),
+            last: store.log.last().map(|last| (last.leader_id.term, last.index)),
+        });
         Ok(Arc::new(store))
     }
 
@@ -143,12 +162,14 @@ impl Store {
         };
         let mut applied = self.applied.lock();
         let growth = applied.backlog.growth;
-        let output = applied.apply(entry, slot.as_ref(), &mut self.blobs.lock());
+        let output =
+            applied.apply(entry, slot.as_ref(), &mut self.blobs.lock(), &mut self.recent.lock());
         // The copy stops while the state is still locked, so that no checkpoint gets half of an entry.
         let output = output.inspect_err(|error| self.disk.fail(error))?;
         self.disk
             .set_checkpoint_size(self.disk.checkpoint_size() + applied.backlog.growth - growth);
         self.clock.raise(applied.header.time);
+        self.log.mark.note_committed(entry.log_id);
         Ok(Output { value: Mutex::new(output) })
     }
 
@@ -164,6 +185,26 @@ impl Store {
         drop(blobs);
         let bytes = file.and_then(|file| place.read(&self.disk, &file));
         Ok(Some(bytes.inspect_err(|error| self.disk.fail(error))?.into()))
+    }
+
+    /// Reads the first of these blobs, and more of them while that is quick and takes less than `max_bytes`. Blocks.
+    pub(crate) fn read_blobs(
+        &self,
+        blobs: &[u64],
+        max_bytes: usize,
+    ) -> io::Result<Vec<Option<Bytes>>> {
+        let began = Instant::now();
+        let mut all = Vec::new();
+        let mut bytes = 0;
+        for blob in blobs {
+            let read = self.read_blob(*blob)?;
+            bytes += read.as_ref().map_or(0, Bytes::len);
+            all.push(read);
+            if bytes >= max_bytes || began.elapsed() >= MAX_READING_TIME {
+                break;
+            }
+        }
+        Ok(all)
     }
 
     /// Verifies some blobs from the number `first` on, and returns the number with which to go on. Blocks.

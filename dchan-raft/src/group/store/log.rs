@@ -7,10 +7,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::log_index::LogIndex;
-use crate::group::{
-    clock::Clock,
-    disk::{DataFile, Disk, record::Slot, scan::Scan, watermark::Watermark, writer::LogWriter},
-    types::{Entry, LogId, TypeConfig, Vote},
+use crate::{
+    group::{
+        clock::Clock,
+        disk::{DataFile, Disk, record::Slot, scan::Scan, watermark::Watermark, writer::LogWriter},
+        latency::Measurement,
+        types::{Entry, LogId, TypeConfig, Vote},
+    },
+    types::election_hold::{ElectionHold, only_confirms},
 };
 
 pub(crate) struct Log {
@@ -20,15 +24,18 @@ pub(crate) struct Log {
     /// The changes that wait for the writing job. `None` if no job is running.
     queue: Mutex<Option<Vec<Change>>>,
     writer: Mutex<LogWriter>,
-    mark: Arc<Watermark>,
+    pub(super) mark: Arc<Watermark>,
+    pub(crate) election_hold: ElectionHold,
     flushed: Notify,
     /// Notified when the log has got or lost a segment.
     pub(crate) segments_changed: Notify,
 }
 
 enum Change {
-    Append(Vec<Entry>, IOFlushed<TypeConfig>),
+    Append(Vec<Entry>, IOFlushed<TypeConfig>, Measurement),
     Vote(Vote),
+    /// A vote that is fsynced together with the next record.
+    ConfirmedVote(Vote),
     Truncate(u64),
     Purge(LogId),
     /// Continues in a new segment, so that the present one can be released.
@@ -41,7 +48,7 @@ enum Change {
 #[derive(Default)]
 struct Unflushed {
     slots: Vec<Slot>,
-    callbacks: Vec<IOFlushed<TypeConfig>>,
+    callbacks: Vec<(IOFlushed<TypeConfig>, Measurement)>,
 }
 
 impl Log {
@@ -55,6 +62,7 @@ impl Log {
             index: Mutex::new(index),
             queue: Mutex::new(None),
             mark: writer.mark.clone(),
+            election_hold: ElectionHold::default(),
             writer: Mutex::new(writer),
             flushed: Notify::new(),
             segments_changed: Notify::new(),
@@ -109,7 +117,8 @@ impl Log {
         let disk = self.disk.clone();
         let read =
             move || slots.iter().map(|slot| slot.read(&disk)).collect::<io::Result<Vec<_>>>();
-        let mut entries = self.disk.run(read).await.inspect_err(|error| self.disk.fail(error))?;
+        let mut entries =
+            self.disk.run_reads(read).await.inspect_err(|error| self.disk.fail(error))?;
         entries.extend(recent);
         Ok(entries)
     }
@@ -143,17 +152,24 @@ impl Log {
             entries.iter().for_each(|entry| log.push(entry.clone()));
             log.is_congested()
         };
-        self.submit([Change::Append(entries, callback)]);
+        self.submit([Change::Append(entries, callback, self.disk.writes.begin())]);
         if is_congested { self.complete(None).await } else { Ok(()) }
     }
 
     pub(crate) async fn save_vote(self: &Arc<Self>, vote: Vote) -> io::Result<()> {
-        self.complete(Some(Change::Vote(vote))).await
+        if only_confirms(&vote, self.vote()) {
+            self.disk.check()?;
+            self.index.lock().vote = Some(vote);
+            self.submit([Change::ConfirmedVote(vote)]);
+            return Ok(());
+        }
+        let _measurement = self.disk.writes.begin();
+        self.election_hold.during(self.complete(Some(Change::Vote(vote)))).await
     }
 
     /// Removes the entries from an index on.
     pub(crate) async fn truncate(self: &Arc<Self>, from: u64) -> io::Result<()> {
-        self.complete(Some(Change::Truncate(from))).await
+        self.election_hold.during(self.complete(Some(Change::Truncate(from)))).await
     }
 
     /// Removes the entries up to `upto`. It waits for the disk only if that moves the end of the log, after a snapshot.
@@ -161,7 +177,7 @@ impl Log {
         let moves_end = self.last().next_index() <= upto.index;
         self.index.lock().purge(upto);
         self.submit([Change::Purge(upto)]);
-        if moves_end { self.complete(None).await } else { Ok(()) }
+        if moves_end { self.election_hold.during(self.complete(None)).await } else { Ok(()) }
     }
 
     /// Continues in a new segment, unless the present one is nearly empty.
@@ -171,7 +187,7 @@ impl Log {
 
     /// Fsyncs the watermark, with the present reading of the clocks. Blocks.
     pub(crate) fn sync_mark(&self) -> io::Result<()> {
-        self.mark.update_clocks(self.clock.reading())?;
+        self.mark.update(self.clock.reading())?;
         self.mark.sync()
     }
 
@@ -229,17 +245,18 @@ impl Log {
             self.flush(writer, unflushed)?;
         }
         match change {
-            Change::Append(entries, callback) => {
+            Change::Append(entries, callback, measurement) => {
                 for entry in &entries {
                     unflushed.slots.push(writer.append(entry)?);
                 }
-                unflushed.callbacks.push(callback);
+                unflushed.callbacks.push((callback, measurement));
             }
             Change::Vote(vote) => {
                 writer.vote(vote)?;
                 writer.flush(self.clock.reading())?;
                 self.index.lock().vote = Some(vote);
             }
+            Change::ConfirmedVote(vote) => writer.vote(vote)?,
             Change::Truncate(from) => {
                 writer.truncate(from)?;
                 writer.flush(self.clock.reading())?;
@@ -272,7 +289,10 @@ impl Log {
         log.on_flushed(slots);
         drop(log);
         self.flushed.notify_waiters();
-        callbacks.into_iter().for_each(|callback| callback.io_completed(Ok(())));
+        for (callback, measurement) in callbacks {
+            drop(measurement);
+            callback.io_completed(Ok(()));
+        }
         Ok(())
     }
 
@@ -283,6 +303,7 @@ impl Log {
             let gone = log.slot_position(purged.next_index());
             (gone, log.slots.get(gone).cloned())
         };
+        writer.flush(self.clock.reading())?;
         writer.purge(purged, first_kept.as_ref())?;
         let mut log = self.index.lock();
         log.slots.drain(..gone);

@@ -6,6 +6,7 @@ mod copy;
 pub(crate) mod log;
 mod log_index;
 pub(crate) mod raft_storage;
+pub(crate) mod recent_blobs;
 pub(crate) mod transfer;
 
 pub(crate) use copy::{Store, Stored};

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use dchan_core::internal::environment::{Step, observe};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::{
     LogIdOptionExt, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, alias,
@@ -99,6 +100,7 @@ impl RaftLogStorage<TypeConfig> for RaftStorage {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        observe(|| Step::Truncated { member: self.0.member, from: last.next_index() });
         self.0.log.truncate(last.next_index()).await
     }
 

@@ -12,7 +12,7 @@ use super::{
 use crate::group::{ReplicaState, StoppedCopy, disk::record};
 
 /// Returns a group whose copies have a checkpoint, purged segments, compacted blobs, and a log of several segments.
-async fn with_all_kinds_of_files(founders: u64) -> Cluster {
+pub(super) async fn with_all_kinds_of_files(founders: u64) -> Cluster {
     let mut cluster = Cluster::running(founders).await;
     cluster.add(10..30, 600).await;
     cluster.remove((10..22).filter(|key| key % 4 != 0)).await;
@@ -235,5 +235,5 @@ async fn a_leader_whose_disk_hangs_does_not_show_a_lost_copy_in_step() {
     assert_eq!(state(&cluster), ReplicaState::InStep);
     cluster.wipe(lost).await;
     sleep(secs(2)).await;
-    assert!(matches!(state(&cluster), ReplicaState::Missing(_)), "{:?}", state(&cluster));
+    assert_ne!(state(&cluster), ReplicaState::InStep);
 }

@@ -33,6 +33,9 @@ pub(super) struct State {
     pub(super) fuse: Option<u64>,
     pub(super) capacity: u64,
     pub(super) latency: Duration,
+    pub(super) read_latency: Duration,
+    /// The reads of this offset in this file fail as on a bad sector.
+    pub(super) bad_sector: Option<(PathBuf, u64)>,
     /// The wall clock at the instant `started`.
     pub(super) wall_clock: SystemTime,
     started: Instant,
@@ -58,7 +61,7 @@ pub(super) struct Process {
     schemas: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
 }
 
-struct File(Process, Arc<Mutex<Content>>);
+struct File(Process, Arc<Mutex<Content>>, PathBuf);
 
 impl Machine {
     pub(super) fn new() -> Self {
@@ -69,6 +72,8 @@ impl Machine {
             fuse: None,
             capacity: 1 << 40,
             latency: Duration::from_millis(1),
+            read_latency: Duration::ZERO,
+            bad_sector: None,
             wall_clock: SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000),
             started: Instant::now(),
         })))
@@ -200,6 +205,10 @@ impl Environment for Process {
         self.machine.state().latency
     }
 
+    fn read_latency(&self) -> Duration {
+        self.machine.state().read_latency
+    }
+
     fn schemas(&self) -> &OnceLock<Box<dyn Any + Send + Sync>> {
         &self.schemas
     }
@@ -216,7 +225,7 @@ impl FileSystem for Process {
             })?,
             None => return Err(io::ErrorKind::NotFound.into()),
         };
-        Ok(Box::new(File(self.clone(), content)))
+        Ok(Box::new(File(self.clone(), content, path.into())))
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -300,7 +309,13 @@ impl OpenFile for File {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read(|_| {
+        self.0.read(|state| {
+            if let Some((path, bad)) = &state.bad_sector
+                && self.2 == *path
+                && (offset..offset + buffer.len() as u64).contains(bad)
+            {
+                return Err(io::Error::from_raw_os_error(if cfg!(windows) { 23 } else { 5 }));
+            }
             let (content, at) = (self.1.lock(), offset as usize);
             let bytes =
                 content.bytes.get(at..at + buffer.len()).or(buffer.is_empty().then_some(&[]));

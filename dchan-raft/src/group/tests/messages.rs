@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dchan_core::NodeId;
 use openraft::{EntryPayload, raft::AppendEntriesRequest};
 
-use super::cluster::{Cluster, secs};
+use super::cluster::{Cluster, WAIT, secs};
 use crate::{
     group::{
         disk::checkpoint::Header,
@@ -55,10 +55,8 @@ async fn impossible_requests_are_refused() {
         (append(leader, far, blank(log_id(51, 101)), None), "later term"),
         (append(leader, far, vec![nobody], None), "without voters"),
         (append(leader, far, vec![], Some(log_id(39, 500))), "commit index"),
-        (append(leader, log_id(40, 2), vec![], None), "contradicts a committed"),
         (Rpc::Vote(VoteRequest::new(leader, None)), "wrong kind"),
         (offer(Header::default()), "snapshot of nothing"),
-        (offer(header(log_id(40, 2))), "contradicts a committed"),
         (part(Part::State(Bytes::new())), "does not belong"),
         (Rpc::Install { transfer: 1, parts: 0 }, "does not belong"),
     ];
@@ -89,4 +87,27 @@ async fn impossible_requests_are_refused() {
     cluster.check().await;
     assert!(term.has_lease());
     cluster.assert_none_set_aside();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_contradicts_a_committed_entry_makes_a_member_set_its_copy_aside() {
+    let (vote, wrong) = (Vote::new_committed(50, 5), log_id(40, 2));
+    let offer = Rpc::Offer { transfer: 1, vote, header: header(wrong), size: 100 };
+    for rpc in [append(vote, wrong, vec![], None), offer] {
+        let mut cluster = Cluster::running(3).await;
+        let to = cluster.followers().await[0];
+        let (process, node) = cluster.start_node(4, false).await;
+        let send = async |request| {
+            process.clone().run(ask(&node, NodeId(to), &request, secs(2), secs(2))).await
+        };
+        let Ok(Response::Report(report)) = send(Request::Survey).await else { panic!("no report") };
+        let (group, member) = (report.standing.group().unwrap(), report.member);
+        let answer = send(Request::Member { group, member, rpc }).await;
+        assert!(
+            matches!(&answer, Err(AskError::Refused(why)) if why.contains("contradicts a committed")),
+            "{answer:?}"
+        );
+        WAIT.until("it is set aside", || cluster.machines[&to].has("/replicated/diverged-1")).await;
+        cluster.check().await;
+    }
 }

@@ -3,6 +3,7 @@
 mod birth;
 mod cluster;
 mod damage;
+mod disks;
 mod leaders;
 mod machine;
 mod members;

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use dchan_core::{CallError, JobId, Namespace, NodeId, internal::Erased};
-use dchan_raft::internal::Status;
+use dchan_raft::internal::{ReplicaState, Status};
 use futures::future::join_all;
 
 use super::{Client, ClientError};
@@ -80,6 +80,27 @@ impl Client {
                 Err(_) => self.has_members(),
             };
             Ok(may_lead && self.copies().await?.leader == at)
+        })
+    }
+
+    /// Returns why this node's replica could not stand in for another one yet. Returns `None` if it could, or if the node
+    /// needs none.
+    pub fn why_replica_lags(&self) -> Erased<'_, Result<Option<String>, ClientError>> {
+        Erased::new(async move {
+            let me = self.node.id();
+            let founders = self.node.founders().await.unwrap_or_default();
+            if founders.iter().all(|founder| founder.id != me) || !self.is_in_use().await? {
+                return Ok(None);
+            }
+            let copies = self.copies().await?.all;
+            let own = copies.into_iter().find(|copy| copy.node == me && copy.is_founder);
+            Ok(match own.map(|copy| (copy.state, copy.votes)) {
+                Some((ReplicaState::InStep, true)) => None,
+                Some((ReplicaState::Missing(reason), _)) => {
+                    Some(format!("its replica is missing: {reason}"))
+                }
+                _ => Some("its replica is catching up".into()),
+            })
         })
     }
 

@@ -1,8 +1,9 @@
 //! Sends a request to the leader, and repeats it until a leader has answered.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, future::pending, time::Duration};
 
 use dchan_core::{Boot, CallError, Founder, MembershipError, Node, NodeId};
+use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -10,13 +11,16 @@ use super::ClientError;
 use crate::{
     client::time_limit,
     members::{QUEUES_TAG, has_members, members},
-    protocol::{Answer, Request},
+    protocol::{Answer, Query, Request},
 };
 
 /// How long a request is repeated while no leader answers.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may be silent before the others are asked. A repeat does no harm, so this is short.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// After this time without an answer, the other nodes are asked whether they lead by now, and then at this interval.
+const FIRST_PROBE: Duration = Duration::from_millis(700);
+const PROBE_INTERVAL: Duration = Duration::from_millis(150);
 /// The pause after all nodes have been asked in vain.
 const ROUND_PAUSE: Duration = Duration::from_millis(40);
 /// How long a node that has not answered is skipped. During an election, the others still name it as their leader.
@@ -92,11 +96,17 @@ impl LeaderSearch {
             asked.push(at);
             let process = self.process_of(at);
             let (service, within) = (request.service(), time_limit(request.weight() as u64));
-            let reason = match self
-                .node
-                .ask_live_node(at, service, request.clone(), SILENCE_TIMEOUT, within)
-                .await
-            {
+            let answer = tokio::select! {
+                biased;
+                answer = self.node.ask_live_node(at, service, request.clone(), SILENCE_TIMEOUT, within) => answer,
+                successor = self.successor_of(at) => {
+                    attempts.may_have_run = true;
+                    asked.retain(|other| *other != successor);
+                    self.failures.lock().retain(|process, _| Some(*process) != self.process_of(successor));
+                    Ok(Answer::NotLeader { leader: Some(successor), reason: String::new() })
+                }
+            };
+            let reason = match answer {
                 Ok(Answer::NotLeader { leader, reason }) => {
                     next = leader;
                     if leader.is_some() {
@@ -121,6 +131,40 @@ impl LeaderSearch {
                 }
             };
             attempts.reasons.insert(at, reason);
+        }
+    }
+
+    /// Waits until a node other than `old` proves that it leads. A frozen leader is silent for longer than that takes.
+    async fn successor_of(&self, old: NodeId) -> NodeId {
+        sleep(FIRST_PROBE).await;
+        // The usual request is answered before this, and should not pay for the size of this future.
+        Box::pin(async {
+            let view = self.node.view().borrow().clone();
+            let others = members(&view).map(|(id, _)| *id).filter(|id| *id != old);
+            let mut probes: FuturesUnordered<_> = others.map(|at| self.probe(at)).collect();
+            match probes.next().await {
+                Some(successor) => successor,
+                None => pending().await,
+            }
+        })
+        .await
+    }
+
+    /// Asks a node again and again until it answers as the leader, which it does only with a majority.
+    async fn probe(&self, at: NodeId) -> NodeId {
+        let request = Request::Query(Query::Generation);
+        loop {
+            let asking = self.node.ask_live_node(
+                at,
+                request.service(),
+                request.clone(),
+                SILENCE_TIMEOUT,
+                SILENCE_TIMEOUT,
+            );
+            if let Ok(Answer::Generation(_)) = asking.await {
+                return at;
+            }
+            sleep(PROBE_INTERVAL).await;
         }
     }
 

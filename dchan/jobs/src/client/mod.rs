@@ -3,13 +3,14 @@
 mod ends;
 mod inspect;
 mod leader_search;
+mod orphans;
 mod session;
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{
-    Headers, JobId, Namespace, Node, StoredMessage,
+    Headers, JobId, LogLimit, Namespace, Node, StoredMessage,
     internal::{
         Erased, environment,
         queue::{FencedOutcome, QueueHost},
@@ -17,6 +18,7 @@ use dchan_core::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::{sync::Semaphore, time::Instant};
+use tracing::warn;
 
 use self::{
     ends::EndWatcher,
@@ -26,11 +28,13 @@ use self::{
 use crate::{
     JobState, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
     content::{self, PART_LEN},
+    doubts,
     entry::{Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings, Upload},
     limits::Limits,
     protocol::{Action, Answer, Command, ContentPart, MAX_TEXT_LEN, Query, Request},
     state::{MAX_QUEUES, MAX_SCHEDULES},
     status::{JobEnd, JobStatus},
+    targets,
 };
 
 /// The number of parts of large jobs that a node has in flight.
@@ -42,6 +46,7 @@ pub struct Client {
     session: Arc<Session>,
     ends: Arc<EndWatcher>,
     parts: Semaphore,
+    log: LogLimit,
 }
 
 /// The reason why a request has failed. Only after `Unconfirmed` may it have taken effect.
@@ -67,12 +72,14 @@ impl Client {
     pub fn new(node: &Node) -> Self {
         let (node, parts) = (node.that_lets_stop(), Semaphore::new(MAX_PARTS_IN_FLIGHT));
         let search = Arc::new(LeaderSearch::new(node.clone()));
+        tokio::spawn(environment::task(Box::pin(orphans::run(node.clone(), search.clone()))));
         Self {
             node,
             session: Session::new(search.clone()),
             ends: EndWatcher::new(search.clone()),
             search,
             parts,
+            log: LogLimit::default(),
         }
     }
 
@@ -126,6 +133,15 @@ impl Client {
                 return Err(ClientError::Refused(reason));
             }
             options.check(&job).map_err(ClientError::Refused)?;
+            let id = job.id;
+            if job.past.is_none() {
+                let expiry = options.expires_in.map(Duration::from_millis);
+                for doubt in
+                    doubts::of_push(job.unique.as_deref(), Duration::from_millis(job.delay), expiry)
+                {
+                    self.warn(queue, doubt);
+                }
+            }
             let mut content = content::encode(headers, &message);
             drop(message);
             if content.len() > PART_LEN {
@@ -135,6 +151,13 @@ impl Client {
             }
             match self.submit(queue, Action::Push { job, size, content, options }).await? {
             Outcome::TooLarge { limit } => Err(ClientError::TooLarge { size, limit }),
+known @ Outcome::Known { id: holder, state: Some(JobState::Running) } if holder == id => {
+let begun = QueueHost(&self.node).begun_fenced();
+if begun.iter().any(|job| job.id == id && job.queue == *queue) {
+self.warn(queue, "a push has added nothing, because it has the id of a job that this node is running. A follow-up needs an id of its own");
+}
+Ok(known)
+}
             Outcome::PartsMissing => Err(ClientError::NoQuorum(
                 "the founders have dropped the first parts of the job, as its push came too late"
                     .into(),
@@ -142,6 +165,13 @@ impl Client {
             outcome => Ok(outcome),
         }
         })
+    }
+
+    /// Logs a warning about a push, unless there have been many like it.
+    pub fn warn(&self, queue: &Namespace, doubt: &'static str) {
+        if let Some(held) = self.log.pass(doubt) {
+            warn!(target: targets::REPLICATED, %queue, suppressed = held.lines(), "{doubt}");
+        }
     }
 
     /// Cancels a job, and returns its state afterwards.
@@ -159,6 +189,9 @@ impl Client {
         recurring: Recurring,
     ) -> Result<(), ClientError> {
         recurring.timing.check().map_err(ClientError::Refused)?;
+        for doubt in recurring.timing.doubts() {
+            warn!(target: targets::REPLICATED, %queue, schedule = &*name, "{doubt}");
+        }
         match self.submit(queue, Action::Schedule(name, Box::new(recurring))).await? {
             Outcome::TooManySchedules => Err(ClientError::Refused(format!(
                 "the cluster has {MAX_SCHEDULES} schedules already: use delayed jobs for single items"

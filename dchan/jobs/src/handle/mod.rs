@@ -108,8 +108,8 @@ impl<T> ReplicatedQueue<T> {
     ///
     /// The founders store the schedule, so any node may declare it, any number of times. Each tick is one job, whichever
     /// founder leads. After an outage, one missed tick is made up. A tick is skipped while the job of the previous one
-    /// is waiting, delayed or running. Declaring the name again replaces the timing, the job and the options, and keeps
-    /// the last tick.
+    /// is waiting, delayed or running. Declaring the name again replaces the timing, the job and the options. A new
+    /// interval counts from the last tick, and a new cron expression from now.
     ///
     /// Each job has the headers `schedule`, with the name, and `tick-ms`, with the time for which it was scheduled in
     /// milliseconds since 1970.

@@ -26,17 +26,29 @@ const TOLERANCE: u64 = 60_000;
 /// How often the clocks are compared, and how long a founder may take to answer.
 const PERIOD: Duration = Duration::from_secs(1);
 
+#[derive(Clone, Copy, PartialEq)]
+enum Comparison {
+    /// The offset of the agreed time from that of the group.
+    Agreed(i64),
+    Disagreed,
+    /// Too few founders have answered to tell.
+    Unanswered,
+}
+
 /// Compares the clocks for as long as any schedule needs them.
 pub(super) async fn run(leader: &Leader) {
     loop {
         while !leader.group.read(has_cron) {
             leader.has_schedules.notified().await;
         }
-        if let Some(offset) = compare(leader).await {
+        let comparison = compare(leader).await;
+        if let Comparison::Agreed(offset) = comparison {
             let now = group_time(leader.group.now());
             leader.with(|agenda, state| agenda.timetable.set_offset(offset, state, now));
             leader.has_news.notify_one();
-        } else if let Some(held) = leader.log.pass("clocks") {
+        } else if comparison == Comparison::Disagreed
+            && let Some(held) = leader.log.pass("clocks")
+        {
             warn!(
                 target: targets::LEADER_CLOCKS, suppressed = held.lines(),
                 "no majority of the founders agrees on the time of day, which cron schedules need: set their clocks"
@@ -50,21 +62,24 @@ fn has_cron(state: &State) -> bool {
     state.schedules().values().any(|it| matches!(it.recurring.timing.0, Rule::Cron { .. }))
 }
 
-/// Returns the offset of the agreed time from that of the group.
-async fn compare(leader: &Leader) -> Option<i64> {
+async fn compare(leader: &Leader) -> Comparison {
     let offset = |wall: Millis| (wall as i64).wrapping_sub(group_time(leader.group.now()) as i64);
     let ask = async |founder: NodeId| {
         leader.node.ask_node(founder, WALL_CLOCK, (), PERIOD).await.map(offset)
     };
-    let founders = leader.node.founders().await.ok()?;
+    let Ok(founders) = leader.node.founders().await else { return Comparison::Unanswered };
     let others = founders.iter().filter(|founder| founder.id != leader.node.id());
     let mut asked: FuturesUnordered<_> = others.map(|founder| ask(founder.id)).collect();
     let mut offsets = vec![offset(leader.wall_clock.now())];
     loop {
         if let Some(agreed) = agreed(&offsets, founders.len()) {
-            return Some(agreed);
+            return Comparison::Agreed(agreed);
         }
-        offsets.extend(asked.next().await?);
+        match asked.next().await {
+            Some(answer) => offsets.extend(answer),
+            None if offsets.len() > founders.len() / 2 => return Comparison::Disagreed,
+            None => return Comparison::Unanswered,
+        }
     }
 }
 

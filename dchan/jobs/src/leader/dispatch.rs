@@ -11,6 +11,7 @@ use super::{
     Leader,
     agenda::Agenda,
     lending::{Brake, Lending},
+    timetable::NO_JOB,
 };
 use crate::{
     Priority, QueueJob, ScheduleStatus,
@@ -25,8 +26,8 @@ const MAX_SHOWN_RUNNING: usize = 20;
 
 /// The waiting jobs of a queue that have one priority.
 pub(super) struct Backlog {
-    jobs: usize,
-    /// How long the first of them has been ready.
+    pub(super) jobs: usize,
+    /// The longest time for which one of them has been ready.
     pub(super) oldest: Duration,
 }
 
@@ -107,7 +108,8 @@ impl Leader {
             name: key.name.to_string(),
             timing: schedule.recurring.timing.clone(),
             next: wall.and_then(|wall| UNIX_EPOCH.checked_add(Duration::from_millis(wall))),
-            last_job: schedule.job,
+            last_job: schedule.job.filter(|job| *job != NO_JOB),
+            zone_rules: schedule.recurring.timing.zone_rules().map(String::from),
             skipped: schedule.skipped,
             problem: due.err().or_else(|| self.lack_of_room()),
         }
@@ -122,11 +124,15 @@ impl Lending {
         priority: Priority,
         now: Millis,
     ) -> Backlog {
-        let (count, first) = state.jobs().ready().waiting(queue, priority);
+        let count = state.jobs().ready().waiting(queue, priority);
         let lent = [self.loans.held(), self.loans.returning()];
-        let first = lent.iter().filter_map(|jobs| jobs.oldest(priority)).chain(first).min();
+
         let count = count + lent.iter().map(|jobs| jobs.count(priority)).sum::<usize>();
-        let since = first.and_then(|job| state.jobs().get(job)).map_or(now, |job| job.time);
+        let times = lent
+            .iter()
+            .flat_map(|jobs| jobs.with_priority(priority))
+            .filter_map(|job| Some(state.jobs().get(job)?.time));
+        let since = times.chain(state.jobs().waiting_since(queue, priority)).min().unwrap_or(now);
         Backlog { jobs: count, oldest: Duration::from_millis(now.saturating_sub(since)) }
     }
 

@@ -3,18 +3,15 @@
 //! The proposer wakes the feeder after a commit that concerns its queue, and the leader when it stops feeding or a test
 //! moves its clock. The feeder wakes the proposer when it has added an outcome, or needs more loans.
 
-use std::{collections::HashMap, io, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use dchan_core::{
     JobId, Namespace,
     internal::{
-        environment,
         queue::{JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob},
         retry::Failure,
     },
 };
-use dchan_raft::internal::Group;
 use tokio::{
     sync::Notify,
     task::coop::consume_budget,
@@ -26,6 +23,7 @@ use super::{
     LEASE_CHECK_PERIOD, Leader,
     agenda::Agenda,
     lending::{Brake, is_outranked},
+    read_ahead::{Content, ReadAhead},
 };
 use crate::{
     content,
@@ -38,6 +36,8 @@ use crate::{
 const MAX_DELIVERY_BATCH: usize = 64;
 /// How often the feeder recalls jobs from the router. A job that one worker cannot decode waits there for another one.
 const RECALL_PERIOD: Duration = Duration::from_secs(1);
+/// How long a new feeder waits for workers that are busy or far away.
+const MEETING_TIME: Duration = Duration::from_millis(25);
 /// The longest wait for a time of the group, after which its clock is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
@@ -46,6 +46,7 @@ struct Feeder {
     queue: QueueNumber,
     sender: Arc<QueueSender>,
     sent: HashMap<JobId, Sent>,
+    ahead: ReadAhead,
     /// When the rate limit allows the next job, or a held job expires.
     wake_at: Option<Instant>,
 }
@@ -65,7 +66,7 @@ struct Delivery {
     loan: Loan,
     /// The handle from an earlier attempt whose worker was lost.
     lost: Option<LentJob>,
-    blobs: Vec<u64>,
+    content: Content,
 }
 
 /// What the feeder has decided under the locks.
@@ -84,10 +85,12 @@ enum Need {
     Slot,
     /// The commit of a loan, for which the feeder keeps its slot.
     Loan,
+    /// The content of the next job. The feeder keeps its slot.
+    Content,
     /// A new job, the end of a pause, or room within a limit.
     News,
     Lease,
-    /// Nothing, because the queue is deleted or this member cannot read its files.
+    /// Nothing, because the queue is deleted.
     End,
 }
 
@@ -104,17 +107,25 @@ pub(super) async fn run(
             return debug!(target: targets::LEADER_FEEDER, queue = %name, %error, "the node stops, and hands out no jobs");
         }
     };
-    let mut feeder =
-        Feeder { leader, queue, sender: sender.clone(), sent: HashMap::new(), wake_at: None };
+    meet_workers(&sender).await;
+    let ahead = ReadAhead::new(leader.group.clone());
+    let mut feeder = Feeder {
+        leader,
+        queue,
+        sender: sender.clone(),
+        sent: HashMap::new(),
+        ahead,
+        wake_at: None,
+    };
     let mut outcomes = Vec::new();
     let mut slot = None;
     let mut recalls = interval(RECALL_PERIOD);
     recalls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         consume_budget().await;
-        let need = feeder.deliver_some(&mut slot).await;
+        let need = feeder.deliver_some(&mut slot);
         match need {
-            Need::Loan => {}
+            Need::Loan | Need::Content => {}
             Need::Slot | Need::News | Need::Lease => slot = None,
             Need::End => return,
         }
@@ -123,6 +134,9 @@ pub(super) async fn run(
             biased;
             _ = recalls.tick(), if !feeder.sent.is_empty() => sender.recall(),
             () = sender.outcomes(&mut outcomes) => feeder.settle(&mut outcomes),
+            read = feeder.ahead.finish() => if let Err(error) = read {
+                return error!(target: targets::LEADER_FEEDER, %error, "cannot read a job of a replicated queue: another founder takes over");
+            },
             found = sender.keep_place(), if need == Need::Slot => match found {
                 Some(found) => slot = Some(found),
                 None => return,
@@ -134,9 +148,18 @@ pub(super) async fn run(
     }
 }
 
+/// Gives all workers a moment to lend their slots. The first jobs would otherwise all go to the nearest one.
+async fn meet_workers(sender: &QueueSender) {
+    let deadline = Instant::now() + MEETING_TIME;
+    while !sender.ask_all_for_places() && Instant::now() < deadline {
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
 impl Feeder {
     /// Hands out jobs while workers have free slots, up to one batch. `slot` is one that is reserved already.
-    async fn deliver_some(&mut self, slot: &mut Option<impl Send>) -> Need {
+    fn deliver_some(&mut self, slot: &mut Option<impl Send>) -> Need {
+        let leader = self.leader.clone();
         for _ in 0..MAX_DELIVERY_BATCH {
             if !self.leader.term.has_lease() {
                 self.sender.recall();
@@ -145,14 +168,11 @@ impl Feeder {
             let has_slot = slot.is_some() || self.sender.has_room_now();
             let now = self.leader.group.now();
             let Decision { next, is_halted, due } =
-                self.leader.with(|agenda, state| self.decide(agenda, state, has_slot, now));
+                leader.with(|agenda, state| self.decide(agenda, state, has_slot, now));
             self.wake_at = due.map(|due| Instant::now() + due.saturating_sub(now).min(MAX_SLEEP));
             match next {
                 Ok(delivery) => {
-                    if let Err(error) = self.deliver(delivery).await {
-                        error!(target: targets::LEADER_FEEDER, %error, "cannot read a job of a replicated queue: another founder takes over");
-                        return Need::End;
-                    }
+                    self.deliver(delivery);
                     *slot = None;
                 }
                 Err(Need::Slot | Need::News) if is_halted => {
@@ -169,7 +189,7 @@ impl Feeder {
 
     /// Gives back the held jobs that are not going to begin, and takes the next one if it may.
     fn decide(
-        &self,
+        &mut self,
         agenda: &mut Agenda,
         state: &State,
         has_slot: bool,
@@ -225,7 +245,7 @@ impl Feeder {
 
     /// Takes the next job for a worker, or returns what is needed for that.
     fn take_next(
-        &self,
+        &mut self,
         agenda: &mut Agenda,
         state: &State,
         has_slot: bool,
@@ -235,18 +255,30 @@ impl Feeder {
         let has_waiting = state.jobs().ready().best(self.queue).is_some();
         let may_begin =
             lending.brake(now).is_none() && (has_waiting || !lending.loans.held().is_empty());
+        if lending.loans.held().is_empty() {
+            self.ahead.clear();
+        } else if !has_slot && !self.sent.is_empty() {
+            // The workers are busy, and will soon want the next jobs.
+            self.ahead.request(state, lending.loans.held());
+        }
         if !(has_slot && may_begin) {
             lending.is_starved = false;
             return Err(if may_begin { Need::Slot } else { Need::News });
         }
         let fence = self.leader.term.fence();
-        let next = lending.hand_out(state, self.queue, now);
-        if next.is_none() {
-            if has_waiting {
-                lending.on_starved();
-            } else {
-                lending.is_starved = false;
+        let next = lending.next_job(state, self.queue);
+        let mut content = None;
+        match next {
+            Some((number, job)) => {
+                let Some(read) = self.ahead.take(number, job) else {
+                    self.ahead.request(state, lending.loans.held());
+                    return Err(Need::Content);
+                };
+                content = read;
+                lending.hand_out(now);
             }
+            None if has_waiting => lending.on_starved(),
+            None => lending.is_starved = false,
         }
         let is_low = next.is_none_or(|(number, _)| lending.may_run_low(state, number));
         if has_waiting && is_low && agenda.hungry.insert(self.queue) {
@@ -261,20 +293,12 @@ impl Feeder {
             attempts: job.attempts.into(),
             loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0 },
             lost: lending.setbacks.take_lost(job.id(), Some(number)),
-            blobs: job.blobs(number).collect(),
+            content,
         })
     }
 
-    async fn deliver(&mut self, delivery: Delivery) -> io::Result<()> {
-        let Delivery { number, id, attempts, loan, lost, blobs } = delivery;
-        let group = &self.leader.group;
-        let content = match blobs[..] {
-            [blob] => group.read_blob(blob)?,
-            _ => {
-                let group = group.clone();
-                environment::spawn_blocking(move || read_parts(&group, &blobs)).await??
-            }
-        };
+    fn deliver(&mut self, delivery: Delivery) {
+        let Delivery { number, id, attempts, loan, lost, content } = delivery;
         // A job without content is usually over, because a worker that was considered lost has completed it. It then
         // cannot fail.
         let Some((headers, message)) = content.as_ref().and_then(content::decode) else {
@@ -286,12 +310,11 @@ impl Feeder {
                 agenda.fail_attempt(state, number, &failure, &self.leader.log)
             });
             self.leader.has_news.notify_one();
-            return Ok(());
+            return;
         };
         let lent =
             self.sender.lend_fenced(QueuedJob { id, attempts, headers, message }, loan, lost);
         self.sent.insert(id, Sent { number, lent, began: Instant::now() });
-        Ok(())
     }
 
     fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {
@@ -355,14 +378,4 @@ impl Feeder {
         };
         agenda.fail_attempt(state, number, &failure, &self.leader.log);
     }
-}
-
-/// Reads and joins the blobs of a large job. Returns `None` if the job is over. Blocks.
-fn read_parts(group: &Group<State>, blobs: &[u64]) -> io::Result<Option<Bytes>> {
-    let mut whole = Vec::with_capacity(blobs.len() * content::PART_LEN);
-    for blob in blobs {
-        let Some(part) = group.read_blob(*blob)? else { return Ok(None) };
-        whole.extend_from_slice(&part);
-    }
-    Ok(Some(whole.into()))
 }

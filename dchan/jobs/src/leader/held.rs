@@ -55,9 +55,30 @@ impl Held {
         self.order.range((place, 0)..=(place, JobNumber::MAX)).next().is_some()
     }
 
-    /// Returns the job with this priority that was pushed first.
-    pub(super) fn oldest(&self, priority: Priority) -> Option<JobNumber> {
-        self.places.iter().find(|(_, place)| place.priority == priority).map(|(job, _)| *job)
+    pub(super) fn contains(&self, job: JobNumber) -> bool {
+        self.places.contains_key(&job)
+    }
+
+    pub(super) fn with_priority(&self, priority: Priority) -> impl Iterator<Item = JobNumber> {
+        self.order.iter().filter(move |(place, _)| place.priority == priority).map(|(_, job)| *job)
+    }
+
+    /// Iterates over the jobs, first over the one whose turn it is, and then over those that probably follow it.
+    pub(super) fn upcoming(&self) -> impl Iterator<Item = JobNumber> {
+        let from = |next| self.order.range(next..).chain(self.order.range(..next));
+        self.next().into_iter().flat_map(from).map(|(_, job)| *job)
+    }
+
+    /// Returns the job whose turn it is.
+    pub(super) fn peek(&self) -> Option<JobNumber> {
+        self.next().map(|(_, job)| job)
+    }
+
+    fn next(&self) -> Option<(Place, JobNumber)> {
+        let first @ (Place { priority, .. }, _) = *self.order.first()?;
+        let last = Place { priority, group: self.last[priority as usize] };
+        let later = self.order.range((Excluded((last, JobNumber::MAX)), Unbounded)).next().copied();
+        Some(later.filter(|(place, _)| place.priority == priority).unwrap_or(first))
     }
 
     pub(super) fn first_expiry(&self) -> Option<Millis> {
@@ -75,11 +96,8 @@ impl Held {
 
     /// Removes the job whose turn it is.
     pub(super) fn pop(&mut self) -> Option<JobNumber> {
-        let first @ (Place { priority, .. }, _) = *self.order.first()?;
-        let last = Place { priority, group: self.last[priority as usize] };
-        let later = self.order.range((Excluded((last, JobNumber::MAX)), Unbounded)).next().copied();
-        let (place, job) = later.filter(|(place, _)| place.priority == priority).unwrap_or(first);
-        self.last[priority as usize] = place.group;
+        let (place, job) = self.next()?;
+        self.last[place.priority as usize] = place.group;
         self.remove(job);
         Some(job)
     }

@@ -169,12 +169,11 @@ impl Lending {
         rate.map(|rate| self.pacer.ready_at(rate)).filter(|at| *at > now).map(Brake::Rate)
     }
 
-    /// Takes the next held job for a worker, unless one with a higher priority must be lent first.
-    pub(super) fn hand_out<'a>(
+    /// Returns the held job that a worker is to get next, unless one with a higher priority must be lent first.
+    pub(super) fn next_job<'a>(
         &mut self,
         state: &'a State,
         queue: QueueNumber,
-        now: Duration,
     ) -> Option<(JobNumber, &'a Job)> {
         loop {
             let best = self.loans.held().best()?;
@@ -184,19 +183,24 @@ impl Lending {
             if best == Priority::Low {
                 self.returned = None;
             }
-            let number = self.loans.begin_next()?;
-            // A worker that was considered lost may have completed the job since it was lent.
-            let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) else {
-                self.loans.end(number);
-                continue;
-            };
-            self.window.taken = self.window.taken.saturating_add(1);
-            if let Some(rate) = self.limits.rate {
-                self.pacer.take(rate, now);
+            let number = self.loans.held().peek()?;
+            if let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) {
+                return Some((number, job));
             }
-            self.is_starved = false;
-            return Some((number, job));
+            // A worker that was considered lost has completed the job since it was lent.
+            self.loans.begin_next();
+            self.loans.end(number);
         }
+    }
+
+    /// Notes that a worker gets the [next job](Self::next_job).
+    pub(super) fn hand_out(&mut self, now: Duration) {
+        self.loans.begin_next();
+        self.window.taken = self.window.taken.saturating_add(1);
+        if let Some(rate) = self.limits.rate {
+            self.pacer.take(rate, now);
+        }
+        self.is_starved = false;
     }
 
     /// Returns whether a job with a higher priority than `best` can be lent, now or after the next commit.

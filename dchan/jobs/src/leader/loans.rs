@@ -1,10 +1,10 @@
 //! The state of each lent job of a queue. The log only says that a job is lent, and the leader knows the rest.
 //!
 //! ```text
-//! new                          Sought  ──settle──┐
-//! hold → Held ──begin_next──→  Running ──settle──┴→ Settling      ──end→
-//!         ├─────give_back───→  Returning                          ──end→
-//!         │                        └─────settle───→ DoneReturning ──end→
+//! new  → Sought ⇄ Found ───────────────settle──┐
+//! hold → Held ──begin_next──→ Running ──settle─┴→ Settling      ──end→
+//!         ├─────give_back───→ Returning                         ──end→
+//!         │                      └──────settle──→ DoneReturning ──end→
 //!         └─────drop_removed→
 //! ```
 //!
@@ -37,6 +37,8 @@ pub(super) struct Loans {
 enum LoanState {
     /// An earlier leader has lent the job, and a worker may have it.
     Sought,
+    /// The job was sought, and a worker has said that it has it.
+    Found,
     /// The job is lent ahead, and no worker has it.
     Held,
     /// A worker has got the job from this leader.
@@ -145,7 +147,19 @@ impl Loans {
     }
 
     pub(super) fn is_sought(&self, job: JobNumber) -> bool {
-        self.states.get(&job) == Some(&LoanState::Sought)
+        matches!(self.states.get(&job), Some(LoanState::Sought | LoanState::Found))
+    }
+
+    /// Notes whether a worker has a sought job.
+    pub(super) fn set_found(&mut self, job: JobNumber, is_found: bool) {
+        if self.is_sought(job) {
+            self.states.insert(job, if is_found { LoanState::Found } else { LoanState::Sought });
+        }
+    }
+
+    /// Returns whether a worker is known to have the job.
+    pub(super) fn is_at_worker(&self, job: JobNumber) -> bool {
+        matches!(self.states.get(&job), Some(LoanState::Running | LoanState::Found))
     }
 
     pub(super) fn is_running(&self, job: JobNumber) -> bool {
@@ -168,7 +182,9 @@ impl LoanState {
     /// Returns whether the job counts as running, for users and for the limit of its queue.
     fn is_running(self) -> bool {
         match self {
-            Self::Sought | Self::Running | Self::Settling | Self::DoneReturning => true,
+            Self::Sought | Self::Found | Self::Running | Self::Settling | Self::DoneReturning => {
+                true
+            }
             Self::Held | Self::Returning => false,
         }
     }
@@ -177,14 +193,15 @@ impl LoanState {
 #[cfg(test)]
 mod tests {
     use super::{
-        LoanState::{DoneReturning, Held, Returning, Running, Settling, Sought},
+        LoanState::{DoneReturning, Found, Held, Returning, Running, Settling, Sought},
         *,
     };
 
     const JOB: JobNumber = 7;
-    const STATES: [Option<LoanState>; 7] = [
+    const STATES: [Option<LoanState>; 8] = [
         None,
         Some(Sought),
+        Some(Found),
         Some(Held),
         Some(Running),
         Some(Settling),
@@ -197,6 +214,7 @@ mod tests {
         let Some(state) = state else { return Loans::default() };
         let mut loans = loans_in(match state {
             Sought => return Loans::new([JOB].into_iter()),
+            Found => Some(Sought),
             Held => None,
             Running | Returning => Some(Held),
             Settling => Some(Running),
@@ -204,6 +222,7 @@ mod tests {
         });
         match state {
             Sought | Held => loans.hold(JOB, &Options::default()),
+            Found => loans.set_found(JOB, true),
             Running => assert_eq!(loans.begin_next(), Some(JOB)),
             Returning => assert_eq!(loans.give_back(&Jobs::default(), Some(1), |_| true), [JOB]),
             Settling | DoneReturning => loans.settle(JOB, Some(1)),
@@ -222,13 +241,23 @@ mod tests {
             transition(&mut loans);
             let after = expected(before);
             assert_eq!(loans.states.get(&JOB).copied(), after, "from {before:?}");
-            let is_running = matches!(after, Some(Sought | Running | Settling | DoneReturning));
+            let is_running =
+                matches!(after, Some(Sought | Found | Running | Settling | DoneReturning));
             let is_returning = matches!(after, Some(Returning | DoneReturning));
             let is_leaving = is_returning || after == Some(Settling);
             assert_eq!(loans.is_running(JOB), is_running, "from {before:?}");
             assert_eq!(loans.running_count(), usize::from(is_running), "from {before:?}");
             assert_eq!(loans.running().next(), is_running.then_some(JOB), "from {before:?}");
-            assert_eq!(loans.is_sought(JOB), after == Some(Sought), "from {before:?}");
+            assert_eq!(
+                loans.is_sought(JOB),
+                matches!(after, Some(Sought | Found)),
+                "from {before:?}"
+            );
+            assert_eq!(
+                loans.is_at_worker(JOB),
+                matches!(after, Some(Found | Running)),
+                "from {before:?}"
+            );
             assert_eq!(!loans.held().is_empty(), after == Some(Held), "from {before:?}");
             assert_eq!(!loans.returning().is_empty(), is_returning, "from {before:?}");
             assert_eq!(loans.leaving_groups().contains(&JOB), is_leaving, "from {before:?}");
@@ -241,6 +270,12 @@ mod tests {
         let from_held_to = |after| move |before| if before == Some(Held) { after } else { before };
         check(|loans| loans.hold(JOB, &Options::default()), |before| before.or(Some(Held)));
         check(Loans::begin_next, from_held_to(Some(Running)));
+        for (is_found, from, to) in [(true, Sought, Found), (false, Found, Sought)] {
+            check(
+                |loans| loans.set_found(JOB, is_found),
+                |before| before.map(|state| if state == from { to } else { state }),
+            );
+        }
         check(|loans| loans.give_back(&jobs, Some(1), |_| true), from_held_to(Some(Returning)));
         check(|loans| loans.give_back(&jobs, Some(1), |_| false), |before| before);
         check(|loans| loans.drop_removed(&jobs), from_held_to(None));

@@ -30,6 +30,7 @@ mod pacer;
 mod proposal;
 mod proposer;
 mod queries;
+mod read_ahead;
 mod report;
 mod search;
 mod timetable;

@@ -13,7 +13,9 @@ use tokio::sync::oneshot;
 use super::{agenda::Agenda, lending::Room};
 use crate::{
     JobState, Priority, QueueChange,
-    entry::{Cursor, Entry, JobNumber, Millis, NewJob, Op, Outcome, PushOptions, Recurring, Step},
+    entry::{
+        Cursor, Entry, JobNumber, Millis, NewJob, Op, Outcome, PushOptions, Recurring, Step, Tick,
+    },
     protocol::{Action, Answer, Command, Request},
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, group_time},
 };
@@ -69,6 +71,7 @@ struct Builder<'a> {
     /// The groups with a limit that get a job in this entry.
     entered: BTreeSet<(QueueNumber, GroupKey)>,
     scanned: usize,
+    tick_bytes: usize,
 }
 
 impl Proposal {
@@ -84,6 +87,7 @@ impl Proposal {
             room: BTreeMap::new(),
             entered: BTreeSet::new(),
             scanned: 0,
+            tick_bytes: 0,
         };
         builder.add_outcomes();
         builder.add_ticks();
@@ -118,20 +122,26 @@ impl Builder<'_> {
 
     fn add_ticks(&mut self) {
         let now = group_time(self.conditions.now);
-        let mut bytes = 0;
-        while bytes < MAX_TICK_BYTES
+        while self.tick_bytes < MAX_TICK_BYTES
             && self.conditions.full.is_none()
             && let payload = self.proposal.payloads.len() as u32
             && let Some((tick, content)) =
                 self.agenda.timetable.take_due(self.state, now, self.conditions.wall, payload)
         {
-            bytes += 128 + tick.name.len() + content.len();
+            self.add_tick(tick, Some(content));
+        }
+    }
+
+    /// Adds a tick, whose content must be the next payload.
+    fn add_tick(&mut self, tick: Tick, content: Option<Bytes>) {
+        if let Some(content) = content {
             let key = ScheduleKey { queue: tick.queue, name: tick.name.clone() };
             let schedule = self.state.schedules().get(&key);
             self.enter_group(tick.queue, schedule.and_then(|it| it.recurring.group.as_deref()));
+            self.tick_bytes += 128 + tick.name.len() + content.len();
             self.add_payload(content);
-            self.proposal.entry.ops.push(Op::Tick(tick));
         }
+        self.proposal.entry.ops.push(Op::Tick(tick));
     }
 
     fn add_requests(&mut self) {
@@ -269,11 +279,30 @@ impl Builder<'_> {
         None
     }
 
-    fn schedule(&self, queue: Namespace, name: Box<str>, recurring: Box<Recurring>) -> Step {
-        match recurring.timing.check() {
-            Ok(()) => Step::Schedule(queue, name, recurring),
-            Err(_) => Step::Answer(Outcome::UnknownTiming),
+    fn schedule(&mut self, queue: Namespace, name: Box<str>, recurring: Box<Recurring>) -> Step {
+        if recurring.timing.check().is_err() {
+            return Step::Answer(Outcome::UnknownTiming);
         }
+        if let Some(number) = self.state.number_of(&queue) {
+            let key = ScheduleKey { queue: number, name: name.clone() };
+            let now = group_time(self.conditions.now);
+            let payload = self.proposal.payloads.len() as u32;
+            let tick = self.agenda.timetable.before_change(
+                self.state,
+                key,
+                &recurring.timing,
+                now,
+                self.conditions.wall,
+                payload,
+            );
+            // An entry has room for only so many jobs of ticks. The new timing makes up for one that is left out.
+            if let Some((tick, content)) =
+                tick.filter(|(_, content)| content.is_none() || self.tick_bytes < MAX_TICK_BYTES)
+            {
+                self.add_tick(tick, content);
+            }
+        }
+        Step::Schedule(queue, name, recurring)
     }
 
     fn add_payload(&mut self, content: Bytes) -> u32 {

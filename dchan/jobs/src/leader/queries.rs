@@ -12,7 +12,7 @@ use crate::{
     JobState, QueueJob, QueueStatus,
     entry::{JobNumber, Millis},
     info::JobPage,
-    protocol::{Answer, ContentPart, Copies, Query},
+    protocol::{Answer, ContentPart, Copies, Query, Void},
     state::{End, Job, Options, Phase, QueueNumber, State, group_time},
     status::{JobEnd, JobStatus},
 };
@@ -72,6 +72,12 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
             let page = all.filter(|(key, _)| Some(&key.name) > after.as_ref()).take(MAX_LISTED);
             page.map(|(key, schedule)| leader.describe_schedule(agenda, key, schedule)).collect()
         })),
+        Query::Loans(loans) => Answer::Loans(leader.with(|agenda, state| {
+            loans
+                .iter()
+                .map(|(queue, job, stamp)| why_void(agenda, state, queue, *job, *stamp, now))
+                .collect()
+        })),
         Query::Copies => {
             let all = leader.group.status().borrow().copies.clone();
             Answer::Copies(Copies { leader: leader.node.id(), all })
@@ -103,7 +109,7 @@ async fn excerpt(leader: Arc<Leader>, queue: &Namespace, id: JobId) -> Option<An
         Some(number)
     });
     let Some(job) = found else { return Some(Answer::Excerpt(None)) };
-    let text = environment::spawn_blocking(move || leader.excerpt(job)).await.ok()?.ok()?;
+    let text = environment::spawn_reading(move || leader.excerpt(job)).await.ok()?.ok()?;
     Some(Answer::Excerpt(text))
 }
 
@@ -168,6 +174,30 @@ fn job_end(state: &State, queue: &Namespace, id: JobId, now: Millis) -> Option<J
     })
 }
 
+/// Returns why the loan with this stamp is of no use any more, if that is certain.
+fn why_void(
+    agenda: &Agenda,
+    state: &State,
+    queue: &Namespace,
+    id: JobId,
+    stamp: u64,
+    now: Millis,
+) -> Option<Void> {
+    let queue = state.number_of(queue)?;
+    let Some((number, job)) = state.jobs().by_id(queue, id) else {
+        return match state.end_of(queue, id, now)? {
+            End::Done => Some(Void::Done),
+            End::Cancelled => Some(Void::Cancelled),
+            End::Expired => None,
+        };
+    };
+    if state.jobs().options(number).is_cancelled {
+        return Some(Void::Cancelled);
+    }
+    let is_at_worker = agenda.queues.get(&queue)?.loans.is_at_worker(number);
+    (is_at_worker && job.stamp(number) != stamp).then_some(Void::Superseded)
+}
+
 fn job_status(
     agenda: &mut Agenda,
     state: &State,
@@ -190,7 +220,6 @@ async fn read(leader: &Leader, queue: &Namespace, id: JobId, part: usize) -> Opt
         Some((number, job.blobs(number).count(), job.blobs(number).nth(part)?))
     });
     let Some((job, parts, blob)) = found else { return Some(Answer::Read(None)) };
-    let group = leader.group.clone();
-    let content = environment::spawn_blocking(move || group.read_blob(blob)).await.ok()?.ok()?;
+    let content = leader.group.read_blobs(vec![blob], 0).await.ok()?.pop()?;
     Some(Answer::Read(content.map(|content| ContentPart { job, parts, content })))
 }

@@ -1,11 +1,6 @@
 //! What the leader tells the overview and the metrics about each queue.
 
-use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
-    io,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{cmp::Reverse, collections::BTreeMap, io};
 
 use dchan_core::QueueLeaderMetrics;
 use dchan_report::report::{QueueReport, SeenQueue};
@@ -62,7 +57,7 @@ impl Leader {
         metrics
     }
 
-    /// Returns the report of each queue for the overview. Without `details`, it only has counts.
+    /// Returns the report of each queue for the overview. Without `details`, it only has counts. With them, it blocks.
     pub(crate) fn see(&self, details: bool) -> Vec<SeenQueue> {
         // The locks are taken for one queue at a time, so that commits go on in between.
         let numbers: Vec<_> = self.group.read(|state| state.queues_after(None).collect());
@@ -139,9 +134,11 @@ fn list(lending: &Lending, state: &State, queue: QueueNumber, now: Millis) -> Li
     failed.sort_by_key(|(_, job)| Reverse(job.time));
     let failed =
         failed.into_iter().map(|(number, job)| describe(state, number, job, JobState::Failed, now));
-    let oldest = lending.list(state, queue, &[JobState::Waiting], 0, 1).pop().and_then(job);
+    let backlogs = Priority::ALL.map(|priority| lending.backlog(state, queue, priority, now));
+    let oldest =
+        backlogs.iter().filter(|backlog| backlog.jobs > 0).map(|backlog| backlog.oldest).max();
     Listed {
-        oldest: oldest.map(|(_, job)| UNIX_EPOCH + Duration::from_secs(job.pushed_at.into())),
+        oldest,
         running: first(JobState::Running, MAX_SHOWN_RUNNING),
         failed: failed.collect(),
         delayed: first(JobState::Delayed, MAX_SCANNED_JOBS),

@@ -13,6 +13,7 @@ use std::{
 use dchan_core::{
     Boot, CallError, JobId, Namespace, NodeId,
     internal::{
+        environment::{Step, observe},
         queue::{FencedOutcome, JobOutcome, JobState, QueueHost},
         retry::Failure,
     },
@@ -171,6 +172,7 @@ impl<'a> Search<'a> {
         process.is_asked = false;
         // The next round asks again, or finds that the process has ended.
         let Ok(found) = answer else { return };
+        observe(|| Step::Searched { node: node.0, fence: self.leader.term.fence() });
         let had = std::mem::take(&mut process.in_hand);
         process.is_known = true;
         let mut done = Vec::new();
@@ -222,12 +224,18 @@ impl<'a> Search<'a> {
                 {
                     continue;
                 }
-                match failures.remove(&number).or(job.is_counted.then_some(Failure::Lost)) {
+                match failures.remove(&number).or_else(|| job.is_counted.then(missing)) {
                     Some(failure) => agenda.fail_attempt(state, number, &failure, &leader.log),
                     None => agenda.settle(job.queue, number, Some(Return::Missing)),
                 }
             }
             numbers.retain(|_, number| agenda.sought(state, *number).is_some());
+            for number in numbers.values() {
+                let queue = state.jobs().get(*number).map(|job| job.queue);
+                if let Some(lending) = queue.and_then(|queue| agenda.queues.get_mut(&queue)) {
+                    lending.loans.set_found(*number, in_hand.contains(number));
+                }
+            }
         });
         leader.has_news.notify_one();
     }
@@ -238,6 +246,13 @@ impl Process {
     fn is_open(&self) -> bool {
         !self.is_known || !self.in_hand.is_empty()
     }
+}
+
+/// Returns the failure of a job that no process has, and whose loan counts as an attempt.
+fn missing() -> Failure {
+    let reason =
+        "it was handed out when the leader changed, and no worker has it: it may never have begun";
+    Failure::Failed(reason.into(), Some(Duration::ZERO))
 }
 
 /// Returns `None` for an outcome that is no failed attempt.

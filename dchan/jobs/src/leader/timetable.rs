@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 
 use crate::{
-    content,
+    Timing, content,
     content::TICK_HEADER,
     entry::{LastTick, Millis, Tick},
     state::{Schedule, ScheduleKey, State},
@@ -25,6 +25,9 @@ const OFFSET_TOLERANCE: u64 = 20;
 const MAX_SETBACK: Millis = 3 * 3600 * 1000;
 
 const NO_CLOCK: &str = "no majority of the founders agrees on the time of day";
+
+/// The id in a tick that adds no job, if its schedule has never had one.
+pub(super) const NO_JOB: JobId = JobId(0);
 
 #[derive(Default)]
 pub(super) struct Timetable {
@@ -74,29 +77,11 @@ impl Timetable {
             self.order.remove(&(old.due, key.clone()));
         }
         let Some(schedule) = state.schedules().get(key) else { return };
-        let next = self.plan(schedule, now);
+        let next = plan(&schedule.recurring.timing, schedule.last, self.offset, now);
         if let Ok(next) = &next {
             self.order.insert((next.due, key.clone()));
         }
         self.next.insert(key.clone(), next);
-    }
-
-    fn plan(
-        &self,
-        Schedule { recurring, last, .. }: &Schedule,
-        now: Millis,
-    ) -> Result<Next, String> {
-        if let Rule::Every(interval) = recurring.timing.0 {
-            let due = last.time.saturating_add(interval.max(1));
-            return Ok(Next { due, slot: due });
-        }
-        let offset = self.offset.ok_or(NO_CLOCK)?;
-        let latest = now.saturating_add_signed(offset).saturating_add(MAX_SETBACK);
-        let after = last.wall.filter(|wall| *wall <= latest);
-        let after = after.unwrap_or(last.time.saturating_add_signed(offset));
-        let slot =
-            recurring.timing.next_by_wall(after)?.ok_or("its expression matches no later date")?;
-        Ok(Next { due: slot.saturating_add_signed(offset.saturating_neg()), slot })
     }
 
     /// Takes a tick that is due, and returns it with the content of its job, which is to be the payload with this index.
@@ -113,6 +98,49 @@ impl Timetable {
         }
         let (_, key) = self.order.pop_first()?;
         let Next { slot, .. } = *self.next.get(&key)?.as_ref().ok()?;
+        self.tick(state, key, slot, now, own_wall, payload)
+    }
+
+    /// Returns the tick that must precede a change to the timing `new`, so that a cron expression counts from now.
+    ///
+    /// If a tick of the old timing is due, it is that one. Otherwise it skips the times of the new timing that have
+    /// passed, and has no content. An entry of format 1 has no other way to move the last tick.
+    pub(super) fn before_change(
+        &self,
+        state: &State,
+        key: ScheduleKey,
+        new: &Timing,
+        now: Millis,
+        own_wall: Millis,
+        payload: u32,
+    ) -> Option<(Tick, Option<Bytes>)> {
+        let Schedule { recurring, last, job, .. } = state.schedules().get(&key)?;
+        if recurring.timing == *new || matches!(new.0, Rule::Every(_)) {
+            return None;
+        }
+        let offset = self.offset.unwrap_or((own_wall as i64).wrapping_sub(now as i64));
+        let due =
+            |timing| plan(timing, *last, Some(offset), now).ok().filter(|next| next.due <= now);
+        if let Some(Next { slot, .. }) = due(&recurring.timing) {
+            let (tick, content) = self.tick(state, key, slot, now, own_wall, payload)?;
+            return Some((tick, Some(content)));
+        }
+        due(new)?;
+        let ScheduleKey { queue, name } = key;
+        let id = job.unwrap_or(NO_JOB);
+        let skipped = LastTick { time: now, wall: None };
+        Some((Tick { queue, name, after: *last, last: skipped, id, payload: u32::MAX }, None))
+    }
+
+    fn tick(
+        &self,
+        state: &State,
+        key: ScheduleKey,
+        slot: Millis,
+        now: Millis,
+        own_wall: Millis,
+        payload: u32,
+    ) -> Option<(Tick, Bytes)> {
         let schedule = state.schedules().get(&key)?;
         let wall = self.wall(now).unwrap_or(own_wall);
         let (last, slot_wall) = match schedule.recurring.timing.0 {
@@ -127,6 +155,20 @@ impl Timetable {
         let content = with_tick(&schedule.recurring.content, slot_wall);
         Some((Tick { queue, name, after: schedule.last, last, id, payload }, content))
     }
+}
+
+/// Returns the tick after `last`. `offset` is the time since 1970 less that of the group.
+fn plan(timing: &Timing, last: LastTick, offset: Option<i64>, now: Millis) -> Result<Next, String> {
+    if let Rule::Every(interval) = timing.0 {
+        let due = last.time.saturating_add(interval.max(1));
+        return Ok(Next { due, slot: due });
+    }
+    let offset = offset.ok_or(NO_CLOCK)?;
+    let latest = now.saturating_add_signed(offset).saturating_add(MAX_SETBACK);
+    let after = last.wall.filter(|wall| *wall <= latest);
+    let after = after.unwrap_or(last.time.saturating_add_signed(offset));
+    let slot = timing.next_by_wall(after)?.ok_or("its expression matches no later date")?;
+    Ok(Next { due: slot.saturating_add_signed(offset.saturating_neg()), slot })
 }
 
 fn job_id(queue: &Namespace, schedule: &str, slot: Millis) -> JobId {

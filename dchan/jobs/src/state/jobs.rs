@@ -14,6 +14,7 @@ use super::{
     id_index::IdIndex,
     number_set::NumberSet,
     ready::{GroupKey, Ready, Standing, group_key},
+    waits::Waits,
 };
 use crate::{
     JobState, Priority,
@@ -99,6 +100,7 @@ pub(crate) struct Jobs {
     expiries: BTreeSet<(Millis, JobNumber)>,
     cancelled: BTreeSet<JobNumber>,
     ready: Ready,
+    waits: Waits,
 }
 
 /// All that the indexes which change know of a job.
@@ -163,6 +165,11 @@ impl Job {
         self.details.as_ref()?.reason.as_deref()
     }
 
+    /// Returns whether the content takes several blobs.
+    pub(crate) fn has_parts(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| !details.parts.is_empty())
+    }
+
     /// Returns the blobs with the content of the job that has this number, in order.
     pub(crate) fn blobs(&self, number: JobNumber) -> impl Iterator<Item = u64> {
         self.details.iter().flat_map(|details| details.parts.iter().copied()).chain([number])
@@ -192,6 +199,11 @@ impl Jobs {
 
     pub(crate) fn ready(&self) -> &Ready {
         &self.ready
+    }
+
+    /// Returns since when the jobs of this priority wait, to within a second.
+    pub(crate) fn waiting_since(&self, queue: QueueNumber, priority: Priority) -> Option<Millis> {
+        self.waits.first(queue, priority)
     }
 
     /// Returns the lent jobs that are cancelled.
@@ -341,6 +353,9 @@ impl Jobs {
 
     fn enter(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {
         self.phases.entry((queue, job.standing.phase)).or_default().insert(number);
+        if job.standing.phase == Phase::Waiting {
+            self.waits.insert(queue, job.standing.priority, job.time);
+        }
         if job.standing.phase == Phase::Delayed {
             self.due.insert((job.time, number));
         }
@@ -355,6 +370,9 @@ impl Jobs {
     fn leave(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {
         if let Some(all) = self.phases.get_mut(&(queue, job.standing.phase)) {
             all.remove(number);
+        }
+        if job.standing.phase == Phase::Waiting {
+            self.waits.remove(queue, job.standing.priority, job.time);
         }
         if job.standing.phase == Phase::Delayed {
             self.due.remove(&(job.time, number));

@@ -20,6 +20,7 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 mod uploads;
+mod waits;
 
 use std::{collections::BTreeMap, io, ops::Bound, time::Duration};
 

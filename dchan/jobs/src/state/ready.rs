@@ -161,15 +161,10 @@ impl Ready {
         self.members(queue, group, Role::Lent).next().map(|it| it.job)
     }
 
-    /// Returns the number of waiting jobs with this priority, and the one that was pushed first.
-    pub(crate) fn waiting(
-        &self,
-        queue: QueueNumber,
-        priority: Priority,
-    ) -> (usize, Option<JobNumber>) {
+    /// Returns the number of waiting jobs with this priority.
+    pub(crate) fn waiting(&self, queue: QueueNumber, priority: Priority) -> usize {
         let set = |is_grouped| self.waiting.get(&Class { queue, priority, is_grouped });
-        let sets = || [false, true].into_iter().filter_map(set);
-        (sets().map(NumberSet::len).sum(), sets().filter_map(|all| all.iter_from(0).next()).min())
+        [false, true].into_iter().filter_map(set).map(NumberSet::len).sum()
     }
 
     /// Returns the largest groups with their numbers of members, the largest first.

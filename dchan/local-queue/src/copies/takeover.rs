@@ -198,7 +198,10 @@ impl Queues {
         let Some(copies) = orphans.first().map(|orphan| orphan.holders.len()) else {
             return Ok(Vec::new());
         };
-        let own = self.open_here(queue.clone(), Settings::with_copies(copies)).await;
+        // A queue that is here already keeps its own setting.
+        let is_set = self.find(queue).is_some_and(|own| own.settings().has_copies_set());
+        let settings = if is_set { Settings::default() } else { Settings::with_copies(copies) };
+        let own = self.open_here(queue.clone(), settings).await;
         let own = own.map_err(|error| error.to_string())?;
         // The last remaining keeper continues without copies.
         let alone = own.copies.others().is_empty();

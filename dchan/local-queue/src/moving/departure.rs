@@ -13,6 +13,7 @@ use dchan_core::{
     JobId,
     internal::{environment, fs},
 };
+use dchan_jobs::entry::Origin;
 use dchan_report::report::STUCK_MOVE;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ use crate::{
 
 /// The file that holds the [`Plan`] during a move, encoded with postcard.
 const PLAN_FILE: &str = "moving";
+/// The file with the receipts of the jobs that have moved last, encoded with postcard.
+const RECEIPTS_FILE: &str = "receipts";
 /// The file that exists once a program has opened the queue on its own disk.
 const OWN_FILE: &str = "own";
 
@@ -153,7 +156,7 @@ impl Home {
         let dir = self.dir.clone();
         let writing = environment::spawn_blocking(move || match plan {
             Some(plan) => plan.write(&dir),
-            None => remove(&dir, PLAN_FILE),
+            None => remove(&dir, RECEIPTS_FILE).and_then(|()| remove(&dir, PLAN_FILE)),
         });
         let written = writing.await.unwrap_or_else(|error| Err(error.into()));
         written.map_err(|error| format!("cannot write down which jobs move: {error}"))?;
@@ -161,6 +164,25 @@ impl Home {
         self.store.hold(plan.map_or(0, |plan| plan.end));
         self.changed.notify_one();
         Ok(())
+    }
+
+    /// Writes down the receipts of jobs that are about to leave the store, so that a crash cannot keep them for ever.
+    pub(super) async fn write_receipts(&self, receipts: Vec<Origin>) -> io::Result<()> {
+        let dir = self.dir.clone();
+        let bytes = postcard::to_allocvec(&receipts).map_err(io::Error::other)?;
+        environment::spawn_blocking(move || write_file(&dir, RECEIPTS_FILE, &bytes)).await?
+    }
+
+    /// Reads the receipts that were written down last, of the jobs that have left the store.
+    pub(super) async fn read_receipts(&self) -> io::Result<Vec<Origin>> {
+        let path = self.dir.join(RECEIPTS_FILE);
+        let bytes = match environment::spawn_reading(move || fs::read(&path)).await? {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            read => read?,
+        };
+        let mut receipts: Vec<Origin> = postcard::from_bytes(&bytes).map_err(io::Error::other)?;
+        receipts.retain(|job| self.store.number(job.id.0).is_none());
+        Ok(receipts)
     }
 
     /// Fails if this job, or any job for `None`, cannot be changed because it is moving.

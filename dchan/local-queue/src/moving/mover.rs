@@ -3,7 +3,7 @@
 //! For each page of jobs, it takes these steps in this order, and a crash may come between any two:
 //!
 //! 1. The group commits the jobs, with a receipt for each.
-//! 2. The store removes the jobs, and fsyncs.
+//! 2. The mover writes down their receipts, and the store removes the jobs and fsyncs.
 //! 3. The group lets the receipts expire.
 
 use std::{
@@ -230,6 +230,12 @@ impl Mover {
         let pause = pause.map(|pause| Origin::of_pause(&home.name, pause));
         let adopted = client.adopt(&home.name, (&home.settings()).into(), pause).await;
         adopted.map_err(|error| error.to_string())?;
+        match self.home.read_receipts().await {
+            Ok(receipts) => self.removed.extend(receipts),
+            Err(error) => {
+                warn!(target: targets::MOVING_MOVER, queue = %self.home.name, %error, "cannot read the receipts of moved jobs, so the founders keep them")
+            }
+        }
         self.is_adopted = true;
         Ok(())
     }
@@ -261,6 +267,11 @@ impl Mover {
                 }
                 Fate::Refused(reason) => _ = self.refused.insert(number, (job.id, reason)),
             }
+        }
+        if !arrived.is_empty()
+            && let Err(error) = self.home.write_receipts(self.removed.clone()).await
+        {
+            warn!(target: targets::MOVING_MOVER, queue = %self.home.name, %error, "cannot write down the receipts of moved jobs: after a crash, the founders would keep them");
         }
         let as_of = self.home.copy_mark();
         let removed = self.home.store.finish_held(&arrived);

@@ -44,9 +44,9 @@ use std::{path::Path, sync::Arc, time::Duration};
 use dchan_core::{LogLimit, QueueActivity};
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) use self::disk::{sync_dir, write_file};
 use self::{clock::Now, index::Status, log::Attempt, writer::Shared};
 pub(crate) use self::{
+    disk::{sync_dir, write_file},
     error::StoreError,
     types::{Begun, Counts, Insertion, JobInfo, NewJob, Preview, State},
 };
@@ -250,6 +250,13 @@ impl Store {
         activity.waits = log.statistics.waits.clone();
         activity.failed = log.statistics.failed;
         activity
+    }
+
+    /// Returns the longest wait of a job that is ready.
+    pub(crate) fn longest_wait(&self) -> Option<Duration> {
+        let (now, mut log) = (Now::read(), self.shared.log.lock());
+        self.promote_due(&mut log, now.instant);
+        log.index.waiting_since().map(|at| now.since(at))
     }
 
     /// Returns the rate limit for log lines about the files of this store.

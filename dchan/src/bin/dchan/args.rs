@@ -13,12 +13,14 @@ mod schedule;
 #[cfg(unix)]
 mod serve;
 mod tag;
+mod timeout;
 mod top;
 mod variables;
 mod web;
 #[cfg(unix)]
 mod work;
 
+use self::timeout::TimeoutArgs;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
@@ -373,6 +375,8 @@ pub(crate) struct SendArgs {
     pub(crate) http: HttpArgs,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -385,12 +389,28 @@ pub(crate) struct ListArgs {
     pub(crate) with: Vec<(String, String)>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
 }
 
 /// Reads a header. The value may contain further `=`.
 fn header(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE: there is no `=`")?;
     Ok((key.into(), value.into()))
+}
+
+impl Command {
+    /// Returns the value of `--timeout`.
+    pub(crate) fn timeout(&self) -> Option<std::time::Duration> {
+        match self {
+            Self::Send(args) => args.timeout.timeout,
+            Self::Push(args) => args.timeout.timeout,
+            Self::Jobs(args) => args.timeout.timeout,
+            Self::Schedule(args) => args.timeout.timeout,
+            Self::List(args) => args.timeout.timeout,
+            _ => None,
+        }
+    }
 }
 
 #[cfg(test)]

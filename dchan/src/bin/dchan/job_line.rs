@@ -137,8 +137,7 @@ pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
 }
 
 fn parse_time(text: &str) -> Option<SystemTime> {
-    let seconds =
-        u32::try_from(chrono::DateTime::parse_from_rfc3339(text).ok()?.timestamp()).ok()?;
+    let seconds = u32::try_from(text.parse::<jiff::Timestamp>().ok()?.as_second()).ok()?;
     Some(UNIX_EPOCH + Duration::from_secs(seconds.into()))
 }
 

@@ -160,11 +160,13 @@ impl<'a> QueueQuery<'a> {
         let Some(queue) = &args.queue else { return Ok(self.overview(&found, args.json)) };
         if found.is_empty() {
             let queue = Quoted(queue.as_str());
-            let error = match self.stranded.is_empty() {
-                true => anyhow!("no node has a queue {queue}"),
-                false => anyhow!("the queue {queue} is only on nodes that are out of reach"),
-            };
-            return Err(Failure::new(Exit::NotAllTaken, error));
+            return Err(match self.stranded.is_empty() {
+                true => Failure::new(Exit::NotAllTaken, anyhow!("no node has a queue {queue}")),
+                false => Failure::new(
+                    Exit::Broken,
+                    anyhow!("the queue {queue} is only on nodes that are out of reach"),
+                ),
+            });
         }
         if args.delete {
             return Ok(self.delete(queue, &found).await);
@@ -186,6 +188,7 @@ impl<'a> QueueQuery<'a> {
             let listed = self.list(at, args).await;
             rows.extend(self.note_of(at, listed).unwrap_or_default());
         }
+        explain_unreadable(node, queue, &mut rows).await;
         if args.json {
             return Ok(json(&rows));
         }
@@ -264,7 +267,16 @@ impl<'a> QueueQuery<'a> {
             None => vec![JobState::Failed, JobState::Running, JobState::Delayed, JobState::Waiting],
         };
         for state in states {
-            for job in queues.try_jobs(queue, state, None, args.count).await? {
+            let mut jobs = Vec::new();
+            while jobs.len() < args.count {
+                let page =
+                    queues.try_jobs(queue, state, jobs.last(), args.count - jobs.len()).await?;
+                if page.is_empty() {
+                    break;
+                }
+                jobs.extend(page);
+            }
+            for job in jobs {
                 let text = if args.json {
                     let read = queues.try_read(queue, job.id).await;
                     let text = |text: Text| String::from_utf8_lossy(&text).into_owned();
@@ -618,5 +630,22 @@ impl From<ShownState> for JobState {
             ShownState::Running => Self::Running,
             ShownState::Failed => Self::Failed,
         }
+    }
+}
+
+/// Replaces the reason of jobs that no worker can read by what a worker reports. The queue itself does not learn that.
+async fn explain_unreadable(node: &Node, queue: &Namespace, rows: &mut [JobRow]) {
+    let reasons = rows.iter_mut().filter_map(|row| row.reason.as_mut());
+    let mut vague =
+        reasons.filter(|reason| reason.starts_with("no free worker can read it")).peekable();
+    if vague.peek().is_none() {
+        return;
+    }
+    let troubles = node.overview().next().await.troubles;
+    let channel = format!("channel/{}", queue.as_str());
+    if let Some(trouble) =
+        troubles.iter().find(|it| it.kind == "unreadable" && it.on.contains(&channel))
+    {
+        vague.for_each(|reason| reason.clone_from(&trouble.why));
     }
 }

@@ -20,6 +20,8 @@ mod jobs;
 mod lines;
 mod list;
 mod log;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod malloc;
 mod missed;
 mod node;
 #[cfg(unix)]
@@ -86,6 +88,10 @@ fn main() -> ExitCode {
     }
     let args = Args::read();
     log::init(args.verbose);
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if matches!(args.command, Command::Node(_)) {
+        malloc::restart_with_fixed_threshold();
+    }
     #[cfg(unix)]
     open_files::raise_limit(&args.command);
     block_on(log::reporting_suppressed(run(args.command)))
@@ -105,6 +111,13 @@ fn block_on(done: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
 
 async fn run(command: Command) -> Result<Exit, Failure> {
     let stop = Stop::on_signals().map_err(|error| Failure::new(Exit::Start, error))?;
+    match command.timeout() {
+        Some(timeout) => stop.within(timeout, run_until(command, stop.clone())).await,
+        None => run_until(command, stop).await,
+    }
+}
+
+async fn run_until(command: Command, stop: Stop) -> Result<Exit, Failure> {
     match command {
         Command::Node(args) => node::run(args, stop).await,
         Command::Recv(args) => recv::run(args, stop).await,

@@ -128,6 +128,7 @@ async fn start_serving(
         None => builder.http(http),
     };
     let builder = if proxy.http_behind_proxy { builder.http_behind_proxy() } else { builder };
+    let builder = proxy.http_connections.into_iter().fold(builder, Builder::http_connections);
     let node = start_built(builder, args, stop).await?;
     if let Some(http) = node.http_addr() {
         info!(target: TARGET, addr = %http, "answers over HTTP");

@@ -58,6 +58,12 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
         }
     };
     let is_replicated = !matches!(queue, Target::Own(_));
+    // A replicated queue warns by itself.
+    if !is_replicated {
+        for doubt in dchan_jobs::doubts::of_push(args.unique.as_deref(), Duration::ZERO, None) {
+            warn!(target: TARGET, "{doubt}");
+        }
+    }
     if has_disk(&node) && !is_replicated {
         warn!(target: TARGET, "the jobs go into this command's own data directory, and run only while a node has it open: start `dchan node` with it afterwards, or push without one");
     }

@@ -32,6 +32,8 @@ struct ScheduleRow {
     last_job: Option<String>,
     skipped: u64,
     problem: Option<String>,
+    /// The release of the time zone database, for a cron expression.
+    zone_rules: Option<String>,
 }
 
 /// Runs `dchan schedule`.
@@ -139,12 +141,19 @@ async fn list(node: &Node, only: Option<&Namespace>, as_json: bool) -> Result<St
             name: schedule.name,
             skipped: schedule.skipped,
             problem: schedule.problem,
+            zone_rules: schedule.zone_rules,
         }));
     }
     Ok(match &rows[..] {
         _ if as_json => json(&rows),
         [] => "There is no schedule.\n".into(),
-        rows => schedules_table(rows),
+        rows => {
+            let rules = rows.iter().find_map(|row| row.zone_rules.as_deref());
+            let note = rules.map(|rules| {
+                format!("\nTime zones follow the rules of IANA {}.\n", Escaped(rules))
+            });
+            schedules_table(rows) + &note.unwrap_or_default()
+        }
     })
 }
 

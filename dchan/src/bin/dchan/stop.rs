@@ -1,4 +1,6 @@
 use anyhow::anyhow;
+use std::time::Duration;
+use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
@@ -6,6 +8,9 @@ use crate::{
     exit::{Exit, Failure},
     log::TARGET,
 };
+
+/// How long a command may take to stop in good order after its `--timeout`.
+const GRACE: Duration = Duration::from_secs(3);
 
 /// Tells a command when to stop in good order, and when at once.
 #[derive(Clone, Debug, Default)]
@@ -54,6 +59,32 @@ impl Stop {
     /// Keeps the process from ending at once, until the result is dropped.
     pub(crate) fn delay_exit(&self) -> tokio_util::task::task_tracker::TaskTrackerToken {
         self.delays.token()
+    }
+
+    /// Runs a command, and stops it as a signal would if it has not ended after `time`.
+    pub(crate) async fn within(
+        &self,
+        time: Duration,
+        command: impl Future<Output = Result<Exit, Failure>>,
+    ) -> Result<Exit, Failure> {
+        let mut command = Box::pin(command);
+        if let Ok(ended) = timeout(time, &mut command).await {
+            return ended;
+        }
+        self.requested.cancel();
+        let cause = match timeout(GRACE, command).await {
+            Ok(Err(failure)) if failure.exit != Exit::Interrupted => {
+                format!(": {:#}", failure.error)
+            }
+            _ => String::new(),
+        };
+        let time = humantime::format_duration(time);
+        Err(Failure::new(
+            Exit::NoAnswer,
+            anyhow!(
+                "--timeout: not done after {time}, and what was begun may still take effect{cause}"
+            ),
+        ))
     }
 
     /// Waits for a step of starting. Returns a failure if a stop is requested before.

@@ -177,7 +177,9 @@ impl WorkLoop<'_> {
             (self.runner.clone(), self.resident.clone(), self.channel.clone());
         let (counts, closed) = (self.progress.counts(), self.closed.clone());
         self.running.spawn(async move {
-            let cancelled = job.cancelled().map(|()| "its job was cancelled".into());
+            let cancelled = job
+                .cancelled()
+                .map(|()| "its job was cancelled, or has gone to another worker".into());
             let outcome = match resident {
                 Some(resident) => {
                     resident.run((job.id(), job.attempt(), job.headers()), &job, cancelled).await
@@ -199,7 +201,12 @@ impl WorkLoop<'_> {
 /// Settles a job by the outcome of its command. Returns the job if the command could not be started.
 fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<UnstartedJob> {
     let number = job.attempt();
+    let is_told_to_stop = job.cancelled().now_or_never().is_some();
     match outcome {
+        Outcome::Failed(reason) if is_told_to_stop => {
+            info!(target: TARGET, "attempt {number} of {} is stopped: {}", Excerpt(&job), Lines(&reason));
+            job.hand_back();
+        }
         Outcome::Done(_) => {
             job.done();
             counts.add(1, 0);

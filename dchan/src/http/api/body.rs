@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dchan_report::json::Json;
-use hyper::{HeaderMap, StatusCode, body::Incoming};
+use hyper::{HeaderMap, StatusCode, body::Incoming, header::CONTENT_ENCODING};
 use serde::{Serialize, Serializer, ser::Error};
 use serde_json::Value;
 
@@ -21,6 +21,15 @@ impl JsonBody {
     pub(super) async fn read(headers: &HeaderMap, body: Incoming) -> Result<Self, Problem> {
         if !is_json(headers) {
             let advice = "expected the header `Content-Type: application/json`";
+            return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, advice));
+        }
+        if let Some(encoding) = headers
+            .get(CONTENT_ENCODING)
+            .filter(|it| !it.as_bytes().eq_ignore_ascii_case(b"identity"))
+        {
+            let advice = format!(
+                "the body has the `Content-Encoding` {encoding:?}: expected one that is not compressed"
+            );
             return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, advice));
         }
         let body =

@@ -11,7 +11,7 @@ mod queues;
 use std::sync::{Arc, OnceLock};
 
 use dchan_core::{Namespace, Node};
-use hyper::{Method, Request, StatusCode, body::Incoming};
+use hyper::{Method, Request, StatusCode, body::Incoming, header::HeaderValue};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -19,12 +19,14 @@ use tokio::sync::Semaphore;
 use self::{body::JsonBody, params::Params, problem::Problem};
 use super::{
     Auth,
-    answers::{Answer, ok, whole},
+    answers::{Answer, OVERLOADED, event_stream, ok, whole},
+    connections::Exchange,
     guard::{Access, check_own_origin},
 };
 
 const DESCRIPTION: &str = include_str!("openapi.json");
 const DESCRIPTION_PATH: &str = "/openapi.json";
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const JSON: &str = "application/json";
 /// The maximum number of listeners, which leaves most connections to others.
 const MAX_LISTENERS: usize = 64;
@@ -46,6 +48,8 @@ pub(crate) struct Backend {
     pub(crate) queues: std::sync::Weak<dchan_local_queue::queues::Queues>,
     #[cfg(feature = "queue")]
     pub(crate) known_queues: queues::KnownQueues,
+    #[cfg(feature = "queue")]
+    pub(crate) replica_probe: queues::ReplicaProbe,
 }
 
 /// What the path of a request means, apart from the name in it.
@@ -74,21 +78,46 @@ impl Api {
             || ["/queues/", "/channels/", "/calls/"].iter().any(|it| path.starts_with(it))
     }
 
-    pub(super) async fn answer(&self, request: Request<Incoming>, access: &Access) -> Answer {
-        self.try_answer(request, access).await.unwrap_or_else(Problem::into_answer)
+    pub(super) async fn answer(
+        &self,
+        request: Request<Incoming>,
+        access: &Access,
+        exchange: &Exchange,
+    ) -> Answer {
+        let ignores_key = request.headers().contains_key(IDEMPOTENCY_KEY)
+            && request.method() == Method::POST
+            && !request.uri().path().starts_with("/queues/");
+        let mut answer =
+            self.try_answer(request, access, exchange).await.unwrap_or_else(Problem::into_answer);
+        if ignores_key {
+            let warning =
+                "`Idempotency-Key` has no effect here: only a push to a queue is deduplicated";
+            answer.headers_mut().insert("dchan-warning", HeaderValue::from_static(warning));
+        }
+        answer
+    }
+
+    /// Returns why this node's replica of the queues could not stand in for another one, if it needs a replica.
+    pub(super) async fn why_replica_lags(&self) -> Option<String> {
+        #[cfg(feature = "queue")]
+        if let Some(backend) = self.backend.get() {
+            return queues::why_replica_lags(backend).await;
+        }
+        None
     }
 
     async fn try_answer(
         &self,
         request: Request<Incoming>,
         access: &Access,
+        exchange: &Exchange,
     ) -> Result<Answer, Problem> {
         let (head, body) = request.into_parts();
         let off =
             "the API is off: start the node with DCHAN_HTTP_TOKEN, or with `Builder::http_token`";
         let auth = self.auth.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, off))?;
         if head.uri.path() == DESCRIPTION_PATH {
-            Problem::check_method(&head.method, &[Method::GET])?;
+            Problem::check_method(&head.method, &[Method::GET, Method::HEAD])?;
             return Ok(ok(JSON, DESCRIPTION.into()));
         }
         if matches!(access, Access::Everyone) {
@@ -99,6 +128,9 @@ impl Api {
         auth.token
             .check(&head.headers)
             .map_err(|why| Problem::new(StatusCode::UNAUTHORIZED, why))?;
+        if !exchange.admit() {
+            return Err(Problem::unavailable(OVERLOADED));
+        }
         let (name, route) = Route::of(head.uri.path())?;
         Problem::check_method(&head.method, route.methods())?;
         let (name, params) = (parse_name(name)?, Params::parse(head.uri.query())?);
@@ -117,6 +149,9 @@ impl Api {
             )),
             Route::Send => channels::send(node, &name, params, body.await?).await,
             Route::Broadcast => channels::broadcast(node, &name, params, body.await?).await,
+            Route::Events if head.method == Method::HEAD => {
+                Ok(event_stream(futures::stream::empty()))
+            }
             Route::Events => channels::listen(node, &name, params, &self.listeners).await,
             Route::Call => calls::call(node, &name, params, body.await?).await,
         }
@@ -126,6 +161,7 @@ impl Api {
 impl<'a> Route<'a> {
     /// Returns the encoded name in a path, and its route.
     fn of(path: &'a str) -> Result<(&'a str, Self), Problem> {
+        let path = path.strip_suffix('/').unwrap_or(path);
         Ok(match path.splitn(6, '/').collect::<Vec<_>>()[1..] {
             ["queues", name, "jobs"] => (name, Self::Jobs),
             ["queues", name, "jobs", id] => (name, Self::Job(id)),
@@ -142,8 +178,8 @@ impl<'a> Route<'a> {
 
     fn methods(self) -> &'static [Method] {
         match self {
-            Self::Job(_) => &[Method::GET, Method::DELETE],
-            Self::Events => &[Method::GET],
+            Self::Job(_) => &[Method::GET, Method::HEAD, Method::DELETE],
+            Self::Events => &[Method::GET, Method::HEAD],
             Self::Jobs | Self::Send | Self::Broadcast | Self::Call => &[Method::POST],
         }
     }

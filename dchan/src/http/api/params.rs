@@ -40,9 +40,9 @@ impl Params {
     }
 
     pub(super) fn flag(&mut self, name: &str) -> Result<bool, Problem> {
-        let parse = |value: &str| match value {
-            "" | "true" => Ok(true),
-            "false" => Ok(false),
+        let parse = |value: &str| match &*value.to_ascii_lowercase() {
+            "" | "true" | "1" => Ok(true),
+            "false" | "0" => Ok(false),
             _ => Err("expected true or false"),
         };
         Ok(self.take(name, parse)?.unwrap_or(false))

@@ -9,7 +9,7 @@ use hyper::{
 };
 use serde_json::json;
 
-use crate::http::answers::{Answer, WRONG_METHOD, allowing, whole};
+use crate::http::answers::{Answer, WRONG_METHOD, allowing, retry_later, whole};
 
 /// Why a request has failed. Only with the statuses 502 and 504 may it have had an effect.
 #[derive(Debug)]
@@ -57,6 +57,9 @@ impl Problem {
         let mut answer = whole(status, "application/problem+json", format!("{body}\n"));
         if status == StatusCode::UNAUTHORIZED {
             answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        if status == StatusCode::SERVICE_UNAVAILABLE {
+            answer = retry_later(answer);
         }
         allowing(allowed, answer)
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration}
 use dchan_core::{JobId, Namespace};
 use dchan_jobs::{
     JobEnd, JobStatus, Priority, PushError, PushOutcome, ReplicatedPush, ReplicatedQueue,
-    client::ClientError, local::inherit_pause,
+    client::ClientError, doubts, local::inherit_pause,
 };
 use dchan_local_queue::queues::Queues;
 use hyper::{HeaderMap, Method, StatusCode};
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{Backend, JsonBody, Params, Problem, json};
+use super::{Backend, IDEMPOTENCY_KEY, JsonBody, Params, Problem, json};
 use crate::{
     http::answers::Answer,
     parse::{delay, duration, job_id},
@@ -25,6 +25,9 @@ const REMEMBER_KEYS: Duration = Duration::from_secs(24 * 3600);
 const KEY_CONTEXT: &str = "dchan 2026-12-27 job id of an idempotency key";
 /// How long a queue is assumed to exist after a check. It may be deleted at any time.
 const KNOWN_QUEUE_TTL: Duration = Duration::from_secs(1);
+
+/// How long a probe waits for the leader, and how long its answer is used again.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// A cache of the queues that were checked recently. A push to any other name may create its queue.
 #[derive(Debug, Default)]
@@ -38,6 +41,30 @@ impl KnownQueues {
     }
 }
 
+/// The last answer about this node's replica, and its time. Probes need no token, so they share one question.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicaProbe(tokio::sync::Mutex<Option<(Instant, Option<String>)>>);
+
+pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
+    let Some(queues) = backend.queues.upgrade() else { return Some("the node has stopped".into()) };
+    if queues.replicated().is_reading() {
+        return Some("it is reading its directory".into());
+    }
+    let mut last = backend.replica_probe.0.lock().await;
+    if let Some((_, reason)) = last.as_ref().filter(|(at, _)| at.elapsed() < PROBE_TIMEOUT) {
+        return reason.clone();
+    }
+    let reason =
+        match tokio::time::timeout(PROBE_TIMEOUT, queues.replicated().client().why_replica_lags())
+            .await
+        {
+            Ok(answer) => answer.unwrap_or_else(|error| Some(error.to_string())),
+            Err(_) => Some("no leader of the replicated queues has answered".into()),
+        };
+    *last = Some((Instant::now(), reason.clone()));
+    reason
+}
+
 pub(super) async fn push(
     backend: &Backend,
     name: Namespace,
@@ -49,21 +76,22 @@ pub(super) async fn push(
     let queues = queues(backend)?;
     let queue =
         ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.replicated().clone());
-    let push = with_options(with_id(queue.push(job), &mut params, keyed)?, params)?;
+    let (push, warnings) = with_options(with_id(queue.push(job), &mut params, keyed)?, params)?;
     if !backend.known_queues.with(|names| names.contains(&name)) {
         inherit_pause(queues.replicated().client(), &*queues, &name).await?;
         backend.known_queues.with(|names| names.insert(name));
     }
-    match push.await? {
-        PushOutcome::Added(id) => {
-            Ok(json(StatusCode::CREATED, &json!({"id": id.to_string(), "added": true})))
-        }
-        known => Ok(json(StatusCode::OK, &json!({"id": known.id().to_string(), "added": false}))),
+    let outcome = push.await?;
+    let is_added = matches!(outcome, PushOutcome::Added(_));
+    let mut body = json!({"id": outcome.id().to_string(), "added": is_added});
+    if !warnings.is_empty() {
+        body["warning"] = warnings.join("; ").into();
     }
+    Ok(json(if is_added { StatusCode::CREATED } else { StatusCode::OK }, &body))
 }
 
 fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option<JobId>, Problem> {
-    let mut keys = headers.get_all("idempotency-key").iter();
+    let mut keys = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(key) = keys.next() else { return Ok(None) };
     if key.is_empty() || keys.next().is_some() {
         return Err(Problem::invalid("expected one `Idempotency-Key` that is not empty"));
@@ -93,22 +121,24 @@ fn with_id(
     }
 }
 
+/// Also returns what is doubtful about the options.
 fn with_options(
     push: ReplicatedPush<JsonBody>,
     mut params: Params,
-) -> Result<ReplicatedPush<JsonBody>, Problem> {
+) -> Result<(ReplicatedPush<JsonBody>, Vec<&'static str>), Problem> {
     let text = |text: &str| Ok::<_, Infallible>(text.to_owned());
     let push = push.headers(params.headers()?);
-    let push = params.take("after", delay)?.into_iter().fold(push, ReplicatedPush::after);
-    let push = params
-        .take("expires-after", duration)?
-        .into_iter()
-        .fold(push, ReplicatedPush::expires_after);
+    let after = params.take("after", delay)?;
+    let expiry = params.take("expires-after", duration)?;
+    let unique = params.take("unique", text)?;
+    let warnings = doubts::of_push(unique.as_deref(), after.unwrap_or_default(), expiry).collect();
+    let push = after.into_iter().fold(push, ReplicatedPush::after);
+    let push = expiry.into_iter().fold(push, ReplicatedPush::expires_after);
     let push = params.take("priority", priority)?.into_iter().fold(push, ReplicatedPush::priority);
     let push = params.take("group", text)?.into_iter().fold(push, ReplicatedPush::group);
-    let push = params.take("unique", text)?.into_iter().fold(push, ReplicatedPush::unique);
+    let push = unique.into_iter().fold(push, ReplicatedPush::unique);
     let push = if params.flag("replace")? { push.replace() } else { push };
-    params.finish().map(|()| push)
+    params.finish().map(|()| (push, warnings))
 }
 
 fn priority(text: &str) -> Result<Priority, &'static str> {

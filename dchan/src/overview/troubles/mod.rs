@@ -29,6 +29,7 @@ const KINDS: &[&str] = &[
     "copy-fault",
     "copied",
     "queue-fault",
+    "copy-diverged",
     "disk-full",
     "unreadable",
     "all-fail",
@@ -38,6 +39,7 @@ const KINDS: &[&str] = &[
     "silent",
     "founder-down",
     "copy-missing",
+    "slow-disk",
     "no-vote",
     "stranded",
     "stranded-unknown",
@@ -115,13 +117,18 @@ impl Trouble {
     }
 }
 
-/// The beginning of a reason, in quotes.
+/// The beginning of a reason, in quotes. Of several lines it has the last one too, which ends a traceback.
 fn quoted(reason: &str) -> String {
     const MAX_CHARS: usize = 100;
-    let line = reason.trim().lines().next().unwrap_or_default();
-    match line.char_indices().nth(MAX_CHARS) {
-        Some((end, _)) => format!("“{}…”", &line[..end]),
-        None => format!("“{line}”"),
+    let start = |line: &str| match line.char_indices().nth(MAX_CHARS) {
+        Some((end, _)) => format!("{}…", &line[..end]),
+        None => line.to_owned(),
+    };
+    let mut lines = reason.trim().lines();
+    let first = start(lines.next().unwrap_or_default());
+    match lines.next_back() {
+        Some(last) => format!("“{first} … {}”", start(last.trim())),
+        None => format!("“{first}”"),
     }
 }
 

@@ -16,6 +16,12 @@ const START_SECONDS: f64 = 10.0;
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let faults = parts.nodes.iter().filter_map(|(node, said)| Some(broken(node, fault_of(said)?)));
     let mut troubles: Vec<_> = faults.collect();
+    for (node, replica) in
+        parts.nodes.iter().filter_map(|(node, said)| Some((node, said.replica.as_ref()?)))
+    {
+        troubles.extend(replica.slow_disk.as_deref().map(|reason| slow(node, reason)));
+        troubles.extend(replica.diverged.as_deref().map(|path| diverged(node, path)));
+    }
     let Some(replicated) = parts.replicated else { return troubles };
     let Some(leader) = &replicated.leader else {
         troubles.extend(no_leader(snapshot, replicated));
@@ -111,6 +117,22 @@ fn broken(node: &str, fault: &str) -> Trouble {
     .cells(&["copy"])
     .why(format!("“{fault}”"))
     .todo("Fix the reported fault. Do not delete files unless it says so.")
+}
+
+fn slow(node: &str, reason: &str) -> Trouble {
+    Trouble::new(WARNING, "slow-disk", format!("the disk of {node} is slow"))
+.on("node", node)
+.cells(&["copy"])
+.why(format!("It reports “{reason}”. Pushes and jobs wait for the disks of a majority of the founders."))
+.todo("Check that disk, and what else uses it.")
+}
+
+fn diverged(node: &str, path: &str) -> Trouble {
+    Trouble::new(CRITICAL, "copy-diverged", format!("the replicated queues have lost changes that {node} had confirmed"))
+.on("node", node)
+.cells(&["copy"])
+.why(format!("Other founders were started from older files. Its copy from before that is in {path}."))
+.todo("Export the missing jobs with `dchan jobs NAME --export --from` that directory, import them, and remove it.")
 }
 
 fn full(reason: &str, all: &[CopyRow]) -> Trouble {

@@ -237,7 +237,10 @@ fn a_slow_service_with_room_waits_for_something() {
 
 #[test]
 fn texts_stay_short() {
-    assert_eq!(quoted("a\nb"), "“a”");
+    assert_eq!(
+        quoted("it failed:\nTraceback\n  ValueError: no codec\n"),
+        "“it failed: … ValueError: no codec”"
+    );
     assert_eq!(quoted(&"ä".repeat(200)).chars().count(), 103);
     assert_eq!(list(&["a"]), "a");
     assert_eq!(list(&["a", "b", "c", "d"]), "a, b, c and d");

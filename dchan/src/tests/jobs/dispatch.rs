@@ -262,3 +262,24 @@ async fn low_jobs_do_not_overtake_the_high_ones_that_new_limits_take_back() {
 fn at_once(jobs: u32) -> Limits {
     Limits { at_once: Some(jobs), ..Limits::default() }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_worker_with_the_smallest_share_of_busy_slots_gets_the_next_job() {
+    let (cluster, queue) = start().await;
+    let mut workers = Vec::new();
+    for (at, slots) in [(leader(&cluster, &queue).await, 8), (CLIENT, 8), (WORKER, 16)] {
+        workers.push(worker(&cluster.node(at), slots).await);
+    }
+    sleep(SECOND).await;
+    queue.push_all(0..8).await.unwrap();
+    let mut running = Vec::new();
+    let mut counts = Vec::new();
+    for worker in &mut workers {
+        let before = running.len();
+        while let Ok(job) = timeout(SECOND, worker.recv()).await {
+            running.push(job.unwrap().unwrap());
+        }
+        counts.push(running.len() - before);
+    }
+    assert_eq!(counts, [2, 2, 4]);
+}

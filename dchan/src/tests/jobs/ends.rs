@@ -170,3 +170,23 @@ async fn a_snooze_uses_no_attempt() {
         assert!(job.attempt() == 1 && snoozed.elapsed() >= 5 * SECOND, "{:?}", snoozed.elapsed());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cancellation_is_no_failure_of_the_job_or_its_worker() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    for n in 0..20 {
+        queue.push(n).await.unwrap();
+        let job = timeout(SECOND / 2, worker.recv()).await.expect("the worker is avoided");
+        let job = job.unwrap().unwrap();
+        let id = job.id();
+        queue.cancel(id).await.unwrap();
+        job.cancelled().await;
+        job.fail("it was stopped");
+        assert_eq!(queue.outcome(id).await, Ok(JobEnd::Cancelled));
+    }
+    let text = cluster.node(WORKER).metrics().to_prometheus();
+    let failures: Vec<_> =
+        text.lines().filter(|line| line.contains("attempts_failed_total{")).collect();
+    assert!(!failures.is_empty() && failures.iter().all(|line| line.ends_with(" 0")), "{text}");
+}

@@ -4,6 +4,7 @@ mod dispatch;
 mod ends;
 mod failover;
 mod operators;
+mod orphans;
 mod schedules;
 mod without_faults;
 

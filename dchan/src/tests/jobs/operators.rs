@@ -108,3 +108,17 @@ async fn silent_founders_are_not_taken_for_a_cluster_without_queues() {
     let changed = client.change_queue(&name(), QueueChange::Pause).await;
     assert!(changed.iter().any(|(_, made)| made.is_err()), "{changed:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_oldest_job_is_the_one_that_has_been_ready_for_the_longest_time() {
+    let (cluster, queue) = start().await;
+    // The first job becomes ready last, and the one with the highest priority in between.
+    queue.push(0).after(2 * LONG).await.unwrap();
+    queue.push(1).await.unwrap();
+    tokio::time::sleep(LONG).await;
+    queue.push(2).priority(crate::Priority::High).await.unwrap();
+    tokio::time::sleep(2 * LONG).await;
+    let snapshot = cluster.node(CLIENT).overview().next().await;
+    let oldest = snapshot.channels.iter().find_map(|channel| channel.oldest).unwrap();
+    assert!((179.0..190.0).contains(&oldest), "{oldest}");
+}

@@ -172,3 +172,40 @@ async fn one_tick_is_made_up_after_a_long_outage() {
     let next = queue.schedules().await.unwrap()[0].next;
     assert_eq!(next, Some(UNIX_EPOCH + 20_010 * DAY + 60 * LONG));
 }
+
+#[cfg(feature = "cron")]
+#[tokio::test(start_paused = true)]
+async fn a_changed_cron_expression_counts_from_now() {
+    // It is the first of October, 2024.
+    let first = UNIX_EPOCH + 19_997 * DAY;
+    let cluster = Cluster::start(5).founders(3).wall_clock(first).await;
+    let queue = cluster.node(CLIENT).jobs("q").await.unwrap();
+    let ticks = record_ticks(&cluster);
+    queue.schedule("s", crate::Cron::new("0 5 1 * *").unwrap(), 0).await.unwrap();
+    cluster.skip(16 * DAY).await;
+    queue.schedule("s", crate::Cron::new("0 6 1 * *").unwrap(), 0).await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(ticks.lock().len(), 1);
+    let schedule = queue.schedules().await.unwrap().remove(0);
+    assert_eq!(schedule.next, Some(first + 31 * DAY + DAY / 4));
+    assert_eq!(schedule.skipped, 0);
+    cluster.skip(16 * DAY).await;
+    assert_eq!(ticks.lock().len(), 2);
+}
+
+/// Release 0.4 had the zones of chrono-tz, and has stored their names.
+#[cfg(feature = "cron")]
+#[test]
+fn each_zone_of_earlier_releases_keeps_its_name_and_its_ticks() {
+    use chrono::TimeZone;
+    let noon = crate::Cron::new("0 12 * * *").unwrap();
+    for zone in chrono_tz::TZ_VARIANTS {
+        let cron = noon.clone().zone(zone.name()).unwrap();
+        assert_eq!(crate::Timing::from(cron.clone()).to_string(), format!("0 12 * * * {zone}"));
+        for month in [1, 7] {
+            let tick = zone.with_ymd_and_hms(2025, month, 15, 12, 0, 0).unwrap().timestamp();
+            let tick = UNIX_EPOCH + SECOND * tick as u32;
+            assert_eq!(cron.next_after(tick - SECOND), Some(tick), "{zone}");
+        }
+    }
+}

@@ -37,3 +37,17 @@ async fn jobs_that_were_taken_over_are_no_longer_stranded() {
     WAIT.until_async("only one queue is left", async || stranded().await == [name("plain")]).await;
     assert_eq!(holder.metrics().queues[&name("copied")].waiting, 1);
 }
+
+#[tokio::test]
+async fn a_takeover_leaves_the_survivor_its_own_number_of_copies() {
+    let (_root, cluster) = Cluster::empty().await;
+    let (home, holder) = (cluster.keeper(1).await, cluster.keeper(2).await);
+    home.queue::<u32>("q").copies(1).await.unwrap().push(1).await.unwrap();
+    let _opened = holder.queue::<u32>("q").copies(0).await.unwrap();
+    let own = holder.queues().find(&name("q")).unwrap();
+    let before = own.settings();
+    kill(home).await;
+    cluster.remove(NodeId(1));
+    WAIT.until("it has the job", || holder.metrics().queues[&name("q")].waiting == 1).await;
+    assert_eq!(own.settings(), before);
+}

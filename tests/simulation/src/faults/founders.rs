@@ -190,7 +190,7 @@ impl Nemesis {
         sleep_until((Instant::now() + time).min(self.world.calm_at())).await;
     }
 
-    fn kill(&self, machine: &Machine) {
+    pub(super) fn kill(&self, machine: &Machine) {
         self.world.process(machine.number).inspect(|process| process.end(Ending::Killed));
     }
 }

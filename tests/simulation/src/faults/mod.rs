@@ -1,5 +1,6 @@
 //! Injects random faults while the program is active (a nemesis), and ends each of them in time.
 
+mod disks;
 mod founders;
 mod losses;
 
@@ -28,12 +29,17 @@ const FUSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a member of the replicated queues may take to write its watermark.
 const WATERMARK_DELAY: Duration = Duration::from_secs(1);
 
+/// How long the last writes of a process can take on a slow disk.
+const SLOW_WRITES: Duration = Duration::from_secs(8);
+
 struct Nemesis {
     world: Arc<World>,
     /// How many faults block each direction between two machines.
     blocked: Mutex<BTreeMap<(usize, usize), usize>>,
     /// Held while a fault destroys files of a founder, or a command reduces the number of founders.
     losses: tokio::sync::Mutex<Losses>,
+    /// Held while disks are slow, or one is rolled back.
+    slowing: tokio::sync::Mutex<()>,
     /// The number of changes of the founders that may still be in progress.
     open_commands: AtomicUsize,
     /// The number of changes of the founders that have succeeded.
@@ -47,6 +53,7 @@ pub(crate) async fn inject(world: Arc<World>) {
         world: world.clone(),
         blocked,
         losses,
+        slowing: tokio::sync::Mutex::default(),
         open_commands,
         applied_commands,
     });
@@ -81,6 +88,14 @@ impl Nemesis {
                     .await
             }
             FaultKind::DiskStall => self.stall_disk(machine).await,
+            FaultKind::SlowDisk => self.slow_down(at).await,
+            FaultKind::ReadsHang => self.hang_reads(machine).await,
+            FaultKind::Rollback => self.roll_back(at).await,
+            FaultKind::PowerLoss
+                if self.world.plan.focus == Some(Focus::Replicated) && chance(0.4) =>
+            {
+                self.cut_power_after_vote().await
+            }
             FaultKind::FounderChange => self.change_founders(at).await,
             FaultKind::LeaderCutOff => self.cut_off_leader().await,
             FaultKind::DiskLost | FaultKind::CopyDamage => self.lose_files(kind, at).await,
@@ -128,6 +143,7 @@ impl Nemesis {
                 process.end(Ending::Killed);
                 if has_run {
                     machine.disk.damage_copy(&machine.copy_dir());
+                    self.world.watch.invariants.lock().on_files_changed(machine.number);
                 }
             }
             _ => {
@@ -294,8 +310,13 @@ async fn shut_down(process: &Arc<Process>) {
         exiting.end(Ending::ShutDown { is_clean });
     });
     // A shutdown waits for the disk.
-    let deadline =
-        || (began + within).max(*process.machine.stalled_until.lock()) + Duration::from_secs(1);
+    let mut was_slow = false;
+    let mut deadline = || {
+        let machine = &process.machine;
+        let disk = (*machine.stalled_until.lock()).max(*machine.reads_hang_until.lock());
+        was_slow |= !machine.slowness.lock().is_zero();
+        (began + within).max(disk) + if was_slow { SLOW_WRITES } else { Duration::from_secs(1) }
+    };
     while timeout_at(deadline(), process.ended()).await.is_err() {
         if Instant::now() >= deadline() {
             process.record(Event::Unexpected(format!("the shutdown takes longer than {within:?}")));

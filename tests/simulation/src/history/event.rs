@@ -18,6 +18,8 @@ pub(crate) enum Event {
         #[expect(dead_code, reason = "for the reader of a history")]
         millis: i64,
     },
+    /// The disk of this machine has begun (`true`) or ceased to be nearly full.
+    LowOnSpace(usize, bool),
     Booted,
     StartFailed(String),
     Started(NodeId),
@@ -293,6 +295,7 @@ pub(crate) enum Change {
 pub(crate) enum Disposal {
     SetAsideAsDamaged,
     SetAsideAsSuperseded,
+    SetAsideAsDiverged,
     Deleted,
 }
 

@@ -22,6 +22,9 @@ const ID_WINDOW: Duration = Duration::from_secs(11);
 /// How long a job that a worker cannot decode stays running, while it waits for another worker.
 const UNREADABLE_WAIT: Duration = Duration::from_secs(1);
 
+/// How long a queue may take to fsync the watermark that covers a job.
+const WATERMARK_DELAY: Duration = Duration::from_secs(3);
+
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for job in run.facts.pushed() {
         result_of_push(run, job)?;
@@ -210,7 +213,16 @@ pub(super) fn may_be_destroyed(run: &Run<'_>, job: &Message<'_>) -> bool {
     let mut machines = (0..run.plan.machines.len()).filter(|at| is_home(*at));
     let has_had = |kind, at| run.timeline.has_fault(kind, Some(at), since.clone());
     // A power failure can set back the watermark that would have revealed the damage (`docs/queue-files.md`).
-    let is_damage_hidden = |at| has_had(FaultKind::Damage, at) && has_had(FaultKind::PowerLoss, at);
+    let is_damage_hidden = |at| {
+        let just_after = job.offered.at..job.returned_at() + WATERMARK_DELAY;
+        // A process that has ended in that time has left the watermark without an fsync.
+        let ends = [FaultKind::PowerLoss, FaultKind::Kill, FaultKind::Damage];
+        has_had(FaultKind::Damage, at)
+            && has_had(FaultKind::PowerLoss, at)
+            && ends
+                .into_iter()
+                .any(|kind| run.timeline.has_fault(kind, Some(at), just_after.clone()))
+    };
     machines.any(|at| has_had(FaultKind::DiskLost, at) || is_damage_hidden(at))
         || run.history[job.offered.line..].iter().any(|entry| {
             matches!(entry.event, Event::QueueAbandoned(queue, _) if queue == job.channel)

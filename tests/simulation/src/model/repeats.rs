@@ -154,7 +154,7 @@ fn may_be_unrecorded(run: &Run<'_>, handout: &Handout, at: Duration) -> bool {
         end >= since.start
             && ((is_unsynced && (has_lost_power || is_damaged))
                 || (has_lost_power && is_damaged)
-                || run.timeline.has_fault(FaultKind::DiskStall, machine, since.clone())
+                || run.timeline.has_slow_disk(machine, since.clone())
                 || run.timeline.has_fault(FaultKind::DiskFull, machine, since))
     })
 }

@@ -280,10 +280,19 @@ impl<'a> Tasks<'a> {
             let period = all[0].period.start..all[most as usize].period.start;
             let is_dense = period.end - period.start + self.slack() < TaskPlan::PERIOD
                 && !all.iter().any(|it| self.may_be_rewound(it.job, period.end));
-            require!(
-                !is_dense || !self.run.timeline.is_calm(period.clone()),
-                "too many tasks begin in {period:?}"
-            );
+            // A new leader is no cause, but a job that was held up on its way to the worker is.
+            let timeline = &self.run.timeline;
+            let is_held_up = |attempt: &Attempt| {
+                let start = attempt.period.start;
+                (0..self.run.plan.machines.len())
+                    .any(|at| timeline.is_separated(at, attempt.process.machine, start..start))
+            };
+            let has_cause = || {
+                all.iter().any(is_held_up)
+                    || may_skip_time(self.run, period.end)
+                    || !timeline.is_timed()
+            };
+            require!(!is_dense || has_cause(), "too many tasks begin in {period:?}");
         }
         Ok(())
     }

@@ -112,6 +112,15 @@ impl Timeline {
         })
     }
 
+    /// Whether the disk of this machine, or of any, was slow in the period.
+    pub(super) fn has_slow_disk(&self, machine: Option<usize>, period: Period) -> bool {
+        self.faults.iter().any(|(own, fault)| {
+            is_slowness(fault.kind)
+                && machine.is_none_or(|at| at == fault.machine)
+                && meet(own, &period)
+        })
+    }
+
     /// Whether every promise about time holds in this period: no fault is at work, the nodes have recovered from the
     /// last one, and no node waits for a process that has ended.
     pub(super) fn is_calm(&self, period: Period) -> bool {
@@ -141,11 +150,7 @@ impl Timeline {
 
     /// Like [`is_calm`](Self::is_calm), but ignores stalled disks, which make things slow and nothing fail.
     pub(super) fn is_healthy(&self, period: Period) -> bool {
-        self.is_free_of(
-            period,
-            |it| disturbs(it.kind) && it.kind != FaultKind::DiskStall,
-            |_, _| false,
-        )
+        self.is_free_of(period, |it| disturbs(it.kind) && !is_slowness(it.kind), |_, _| false)
     }
 
     /// Whether nothing disturbs the period but that processes end.
@@ -269,6 +274,11 @@ impl Timeline {
 /// Whether a fault delays anything, other than by ending a process, or by partitions that are faults of their own.
 fn disturbs(kind: FaultKind) -> bool {
     !matches!(kind, FaultKind::Kill | FaultKind::ClockJump | FaultKind::LeaderCutOff)
+}
+
+/// Whether a fault only makes a disk slow.
+fn is_slowness(kind: FaultKind) -> bool {
+    matches!(kind, FaultKind::DiskStall | FaultKind::SlowDisk | FaultKind::ReadsHang)
 }
 
 /// Whether a fault cuts its machine off from all others.

@@ -29,7 +29,10 @@ pub(super) fn start(app: &App) {
         own.expect("running a handler", worker.run(|job| handle(handling, job)).await);
     });
     let own = app.clone();
-    app.repeat("a push of tasks".into(), 8000, move || session(own.clone()));
+    let is_slow = app.plan().tasks.and_then(|tasks| tasks.rate).is_some_and(|rate| rate < 8);
+    app.repeat("a push of tasks".into(), if is_slow { 25_000 } else { 8000 }, move || {
+        session(own.clone())
+    });
 }
 
 /// Removes the schedules, and waits until all tasks are over. The first machine then asks how each has ended.

@@ -41,6 +41,8 @@ struct State {
     total: u64,
     /// The space that other programs use.
     foreign: u64,
+    /// The least free space since it was last asked for.
+    least_free: u64,
     /// The number of changes until the callback runs, just before the next change.
     fuse: Option<(u32, Box<dyn FnOnce() + Send>)>,
 }
@@ -52,6 +54,8 @@ struct Content {
     bytes: Vec<u8>,
     /// How to undo the changes since the last fsync, oldest first.
     unsynced: Vec<Undo>,
+    /// Each read of this byte fails, as on a bad sector.
+    bad_byte: Option<usize>,
     /// The process that has the lock, which ends with it.
     holder: Option<Arc<Life>>,
 }
@@ -63,6 +67,12 @@ struct Undo {
     bytes: Vec<u8>,
 }
 
+/// The files and directories within `dir`.
+pub(crate) struct Backup {
+    dir: PathBuf,
+    files: Vec<(PathBuf, Option<Vec<u8>>)>,
+}
+
 struct File {
     mount: Mount,
     content: Arc<Mutex<Content>>,
@@ -72,7 +82,8 @@ impl Disk {
     /// Creates an empty disk of `total` bytes.
     pub(crate) fn new(total: u64) -> Self {
         let names = Names::from([("/".into(), None)]);
-        let state = State { names, journal: Vec::new(), total, foreign: 0, fuse: None };
+        let state =
+            State { names, journal: Vec::new(), total, foreign: 0, least_free: total, fuse: None };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -85,6 +96,7 @@ impl Disk {
         let mut state = self.0.lock();
         state.foreign = 0;
         state.foreign = free.map_or(0, |free| state.free().saturating_sub(free));
+        state.least_free = state.least_free.min(state.free());
     }
 
     /// Sets the size of the disk in bytes.
@@ -95,6 +107,31 @@ impl Disk {
     /// Returns the free space in bytes.
     pub(crate) fn free(&self) -> u64 {
         self.0.lock().free()
+    }
+
+    /// Returns the least free space since the last call, in bytes.
+    pub(crate) fn take_least_free(&self) -> u64 {
+        let mut state = self.0.lock();
+        let free = state.free();
+        std::mem::replace(&mut state.least_free, free).min(free)
+    }
+
+    /// Copies a directory, as a snapshot of a virtual machine does.
+    pub(crate) fn back_up(&self, dir: &Path) -> Backup {
+        let state = self.0.lock();
+        let within = state.names.iter().filter(|(path, _)| path.starts_with(dir));
+        let files = within.map(|(path, file)| {
+            (path.clone(), file.as_ref().map(|file| file.lock().bytes.clone()))
+        });
+        Backup { dir: dir.into(), files: files.collect() }
+    }
+
+    /// Puts a directory back as it was.
+    pub(crate) fn restore(&self, backup: Backup) {
+        self.erase_dir(&backup.dir);
+        let content = |bytes| Arc::new(Mutex::new(Content { bytes, ..Content::default() }));
+        let files = backup.files.into_iter().map(|(path, bytes)| (path, bytes.map(content)));
+        self.0.lock().names.extend(files);
     }
 
     /// Calls `blow` after this many further changes, so that a process can end in the middle of its disk operations.
@@ -152,8 +189,24 @@ impl Disk {
         self.0.lock().names.values().flatten().for_each(|file| file.lock().unsynced.clear());
         match pick(&[0, 1, 1, 1, 3]) {
             0 => self.erase_dir(dir),
+            _ if chance(0.25) => self.make_unreadable(&dir.join("copy")),
             files => (0..files).for_each(|_| self.damage(|path| path.starts_with(dir))),
         }
+    }
+
+    /// Lets the reads of one byte in a directory fail.
+    fn make_unreadable(&self, dir: &Path) {
+        let state = self.0.lock();
+        let files: Vec<_> = state
+            .names
+            .iter()
+            .filter(|(path, _)| path.starts_with(dir))
+            .filter_map(|(_, file)| file.as_ref())
+            .collect();
+        let Some(file) = fastrand::choice(files) else { return };
+        let mut content = file.lock();
+        content.bad_byte =
+            content.bytes.iter().rposition(|byte| *byte != 0).map(|last| fastrand::usize(..=last));
     }
 
     /// Removes, empties, truncates or corrupts one of these files.
@@ -343,8 +396,10 @@ impl File {
     fn grow_to(&self, len: usize, change: impl FnOnce(&mut Content)) -> io::Result<()> {
         self.mount.change(|state| {
             let growth = len.saturating_sub(self.content.lock().bytes.len()) as u64;
-            if growth > 0 && growth > state.free() {
-                return Err(io::ErrorKind::StorageFull.into());
+            if growth > 0 {
+                let left = state.free().checked_sub(growth);
+                state.least_free = state.least_free.min(left.unwrap_or(0));
+                left.ok_or(io::ErrorKind::StorageFull)?;
             }
             change(&mut self.content.lock());
             Ok(())
@@ -360,6 +415,9 @@ impl OpenFile for File {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.mount.read(|_| {
             let (content, offset) = (self.content.lock(), offset as usize);
+            if content.bad_byte.is_some_and(|bad| (offset..offset + buffer.len()).contains(&bad)) {
+                return Err(io::Error::from_raw_os_error(if cfg!(windows) { 23 } else { 5 }));
+            }
             let bytes = content.bytes.get(offset..offset + buffer.len());
             let bytes = bytes.or(buffer.is_empty().then_some(&[]));
             buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);

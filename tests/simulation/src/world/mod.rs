@@ -1,6 +1,7 @@
 //! The simulated world: machines with disks and clocks, the processes on them, and the network between them.
 
 mod disk;
+mod invariants;
 mod process;
 mod scheduler;
 
@@ -16,9 +17,9 @@ use std::{
 use dchan::{Addr, Builder, JobId, MemoryNetwork, Node};
 use dchan_core::Faults;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
-use self::disk::Disk;
+use self::{disk::Disk, invariants::Invariants};
 pub(crate) use self::{
     process::{Process, WALL_CLOCK_START},
     scheduler::Scheduler,
@@ -44,9 +45,18 @@ pub(crate) struct World {
     pub(crate) tasks: Mutex<Vec<JobId>>,
     /// The size of all replicated jobs together.
     pub(crate) replicated_bytes: AtomicUsize,
+    pub(crate) watch: Arc<Watch>,
     scheduler: Option<Arc<Scheduler>>,
     /// The latest process of each machine.
     processes: Mutex<Vec<Option<Arc<Process>>>>,
+}
+
+/// What the steps of all processes are reported to.
+#[derive(Default)]
+pub(crate) struct Watch {
+    pub(crate) invariants: Mutex<Invariants>,
+    /// The process that has voted last in an election of the replicated queues.
+    pub(crate) voter: watch::Sender<Option<ProcessId>>,
 }
 
 pub(crate) struct Machine {
@@ -57,8 +67,12 @@ pub(crate) struct Machine {
     pub(crate) disk: Disk,
     /// The longest time that a write and its fsync take, in milliseconds.
     disk_latency: u64,
-    /// Until then, no write of a queue completes.
+    /// Until then, no write completes.
     pub(crate) stalled_until: Mutex<Instant>,
+    /// How much longer each write takes.
+    pub(crate) slowness: Mutex<Duration>,
+    /// Until then, no read completes that needs a thread.
+    pub(crate) reads_hang_until: Mutex<Instant>,
     /// How far the wall clock is ahead, in milliseconds.
     pub(crate) clock_error: AtomicI64,
     /// Held while a fault keeps the machine from starting a process, or needs its process to itself.
@@ -72,8 +86,14 @@ impl World {
         let (count, history) = (plan.machines.len(), Arc::new(History::new()));
         let buffer = plan.network_buffer();
         let outside = ProcessId { machine: count, run: 0 };
-        let simulator =
-            Process::new(outside, Machine::new(count, root), history.clone(), scheduler.clone());
+        let watch = Arc::<Watch>::default();
+        let simulator = Process::new(
+            outside,
+            Machine::new(count, root),
+            history.clone(),
+            watch.clone(),
+            scheduler.clone(),
+        );
         let machines: Vec<_> = (0..count).map(|number| Machine::new(number, root)).collect();
         for machine in machines.iter().filter(|_| plan.has_skewed_clocks) {
             machine.clock_error.store(pick(&[-3_600_000, 0, 3_600_000]), Relaxed);
@@ -90,6 +110,7 @@ impl World {
             network: MemoryNetwork::with_buffer(fastrand::u64(..), buffer),
             machines,
             simulator,
+            watch,
             scheduler,
             processes: Mutex::new(vec![None; count]),
         };
@@ -115,8 +136,13 @@ impl World {
     /// Creates the next process of a machine.
     pub(crate) fn boot(&self, machine: &Arc<Machine>) -> Arc<Process> {
         let id = ProcessId { machine: machine.number, run: machine.runs.fetch_add(1, Relaxed) };
-        let process =
-            Process::new(id, machine.clone(), self.history.clone(), self.scheduler.clone());
+        let process = Process::new(
+            id,
+            machine.clone(),
+            self.history.clone(),
+            self.watch.clone(),
+            self.scheduler.clone(),
+        );
         process.record(Event::Booted);
         self.processes.lock()[machine.number] = Some(process.clone());
         process
@@ -134,6 +160,22 @@ impl World {
             node.and_then(|node| node.metrics().replica?.leader).is_some()
         };
         (0..self.machines.len()).find(|at| self.process(*at).is_some_and(leads))
+    }
+
+    /// Records for each disk when it begins and ends to be so full that the replicated queues may refuse jobs.
+    pub(crate) async fn watch_space(self: Arc<Self>) {
+        // The reserve also has two checkpoints, which are much smaller than this.
+        let reserve = 3 * self.plan.segment + (512 << 10);
+        let mut are_low = vec![false; self.machines.len()];
+        loop {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+            for (machine, was_low) in self.machines.iter().zip(&mut are_low) {
+                let is_low = machine.disk.take_least_free() < reserve;
+                if std::mem::replace(was_low, is_low) != is_low {
+                    self.history.record(None, Event::LowOnSpace(machine.number, is_low));
+                }
+            }
+        }
     }
 
     pub(crate) fn enlarge_disks(&self) {
@@ -169,6 +211,8 @@ impl Machine {
             disk: Disk::new(Self::DISK_BYTES),
             disk_latency: pick(&[1, 5, 40]),
             stalled_until: Mutex::new(Instant::now()),
+            slowness: Mutex::default(),
+            reads_hang_until: Mutex::new(Instant::now()),
             clock_error: AtomicI64::new(0),
             reserved: tokio::sync::Mutex::default(),
             runs: AtomicUsize::new(0),

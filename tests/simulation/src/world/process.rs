@@ -8,7 +8,7 @@ use std::{
 };
 
 use dchan::Node;
-use dchan_core::internal::environment::{Environment, FileSystem};
+use dchan_core::internal::environment::{Environment, FileSystem, Step};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    Machine,
+    Machine, Watch,
     disk::{Mount, OnUnlink},
     scheduler::{Life, Scheduler},
 };
@@ -33,6 +33,7 @@ pub(crate) struct Process {
     pub(crate) id: ProcessId,
     pub(crate) machine: Arc<Machine>,
     history: Arc<History>,
+    watch: Arc<Watch>,
     /// `None` in real time.
     scheduler: Option<Arc<Scheduler>>,
     life: Arc<Life>,
@@ -50,6 +51,7 @@ impl Process {
         id: ProcessId,
         machine: Arc<Machine>,
         history: Arc<History>,
+        watch: Arc<Watch>,
         scheduler: Option<Arc<Scheduler>>,
     ) -> Arc<Self> {
         let life = Arc::<Life>::default();
@@ -59,6 +61,7 @@ impl Process {
             id,
             machine,
             history,
+            watch,
             scheduler,
             life,
             mount,
@@ -71,6 +74,11 @@ impl Process {
 
     /// Records an event, unless the process is dead and only its destructors are running.
     pub(crate) fn record(&self, event: Event) {
+        match &event {
+            Event::Started(node) => self.watch.invariants.lock().on_node(self.id, node.0),
+            Event::ShuttingDown(_) => self.watch.invariants.lock().on_shutdown(self.id),
+            _ => {}
+        }
         if self.is_alive() {
             self.history.record(Some(self.id), event);
         }
@@ -151,6 +159,7 @@ fn watch_copy(id: ProcessId, machine: &Machine, history: Arc<History>) -> Arc<On
         let disposal = match new_name.and_then(|name| name.split_once('-')) {
             Some(("damaged", _)) => Disposal::SetAsideAsDamaged,
             Some(("superseded", _)) => Disposal::SetAsideAsSuperseded,
+            Some(("diverged", _)) => Disposal::SetAsideAsDiverged,
             _ => Disposal::Deleted,
         };
         if copy.starts_with(path) {
@@ -179,7 +188,27 @@ impl Environment for Process {
 
     fn disk_latency(&self) -> Duration {
         let stall = self.machine.stalled_until.lock().saturating_duration_since(Instant::now());
-        stall + Duration::from_millis(fastrand::u64(0..=self.machine.disk_latency))
+        stall
+            + *self.machine.slowness.lock()
+            + Duration::from_millis(fastrand::u64(0..=self.machine.disk_latency))
+    }
+
+    fn read_latency(&self) -> Duration {
+        let hang = self.machine.reads_hang_until.lock().saturating_duration_since(Instant::now());
+        hang + Duration::from_millis(fastrand::u64(0..=self.machine.disk_latency.min(5)))
+    }
+
+    fn observe(&self, step: Step) {
+        if !self.is_alive() {
+            return;
+        }
+        let violation = self.watch.invariants.lock().check(self.id, step);
+        if let Some(violation) = violation {
+            self.record(Event::Unexpected(violation));
+        }
+        if matches!(step, Step::Voted { .. }) {
+            self.watch.voter.send_replace(Some(self.id));
+        }
     }
 
     fn schemas(&self) -> &OnceLock<Box<dyn Any + Send + Sync>> {

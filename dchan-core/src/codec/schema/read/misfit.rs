@@ -43,7 +43,7 @@ impl serde::de::Error for Misfit {
     fn unknown_variant(sent: &str, _: &'static [&'static str]) -> Self {
         let sent: String = sent.chars().take(MAX_SHOWN_NAME_CHARS).collect();
         Self(format!(
-            "unknown variant `{sent}`: if it was renamed, add `#[serde(alias = \"{sent}\")]` to the variant"
+            "unknown variant `{sent}`: the receiver is probably older than the sender. If it was renamed, add `#[serde(alias = \"{sent}\")]` to the variant"
         ))
     }
 

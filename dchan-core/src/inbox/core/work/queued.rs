@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use super::{Core, InboxJobId, JobBody, Work};
 use crate::{
+    base::environment::{Step, observe},
     inbox::{
         Batch, Body, Fence, FencedJob, QueueOutcomes, Source, StampedJob, fence::CancelledJobs,
     },
@@ -51,6 +52,17 @@ impl Core {
         self.begun_stored().filter_map(StoredJob::fenced).chain(waiting).collect()
     }
 
+    /// The fenced jobs that are being processed, each with whether its leader may have given it up.
+    pub(crate) fn begun_fenced_jobs(&self) -> Vec<(FencedJob, bool)> {
+        let of_lanes = self.lanes.values().flat_map(|lane| {
+            let is_detached =
+                matches!(lane.source, Source::Remote { .. }) && !lane.inbound.has_connection();
+            let is_orphan = lane.ended || lane.work.lost || is_detached;
+            lane.work.queued.values().filter_map(move |job| Some((job.fenced()?, is_orphan)))
+        });
+        of_lanes.collect()
+    }
+
     /// Follows the fenced jobs of this process that are cancelled. `None` unless this is the inbox of a worker.
     pub(crate) fn cancelled_jobs(&self) -> Option<watch::Receiver<CancelledJobs>> {
         Some(self.memory.as_ref()?.fence.cancelled.subscribe())
@@ -73,8 +85,12 @@ impl Core {
     pub(super) fn is_fenced_off(&self, job: InboxJobId, body: &JobBody) -> bool {
         let fenced = body.meta().and_then(StoredJob::of).and_then(StoredJob::fenced);
         let (Some(fenced), Some(memory)) = (fenced, &self.memory) else { return false };
-        !memory.fence.pass(fenced)
-            || self.lanes.get(&job.slot).is_none_or(|lane| lane.ended || lane.work.lost)
+        let is_off = !memory.fence.pass(fenced)
+            || self.lanes.get(&job.slot).is_none_or(|lane| lane.ended || lane.work.lost);
+        if !is_off {
+            observe(|| Step::Began { fence: fenced.fence.get() });
+        }
+        is_off
     }
 
     fn begun_stored(&self) -> impl Iterator<Item = StoredJob> {

@@ -20,11 +20,13 @@ Exit codes:
        `work` or `serve`, or create the certificates
   4    I/O error, such as a closed pipe, or the node stopped
        `push`: the queue failed or no keeper took the job; stderr lists the lines that were not enqueued
+       `jobs`: a node or the queue is out of reach
   5    `call`: the server's command failed, or its handler returned an error
   6    `call`: the request was not executed, because no server exists or none became free in time
   7    `call`: the call timed out or the server was lost; the request may have been executed
        `push --replicated`: some jobs were not confirmed, and may be stored; stderr lists their lines
        `founders`: the change was not confirmed in time, and may still happen, or the queues have not moved yet
+       --timeout: the command has not ended in time
   130  interrupted before the command was ready, or by a second signal
 
 Ctrl-C, SIGTERM and closing the terminal start a graceful shutdown. A second Ctrl-C exits immediately.

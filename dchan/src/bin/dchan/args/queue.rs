@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use dchan::parse::{delay, duration, job_id};
 
-use super::{HttpArgs, NodeArgs, addr::trimmed, header, path::path};
+use super::{HttpArgs, NodeArgs, addr::trimmed, header, path::path, timeout::TimeoutArgs};
 
 #[derive(Debug, clap::Args)]
 #[command(group(ArgGroup::new("replicating").multiple(true)))]
@@ -94,6 +94,8 @@ pub(crate) struct PushArgs {
     pub(crate) http: HttpArgs,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -104,7 +106,7 @@ pub(crate) struct JobsArgs {
     /// List only jobs in this state
     #[arg(long, value_enum, value_name = "STATE", requires = "queue")]
     pub(crate) state: Option<ShownState>,
-    /// The maximum number of jobs to list per state, up to 1000
+    /// The maximum number of jobs to list per state
     #[arg(long, value_name = "N", default_value_t = 20, requires = "queue")]
     pub(crate) count: usize,
     /// Retry a failed or delayed job now and reset its attempt count; JOB is a job id, or `failed` for all failed jobs
@@ -153,6 +155,8 @@ pub(crate) struct JobsArgs {
     pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
 }
 
 /// The limits of a replicated queue. Those that are not given stay as they are.

@@ -8,6 +8,7 @@ use dchan::{Cron, Namespace, parse::duration};
 use super::{
     NodeArgs,
     queue::{PriorityArg, short_name},
+    timeout::TimeoutArgs,
 };
 
 #[derive(Debug, clap::Args)]
@@ -21,6 +22,7 @@ pub(crate) struct ScheduleArgs {
     pub(crate) name: Option<String>,
     /// Tick at the times of a cron expression: MINUTE HOUR DAY MONTH WEEKDAY, such as '0 3 * * *'
     ///
+    /// If neither day field is *, a day matches either; with + before the weekday, it must match both.
     /// A sixth field in front is the second. A time that daylight saving leaves out ticks right after the gap, and one that
     /// it repeats ticks once.
     #[arg(long, value_name = "EXPRESSION", value_parser = Cron::new, groups = ["timing", "change"])]
@@ -51,6 +53,8 @@ pub(crate) struct ScheduleArgs {
     pub(crate) text: bool,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    pub(crate) timeout: TimeoutArgs,
 }
 
 fn interval(text: &str) -> Result<Duration, String> {

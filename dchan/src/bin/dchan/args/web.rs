@@ -38,6 +38,9 @@ pub(crate) struct ProxyArgs {
     /// A proxy terminates TLS in front of --http: accept plain HTTP for the API, and require the token for the dashboard
     #[arg(long, requires = "http")]
     pub(crate) http_behind_proxy: bool,
+    /// How many requests --http serves at a time; further ones get 503 [default: 4096, or a quarter of the limit of open files]
+    #[arg(long, value_name = "N", requires = "http")]
+    pub(crate) http_connections: Option<std::num::NonZeroUsize>,
 }
 
 #[derive(Debug, clap::Args)]

@@ -41,6 +41,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most output that is kept for a blocked stdout while a command is being ended, in bytes.
 const MAX_LAST_OUTPUT: usize = 4 << 20;
 
+/// The variable that the command of a service gets. Its answers have a content, unlike those for jobs.
+const SERVICE_VARIABLE: &str = "DCHAN_SERVICE";
+
 pub(super) struct Supervisor {
     runner: Arc<JobRunner>,
     variable: (&'static str, String),
@@ -329,10 +332,20 @@ impl Supervisor {
                 );
             }
             Said::Garbled(why) => {
+                for (id, outcome) in protocol::salvage(line, self.variable.0 == SERVICE_VARIABLE) {
+                    let invalid = |what| {
+                        Outcome::Failed(format!(
+                            "{} answered {shown}: {what} ({why})",
+                            command.name()
+                        ))
+                    };
+                    session.has_answered |=
+                        session.open.settle(id, outcome.unwrap_or_else(invalid));
+                }
                 let (name, hint) = (command.name(), "expected a JSON object, alone on its line");
                 warn_limited(
                     "garbled answer",
-                    format_args!("{name} wrote {shown}, which is no answer ({why}): {hint}"),
+                    format_args!("{name} wrote {shown}, which is no proper answer ({why}): {hint}"),
                 );
             }
             Said::Output => {}

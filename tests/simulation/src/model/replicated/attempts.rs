@@ -113,7 +113,7 @@ fn pause(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout) -> Verdict {
     let (timeline, way) = (&run.timeline, since.saturating_sub(TRANSIT)..since + TRANSIT);
     let is_held_up = run.facts.processes_of(handout.from).any(|leader| {
         timeline.is_separated(leader.machine, handout.process.machine, way.clone())
-            || timeline.has_fault(FaultKind::DiskStall, Some(leader.machine), way.clone())
+            || timeline.has_slow_disk(Some(leader.machine), way.clone())
     });
     // A worker gets jobs once it is registered, but a fault can delay the answer that its opening waits for.
     let was_opening =
@@ -131,8 +131,13 @@ fn last_inbox(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout, arrived: Dura
     let stay = |worker: &OpenEnd| {
         let (idle, death) = (worker.idle.clone()?, queue.run.timeline.end_of(worker.process));
         let is_unreadable = worker.is_old() && job.message.content.kind == Kind::Refunded;
+        let end = idle.end.min(death) + TRANSIT;
+        // The leader learns only afterwards that it must pass the job on.
+        let is_cut_off = queue.run.facts.processes_of(handout.from).any(|leader| {
+            queue.run.timeline.is_separated(leader.machine, worker.process.machine, idle.start..end)
+        });
         (worker.id == handout.end || is_unreadable || death < idle.end)
-            .then_some(idle.start..idle.end.min(death) + TRANSIT)
+            .then_some(idle.start..if is_cut_off { Duration::MAX } else { end })
     };
     let mut stays: Vec<_> = queue.run.facts.consumers(queue.plan.name).filter_map(stay).collect();
     stays.sort_by_key(|stay| stay.start);

@@ -20,9 +20,11 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         let (machine, timeline) = (process.machine, &run.timeline);
         let life = previous.insert(machine, *at).unwrap_or_default()..*at;
         let has_cause = match disposal {
-            Disposal::SetAsideAsDamaged => {
-                timeline.has_fault(FaultKind::CopyDamage, Some(machine), life)
-            }
+            Disposal::SetAsideAsDamaged => [FaultKind::CopyDamage, FaultKind::Rollback]
+                .into_iter()
+                .any(|kind| timeline.has_fault(kind, Some(machine), life.clone())),
+            // No plan rolls a majority back.
+            Disposal::SetAsideAsDiverged => false,
             Disposal::SetAsideAsSuperseded => {
                 timeline.has_fault(FaultKind::Disaster, None, life.clone())
                     && (!timeline.has_fault(FaultKind::Disaster, Some(machine), life)

@@ -7,12 +7,12 @@ mod copies;
 mod moving;
 mod queue;
 
-use std::{ops::Range, time::Duration};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use self::queue::{Job, Queue};
 use super::{
     Run, Verdict, require,
-    timeline::{FOREVER, RECOVERY, meet},
+    timeline::{FOREVER, RECOVERY, TRANSIT, meet},
 };
 use crate::{
     history::{Event, ProcessId, PushResult},
@@ -66,7 +66,10 @@ fn result_of_push(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
             require!(message.content.len > run.plan.max_message, "{id:?} is not too large");
         }
         PushResult::Full(why) => {
-            require!(may_be_full(run, &period), "{id:?} is refused, though there is room: {why}");
+            require!(
+                may_be_full(run, &period, why),
+                "{id:?} is refused, though there is room: {why}"
+            );
         }
         PushResult::Refused(_) | PushResult::Unconfirmed => {
             let is_due = must_answer(run, message.process, &period);
@@ -156,18 +159,24 @@ pub(super) fn has_fixed_founders(run: &Run<'_>) -> bool {
         .any(|kind| matches!(kind, FaultKind::FounderChange | FaultKind::Disaster))
 }
 
-fn may_be_full(run: &Run<'_>, period: &Period) -> bool {
-    let recently = period.start.saturating_sub(RECOVERY)..period.end;
-    let has_fault = |kind| run.timeline.has_fault(kind, None, recently.clone());
+/// Whether a disk was really about as full as the refusal `why` says.
+fn may_be_full(run: &Run<'_>, period: &Period, why: &str) -> bool {
+    let recently = period.start.saturating_sub(RECOVERY)..period.end + TRANSIT;
     // The leader goes by the last report of a member that it cannot reach.
-    let is_stale = !run.timeline.is_calm(recently.clone())
-        && [FaultKind::DiskFull, FaultKind::DiskLow]
-            .into_iter()
-            .any(|kind| run.timeline.has_fault(kind, None, Duration::ZERO..period.end));
-    has_fault(FaultKind::DiskFull)
-        || has_fault(FaultKind::DiskLow)
-        || is_stale
-        || run.facts.bytes_pushed(period.end) > Machine::DISK_BYTES / 3
+    let since =
+        if run.timeline.is_calm(recently.clone()) { recently.start } else { Duration::ZERO };
+    let mut low = BTreeSet::new();
+    for entry in run.history.iter().take_while(|entry| entry.at <= recently.end) {
+        match entry.event {
+            Event::LowOnSpace(machine, true) => _ = low.insert(machine),
+            Event::LowOnSpace(machine, false) if entry.at < since => _ = low.remove(&machine),
+            _ => {}
+        }
+    }
+    // A snapshot needs room for all jobs once more.
+    let may_lack_snapshot = why.contains("for a snapshot")
+        && run.facts.bytes_pushed(period.end) > Machine::DISK_BYTES / 3;
+    !low.is_empty() || may_lack_snapshot || !run.timeline.is_timed()
 }
 
 /// Whether the clock of the group may have run ahead by this time. A wall clock measures the time during which the

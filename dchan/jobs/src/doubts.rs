@@ -1,0 +1,18 @@
+//! Finds the options of a push that are valid, but can hardly be meant. They get a warning.
+
+use std::time::Duration;
+
+/// Returns what is doubtful about a push with this unique key, delay and expiry.
+pub fn of_push(
+    unique: Option<&str>,
+    delay: Duration,
+    expiry: Option<Duration>,
+) -> impl Iterator<Item = &'static str> + use<> {
+    let empty_key = (unique == Some("")).then_some(
+        "the unique key is empty, so all jobs with an empty key are duplicates of each other",
+    );
+    let never_due = expiry.is_some_and(|expiry| expiry <= delay).then_some(
+        "the job expires before its delay ends, so it never runs: the expiry counts from the push",
+    );
+    empty_key.into_iter().chain(never_due)
+}

@@ -1,0 +1,32 @@
+//! Makes glibc return the memory of large jobs to the system.
+//!
+//! After a large block is freed, glibc serves blocks of that size from its heaps, and keeps them. A fixed threshold
+//! prevents that. Without unsafe code, only the environment at the start of a process can set one.
+
+use std::{env, os::unix::process::CommandExt, process::Command};
+
+use tracing::debug;
+
+use crate::log::TARGET;
+
+const VARIABLE: &str = "MALLOC_MMAP_THRESHOLD_";
+/// The threshold with which glibc begins, in bytes.
+const THRESHOLD: &str = "131072";
+
+/// Replaces the process by itself with the variable set. Returns if the user has set a threshold, or if that fails.
+pub(crate) fn restart_with_fixed_threshold() {
+    let is_tuned = env::var("GLIBC_TUNABLES").is_ok_and(|all| all.contains("mmap_threshold"));
+    if is_tuned || env::var_os(VARIABLE).is_some() {
+        return;
+    }
+    let mut args = env::args_os();
+    let error = match env::current_exe() {
+        Ok(program) => Command::new(program)
+            .arg0(args.next().unwrap_or_default())
+            .args(args)
+            .env(VARIABLE, THRESHOLD)
+            .exec(),
+        Err(error) => error,
+    };
+    debug!(target: TARGET, %error, "cannot set {VARIABLE}, so this process may keep freed memory");
+}
