@@ -12,15 +12,16 @@ const SPARE_SEEDS: Range<u64> = 60..300;
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_020;
 /// These seeds always run with the scenario of replicated queues. Their plans include a recovery, which is rare.
 const REPLICATED_SEEDS: Range<u64> = 174..190;
-/// So do these, in which disks fill up and pushes find no leader. Without them, most spare seeds would have to run.
-const REFUSED_PUSH_SEEDS: Range<u64> = 10..20;
+/// So do these, in which disks fill up or are rolled back, and pushes find no leader. Without them, most spare seeds
+/// would have to run.
+const DISK_SEEDS: Range<u64> = 7..23;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     let mut coverage = run(SEEDS, simulate);
     coverage.add(&run(OPERATOR_SEEDS, operate));
     coverage.add(&run(REPLICATED_SEEDS, replicate));
-    coverage.add(&run(REFUSED_PUSH_SEEDS, replicate));
+    coverage.add(&run(DISK_SEEDS, replicate));
     for first in SPARE_SEEDS.step_by(10) {
         if !coverage.unreached().is_empty() {
             coverage.add(&run(first..first + 10, simulate));

@@ -185,7 +185,8 @@ async fn permits_for_all_of_the_room(cluster: Arc<Cluster>) {
         oracle.take(&mut receiver, 1).await;
         let all = join_all((0..4).map(|_| sender.reserve()));
         let permits = soon("there is room for each of them", all).await;
-        assert!(matches!(sender.try_send(message(9, 0, 8)), Err(TrySendError::Full(_))));
+        let fifth = sender.try_send(message(9, 0, 8));
+        assert!(matches!(fifth, Err(TrySendError::Full(_))), "{name}: {fifth:?}");
         for (number, permit) in (1..).zip(permits) {
             permit.unwrap().send(message(0, number, 8)).unwrap();
             oracle.note_accepted(0, number);

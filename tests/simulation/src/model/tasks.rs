@@ -1,7 +1,11 @@
 //! Handlers, priorities, limits, cancelling, expiry, replacing and schedules do what `docs/jobs.md` says. Only a worker that
 //! is killed or cut off, or a recovery, excuses an attempt. A new leader excuses none.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
 
 use dchan::{JobEnd, JobId, JobStatus};
 
@@ -75,6 +79,8 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     }
     tasks.check_rate()?;
     tasks.check_ticks()?;
+    tasks.check_missed_ticks()?;
+    tasks.check_cron_clock()?;
     tasks.check_cron()
 }
 
@@ -313,12 +319,57 @@ impl<'a> Tasks<'a> {
         Ok(())
     }
 
+    fn has_jumps(&self) -> bool {
+        self.run.timeline.has_fault(FaultKind::ClockJump, None, Duration::ZERO..FOREVER)
+    }
+
+    /// Checks that at most one tick of the interval is made up for a time in which most founders were down.
+    fn check_missed_ticks(&self) -> Verdict {
+        let (plan, timeline) = (self.run.plan, &self.run.timeline);
+        if !timeline.is_timed()
+            || plan.has_skewed_clocks
+            || self.has_jumps()
+            || !has_fixed_founders(self.run)
+        {
+            return Ok(());
+        }
+        let ticks = self.attempts.iter().filter_map(|attempt| match attempt.tick? {
+            Tick::Interval(tick) => {
+                Some(Duration::from_millis(tick.saturating_sub(WALL_CLOCK_START)))
+            }
+            Tick::Cron(_) => None,
+        });
+        let ticks = Vec::from_iter(BTreeSet::from_iter(ticks));
+        for pair in ticks.windows(2) {
+            // A leader notices only after a while that it has lost its majority.
+            let period = pair[0].saturating_sub(TRANSIT)..pair[1] + self.slack();
+            let down = (0..plan.founders).filter(|at| timeline.is_down(*at, &period)).count();
+            require!(down <= plan.founders / 2, "the ticks at {pair:?} are both made up");
+        }
+        Ok(())
+    }
+
+    /// Checks that all leaders follow the same time of day, although the clocks are hours apart.
+    fn check_cron_clock(&self) -> Verdict {
+        let hours_ahead = |attempt: &Attempt| {
+            let Tick::Cron(tick) = attempt.tick? else { return None };
+            let began = WALL_CLOCK_START as f64 / 1000.0 + attempt.period.start.as_secs_f64();
+            Some(((tick as f64 / 1000.0 - began) / 3600.0).round() as i64)
+        };
+        let hours: BTreeSet<_> = self.attempts.iter().filter_map(hours_ahead).collect();
+        let has_cause = self.has_jumps() || !has_fixed_founders(self.run);
+        require!(
+            hours.len() <= 1 || has_cause,
+            "cron follows clocks that are {hours:?} hours ahead"
+        );
+        Ok(())
+    }
+
     /// Checks that cron ticks at its times. Where all clocks are right, no tick is early, and only a fault leaves one out.
     fn check_cron(&self) -> Verdict {
         let (timeline, step) = (&self.run.timeline, TaskPlan::CRON.1.as_millis() as u64);
-        let has_right_clocks = timeline.is_timed()
-            && !self.run.plan.has_skewed_clocks
-            && !timeline.has_fault(FaultKind::ClockJump, None, Duration::ZERO..FOREVER);
+        let has_right_clocks =
+            timeline.is_timed() && !self.run.plan.has_skewed_clocks && !self.has_jumps();
         let in_run = |tick: u64| Duration::from_millis(tick.saturating_sub(WALL_CLOCK_START));
         let mut starts = BTreeMap::new();
         for attempt in &self.attempts {

@@ -21,6 +21,7 @@ pub(super) struct Timeline {
     endings: BTreeMap<ProcessId, (Duration, Ending)>,
     /// When each process has started its node.
     starts: BTreeMap<ProcessId, Duration>,
+    boots: BTreeMap<ProcessId, Duration>,
     hasty: Vec<ProcessId>,
     /// The period whose changes to replicated queues a recovery may have undone.
     rewound: Option<Period>,
@@ -32,6 +33,7 @@ impl Timeline {
     pub(super) fn of(plan: &Plan, history: &[Entry]) -> Self {
         let (mut faults, mut endings, mut starts) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut boots = BTreeMap::new();
         for Entry { at, process, event } in history {
             match (event, process) {
                 (Event::FaultBegan(id, fault), _) => {
@@ -43,6 +45,7 @@ impl Timeline {
                 (Event::Ended(ending), Some(process)) => {
                     endings.insert(*process, (*at, *ending));
                 }
+                (Event::Booted, Some(process)) => _ = boots.insert(*process, *at),
                 (Event::Started(_), Some(process)) => _ = starts.insert(*process, *at),
                 _ => {}
             }
@@ -50,6 +53,7 @@ impl Timeline {
         let is_hasty = |entry: &&Entry| matches!(entry.event, Event::ShuttingDown(within) if within < RECOVERY);
         let mut timeline = Self {
             starts,
+            boots,
             hasty: history.iter().filter(is_hasty).filter_map(|entry| entry.process).collect(),
             rewound: None,
             faults: faults.into_values().collect(),
@@ -83,6 +87,18 @@ impl Timeline {
         own.any(|(process, started)| {
             (process.run == 0 || *started + RECOVERY <= period.start)
                 && period.end < self.end_of(*process)
+        })
+    }
+
+    /// Whether a process of the machine has ended before the period, and the next one has started only after it.
+    pub(super) fn is_down(&self, machine: usize, period: &Period) -> bool {
+        let mut ended = self
+            .endings
+            .iter()
+            .filter(|(process, (at, _))| process.machine == machine && *at < period.start);
+        ended.any(|(process, _)| {
+            let next = ProcessId { machine, run: process.run + 1 };
+            self.boots.get(&next).is_none_or(|boot| *boot > period.end)
         })
     }
 
