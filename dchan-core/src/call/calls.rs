@@ -32,8 +32,8 @@ use crate::{
 };
 
 /// The capacity of the receiver for answers. Answers are taken as soon as they arrive, so this limits the answers in
-/// flight.
-const ANSWER_CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 4 << 20 };
+/// flight. One node gets at most half of it.
+const ANSWER_CAPACITY: Volume = Volume { messages: 64 * 1024, bytes: 8 << 20 };
 
 /// The calls of a node.
 pub(crate) struct Calls {
@@ -131,6 +131,7 @@ impl Calls {
         let Some((name, id)) = answer_receiver(shared.me.boot, limit) else { return };
         let max_message = limit.bytes(shared.config.limits.message);
         let inbox = Inbox::new(id, name, ANSWER_CAPACITY, max_message, false, Arc::default());
+        inbox.with(|core| core.keep_half_free());
         shared.inboxes.lock().insert(id, inbox.clone());
         AnswerReceiver::start(&inbox, self);
     }

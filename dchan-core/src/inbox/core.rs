@@ -211,6 +211,11 @@ impl Core {
         }
     }
 
+    /// Grants no lane more than half of the capacity. Call this before any lane is opened.
+    pub(crate) fn keep_half_free(&mut self) {
+        self.window.keep_half_free();
+    }
+
     /// Makes this the inbox of a worker. `capacity` limits the number of jobs that are buffered, running or in transit,
     /// and the bytes of the jobs that have not started. Call this before any lane is opened.
     pub(crate) fn work(&mut self, capacity: Volume) {

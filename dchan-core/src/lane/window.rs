@@ -42,6 +42,8 @@ pub(crate) struct Window {
     slots: LiteMap<SlotId, Slot>,
     /// How many lanes want credit.
     wanting: u64,
+    /// The capacity is divided into at least this many shares.
+    min_shares: u64,
     /// Lanes that wait for credit, in the order in which they are served.
     credit_waiters: VecDeque<SlotId>,
     /// The lane that was granted credit for a message larger than the free capacity, until that message has arrived.
@@ -90,6 +92,7 @@ impl Window {
             stored: 0,
             slots: LiteMap::new(),
             wanting: 0,
+            min_shares: 1,
             credit_waiters: VecDeque::new(),
             oversize: None,
             tick: 0,

@@ -10,9 +10,14 @@ impl Window {
         used.messages * 2 <= share.messages || used.bytes * 2 <= share.bytes
     }
 
+    /// Grants no lane more than half of the capacity. A frozen node returns no credit, and would hold up a new lane.
+    pub(crate) fn keep_half_free(&mut self) {
+        self.min_shares = 2;
+    }
+
     /// Returns the fair share of each lane that wants credit.
     pub(super) fn share(&self) -> Volume {
-        let lanes = self.wanting.max(1);
+        let lanes = self.wanting.max(self.min_shares);
         Volume::new(self.capacity.messages / lanes, self.capacity.bytes / lanes)
             .max(Volume::new(1, 1))
     }

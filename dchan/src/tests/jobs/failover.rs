@@ -164,3 +164,18 @@ async fn the_first_queue_opens_once_a_killed_node_with_a_disk_has_left_the_view(
     sleep(Duration::from_millis(500)).await;
     cluster.node(0).queue::<u32>("q").replicated().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn pushes_do_not_wait_for_the_silence_of_a_leader_that_is_cut_off() {
+    let mut pauses = Vec::new();
+    for _ in 0..5 {
+        let (cluster, queue) = start().await;
+        queue.push(0).await.unwrap();
+        cluster.isolate(leader(&cluster, &queue).await);
+        let began = tokio::time::Instant::now();
+        queue.push(1).await.unwrap();
+        pauses.push(began.elapsed());
+    }
+    pauses.sort();
+    assert!(pauses[2] <= Duration::from_millis(2500), "{pauses:?}");
+}
