@@ -470,9 +470,13 @@ impl<'a> Placement<'a> {
 
     fn offer_unkeyed(&mut self, mut waiting: Waiting, routes: &[Route]) -> Offered {
         // Evaluated for each message, because the one before may have been the trial of a paused receiver.
-        let usable = self.router.usable(routes);
+        let mut usable = self.router.usable(routes);
         if usable.len() == 1 {
             waiting.avoids = None;
+        } else if self.router.choice.is_fenced()
+            && let Some(at @ 1..) = least_occupied(&usable)
+        {
+            usable.to_mut().swap(0, at);
         }
         self.offer(waiting, &usable, Needs::Credit)
     }
@@ -580,6 +584,20 @@ impl Needs {
             Self::NoOverdraft => lane.may_put_ahead_or_ask(),
         }
     }
+}
+
+/// Returns the position of the worker with the smallest share of busy slots, among those that have lent a free one.
+fn least_occupied(routes: &[Route]) -> Option<usize> {
+    let share = |route: &Route| {
+        let (busy, slots) = match route {
+            Route::Remote(lane) => (lane.load()?, lane.slots()),
+            Route::Local(lane) if lane.credit() > 0 => (lane.settled_and_open().1, lane.slots()),
+            Route::Local(_) => return None,
+        };
+        Some(busy as f64 / slots.max(1) as f64)
+    };
+    let shares = routes.iter().enumerate().filter_map(|(at, route)| Some((at, share(route)?)));
+    shares.min_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(at, _)| at)
 }
 
 impl Route {

@@ -243,7 +243,6 @@ impl Router {
             Pick::Nearest => return routes.iter().find_map(visit),
             Pick::RoundRobin => None,
             Pick::Random => Some(&routes[scatter(self.next_of(usize::MAX)) % routes.len()]),
-            Pick::LeastBusy if self.choice.is_fenced() => self.least_occupied(routes),
             Pick::LeastBusy => self.least_busy(routes),
         };
         // If that one has no credit, this requests some of each, as for any message.
@@ -264,30 +263,6 @@ impl Router {
             at = if at + 1 == routes.len() { 0 } else { at + 1 };
         }
         routes.get(least)
-    }
-
-    /// The lane of the worker with the smallest share of busy slots, among those with credit. Of equals, the next in
-    /// turn.
-    fn least_occupied<'a>(&self, routes: &'a [Route]) -> Option<&'a Route> {
-        let (before, after) = routes.split_at(self.next_of(routes.len()));
-        let mut least = None;
-        let mut least_share = f64::INFINITY;
-        for route in after.iter().chain(before) {
-            let Some(busy) = route.load(false) else { continue };
-            if busy == 0 {
-                return Some(route);
-            }
-            let slots = match route {
-                Route::Remote(lane) => lane.slots(),
-                Route::Local(lane) => lane.slots(),
-            };
-            let share = busy as f64 / slots.max(1) as f64;
-            if share < least_share {
-                least = Some(route);
-                least_share = share;
-            }
-        }
-        least
     }
 }
 

@@ -89,7 +89,11 @@ impl Client {
         Erased::new(async move {
             let me = self.node.id();
             let founders = self.node.founders().await.unwrap_or_default();
-            if founders.iter().all(|founder| founder.id != me) || !self.is_in_use().await? {
+            // A founder that has lost its disk has a new id, and is about to get the vote of its address.
+            let is_founder = founders
+                .iter()
+                .any(|founder| founder.id == me || founder.addr == *self.node.addr());
+            if !is_founder || !self.is_in_use().await? {
                 return Ok(None);
             }
             let copies = self.copies().await?.all;
