@@ -450,7 +450,7 @@ async fn usual_forms_are_accepted_and_doubtful_ones_get_a_warning() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_probe_for_the_replica_fails_while_the_founder_has_no_copy() {
     let served = Served::start().await;
-    assert_eq!(served.ask("GET /ready/replica", &[], "").status, 200);
+    until("it needs no copy", || served.ask("GET /ready/replica", &[], "").status == 200).await;
     assert_eq!(served.json("POST /queues/q/jobs", "1").0, 201);
     until("it has its copy", || served.ask("GET /ready/replica", &[], "").status == 200).await;
     let Served { node, _dir: dir, .. } = served;

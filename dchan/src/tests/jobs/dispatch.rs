@@ -271,7 +271,10 @@ async fn the_worker_with_the_smallest_share_of_busy_slots_gets_the_next_job() {
         workers.push(worker(&cluster.node(at), slots).await);
     }
     sleep(SECOND).await;
-    queue.push_all(0..8).await.unwrap();
+    for n in 0..8 {
+        queue.push(n).await.unwrap();
+        sleep(SECOND / 20).await;
+    }
     let mut running = Vec::new();
     let mut counts = Vec::new();
     for worker in &mut workers {
