@@ -1,6 +1,6 @@
 //! Starts this node as a Raft member or as a watcher, once its cluster is known.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use dchan_core::{ClusterId, MembershipError, View, internal::environment};
 use tokio::time::sleep;
@@ -12,9 +12,11 @@ use crate::{
     state::Shared,
     storage::{Raft, StateMachine, StoredCluster, storage_error},
     telemetry::targets,
-    types::election_hold::DISK_TIMEOUT,
     views,
 };
+
+/// Entries get the time of a few slow fsyncs. A request that is lost holds up their replication for as long.
+const MIN_DATA_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Starts openraft for the cluster that this node belongs to. It runs until the membership stops. In a new cluster,
 /// founders also write the first log entry, and one of them starts the first election.
@@ -29,7 +31,7 @@ pub(super) async fn start_raft(
     let stopped = CancellationToken::new();
     let network = NetworkFactory {
         peers: shared.peers.clone(),
-        data_timeout: shared.config.times.request.max(DISK_TIMEOUT),
+        data_timeout: shared.config.times.request.max(MIN_DATA_TIMEOUT),
         election_min: shared.config.times.election_min,
         chunk_size: shared.config.limits.snapshot_chunk,
         stopped: stopped.clone(),

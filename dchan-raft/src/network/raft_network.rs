@@ -18,7 +18,7 @@ use openraft::{
 use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 
 use super::{CallError, PeerClient, Request, Response, SnapshotChunk};
-use crate::types::{LogId, Snapshot, TypeConfig, Vote};
+use crate::types::{LogId, Snapshot, TypeConfig, Vote, election_hold::DISK_TIMEOUT};
 
 /// The most requests with entries that are in flight to one node.
 const MAX_IN_FLIGHT: usize = 4;
@@ -27,7 +27,7 @@ const MAX_IN_FLIGHT: usize = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkFactory {
     pub(crate) peers: PeerClient,
-    /// How long to wait for a response that follows an fsync. A request ends earlier if its connection breaks.
+    /// How long to wait for the response to a request that carries entries or a part of a snapshot.
     pub(crate) data_timeout: Duration,
     pub(crate) election_min: Duration,
     /// The size of the chunks of a snapshot, in bytes.
@@ -164,7 +164,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.request_vote(Request::Vote(rpc.into()), self.network.data_timeout).await
+        self.request_vote(Request::Vote(rpc.into()), DISK_TIMEOUT).await
     }
 
     async fn pre_vote(

@@ -19,7 +19,7 @@ async fn idle_members_have_no_files_and_send_nothing() {
     sleep(secs(60)).await;
     assert!(cluster.machines.values().all(|machine| !machine.has("/replicated")));
     assert_eq!(cluster.network.connections(&addr(1), &addr(2)), 0);
-    assert_eq!(cluster.status(1), Status::default());
+    assert_eq!(cluster.status(1), Status { has_read: true, ..Status::default() });
     cluster.members[&1].node.abort();
     assert!(WAIT.soon("the end", cluster.members[&1].group.lead()).await.is_none());
 }
