@@ -70,6 +70,20 @@ number!(
 )]
 pub struct Version(pub u64);
 
+impl JobId {
+    /// Derives the id of a follow-up job. The result depends only on this id and the label, in every release.
+    ///
+    /// A handler can run twice. If it pushes its follow-up with this id, and has the queue remember that, the second
+    /// push adds nothing.
+    #[must_use]
+    pub fn child(self, label: &str) -> Self {
+        let material = [&self.0.to_be_bytes(), label.as_bytes()].concat();
+        let mut id = [0; 16];
+        id.copy_from_slice(&blake3::derive_key("dchan child of a job id", &material)[..16]);
+        Self(u128::from_be_bytes(id))
+    }
+}
+
 impl FromStr for JobId {
     type Err = ParseIntError;
 

@@ -47,9 +47,9 @@ pub use backoff::Backoff;
 pub use breach::Breach;
 pub use call::{Answers, CallContext, CallError, Client, PendingCall, QuorumError, Server};
 pub use channel::{
-    DeadLetter, Delivery, Done, FlushError, Job, OpenError, OwnedPermit, Permit, PermitError,
-    Receipt, ReceiptError, Receiver, RecvError, SendError, SendTimeoutError, Sender, TryRecvError,
-    TrySendError, Worker,
+    DeadLetter, Delivery, Done, FailedAttempt, FailureKind, FlushError, Job, JobInfo, OpenError,
+    OwnedPermit, Permit, PermitError, Receipt, ReceiptError, Receiver, RecvError, SendError,
+    SendTimeoutError, Sender, TryRecvError, TrySendError, Worker,
 };
 pub use codec::{
     Misfit, NotStorable, PositionalMatch, StoredMessage, decode, received_as, record, replay,

@@ -1,19 +1,22 @@
-//! A web service that transcodes the videos of many tenants, and writes a report each night:
+//! A web service that transcodes the videos of many tenants, and writes a report each night. Its replicas are equal:
 //!
 //! ```sh
-//! cargo run --release --example videos
-//! curl --data cat.mp4 http://127.0.0.1:8080/tenants/acme/videos    # prints the id of the job
-//! curl --data dog.mp4 http://127.0.0.1:8080/tenants/acme/previews  # goes before all videos
-//! curl http://127.0.0.1:8080/jobs/ID                               # waits for its end
-//! curl -X DELETE http://127.0.0.1:8080/jobs/ID                     # cancels it
+//! for n in 1 2 3; do
+//!     cargo run --release --example videos -- target/videos/$n 127.0.0.1:808$n 127.0.0.1:700$n 127.0.0.1:700{1,2,3} &
+//! done
+//! curl --data cat.mp4 http://127.0.0.1:8081/tenants/acme/videos    # prints the id of the job
+//! curl --data dog.mp4 http://127.0.0.1:8081/tenants/acme/previews  # goes before all videos
+//! curl http://127.0.0.1:8081/jobs/ID                               # waits for its end
+//! curl -X DELETE http://127.0.0.1:8081/jobs/ID                     # cancels it
+//! curl -X DELETE http://127.0.0.1:8081/tenants/acme/videos         # cancels all of a tenant
 //! ```
 //!
-//! The tenants take turns, and each has at most two jobs running. You can kill the server at any time: no job is lost, a
-//! cancelled one does not run again, and a report that was missed is made up.
+//! The arguments are the data directory, the addresses for HTTP and for dchan, and the founders. Without any, one replica
+//! runs alone. You can stop or kill a replica at any time: no job is lost, and a report that was missed is made up.
 
 #![allow(clippy::print_stdout, reason = "this is what it is for")]
 
-use std::{error::Error, fmt::Display, time::Duration};
+use std::{fmt::Display, time::Duration};
 
 use axum::{
     Router,
@@ -21,9 +24,11 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
-use dchan::{Cron, Job, JobId, Node, Priority, ReplicatedQueue};
+use dchan::{Cron, Job, JobId, Lease, Node, Priority, ReplicatedQueue};
+use futures::TryFutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, time::sleep};
+use tower::{BoxError, ServiceBuilder, ServiceExt};
 
 #[derive(Serialize, Deserialize)]
 struct Video {
@@ -34,46 +39,99 @@ type Videos = ReplicatedQueue<Video>;
 type Reply = Result<String, (StatusCode, String)>;
 
 const MINUTE: Duration = Duration::from_secs(60);
+const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<(), BoxError> {
     let mut args = std::env::args().skip(1);
-    let data = args.next().unwrap_or_else(|| "target/videos".into());
-    let listener =
-        TcpListener::bind(args.next().unwrap_or_else(|| "127.0.0.1:8080".into())).await?;
-    let node = Node::builder("127.0.0.1:0").data_dir(data).start().await?;
-
-    let videos = node.jobs("videos").at_once_per_group(2).rate(600, MINUTE).await?;
-    let reports = node.jobs::<()>("reports").await?;
-    reports.schedule("nightly", Cron::new("0 3 * * *")?.zone("Europe/Berlin")?, ()).await?;
+    let mut next_or = |default: &str| args.next().unwrap_or_else(|| default.into());
+    let data = next_or("target/videos/alone");
+    let listener = TcpListener::bind(next_or("127.0.0.1:8081")).await?;
+    let node = Node::builder(next_or("127.0.0.1:0")).founders(args).data_dir(data).start().await?;
 
     let app = Router::new()
-        .route("/tenants/{tenant}/videos", post(add_video))
+        .route("/tenants/{tenant}/videos", post(add_video).delete(cancel_tenant))
         .route("/tenants/{tenant}/previews", post(add_preview))
         .route("/jobs/{id}", get(wait).delete(cancel))
-        .with_state(videos);
+        .with_state(open(&node).await?);
     println!("listening on http://{}", listener.local_addr()?);
     let serving = async {
-        let served = tokio::select! {
-            served = axum::serve(listener, app) => served,
-            interrupted = tokio::signal::ctrl_c() => interrupted,
-        };
-        node.clone().shutdown().await?;
-        Ok::<_, Box<dyn Error>>(served?)
+        tokio::select! {
+            served = axum::serve(listener, app) => served?,
+            signal = terminated() => signal?,
+        }
+        Ok(node.clone().shutdown().await?)
     };
-    // The workers return once the node has shut down.
-    let transcoder = node.worker("videos").at_once(8).within(10 * MINUTE);
-    let (served, transcoded, reported) =
-        tokio::join!(serving, transcoder.run(transcode), node.worker("reports").run(report));
-    served?;
-    Ok(transcoded.and(reported)?)
+    tokio::try_join!(serving, work(node.clone())).map(drop)
 }
 
-async fn transcode(video: Job<Video>) -> std::io::Result<()> {
+/// The tenants take turns, and each has its own limits. A video is retried for about two weeks.
+async fn open(node: &Node) -> Result<Videos, BoxError> {
+    let reports = node.jobs::<()>("reports").await?;
+    reports.schedule("nightly", Cron::new("0 3 * * *")?.zone("Europe/Berlin")?, ()).await?;
+    let videos = node.jobs("videos").at_once_per_group(2).rate_per_group(60, MINUTE);
+    Ok(videos.attempts(25).retry_after(MINUTE..=DAY).await?)
+}
+
+/// Runs the workers and the singleton, until the node has shut down.
+async fn work(node: Node) -> Result<(), BoxError> {
+    let mails = node.jobs("mails").await?;
+    let transcoder = node.worker("videos").at_once(8).within(10 * MINUTE).on_failure(|failure| {
+        println!("attempt {} of {} has failed: {}", failure.attempt, failure.id, failure.reason);
+    });
+    // A handler can have tower's layers.
+    let mailer = ServiceBuilder::new().concurrency_limit(2).timeout(MINUTE).service_fn(mail);
+    tokio::try_join!(
+        transcoder.run(move |video| transcode(video, mails)).err_into(),
+        node.worker("mails").at_once(4).run(move |job| mailer.oneshot(job)).err_into(),
+        node.worker("reports").run(report).err_into(),
+        node.singleton("reaper").run(reap).err_into(),
+    )
+    .map(drop)
+}
+
+/// Waits for Ctrl-C, or for the SIGTERM of a deploy.
+async fn terminated() -> std::io::Result<()> {
+    #[cfg(unix)]
+    {
+        use tokio::signal::unix::{SignalKind, signal};
+        let mut sigterm = signal(SignalKind::terminate())?;
+        tokio::select! {
+            _ = sigterm.recv() => Ok(()),
+            interrupted = tokio::signal::ctrl_c() => interrupted,
+        }
+    }
+    #[cfg(not(unix))]
+    tokio::signal::ctrl_c().await
+}
+
+async fn transcode(video: Job<Video>, mails: ReplicatedQueue<String>) -> Result<(), BoxError> {
+    if !video.file.ends_with(".mp4") {
+        return Err("its format is unknown".into());
+    }
     println!("transcoding {}", video.file);
     sleep(Duration::from_secs(5)).await; // a cancellation or the time limit stops the handler here
-    println!("{} is ready", video.file);
+
+    // If this job runs again, its follow-up is not added twice.
+    mails
+        .push(format!("{} is ready", video.file))
+        .id(video.id().child("mail"))
+        .remember(30 * DAY)
+        .await?;
     Ok(())
+}
+
+async fn mail(text: Job<String>) -> std::io::Result<()> {
+    println!("mail: {}", *text);
+    Ok(())
+}
+
+/// Runs on one replica at a time.
+async fn reap(lease: Lease) -> std::io::Result<()> {
+    loop {
+        println!("removing abandoned uploads, with the token {}", lease.token());
+        sleep(MINUTE).await;
+    }
 }
 
 async fn report(_tick: Job<()>) -> std::io::Result<()> {
@@ -108,10 +166,53 @@ async fn cancel(State(videos): State<Videos>, Path(id): Path<String>) -> Reply {
     Ok(format!("{:?}\n", videos.cancel(parse(&id)?).await.map_err(unavailable)?))
 }
 
+async fn cancel_tenant(State(videos): State<Videos>, Path(tenant): Path<String>) -> Reply {
+    Ok(format!("{} cancelled\n", videos.group(tenant).cancel().await.map_err(unavailable)?))
+}
+
 fn parse(id: &str) -> Result<JobId, (StatusCode, String)> {
     id.parse().map_err(|_| (StatusCode::BAD_REQUEST, "expected the id of a job\n".into()))
 }
 
 fn unavailable(error: impl Display) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use dchan::{JobStatus, testing::Cluster};
+
+    use super::*;
+
+    async fn start() -> Result<(Cluster, Videos), BoxError> {
+        let cluster = Cluster::start(3).founders(3).await;
+        let videos = open(&cluster.node(0)).await?;
+        for replica in 0..3 {
+            cluster.spawn(replica, work(cluster.node(replica)));
+        }
+        Ok((cluster, videos))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_video_gets_its_mail_although_a_replica_is_killed() -> Result<(), BoxError> {
+        let (cluster, videos) = start().await?;
+        let id = videos.push(Video { file: "cat.mp4".into() }).group("acme").await?.id();
+        cluster.kill(1).await;
+        assert_eq!(cluster.drain().await?, []);
+        let mails = cluster.node(0).jobs::<String>("mails").await?;
+        assert_eq!(mails.state(id.child("mail")).await?, JobStatus::Done);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unknown_format_fails_after_all_attempts() -> Result<(), BoxError> {
+        let (cluster, videos) = start().await?;
+        videos.push(Video { file: "cat.txt".into() }).await?;
+        let (_, failed) = cluster.drain().await?.remove(0);
+        assert_eq!(
+            (failed.attempts, failed.reason.as_deref()),
+            (25, Some("its format is unknown"))
+        );
+        Ok(())
+    }
 }

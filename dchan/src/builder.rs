@@ -51,6 +51,8 @@ pub struct Builder {
     keeps_queues: bool,
     #[cfg(feature = "queue")]
     replica_segment: Option<u64>,
+    #[cfg(feature = "queue")]
+    replica_format: Option<u32>,
     #[cfg(feature = "http")]
     http: http::HttpSettings,
     config: Config,
@@ -116,6 +118,8 @@ impl Builder {
             keeps_queues: false,
             #[cfg(feature = "queue")]
             replica_segment: None,
+            #[cfg(feature = "queue")]
+            replica_format: None,
             #[cfg(feature = "http")]
             http: http::HttpSettings::default(),
             config: Config::default(),
@@ -204,6 +208,14 @@ impl Builder {
     #[doc(hidden)]
     pub fn replica_segment(mut self, bytes: u64) -> Self {
         self.replica_segment = Some(bytes);
+        self
+    }
+
+    /// Announces no later format of the replicated queues than this, so that tests can simulate an upgrade.
+    #[cfg(feature = "queue")]
+    #[doc(hidden)]
+    pub fn replica_format(mut self, format: u32) -> Self {
+        self.replica_format = Some(format);
         self
     }
 
@@ -424,6 +436,7 @@ impl Builder {
             self.data_dir.as_ref()?.join(dchan_raft::internal::DIR_NAME),
         );
         config.segment = self.replica_segment.unwrap_or(config.segment);
+        config.max_version = self.replica_format.unwrap_or(config.max_version);
         #[cfg(feature = "raft")]
         config.times.clone_from(&self.raft.times);
         Some(config)

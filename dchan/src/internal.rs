@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dchan_core::{JobId, Namespace, NodeId};
+use dchan_core::{Namespace, NodeId};
 use dchan_jobs::{
-    JobEnd, JobStatus, PushError, PushOutcome, QueueError, ScheduleStatus, report::copy_rows,
+    PushError, PushOutcome, QueueError, ReplicatedQueue, ScheduleStatus, report::copy_rows,
 };
 pub use dchan_jobs::{exported::ExportedJob, stopped::StoppedQueues};
 use dchan_local_queue::QueueAt;
@@ -37,17 +37,7 @@ pub async fn copies(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, Queue
     Ok(Some((copies.leader, copy_rows(copies.leader, &copies.all))))
 }
 
-/// Cancels a job of a replicated queue. Unlike opening the queue, this and the next three functions never create it.
-pub async fn cancel(node: &Node, queue: &Namespace, job: JobId) -> Result<JobStatus, QueueError> {
-    Ok(node.queues().replicated().client().cancel(queue, job).await?)
-}
-
-/// Waits for the end of a job of a replicated queue.
-pub async fn outcome(node: &Node, queue: &Namespace, job: JobId) -> Result<JobEnd, QueueError> {
-    Ok(node.queues().replicated().client().outcome(queue, job).await?)
-}
-
-/// Lists the schedules of a replicated queue.
+/// Lists the schedules of a replicated queue, without creating that.
 pub async fn schedules(node: &Node, queue: &Namespace) -> Result<Vec<ScheduleStatus>, QueueError> {
     Ok(node.queues().replicated().client().schedules(queue).await?)
 }
@@ -55,6 +45,11 @@ pub async fn schedules(node: &Node, queue: &Namespace) -> Result<Vec<ScheduleSta
 /// Removes a schedule, and returns whether there was one.
 pub async fn unschedule(node: &Node, queue: &Namespace, name: &str) -> Result<bool, QueueError> {
     Ok(node.queues().replicated().client().unschedule(queue, name).await?)
+}
+
+/// Returns a handle for a replicated queue, without creating that.
+pub fn unopened(node: &Node, queue: &Namespace) -> ReplicatedQueue<()> {
+    ReplicatedQueue::new(queue.clone(), (**node).clone(), node.queues().replicated().clone())
 }
 
 /// Adds an exported job to a replicated queue, and keeps its id taken for the time `remember` after its end. Small jobs

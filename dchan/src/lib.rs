@@ -101,15 +101,15 @@ mod transport_choice;
 pub use builder::Builder;
 pub use dchan_core::{
     Addr, AddrError, Answers, Boot, Breach, Broadcasts, CallContext, CallError, Client, ClusterId,
-    Config, ConfigError, DeadLetter, Delivery, Done, Dropped, FlushError, Founder, FounderChange,
-    Headers, HeadersError, Health, Incarnation, Job, JobCounts, JobId, Ledger, Limits, LinkState,
-    Links, Membership, MembershipError, MemoryNetwork, Metrics, Namespace, NamespaceError,
-    NodeEntry, NodeId, NotReady, OpenClient, OpenError, OpenReceiver, OpenSender, OpenServer,
-    OpenWorker, OwnedPermit, PendingCall, Permit, PermitError, Pick, PositionalMatch, QuorumError,
-    Receipt, ReceiptError, Receiver, ReceiverId, RecvError, SendError, SendTimeoutError, Sender,
-    Server, ShutdownError, StaticMembership, TagError, TimedWorker, Times, Transport,
-    TransportError, TryRecvError, TrySendError, Version, View, Worker, in_trace,
-    in_trace_with_state,
+    Config, ConfigError, DeadLetter, Delivery, Done, Dropped, FailedAttempt, FailureKind,
+    FlushError, Founder, FounderChange, Headers, HeadersError, Health, Incarnation, Job, JobCounts,
+    JobId, JobInfo, Ledger, Limits, LinkState, Links, Membership, MembershipError, MemoryNetwork,
+    Metrics, Namespace, NamespaceError, NodeEntry, NodeId, NotReady, OpenClient, OpenError,
+    OpenReceiver, OpenSender, OpenServer, OpenWorker, OwnedPermit, PendingCall, Permit,
+    PermitError, Pick, PositionalMatch, QuorumError, Receipt, ReceiptError, Receiver, ReceiverId,
+    RecvError, SendError, SendTimeoutError, Sender, Server, ShutdownError, StaticMembership,
+    TagError, TimedWorker, Times, Transport, TransportError, TryRecvError, TrySendError, Version,
+    View, Worker, in_trace, in_trace_with_state,
 };
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -118,9 +118,10 @@ pub use dchan_jobs::fuzzing;
 pub use dchan_jobs::{Cron, CronError};
 #[cfg(feature = "queue")]
 pub use dchan_jobs::{
-    DeclareSchedule, JobEnd, JobState, JobStatus, OpenJobs, OpenQueueError, Priority, PushAll,
-    PushAllError, PushError, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus,
-    ReplicatedPush, ReplicatedQueue, ScheduleStatus, Timing, every,
+    DeclareSchedule, JobEnd, JobGroup, JobState, JobStatus, Lease, OpenJobs, OpenQueueError,
+    Priority, PushAll, PushAllError, PushError, PushOutcome, QueueChange, QueueError, QueueJob,
+    QueueStatus, ReplicatedPush, ReplicatedQueue, ScheduleStatus, Singleton, SingletonError,
+    Timing, every,
 };
 #[cfg(feature = "queue")]
 pub use dchan_local_queue::{

@@ -154,6 +154,24 @@ impl Node {
         )
     }
 
+    /// Returns a task that runs on one node of the cluster at a time. Each node that can do it calls
+    /// [`run`](crate::Singleton::run) with the same name, which has 1 to 256 bytes.
+    ///
+    /// The founders grant its lease, so they need data directories. The task moves at once when its node shuts down, and
+    /// within 15 s when that is killed or cut off, or 20 s if it also led the founders.
+    ///
+    /// ```
+    /// # async fn reap(token: i64) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(node: dchan::Node) -> Result<(), dchan::SingletonError> {
+    /// node.singleton("reaper").run(async |lease| reap(lease.token()).await).await
+    /// # }
+    /// ```
+    #[cfg(feature = "queue")]
+    #[doc(alias = "leader election")]
+    pub fn singleton(&self, name: &str) -> crate::Singleton {
+        crate::Singleton::new(self.core.clone(), self.queues.replicated().clone(), name)
+    }
+
     /// Opens a local queue, whose jobs are on one disk and are lost with it. Configure the returned [`OpenQueue`], then
     /// await it. Most applications want [`jobs`](Self::jobs) instead.
     ///

@@ -1,6 +1,9 @@
 //! Parses the values of options, for the command line and the HTTP API.
 
-use std::time::Duration;
+use std::{
+    ops::RangeInclusive,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use dchan_core::JobId;
 
@@ -56,6 +59,41 @@ fn from_iso(period: &str) -> Result<String, String> {
         return Err(EXPECTED.into());
     }
     Ok(format!("{days}{time}").to_ascii_lowercase())
+}
+
+/// Parses a time of day in RFC 3339. It must have its offset, as the time zones of machines differ.
+pub fn timestamp(text: &str) -> Result<SystemTime, &'static str> {
+    let expected = "expected a time in RFC 3339 with its offset, such as 2027-01-31T12:00:00Z or 2027-01-31T13:00:00+01:00";
+    let time: jiff::Timestamp = text.trim().parse().map_err(|_| expected)?;
+    Ok(UNIX_EPOCH + Duration::from_millis(time.as_millisecond().try_into().unwrap_or(0)))
+}
+
+/// Parses the first and the longest delay of a backoff, such as `1m..1d`. A single time stands for both.
+pub fn backoff(text: &str) -> Result<RangeInclusive<Duration>, String> {
+    let (first, longest) = text.split_once("..=").or(text.split_once("..")).unwrap_or((text, text));
+    let delays = delay(first)?..=delay(longest)?;
+    if delays.is_empty() {
+        return Err("expected the shorter delay first, as in 1m..1d".into());
+    }
+    Ok(delays)
+}
+
+/// Parses a limit, such as a number of attempts.
+pub fn positive(text: &str) -> Result<u32, &'static str> {
+    text.trim()
+        .parse()
+        .ok()
+        .filter(|number| *number > 0)
+        .ok_or("expected a number from 1 to 4294967295")
+}
+
+/// Parses a rate, such as `10/s` or `500/15m`.
+pub fn rate(text: &str) -> Result<(u32, Duration), String> {
+    let expected = "expected a number above 0 and a time, such as 10/s or 500/15m";
+    let (jobs, per) = text.split_once('/').ok_or(expected)?;
+    let jobs = positive(jobs).map_err(|_| expected)?;
+    let one = if per.trim_start().starts_with(char::is_alphabetic) { "1" } else { "" };
+    Ok((jobs, duration(&format!("{one}{per}"))?))
 }
 
 /// Parses the id of a job, which may be written as a uuid.

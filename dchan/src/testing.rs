@@ -45,6 +45,8 @@
 //! channels](dchan_core::Node::channel) can each change the run.
 
 mod cluster;
+#[cfg(feature = "queue")]
+mod drain;
 mod membership;
 mod process;
 #[cfg(feature = "queue")]
@@ -54,6 +56,8 @@ mod start;
 pub use cluster::Cluster;
 #[doc(inline)]
 pub use dchan_core::{Misfit, NotStorable, received_as, record, replay};
+#[cfg(feature = "queue")]
+pub use drain::DrainError;
 #[cfg(all(test, feature = "queue"))]
 pub(crate) use process::Storage;
 pub use start::StartCluster;

@@ -48,7 +48,7 @@ pub enum Retry {
 }
 
 impl RetryPolicy {
-    /// The highest limit on attempts. Their count is sent to workers in four bits.
+    /// The highest limit on attempts for senders and local queues, which send the count to workers in four bits.
     pub const MAX_ATTEMPTS: u32 = 15;
 
     /// Decides what follows a failure. `attempts` includes the attempt that has failed.

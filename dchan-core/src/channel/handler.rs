@@ -12,8 +12,8 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::{Job, RecvError, Worker};
-use crate::base::environment;
+use super::{FailureKind, Job, RecvError, Worker};
+use crate::{base::environment, spans::handling_job};
 
 impl<T: DeserializeOwned + Send + 'static> Worker<T> {
     /// Runs up to `at_once` handlers, each in a task. Returns once the worker is closed and all of them have ended.
@@ -59,7 +59,9 @@ async fn attempt<T, Fut, E>(
     E: Display,
 {
     let deadline = limit.map(|limit| (limit, sleep(limit)));
-    let (cancelled, worker, span) = (job.cancelled(), job.worker().clone(), job.span());
+    let cancelled = job.cancelled();
+    let worker = job.worker().clone();
+    let span = handling_job(job.span(), &worker.inbox.namespace, job.id(), job.attempt());
     let mut returned = pin!(maybe_done(job.return_when_dropped()));
     let interrupted = async {
         let reason = tokio::select! {
@@ -74,19 +76,21 @@ async fn attempt<T, Fut, E>(
         }
         reason
     };
-    let handling = async move { handler(job).await.map_err(|error| format!("{error:#}")) };
+    let handling = async move {
+        handler(job).await.map_err(|error| (FailureKind::Error, format!("{error:#}")))
+    };
     let result = tokio::select! {
         biased;
-        reason = interrupted => Err(reason.into()),
+        reason = interrupted => Err((FailureKind::Error, reason.into())),
         result = AssertUnwindSafe(handling).catch_unwind().instrument(span) => {
-            result.unwrap_or_else(|panic| Err(describe_panic(&*panic)))
+            result.unwrap_or_else(|panic| Err((FailureKind::Panic, describe_panic(&*panic))))
         }
-        limit = elapsed(deadline) => Err(format!("it took longer than {limit:?}")),
+        limit = elapsed(deadline) => Err((FailureKind::TimeLimit, format!("it took longer than {limit:?}"))),
     };
     returned.as_mut().await;
     match (returned.take_output(), result) {
         (Some(Ok(job)), Ok(())) => drop(job.done()),
-        (Some(Ok(job)), Err(reason)) => job.fail(reason),
+        (Some(Ok(job)), Err((kind, reason))) => job.fail_as(kind, &reason),
         // The handler has settled the job itself.
         _ => {}
     }
@@ -99,7 +103,8 @@ async fn elapsed(deadline: Option<(Duration, Sleep)>) -> Duration {
     limit
 }
 
-fn describe_panic(panic: &(dyn Any + Send)) -> String {
+/// Returns the reason of a failure that is caused by this panic.
+pub fn describe_panic(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     match text.or_else(|| panic.downcast_ref::<&str>().copied()) {
         Some(text) => format!("its handler panicked: {text}"),

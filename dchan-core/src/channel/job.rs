@@ -17,6 +17,7 @@ use tracing::Span;
 
 use super::{
     decode::{ReassemblyBuffer, convert, decode_as},
+    job_info::{Envelope, FailureKind, JobInfo},
     worker::WorkerShared,
 };
 use crate::{
@@ -151,15 +152,19 @@ impl<T: Send + 'static> Job<T> {
     /// Fails this attempt with a reason, and returns the job to its sender for a retry.
     ///
     /// If this was the last attempt, the [dead letter](crate::DeadLetter) contains the first 1,000 bytes of the reason.
-    pub fn fail(mut self, reason: impl fmt::Display) {
-        self.nack(NackReason::Failed(truncate_reason(&reason)));
+    pub fn fail(self, reason: impl fmt::Display) {
+        self.fail_as(FailureKind::Error, &reason);
+    }
+
+    pub(super) fn fail_as(mut self, kind: FailureKind, reason: &dyn fmt::Display) {
+        self.nack_as(kind, NackReason::Failed(truncate_reason(reason)));
     }
 
     /// Fails the job permanently, without further retries. Use this when no attempt could succeed.
     ///
     /// The [dead letter](crate::DeadLetter) contains the first 1,000 bytes of the reason.
     pub fn refuse(mut self, reason: impl fmt::Display) {
-        self.nack(NackReason::Refused(truncate_reason(&reason)));
+        self.nack_as(FailureKind::Refusal, NackReason::Refused(truncate_reason(&reason)));
     }
 
     /// Requeues the job without counting an attempt.
@@ -193,9 +198,26 @@ impl<T: Send + 'static> Job<T> {
         }
     }
 
-    /// Returns the number of this attempt, starting at 1. The count saturates at 16.
+    /// Returns the number of this attempt, starting at 1. Without [`info`](Self::info), it saturates at 16.
     pub fn attempt(&self) -> u32 {
-        u32::from(self.guard.flags.attempts()) + 1
+        self.envelope().attempt()
+    }
+
+    /// Returns the queue and the group of a job, the time of its push, and whether this attempt is its last. Returns
+    /// `None` unless the job comes from a replicated queue whose leader runs dchan 0.5 or later.
+    ///
+    /// Call it as `Job::info(&job)`. A method would hide one of the message with the same name.
+    pub fn info(job: &Self) -> Option<JobInfo> {
+        job.envelope().info()
+    }
+
+    fn envelope(&self) -> Envelope<'_> {
+        Envelope {
+            channel: self.channel(),
+            id: self.id,
+            flags: self.guard.flags,
+            meta: self.meta.as_deref(),
+        }
     }
 
     /// Returns the id of the job, which can serve as an idempotency key.
@@ -304,10 +326,20 @@ impl<T: Send + 'static> Job<T> {
     /// Settles the job with a negative acknowledgement. A sender in this process gets the message back, because it has
     /// not kept a copy.
     fn nack(&mut self, why: NackReason) {
+        self.nack_as(
+            if thread::panicking() { FailureKind::Panic } else { FailureKind::Error },
+            why,
+        );
+    }
+
+    fn nack_as(&mut self, kind: FailureKind, why: NackReason) {
         // An attempt that was told to stop says nothing about the job or its worker.
         let why =
             if self.cancelled().now_or_never().is_some() { NackReason::Returned } else { why };
         let Some(value) = self.value.take() else { return };
+        if let Some(hook) = &self.worker().on_failure {
+            hook.report(self.envelope(), &why, kind);
+        }
         let return_parts =
             std::mem::replace(self.guard.return_parts.get_mut(), ReturnParts::Nothing);
         let flags = self.guard.flags;
@@ -366,21 +398,30 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
                 }
             }
         };
+        let job_id = meta.as_ref().and_then(|meta| meta.job).unwrap_or(first_id);
         let value = match decoded.and(value.ok_or(DecodeError::Value)) {
             Ok(value) => value,
             Err(why) => {
                 shared.inbox.on_undecodable(from, &why);
-                let nack = Some(why.into());
+                let nack = why.into();
+                if let Some(hook) = &shared.on_failure {
+                    let job = Envelope {
+                        channel: &shared.inbox.namespace,
+                        id: job_id,
+                        flags,
+                        meta: meta.as_deref(),
+                    };
+                    hook.report(job, &nack, FailureKind::Panic);
+                }
                 shared
                     .inbox
-                    .with(|core| core.settle_job(id, flags, nack, return_parts.into_body()));
+                    .with(|core| core.settle_job(id, flags, Some(nack), return_parts.into_body()));
                 return None;
             }
         };
         let (shared, return_parts) = (Some(shared.clone()), Mutex::new(return_parts));
         let guard = JobGuard { shared, id, flags, return_parts, span: Mutex::default() };
-        let id = meta.as_ref().and_then(|meta| meta.job).unwrap_or(first_id);
-        Some(Self { value: Some(value), from, id, meta, guard, runner: None })
+        Some(Self { value: Some(value), from, id: job_id, meta, guard, runner: None })
     }
 }
 

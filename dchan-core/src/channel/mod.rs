@@ -6,6 +6,7 @@ mod error;
 mod handler;
 mod host;
 mod job;
+mod job_info;
 mod passed;
 mod permit;
 mod receipt;
@@ -19,8 +20,11 @@ pub use error::{
     FlushError, OpenError, PermitError, ReceiptError, RecvError, SendError, SendTimeoutError,
     TryRecvError, TrySendError,
 };
+pub use handler::describe_panic;
 pub(crate) use host::HostNode;
 pub use job::{Done, Job};
+pub(crate) use job_info::FailureHook;
+pub use job_info::{FailedAttempt, FailureKind, JobInfo};
 pub(crate) use passed::{Keeper, PassedSender, decode, decode_by};
 pub use permit::{OwnedPermit, Permit};
 pub use receipt::Receipt;

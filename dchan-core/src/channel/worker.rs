@@ -9,7 +9,7 @@ use std::{
 
 use serde::de::DeserializeOwned;
 
-use super::{HostNode, Job, RecvError, decode::ReassemblyBuffer};
+use super::{FailureHook, HostNode, Job, RecvError, decode::ReassemblyBuffer};
 use crate::{
     Namespace, ReceiverId,
     inbox::{Arrived, Inbox, NextJob},
@@ -49,6 +49,7 @@ pub struct Worker<T: Send + 'static> {
 pub(super) struct WorkerShared {
     pub(super) inbox: Arc<Inbox>,
     pub(super) node: Arc<dyn HostNode>,
+    pub(super) on_failure: Option<FailureHook>,
 }
 
 /// A worker with more slots than this is assumed to run short jobs, and removes them from the inbox in batches, because
@@ -58,11 +59,16 @@ const BATCHING_THRESHOLD: usize = 64;
 impl<T: Send + 'static> Worker<T> {
     /// Creates a worker for the jobs in `inbox`. The caller must have [limited](crate::inbox::Core::work) the inbox to
     /// `places` jobs, and registers the worker in the membership view afterwards.
-    pub(crate) fn new(inbox: Arc<Inbox>, node: Arc<dyn HostNode>, places: u64) -> Self {
+    pub(crate) fn new(
+        inbox: Arc<Inbox>,
+        node: Arc<dyn HostNode>,
+        places: u64,
+        on_failure: Option<FailureHook>,
+    ) -> Self {
         let most_ready =
             if places > BATCHING_THRESHOLD as u64 { BATCHING_THRESHOLD / 2 } else { 1 };
         Self {
-            shared: Arc::new(WorkerShared { inbox, node }),
+            shared: Arc::new(WorkerShared { inbox, node, on_failure }),
             ready: VecDeque::new(),
             most_ready,
             reassembly: ReassemblyBuffer::default(),

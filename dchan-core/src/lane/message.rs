@@ -3,6 +3,7 @@
 //! A message has this form only on the slow path, between two lanes or in the router's backlog. On the fast path, the
 //! sender's value goes straight into a lane.
 
+mod attempt;
 mod content;
 mod copy_mark;
 mod destination;
@@ -15,7 +16,7 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 
-pub use self::job_outcomes::JobOutcome;
+pub use self::{attempt::Attempt, job_outcomes::JobOutcome};
 pub(crate) use self::{
     content::{Content, Encodable, Encoded, Encoding, ErasedQueue, ErasedValue},
     copy_mark::CopyMark,

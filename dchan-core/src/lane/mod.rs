@@ -23,7 +23,7 @@ pub(crate) use copied::Copied;
 pub(crate) use fault::LaneFault;
 pub(crate) use inbound::{Arrival, ArrivalBody, Inbound};
 pub use ledger::{Dropped, Ledger};
-pub use message::JobOutcome;
+pub use message::{Attempt, JobOutcome};
 pub(crate) use message::{
     Content, CopyMark, Destination, Encodable, Encoded, Encoding, ErasedQueue, ErasedValue,
     JobOutcomes, Key, Message, Meta, Outcome, Passed, PassedObjects, ReceiptCell, Returned,

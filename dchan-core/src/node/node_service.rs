@@ -158,7 +158,7 @@ impl Inner {
         inboxes.insert(id, inbox.clone());
         drop(inboxes);
         let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
-        let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY);
+        let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY, None);
         let server = Serving { worker, handler, calls: self.calls.clone() }.start("node");
         self.node_services.lock().push(server);
         Ok(())

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Namespace, NamespaceError,
-    channel::{Job, OpenError, Worker},
+    channel::{FailedAttempt, FailureHook, Job, OpenError, Worker},
     lane::Volume,
     log::clamp_setting,
     router::{AttemptRules, Policy, Router},
@@ -31,6 +31,7 @@ pub struct OpenWorker<T> {
     guard: Arc<NodeGuard>,
     name: Result<Namespace, NamespaceError>,
     capacity: Volume,
+    on_failure: Option<FailureHook>,
     message: PhantomData<fn() -> T>,
 }
 
@@ -74,6 +75,7 @@ impl Node {
             guard: self.guard.clone(),
             name: Namespace::new(name),
             capacity: Volume::new(1, CAPACITY.bytes),
+            on_failure: None,
             message: PhantomData,
         }
     }
@@ -92,6 +94,16 @@ impl<T> OpenWorker<T> {
         self
     }
 
+    /// Calls `hook` once for each attempt that fails at this worker: by an error, a panic, the time limit or a refusal.
+    /// A job that is cancelled, snoozed or handed back has not failed.
+    ///
+    /// The hook runs before the failure is reported, and must not block. If the process is killed, no hook sees the
+    /// attempts that it had: a job that has thus lost its last one is among the failed jobs of its queue.
+    pub fn on_failure(mut self, hook: impl Fn(FailedAttempt) + Send + Sync + 'static) -> Self {
+        self.on_failure = Some(FailureHook(Box::new(hook)));
+        self
+    }
+
     /// Sets a time limit for each attempt in [`run`](Self::run). After it, the handler is stopped at its next `await`,
     /// and the attempt fails.
     ///
@@ -104,8 +116,8 @@ impl<T> OpenWorker<T> {
 }
 
 impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
-    /// Opens the worker, and runs a clone of `handler` for each job, in a task of its own and in the job's
-    /// [span](Job::span). Returns when the node shuts down and the running handlers have ended.
+    /// Opens the worker, and runs a clone of `handler` for each job, in a task of its own and in a
+    /// `tracing` span with the job's queue, id and attempt. Returns when the node shuts down and the running handlers have ended.
     ///
     /// `Ok` reports the job as done. An error, a panic or the [time limit](Self::within) fails the attempt, with that
     /// reason. The handler can also settle the job itself, for example with [`refuse`](Job::refuse) or
@@ -160,6 +172,11 @@ impl<T: DeserializeOwned + Send + 'static> TimedWorker<T> {
         Self { open: self.open.at_once(jobs), ..self }
     }
 
+    /// Calls `hook` for each failed attempt, like [`OpenWorker::on_failure`].
+    pub fn on_failure(self, hook: impl Fn(FailedAttempt) + Send + Sync + 'static) -> Self {
+        Self { open: self.open.on_failure(hook), ..self }
+    }
+
     /// Runs a handler for each job, like [`OpenWorker::run`], with the time limit.
     ///
     /// # Errors
@@ -190,7 +207,8 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
                 let finished = inner.shared.finished_jobs.of_queue(&inbox.namespace);
                 core.remember_in(finished, inner.shared.fence.clone());
             });
-            let worker = Worker::new(inbox.clone(), self.guard, self.capacity.messages);
+            let worker =
+                Worker::new(inbox.clone(), self.guard, self.capacity.messages, self.on_failure);
             // A shutdown waits only for the jobs of the workers that it has found.
             if inner.is_stopping.load(Relaxed) {
                 return Err(OpenError::NodeStopped);

@@ -173,6 +173,15 @@ pub(crate) fn processing_job(
     span
 }
 
+/// Returns the span in which a handler runs: that of its job's trace if there is one, and else one for the log.
+pub(crate) fn handling_job(traced: Span, queue: &Namespace, id: JobId, attempt: u32) -> Span {
+    if propagator().is_some() {
+        traced
+    } else {
+        info_span!(target: TARGET, "job", %queue, %id, attempt)
+    }
+}
+
 /// Adds the id of a job to the span of an operation on it.
 fn record_job(span: &Span, job: JobId) {
     span.record("messaging.message.id", display(job));

@@ -33,11 +33,11 @@ pub use self::{
     offline::{StoppedCopy, SurvivingQueues},
     seq_map::SeqMap,
     state_machine::{Blobs, Frozen, StateMachine},
-    status::{Deposed, DiskSpeed, FoundError, Replica, ReplicaState, Status},
+    status::{Deposed, DiskSpeed, FoundError, Replica, ReplicaState, Status, VersionError},
     types::{MAX_ENTRY, MEMBER_TAG},
 };
 use self::{
-    member::{birth, engine::Engine, leadership::Leadership, server, supervisor},
+    member::{birth, engine::Engine, leadership::Leadership, server, supervisor, versions},
     state_machine::StateType,
 };
 
@@ -81,6 +81,17 @@ impl<S: StateMachine> Group<S> {
     /// Outside a term, the state can go back or be empty, because the copy is opened again or replaced.
     pub fn read<R>(&self, read: impl FnOnce(&S) -> R) -> R {
         read(self.0.applied().lock().state.typed())
+    }
+
+    /// Like [`read`](Self::read), but may change what neither entries nor checkpoints depend on, such as the leader's
+    /// marks in an index.
+    pub fn annotate<R>(&self, change: impl FnOnce(&mut S) -> R) -> R {
+        change(self.0.applied().lock().state.typed_mut())
+    }
+
+    /// Confirms that the programs of all members and founders understand this version of the state now.
+    pub async fn confirm_version(&self, version: u32) -> Result<(), VersionError> {
+        confirm_version(&self.0, version).await
     }
 
     /// Reads a blob and verifies its checksum. Returns `None` if it has been released. Blocks.
@@ -177,12 +188,6 @@ impl<S: StateMachine> Term<S> {
         self.0.lack_of_room()
     }
 
-    /// Returns the lowest [`StateMachine::VERSION`] among all members, or `None` while one of them has not announced
-    /// its own.
-    pub fn lowest_version(&self) -> Option<u32> {
-        self.0.lowest_version()
-    }
-
     /// Waits until the term has ended for this member, for whatever reason.
     pub async fn ended(&self) {
         self.0.ended.cancelled().await
@@ -192,7 +197,8 @@ impl<S: StateMachine> Term<S> {
 // The futures that call openraft are boxed in functions without type parameters. Otherwise each crate that awaits them
 // would compile them again.
 
-fn start(node: &Node, config: &GroupConfig, state_type: StateType) -> Arc<Engine> {
+fn start(node: &Node, config: &GroupConfig, mut state_type: StateType) -> Arc<Engine> {
+    state_type.version = state_type.version.min(config.max_version);
     let engine = supervisor::start(node, config, state_type);
     server::serve(&engine);
     engine
@@ -200,6 +206,10 @@ fn start(node: &Node, config: &GroupConfig, state_type: StateType) -> Arc<Engine
 
 fn found(engine: &Arc<Engine>) -> BoxFuture<'_, Result<(), FoundError>> {
     Box::pin(birth::found(engine))
+}
+
+fn confirm_version(engine: &Engine, version: u32) -> BoxFuture<'_, Result<(), VersionError>> {
+    Box::pin(versions::confirm(engine, version))
 }
 
 fn step_down(engine: &Engine, within: Duration) -> BoxFuture<'_, ()> {

@@ -14,6 +14,11 @@ pub trait StateMachine: Default + Send + 'static {
     /// What the leader learns from applying an entry.
     type Output: Send + 'static;
 
+    /// Returns the version that a member must understand to follow this state.
+    fn version(&self) -> u32 {
+        Self::VERSION
+    }
+
     /// Applies a committed entry. `now` is the [time of the group](super::Group::now) at which it was proposed, and
     /// never decreases.
     ///
@@ -61,6 +66,8 @@ pub(crate) trait AnyState: Any + Send {
     ) -> io::Result<Box<dyn Any + Send>>;
 
     fn freeze_any(&self) -> Frozen;
+
+    fn version_any(&self) -> u32;
 }
 
 impl<S: StateMachine> AnyState for S {
@@ -76,12 +83,20 @@ impl<S: StateMachine> AnyState for S {
     fn freeze_any(&self) -> Frozen {
         self.freeze()
     }
+
+    fn version_any(&self) -> u32 {
+        self.version()
+    }
 }
 
 impl dyn AnyState {
     /// Returns the state as the type from which its [`StateType`] was made.
     pub(crate) fn typed<S: StateMachine>(&self) -> &S {
         (self as &dyn Any).downcast_ref().expect("the state has the type of its group")
+    }
+
+    pub(crate) fn typed_mut<S: StateMachine>(&mut self) -> &mut S {
+        (self as &mut dyn Any).downcast_mut().expect("the state has the type of its group")
     }
 }
 

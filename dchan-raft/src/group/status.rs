@@ -72,3 +72,12 @@ pub struct DiskSpeed {
     /// What has been slow for some seconds.
     pub slowness: Option<String>,
 }
+
+/// Why the group cannot begin a later version of its state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VersionError {
+    /// The nodes with these addresses do not understand it.
+    Older(String),
+    /// Some nodes have not answered. The text names them.
+    Unknown(String),
+}

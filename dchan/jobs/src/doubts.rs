@@ -1,6 +1,13 @@
 //! Finds the options of a push that are valid, but can hardly be meant. They get a warning.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+
+use dchan_core::internal::environment;
+
+/// Returns the delay that a time of day stands for, by this node's clock.
+pub fn delay_until(time: SystemTime) -> Duration {
+    time.duration_since(environment::wall_clock()).unwrap_or_default()
+}
 
 /// Returns what is doubtful about a push with this unique key, delay and expiry.
 pub fn of_push(

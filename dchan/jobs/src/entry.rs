@@ -1,6 +1,7 @@
 //! The entries of the replicated log. They hold the leader's decisions, so applying one involves no choice.
 //!
-//! Entries and checkpoints are encoded by position. No type here may change, unless the format version does.
+//! Entries and checkpoints are encoded by position. No type here may change, and a new variant belongs to a new
+//! format. The queues have format 1 until their first entry of format 2, which the leader commits when a request needs it.
 
 use std::{io, time::Duration};
 
@@ -9,10 +10,21 @@ use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
 use serde::{Deserialize, Serialize};
 
 pub use crate::millis::{Millis, millis};
-use crate::{JobState, JobStatus, Priority, Timing, limits::Limits, retry::retry_policy};
+use crate::{
+    JobState, JobStatus, Priority, Timing,
+    limits::{Limits, Rate},
+    retry::{Retries, retry_policy},
+};
 
 /// The version of entries and checkpoints.
-pub(crate) const FORMAT: u32 = 1;
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Format {
+    /// That of release 0.4.
+    #[default]
+    One = 1,
+    /// Adds retry options for single jobs, more than 15 attempts, operations on groups, and singletons.
+    Two = 2,
+}
 
 /// How long the outcome of a job can be asked for, unless the queue has another setting.
 const DEFAULT_KEEP_OUTCOMES: Duration = Duration::from_secs(3600);
@@ -23,6 +35,9 @@ pub(crate) type JobNumber = u64;
 /// All that the leader has decided since its last entry.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
+    /// Its number precedes the other fields.
+    #[serde(skip)]
+    pub(crate) format: Format,
     /// The leader's wall clock, in seconds since 1970. It is only shown, and decides nothing.
     pub(crate) wall: u32,
     pub(crate) ops: Vec<Op>,
@@ -44,6 +59,23 @@ pub(crate) enum Op {
     Back(JobNumber, Return),
     /// A schedule is due.
     Tick(Tick),
+
+    // Format 2.
+    /// Grants the lease of a singleton, unless it has a holder. The token is raised above all earlier ones. `epoch` counts
+    /// the recoveries of the cluster.
+    Grant { name: Box<str>, holder: Holder, epoch: u32 },
+    /// Ends the lease of a singleton, if this offer has it.
+    Revoke { name: Box<str>, offer: u64 },
+}
+
+/// Who has the lease of a singleton.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    /// The random id under which a node has asked for this lease.
+    pub(crate) offer: u64,
+    /// The address of that node.
+    pub(crate) node: Box<str>,
+    pub(crate) token: i64,
 }
 
 /// One tick of a schedule, with its job.
@@ -142,6 +174,26 @@ pub(crate) enum Step {
     Unschedule(Namespace, Box<str>),
     /// Ends a pause, and adds the receipt of the cluster-wide one, so that no node brings that back with its jobs.
     Resume(Namespace),
+
+    // Format 2.
+    /// Like `PushWith`, for a job with retry options.
+    PushWithRetries {
+        queue: Namespace,
+        job: NewJob,
+        options: PushOptions,
+        retries: Box<Retries>,
+        payload: u32,
+        lend: bool,
+        held: Option<JobNumber>,
+    },
+    /// Cancels all jobs of a group. `held` are the lent ones that no worker has.
+    CancelGroup {
+        queue: Namespace,
+        group: Box<str>,
+        held: Vec<JobNumber>,
+    },
+    /// Like `Limit`, and sets the rate for each group.
+    LimitWithGroupRate(Namespace, Limits, bool, Rate),
 }
 
 /// When a job may begin, and whether it replaces another one.
@@ -289,13 +341,34 @@ pub enum Outcome {
 impl Entry {
     pub(crate) fn encode(&self) -> Bytes {
         // Encoding into memory cannot fail.
-        postcard::to_stdvec(&(FORMAT, self)).unwrap_or_default().into()
+        postcard::to_stdvec(&(self.format as u32, self)).unwrap_or_default().into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
         let (format, rest) = postcard::take_from_bytes(bytes).map_err(io::Error::other)?;
-        check_format(format)?;
-        dchan_core::decode(rest).ok_or_else(|| io::Error::other("an entry is malformed"))
+        let format = Format::from_number(format)?;
+        let entry = dchan_core::decode::<Self>(rest)
+            .filter(|entry| entry.ops.iter().all(|op| op.format() <= format));
+        Ok(Self { format, ..entry.ok_or_else(|| io::Error::other("an entry is malformed"))? })
+    }
+}
+
+impl Op {
+    /// Returns the first format that has this operation.
+    fn format(&self) -> Format {
+        let is_new = |step: &Step| {
+            matches!(
+                step,
+                Step::PushWithRetries { .. }
+                    | Step::CancelGroup { .. }
+                    | Step::LimitWithGroupRate(..)
+            )
+        };
+        match self {
+            Self::Grant { .. } | Self::Revoke { .. } => Format::Two,
+            Self::Batch(_, steps) if steps.iter().any(is_new) => Format::Two,
+            _ => Format::One,
+        }
     }
 }
 
@@ -320,9 +393,15 @@ impl Settings {
         self.keep_outcomes = other.keep_outcomes.or(self.keep_outcomes);
     }
 
-    pub(crate) fn retry_policy(&self) -> RetryPolicy {
-        let attempts = self.attempts.map(|most| most.clamp(1, RetryPolicy::MAX_ATTEMPTS));
-        retry_policy(attempts, self.backoff)
+    /// Returns the first format whose leaders follow these settings.
+    pub(crate) fn format(&self) -> Format {
+        if self.attempts > Some(RetryPolicy::MAX_ATTEMPTS) { Format::Two } else { Format::One }
+    }
+
+    /// Returns the policy for a job with these options of its own.
+    pub(crate) fn retry_policy(&self, own: &Retries) -> RetryPolicy {
+        let attempts = own.attempts.or(self.attempts).map(|most| most.max(1));
+        retry_policy(attempts, own.backoff.or(self.backoff))
     }
 
     pub(crate) fn keep_outcomes(&self) -> Millis {
@@ -335,13 +414,20 @@ impl Outcome {
     pub(crate) const OK: Self = Self::Changed { jobs: 0, rest: None };
 }
 
-/// Fails unless this program can read entries and checkpoints of this format.
-pub(crate) fn check_format(format: u32) -> io::Result<()> {
-    match format {
-        FORMAT => Ok(()),
-        _ => Err(io::Error::new(
-            io::ErrorKind::Unsupported,
-            format!("the replicated queues have format {format}: expected {FORMAT}. Upgrade dchan"),
-        )),
+impl Format {
+    pub(crate) const LATEST: Self = Self::Two;
+
+    /// Fails unless this program can read entries and checkpoints of this format.
+    pub(crate) fn from_number(format: u32) -> io::Result<Self> {
+        match format {
+            1 => Ok(Self::One),
+            2 => Ok(Self::Two),
+            _ => Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!(
+                    "the replicated queues have format {format}: expected 1 or 2. Upgrade dchan"
+                ),
+            )),
+        }
     }
 }

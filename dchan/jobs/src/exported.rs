@@ -2,7 +2,7 @@ use std::time::{Duration, SystemTime};
 
 use dchan_core::{Headers, JobId, StoredMessage};
 
-use crate::{JobState, Priority, QueueJob};
+use crate::{JobState, Priority, QueueJob, retry::Retries};
 
 /// A job with all that a queue knows of it. The fields are those of [`QueueJob`].
 #[derive(Clone, Debug)]
@@ -17,12 +17,13 @@ pub struct ExportedJob {
     pub priority: Priority,
     pub group: Option<String>,
     pub expires_in: Option<Duration>,
+    pub retries: Retries,
     pub headers: Headers,
     pub message: StoredMessage,
 }
 
 impl ExportedJob {
-    pub fn new(job: QueueJob, headers: Headers, message: StoredMessage) -> Self {
+    pub fn new(job: QueueJob, retries: Retries, headers: Headers, message: StoredMessage) -> Self {
         let QueueJob { id, state, attempts, pushed_at, due_in, reason, unique, .. } = job;
         let QueueJob { priority, group, expires_in, .. } = job;
         Self {
@@ -36,6 +37,7 @@ impl ExportedJob {
             priority,
             group,
             expires_in,
+            retries,
             headers,
             message,
         }

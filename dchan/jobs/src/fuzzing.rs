@@ -64,7 +64,14 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let requests = framed::<Request>(include_str!("recorded-0.4.0/requests.txt"));
     let answers = framed::<Answer>(include_str!("recorded-0.4.0/answers.txt"));
     let messages = [requests.concat(), answers.concat()].into_iter().chain(requests);
-    let entries = [(0, ENTRY), (1, CHECKPOINT), (0, EXTENDED_ENTRY), (1, EXTENDED_CHECKPOINT)];
+    let entries = [
+        (0, ENTRY),
+        (1, CHECKPOINT),
+        (0, EXTENDED_ENTRY),
+        (1, EXTENDED_CHECKPOINT),
+        (0, include_bytes!("state/recorded-2/entry.bin")),
+        (1, include_bytes!("state/recorded-2/checkpoint.bin")),
+    ];
     let entries = entries.map(|(kind, seed)| ("queue_entries", [&[kind], seed].concat()));
     messages.map(|seed| ("queue_requests", seed)).chain(entries).collect()
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use dchan_core::{JobCounts, JobId, Namespace};
 use serde::{Deserialize, Serialize};
 
-use crate::Priority;
+use crate::{Priority, retry::Retries};
 
 /// Whether a push added its job or was deduplicated. Returned by `Push::with_outcome`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +115,9 @@ pub struct JobPage {
     pub jobs: Vec<QueueJob>,
     /// Exceeds the numbers of all jobs that the queue has.
     pub end: u64,
+    /// The retry options of the jobs that have any, by their numbers.
+    #[serde(default)]
+    pub retries: Vec<(u64, Retries)>,
 }
 
 /// The status of a queue on one node.

@@ -29,6 +29,9 @@
 //! jobs that may be lent. `leader/pacer` enforces the rate, `leader/timetable` makes the ticks of schedules, and
 //! `leader/canceller` tells workers of cancellations. Only a job with a priority, a group or an expiry has a record for
 //! these. After a failover, `leader/search` fences the workers and asks them for the jobs that are lent.
+//!
+//! `leader/group_pacers` enforces the rate of each group, and `state/tombstones` cancels one. A `singleton` runs under a
+//! lease from `leader/leases`.
 
 mod error;
 mod handle;
@@ -40,6 +43,7 @@ mod open;
 mod priority;
 #[cfg(test)]
 mod recorded_tests;
+mod singleton;
 mod state;
 mod status;
 mod targets;
@@ -89,12 +93,15 @@ pub mod stopped;
 pub mod wall_clock;
 
 pub use error::{OpenQueueError, PushError, QueueError};
-pub use handle::{DeclareSchedule, PushAll, PushAllError, ReplicatedPush, ReplicatedQueue};
+pub use handle::{
+    DeclareSchedule, JobGroup, PushAll, PushAllError, ReplicatedPush, ReplicatedQueue,
+};
 #[doc(hidden)]
 pub use info::{JobPage, truncated};
 pub use info::{JobState, PushOutcome, QueueChange, QueueJob, QueueStatus};
 pub use open::OpenJobs;
 pub use priority::Priority;
+pub use singleton::{Lease, Singleton, SingletonError};
 pub use status::{JobEnd, JobStatus, ScheduleStatus};
 #[cfg(feature = "cron")]
 pub use timing::{Cron, CronError};

@@ -32,18 +32,36 @@ impl Limits {
 
     /// Returns why the limits are invalid.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let jobs = self.rate.map(|rate| rate.jobs);
-        let counts =
-            [("at_once", self.at_once), ("at_once_per_group", self.per_group), ("rate", jobs)];
-        if let Some((name, _)) = counts.iter().find(|(_, jobs)| *jobs == Some(0)) {
-            return Err(format!("`{name}` allows 0 jobs: expected at least 1, or pause the queue"));
+        check_jobs("at_once", self.at_once)?;
+        check_jobs("at_once_per_group", self.per_group)?;
+        self.rate.map_or(Ok(()), |rate| rate.check("rate"))
+    }
+}
+
+impl Rate {
+    /// Returns why the rate is invalid. `name` is that of its option.
+    pub(crate) fn check(self, name: &str) -> Result<(), String> {
+        let Self { jobs, per } = self;
+        check_jobs(name, Some(jobs))?;
+        if per.is_zero() || per > MAX_PERIOD {
+            return Err(format!(
+                "the period of `{name}` is {per:?}: expected more than 0, and at most a year"
+            ));
         }
-        match self.rate.map(|rate| rate.per) {
-            Some(per) if per.is_zero() || per > MAX_PERIOD => Err(format!(
-                "the period of `rate` is {per:?}: expected more than 0, and at most a year"
-            )),
-            _ => Ok(()),
-        }
+        Ok(())
+    }
+}
+
+fn check_jobs(name: &str, jobs: Option<u32>) -> Result<(), String> {
+    match jobs {
+        Some(0) => Err(format!("`{name}` allows 0 jobs: expected at least 1, or pause the queue")),
+        _ => Ok(()),
+    }
+}
+
+impl fmt::Display for Rate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} per {}", self.jobs, super::timing::Period(self.per))
     }
 }
 
@@ -52,8 +70,7 @@ impl fmt::Display for Limits {
         let all = [
             self.at_once.map(|jobs| format!("{jobs} at once")),
             self.per_group.map(|jobs| format!("{jobs} at once per group")),
-            self.rate
-                .map(|Rate { jobs, per }| format!("{jobs} per {}", super::timing::Period(per))),
+            self.rate.map(|rate| rate.to_string()),
         ];
         f.write_str(&all.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }

@@ -3,18 +3,16 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{
-    Namespace, Node,
-    internal::{Erased, retry::RetryPolicy},
-};
+use dchan_core::{Namespace, Node, internal::Erased};
 
 use crate::{
     OpenQueueError, ReplicatedQueue,
     client::ClientError,
-    entry::Settings,
+    entry::{Format, Settings},
     limits::{Limits, Rate},
     local::{LocalQueues, inherit_pause},
     replicated::Replicated,
+    retry::Retries,
 };
 
 /// A builder for a [`ReplicatedQueue`], returned by `Node::jobs`. Await it to open the queue.
@@ -35,6 +33,7 @@ struct Opening {
     name: String,
     settings: Settings,
     limits: Limits,
+    group_rate: Option<Rate>,
     clears_limits: bool,
 }
 
@@ -53,6 +52,7 @@ impl<T> OpenJobs<T> {
             name: name.into(),
             settings: Settings::default(),
             limits: Limits::default(),
+            group_rate: None,
             clears_limits: false,
         };
         Self { opening, message: PhantomData }
@@ -63,7 +63,7 @@ impl<T> OpenJobs<T> {
         &self.opening.name
     }
 
-    /// Sets the maximum number of attempts for each job, from 1 to 15. Default 15.
+    /// Sets the maximum number of attempts for each job. Default 15, and `u32::MAX` never gives up.
     ///
     /// A job that has used all its attempts stays in the queue as a [failed](crate::JobState::Failed) job.
     ///
@@ -120,6 +120,15 @@ impl<T> OpenJobs<T> {
         self
     }
 
+    /// Like [`rate`](Self::rate), for each [group](super::ReplicatedPush::group) by itself. A group at its limit holds up
+    /// no other, and jobs without a group have no such limit.
+    ///
+    /// If the jobs of a group are 10 s or more apart, each takes a commit of its own.
+    pub fn rate_per_group(mut self, jobs: u32, per: Duration) -> Self {
+        self.opening.group_rate = Some(Rate { jobs, per });
+        self
+    }
+
     /// Removes the queue's limits, other than those that this builder sets.
     pub fn clear_limits(mut self) -> Self {
         self.opening.clears_limits = true;
@@ -153,10 +162,17 @@ impl Opening {
             self.check().map_err(OpenQueueError::Limit)?;
             let client = self.replicated.client();
             inherit_pause(client, &*self.local, &name).await?;
-            if self.clears_limits || self.limits != Limits::default() {
-                client.limit(&name, self.limits, self.clears_limits).await?;
+            // What an older founder may refuse comes first, so that a refusal changes nothing.
+            let opens_first = self.settings.format() > Format::One;
+            if opens_first {
+                client.open(&name, self.settings.clone()).await?;
             }
-            client.open(&name, self.settings.clone()).await?;
+            if self.clears_limits || self.limits != Limits::default() || self.group_rate.is_some() {
+                client.limit(&name, self.limits, self.clears_limits, self.group_rate).await?;
+            }
+            if !opens_first {
+                client.open(&name, self.settings.clone()).await?;
+            }
             self.local.clone().hand_over(&name).await?;
             Ok(name)
         })
@@ -164,19 +180,8 @@ impl Opening {
 
     /// Returns why an option is out of range.
     fn check(&self) -> Result<(), String> {
-        let most = RetryPolicy::MAX_ATTEMPTS;
-        if let Some(attempts) = self.settings.attempts
-            && !(1..=most).contains(&attempts)
-        {
-            return Err(format!("`attempts` is {attempts}: expected 1 to {most}"));
-        }
-        if let Some((first, longest)) = self.settings.backoff
-            && first > longest
-        {
-            return Err(format!(
-                "`retry_after` is {first:?}..={longest:?}: expected the shorter delay first"
-            ));
-        }
+        Retries::new(self.settings.attempts, self.settings.backoff).check()?;
+        self.group_rate.iter().try_for_each(|rate| rate.check("rate_per_group"))?;
         self.limits.check()
     }
 }

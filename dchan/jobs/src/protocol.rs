@@ -1,7 +1,12 @@
 //! The requests of clients to the leader of the replicated queues. Fields and variants may be added.
+//!
+//! A leader ignores a field that it does not know, and fails on such a variant. So what needs format 2 travels in
+//! variants of [`Request`] that release 0.4 lacks.
+
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use dchan_core::{JobId, Namespace, NodeId, internal::queue::FencedOutcome};
+use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::queue::FencedOutcome};
 use dchan_raft::internal::Replica;
 use serde::{Deserialize, Serialize};
 
@@ -9,11 +14,12 @@ use crate::{
     JobState, QueueChange, QueueJob, QueueStatus, ScheduleStatus,
     content::PART_LEN,
     entry::{
-        BatchId, Cursor, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions, Recurring,
-        Settings,
+        BatchId, Cursor, Format, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions,
+        Recurring, Settings, millis,
     },
     info::JobPage,
-    limits::Limits,
+    limits::{Limits, Rate},
+    retry::Retries,
     status::{JobEnd, JobStatus},
 };
 
@@ -54,6 +60,34 @@ pub(crate) enum Request {
     /// The last outcomes of the workers of a process that is about to exit. The answer follows their commit.
     Outcomes(Vec<FencedOutcome>),
     Query(Query),
+    /// A batch with a command that needs format 2.
+    Batch2(BatchId, Vec<Command>),
+    Lease(LeaseRequest),
+}
+
+/// A request for the lease of a singleton.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct LeaseRequest {
+    pub(crate) name: Box<str>,
+    /// A random id, which makes the request safe to repeat.
+    pub(crate) offer: u64,
+    pub(crate) action: LeaseAction,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum LeaseAction {
+    /// Takes the lease for the node with this address, if it is free. Renews it if the offer has it already.
+    Acquire(Box<str>),
+    Renew,
+    Release,
+}
+
+/// The options of a push that need format 2.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct PushExtras {
+    pub(crate) retries: Retries,
+    /// When the job is due, in milliseconds since 1970. This replaces its delay.
+    pub(crate) at: Option<Millis>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -73,6 +107,8 @@ pub(crate) enum Action {
         content: Bytes,
         #[serde(default)]
         options: PushOptions,
+        #[serde(default)]
+        extras: Option<Box<PushExtras>>,
     },
     Change(QueueChange, Option<Cursor>),
     /// Removes the queue, unless it has jobs.
@@ -88,6 +124,11 @@ pub(crate) enum Action {
     /// Creates the queue unless it exists, and adds or replaces the schedule with this name.
     Schedule(Box<str>, Box<Recurring>),
     Unschedule(Box<str>),
+    /// Like `Limit`, and sets the rate for each group.
+    LimitWithGroupRate(Limits, bool, Rate),
+    CancelGroup(Box<str>),
+    /// Retries the failed jobs of a group.
+    RetryGroup(Box<str>, Option<Cursor>),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -134,8 +175,20 @@ pub(crate) enum Query {
         queue: Namespace,
         after: Option<Box<str>>,
     },
-    /// Whether workers should stop these jobs, which they have got with these stamps. Release 0.4 cannot decode it.
+    /// Whether workers should stop these jobs, which they have got with these stamps. Release 0.4 cannot decode it,
+    /// nor those that follow.
     Loans(Vec<(Namespace, JobId, u64)>),
+    GroupCounts {
+        queue: Namespace,
+        group: Box<str>,
+    },
+    GroupJobs {
+        queue: Namespace,
+        group: Box<str>,
+        state: JobState,
+        after: Option<JobNumber>,
+        most: usize,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -176,6 +229,11 @@ pub(crate) enum Answer {
     Ends(Vec<Option<JobEnd>>),
     Schedules(Vec<ScheduleStatus>),
     Loans(Vec<Option<Void>>),
+    Counts(JobCounts),
+    /// The token of a lease that is granted or renewed, or `None` if the offer does not have it.
+    Lease(Option<i64>),
+    /// The request needs a format that cannot begin now, for this reason. It has changed nothing.
+    NotYet(String),
 }
 
 /// Why a worker should stop a job whose lane it has lost.
@@ -203,11 +261,27 @@ pub(crate) struct ContentPart {
 }
 
 impl Request {
+    pub(crate) fn batch(id: BatchId, commands: Vec<Command>) -> Self {
+        match format_of(&commands) {
+            Format::One => Self::Batch(id, commands),
+            Format::Two => Self::Batch2(id, commands),
+        }
+    }
+
+    /// Returns the format that the queues need for this request.
+    pub(crate) fn format(&self) -> Format {
+        match self {
+            Self::Batch(_, commands) => format_of(commands),
+            Self::Batch2(..) | Self::Lease(_) => Format::Two,
+            Self::Part { .. } | Self::Outcomes(_) | Self::Query(_) => Format::One,
+        }
+    }
+
     pub(crate) fn service(&self) -> u8 {
         match self {
-            Self::Batch(..) | Self::Outcomes(_) => COMMANDS,
+            Self::Batch(..) | Self::Batch2(..) | Self::Outcomes(_) => COMMANDS,
             Self::Part { .. } => PARTS,
-            Self::Query(_) => QUERIES,
+            Self::Query(_) | Self::Lease(_) => QUERIES,
         }
     }
 
@@ -215,7 +289,7 @@ impl Request {
     /// the maximum size of a job, in bytes.
     pub(crate) fn check(&self, limit: u64) -> Result<(), String> {
         let is_valid = match self {
-            Self::Batch(_, commands) => {
+            Self::Batch(_, commands) | Self::Batch2(_, commands) => {
                 commands.iter().try_for_each(|command| command.action.check())?;
                 let weight: usize = commands.iter().map(Command::weight).sum();
                 commands.len() <= MAX_BATCH_COMMANDS
@@ -231,6 +305,10 @@ impl Request {
             Self::Part { content, .. } => content.len() == PART_LEN,
             Self::Query(Query::Ends(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Query(Query::Loans(jobs)) => jobs.len() <= MAX_ENDS,
+            Self::Lease(LeaseRequest { name, action, .. }) => {
+                check_name("singleton", name)?;
+                !matches!(action, LeaseAction::Acquire(node) if node.len() > 2 * MAX_NAME_LEN)
+            }
             Self::Outcomes(_) | Self::Query(_) => true,
         };
         is_valid
@@ -241,8 +319,11 @@ impl Request {
     /// Returns an upper bound for the bytes that the request adds to an entry.
     pub(crate) fn weight(&self) -> usize {
         match self {
-            Self::Batch(_, commands) => 64 + commands.iter().map(Command::weight).sum::<usize>(),
+            Self::Batch(_, commands) | Self::Batch2(_, commands) => {
+                64 + commands.iter().map(Command::weight).sum::<usize>()
+            }
             Self::Part { content, .. } => 64 + content.len(),
+            Self::Lease(_) => 4 * MAX_NAME_LEN,
             Self::Outcomes(_) | Self::Query(_) => 0,
         }
     }
@@ -256,22 +337,42 @@ impl Request {
                     | Action::Adopt(_, Some(_))
                     | Action::Push { .. }
                     | Action::Limit(..)
+                    | Action::LimitWithGroupRate(..)
                     | Action::Schedule(..)
             )
         };
         match self {
-            Self::Batch(_, commands) => commands.iter().any(creates),
+            Self::Batch(_, commands) | Self::Batch2(_, commands) => commands.iter().any(creates),
             Self::Part { .. } => true,
+            Self::Lease(lease) => matches!(lease.action, LeaseAction::Acquire(_)),
             Self::Outcomes(_) | Self::Query(_) => false,
         }
     }
 }
 
 impl Action {
+    pub(crate) fn format(&self) -> Format {
+        match self {
+            Self::Open(settings) => settings.format(),
+            Self::Push { extras: Some(_), .. }
+            | Self::LimitWithGroupRate(..)
+            | Self::CancelGroup(_)
+            | Self::RetryGroup(..) => Format::Two,
+            _ => Format::One,
+        }
+    }
+
     /// Returns why the action is invalid. A client checks this first, because the leader refuses the whole batch.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
-            Self::Push { job, options, .. } => options.check(job),
+            Self::Push { job, options, extras, .. } => {
+                options.check(job)?;
+                extras.iter().try_for_each(|extras| extras.retries.check())
+            }
+            Self::LimitWithGroupRate(limits, _, rate) => {
+                limits.check().and(rate.check("rate_per_group"))
+            }
+            Self::CancelGroup(name) | Self::RetryGroup(name, _) => check_name("group", name),
             Self::Limit(limits, _) => limits.check(),
             Self::Unschedule(name) => check_name("schedule", name),
             Self::Schedule(name, recurring) => {
@@ -292,6 +393,12 @@ impl Action {
     }
 }
 
+impl PushExtras {
+    pub(crate) fn set_at(&mut self, time: SystemTime) {
+        self.at = Some(time.duration_since(UNIX_EPOCH).map_or(0, millis));
+    }
+}
+
 impl PushOptions {
     pub(crate) fn check(&self, job: &NewJob) -> Result<(), String> {
         if self.replaces && job.unique.is_none() {
@@ -301,7 +408,16 @@ impl PushOptions {
     }
 }
 
-fn check_name(kind: &str, name: &str) -> Result<(), String> {
+fn format_of(commands: &[Command]) -> Format {
+    commands.iter().map(|command| command.action.format()).max().unwrap_or_default()
+}
+
+/// Says why a request is refused that needs a later release than the founders with these addresses run.
+pub(crate) fn needs_upgrade(founders: &str) -> String {
+    format!("this needs dchan 0.5 or later on all founders: upgrade {founders}")
+}
+
+pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
     match name.len() {
         1..=MAX_NAME_LEN => Ok(()),
         len => Err(format!("the name of the {kind} has {len} bytes: expected 1 to {MAX_NAME_LEN}")),
@@ -315,12 +431,15 @@ impl Command {
             Action::Schedule(name, recurring) => {
                 name.len() + recurring.content.len() + 4 * MAX_NAME_LEN
             }
-            Action::Unschedule(name) => name.len(),
-            Action::Push { job, content, options, .. } => {
+            Action::Unschedule(name) | Action::CancelGroup(name) | Action::RetryGroup(name, _) => {
+                name.len()
+            }
+            Action::Push { job, content, options, extras, .. } => {
                 let arrival = job.arrival.as_ref().map_or(0, |_| 2 * ORIGIN_WEIGHT);
                 job.text_len()
                     + content.len()
                     + arrival
+                    + extras.as_ref().map_or(0, |_| 64)
                     + options.group.as_deref().map_or(0, str::len)
             }
             Action::Adopt(..) => ORIGIN_WEIGHT,
@@ -333,7 +452,8 @@ impl Command {
             | Action::Change(..)
             | Action::Delete
             | Action::Cancel(_)
-            | Action::Limit(..) => 0,
+            | Action::Limit(..)
+            | Action::LimitWithGroupRate(..) => 0,
         };
         160 + self.queue.as_str().len() + variable
     }

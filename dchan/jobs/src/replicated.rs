@@ -8,7 +8,7 @@ use dchan_core::{
     },
 };
 use dchan_raft::internal::GroupConfig;
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, sync::watch};
 use tracing::{debug, warn};
 
 use crate::{client::Client, leader::Leader, member::Member, targets, wall_clock::WallClock};
@@ -21,7 +21,9 @@ const LAST_OUTCOMES_SHARE: f64 = 0.3;
 /// A node's part in the replicated queues.
 pub struct Replicated {
     pub(crate) node: Node,
-    runtime: Handle,
+    pub(crate) runtime: Handle,
+    /// Set when a graceful shutdown begins. Each offer of a singleton has a receiver, until it has released its lease.
+    pub(crate) is_stopping: watch::Sender<bool>,
     client: Client,
     /// Empty if the node has no disk.
     pub(crate) member: OnceLock<Arc<Member>>,
@@ -33,6 +35,7 @@ impl Replicated {
         Arc::new(Self {
             node: node.that_lets_stop(),
             runtime: Handle::current(),
+            is_stopping: watch::Sender::default(),
             client: Client::new(node),
             member: OnceLock::new(),
         })
@@ -67,11 +70,12 @@ impl Replicated {
         self.member.get().is_some_and(|member| !member.group().status().borrow().has_read)
     }
 
-    /// Begins a graceful shutdown: hands the leadership to another founder at once.
+    /// Begins a graceful shutdown: stops the singletons, and hands the leadership to another founder at once.
     ///
     /// The farewell then reports the last outcomes of this node's workers. A new leader that has not learned of them
     /// would run these jobs again.
     pub fn begin_shutdown(self: &Arc<Self>) -> Farewell {
+        self.is_stopping.send_replace(true);
         let step_down = |member: &Arc<Member>| {
             self.runtime.spawn(environment::task(member.clone().step_down()))
         };
@@ -88,6 +92,7 @@ impl Replicated {
             {
                 debug!(target: targets::REPLICATED, %error, "the last outcomes of replicated jobs are not confirmed");
             }
+            this.is_stopping.closed().await;
         });
         Farewell { share: LAST_OUTCOMES_SHARE, calls }
     }

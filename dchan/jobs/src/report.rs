@@ -23,6 +23,7 @@ impl Replicated {
         let leader = member.leader_with_majority().map(|leader| LeaderReport {
             copies: copy_rows(self.node.id(), &status.copies),
             lack_of_room: leader.lack_of_room(),
+            singletons: leader.singletons(),
         });
         let lack_of_majority = wait_for_copies(&status.copies).filter(|_| leader.is_none());
         let without_majority = member.leader().filter(|_| leader.is_none());

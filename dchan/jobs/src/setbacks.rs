@@ -48,6 +48,11 @@ impl Setbacks {
         self.unreadable.len()
     }
 
+    pub(crate) fn forget_if(&mut self, is_over: impl Fn(JobId) -> bool) {
+        self.lost.retain(|id, _| !is_over(*id));
+        self.unreadable.retain(|id, _| !is_over(*id));
+    }
+
     /// Forgets jobs that have an outcome, or have left the queue.
     pub fn forget(&mut self, jobs: &[u128]) {
         if self.lost.is_empty() && self.unreadable.is_empty() {

@@ -98,6 +98,7 @@ impl StoppedQueues {
             .ok_or_else(|| io::Error::other("its content is malformed"))?;
         Ok(ExportedJob::new(
             describe(self.0.state(), number, job, job.phase.idle_state(), group_time(self.0.now())),
+            self.0.state().jobs().retries(number).clone(),
             headers,
             message,
         ))

@@ -5,3 +5,4 @@ pub(crate) const LEADER_CLOCKS: &str = "dchan::queue::replicated::leader::clocks
 pub(crate) const LEADER_FEEDER: &str = "dchan::queue::replicated::leader::feeder";
 pub(crate) const LEADER_SEARCH: &str = "dchan::queue::replicated::leader::search";
 pub(crate) const REPLICATED: &str = "dchan::queue::replicated";
+pub(crate) const SINGLETON: &str = "dchan::singleton";

@@ -1,7 +1,9 @@
 //! Reads all jobs of a queue with their states, for a backup or for another cluster.
 
 use dchan_core::{JobId, Namespace};
-use dchan_jobs::{JobPage, JobState, QueueError, QueueJob, content, exported::ExportedJob};
+use dchan_jobs::{
+    JobPage, JobState, QueueError, QueueJob, content, exported::ExportedJob, retry::Retries,
+};
 use futures::{StreamExt, stream};
 
 use crate::{
@@ -25,12 +27,14 @@ pub struct Export<'a> {
     after: Option<u64>,
     /// The number of the first job that was pushed after the export began.
     end: Option<u64>,
+    /// The retry options in the last page.
+    retries: Vec<(u64, Retries)>,
 }
 
 impl<'a> Export<'a> {
     /// Begins an export. `at` must stand for a node's own queues or for the replicated ones, not for both.
     pub fn new(at: &'a QueueAt, queue: &'a Namespace) -> Self {
-        Self { at, queue, after: None, end: None }
+        Self { at, queue, after: None, end: None, retries: Vec::new() }
     }
 
     /// Lists the next jobs. Returns an empty list at the end.
@@ -40,16 +44,18 @@ impl<'a> Export<'a> {
     /// See [`QueueError`].
     pub async fn next_page(&mut self) -> Result<Vec<QueueJob>, QueueError> {
         let request = || Request::AllJobs { queue: self.queue.clone(), after: self.after };
-        let Answer::AllJobs(JobPage { mut jobs, end }) = self.at.ask_bulk(request).await? else {
+        let Answer::AllJobs(JobPage { mut jobs, end, retries }) = self.at.ask_bulk(request).await?
+        else {
             return Err(QueueError::Unsupported);
         };
+        self.retries = retries;
         let end = *self.end.get_or_insert(end);
         jobs.retain(|job| job.number < end && Some(job.number) > self.after);
         self.after = jobs.last().map(|job| job.number).or(self.after);
         Ok(jobs)
     }
 
-    /// Reads the jobs of a page, in order. A job yields `None` if it has ended meanwhile.
+    /// Reads the jobs of the last page, in order. A job yields `None` if it has ended meanwhile.
     pub fn read(
         &self,
         page: Vec<QueueJob>,
@@ -66,7 +72,9 @@ impl<'a> Export<'a> {
         let Some(whole) = whole else { return Ok(None) };
         let malformed = || QueueError::Unreadable("its headers are malformed".into());
         let (headers, message) = content::decode(&whole).ok_or_else(malformed)?;
-        Ok(Some(ExportedJob::new(job, headers, message)))
+        let retries = self.retries.iter().find(|(number, _)| *number == job.number);
+        let retries = retries.map(|(_, retries)| retries.clone()).unwrap_or_default();
+        Ok(Some(ExportedJob::new(job, retries, headers, message)))
     }
 }
 
@@ -78,7 +86,7 @@ impl Queues {
         };
         let jobs = home.store.list_all(&JobState::ALL, after, PAGE_LEN);
         let jobs = jobs.into_iter().map(QueueJob::from).collect();
-        Ok(Answer::AllJobs(JobPage { jobs, end: home.store.next_number() }))
+        Ok(Answer::AllJobs(JobPage { jobs, end: home.store.next_number(), retries: Vec::new() }))
     }
 
     /// Answers [`Request::ReadWhole`].

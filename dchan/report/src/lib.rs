@@ -14,7 +14,9 @@ pub mod json;
 pub mod reasons;
 #[doc(hidden)]
 pub mod report;
+mod singleton_row;
 
 pub use copies::{CopyRow, CopyState};
 pub use dispatch::{Dispatch, GroupRow, PriorityRow, ScheduleRow};
 pub use job_row::JobRow;
+pub use singleton_row::SingletonRow;

@@ -68,6 +68,7 @@ pub struct LeaderReport {
     pub copies: Vec<CopyRow>,
     /// Why pushes are refused.
     pub lack_of_room: Option<String>,
+    pub singletons: Vec<crate::SingletonRow>,
 }
 
 /// A process that the node refuses, because a node of the view has the same identity.

@@ -5,6 +5,8 @@ mod api;
 mod connections;
 mod events;
 mod guard;
+#[cfg(feature = "queue")]
+mod job_json;
 mod page;
 mod server;
 mod site;

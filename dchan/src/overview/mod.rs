@@ -24,7 +24,9 @@ pub mod units;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use dchan_core::{Node, NodeEntry, NodeId, NotReady, View, internal::Erased};
-pub use dchan_report::{CopyRow, CopyState, Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow};
+pub use dchan_report::{
+    CopyRow, CopyState, Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow, SingletonRow,
+};
 use tokio::time::{Instant, sleep_until};
 
 pub(crate) use self::service::offer;
@@ -112,6 +114,12 @@ impl Overview {
                 channels: channels::rows(&parts),
                 services: services::rows(&parts),
                 copies: self.replicated.leader.iter().flat_map(|led| led.copies.clone()).collect(),
+                singletons: self
+                    .replicated
+                    .leader
+                    .iter()
+                    .flat_map(|led| led.singletons.clone())
+                    .collect(),
                 hints: troubles::hints(&parts),
             };
             let mut found = troubles::find(&snapshot, &parts);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CopyRow, Dispatch, JobRow};
+use super::{CopyRow, Dispatch, JobRow, SingletonRow};
 
 /// The state of a cluster at one moment.
 ///
@@ -32,6 +32,8 @@ pub struct Snapshot {
     pub copies: Vec<CopyRow>,
     /// Advice about things that work, but could be safer. Their level is 0.
     pub hints: Vec<Trouble>,
+    /// The singletons that have a holder, sorted by name. Empty if the leader of the replicated queues does not respond.
+    pub singletons: Vec<SingletonRow>,
 }
 
 /// A problem in the cluster, with advice on how to fix it.

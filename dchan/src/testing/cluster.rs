@@ -337,6 +337,31 @@ impl Cluster {
         }
     }
 
+    /// Waits until no job of any replicated queue waits or runs, follow-ups included. Returns the failed jobs, each with
+    /// the name of its queue.
+    ///
+    /// It waits for retries, but not for schedules or for jobs that were pushed for later. While no job runs, the founders'
+    /// clocks [jump](Self::skip) over backoffs and rate limits, and what becomes due on the way runs too.
+    ///
+    /// # Errors
+    ///
+    /// Fails after a minute of tokio's time, and says what is stuck.
+    #[cfg(feature = "queue")]
+    pub async fn drain(
+        &self,
+    ) -> Result<Vec<(crate::Namespace, crate::QueueJob)>, super::DrainError> {
+        self.drain_within(Duration::from_secs(60)).await
+    }
+
+    /// Like [`drain`](Self::drain) with another time limit, for handlers that take longer.
+    #[cfg(feature = "queue")]
+    pub async fn drain_within(
+        &self,
+        limit: Duration,
+    ) -> Result<Vec<(crate::Namespace, crate::QueueJob)>, super::DrainError> {
+        super::drain::drain(&|| self.numbers().map(|at| self.node(at)).collect(), limit).await
+    }
+
     /// Returns the time on the founders' wall clocks.
     #[cfg(feature = "queue")]
     pub fn wall_clock(&self) -> SystemTime {

@@ -99,3 +99,38 @@ fn schedules_are_declared_listed_and_removed() {
         assert_eq!(run(&cluster, &format!("schedule {args}"), input).code, code, "{args}");
     }
 }
+
+#[test]
+fn a_group_is_listed_limited_and_cancelled() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --replicated --attempts 25 --group a", "1\n2\n");
+    ok(
+        &cluster,
+        "push q --replicated --group b --job-attempts 300 --retry-after 1s..1m --at 2100-01-01T00:00:00+01:00",
+        "3\n",
+    );
+    assert_eq!(each(&json(&cluster, "jobs q --group b --json"), "state"), json!(["Delayed"]));
+    assert_eq!(
+        ok(&cluster, "jobs q --rate-per-group 10/s", "").out,
+        "limits: 10 per 1s per group\n"
+    );
+    assert_eq!(ok(&cluster, "jobs q --group a --retry failed", "").out, "0 jobs requeued\n");
+    assert_eq!(ok(&cluster, "jobs q --group a --cancel all", "").out, "2 jobs cancelled\n");
+
+    let exported = ok(&cluster, "jobs q --export", "").out;
+    ok(&cluster, "push r --import", &exported.replace("\"attempts\":0", "\"attempts\":299"));
+    let job = json(&cluster, "jobs r --export");
+    assert_eq!(
+        json!([job["attempts"], job["max_attempts"], job["retry_after_ms"]]),
+        json!([299, 300, [1000, 60_000]])
+    );
+    for wrong in [
+        "jobs q --cancel all",
+        "jobs q --group a --discard all",
+        "jobs q --group a --rate 1/s",
+        "push q --attempts 16",
+        "push q --replicated --at 2100-01-01T00:00:00",
+    ] {
+        assert_eq!(run(&cluster, wrong, "").code, 2, "{wrong}");
+    }
+}

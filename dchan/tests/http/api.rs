@@ -464,3 +464,27 @@ async fn the_probe_for_the_replica_fails_while_the_founder_has_no_copy() {
     assert_eq!(served.ask("GET /ready/replica", &[], "").status, 503);
     served.node.shutdown().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_is_listed_limited_and_cancelled() {
+    let served = Served::start().await;
+    assert_eq!(served.json("GET /queues/q/groups/a", "").0, 404);
+    for options in ["attempts=99", "retry-after=1s..1m", "at=2100-01-01T00:00:00Z"] {
+        assert_eq!(served.json(&format!("POST /queues/q/jobs?group=a/b&{options}"), "1").0, 201);
+    }
+    let group = |method: &str, rest: &str| {
+        served.json(&format!("{method} /queues/q/groups/a%2Fb{rest}"), "").1
+    };
+    assert_eq!(group("GET", ""), json!({"waiting": 2, "delayed": 1, "running": 0, "failed": 0}));
+    let first = group("GET", "/jobs?state=waiting&count=1");
+    let rest =
+        group("GET", &format!("/jobs?state=waiting&cursor={}", first["next"].as_str().unwrap()));
+    assert_ne!(first["jobs"][0]["id"], rest["jobs"][0]["id"]);
+    assert_eq!(json!([rest["jobs"][0]["group"], rest["next"]]), json!(["a/b", null]));
+    assert_eq!(group("POST", "/retry"), json!({"jobs": 0}));
+    assert_eq!(group("DELETE", ""), json!({"jobs": 3}));
+    assert_eq!(
+        served.json("POST /queues/q/limits?rate-per-group=2/s", "").1,
+        json!({"limits": "2 per 1s per group"})
+    );
+}

@@ -4,7 +4,7 @@ use std::{num::NonZeroU64, sync::Arc};
 
 use bytes::{Buf, Bytes};
 
-use super::{CopyMark, Destination, Key, Outcome, ReceiptCell};
+use super::{Attempt, CopyMark, Destination, Key, Outcome, ReceiptCell};
 use crate::{
     Headers, JobId,
     headers::{HeaderBlock, put_block},
@@ -16,11 +16,12 @@ use crate::{
 const JOB_KEY: &str = "dchan.job";
 const QUEUED_KEY: &str = "dchan.queued";
 const FENCE_KEY: &str = "dchan.fence";
+const ATTEMPT_KEY: &str = "dchan.attempt";
 const COPY_KEY: &str = "dchan.copy";
 
 /// Everything that accompanies the content of a message. Most messages have none of it.
 ///
-/// The first five fields are sent to the receiver. The others stay in the sending process.
+/// The first six fields are sent to the receiver. The others stay in the sending process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Meta {
     pub(crate) headers: Headers,
@@ -31,6 +32,8 @@ pub(crate) struct Meta {
     pub(crate) queued: Option<Option<u64>>,
     /// The fence of the leader that has lent the job, if its queue is replicated. Only such a job has one.
     pub(crate) fence: Option<NonZeroU64>,
+    /// A job with a fence has this too, unless its leader runs release 0.4.
+    pub(crate) attempt: Option<Box<Attempt>>,
     /// Identifies a copy of a broadcast, unless it follows the previous copy in its lane.
     pub(crate) copy: Option<CopyMark>,
     pub(crate) key: Option<Key>,
@@ -74,6 +77,7 @@ impl Meta {
         self.queued = node.get(QUEUED_KEY).map(|stamp| u64::from_str_radix(stamp, 16).ok());
         let fence = node.get(FENCE_KEY).and_then(|fence| u64::from_str_radix(fence, 16).ok());
         self.fence = fence.and_then(NonZeroU64::new);
+        self.attempt = node.get(ATTEMPT_KEY).and_then(Attempt::parse).map(Box::new);
         self.copy = node.get(COPY_KEY).and_then(CopyMark::parse);
     }
 
@@ -113,6 +117,7 @@ impl Meta {
             self.job.map(|id| (JOB_KEY, id.to_string())),
             self.queued.map(|queued| (QUEUED_KEY, stamp(queued))),
             self.fence.map(|fence| (FENCE_KEY, format!("{fence:x}"))),
+            self.attempt.as_ref().map(|attempt| (ATTEMPT_KEY, attempt.to_string())),
             self.copy.map(|mark| (COPY_KEY, mark.to_string())),
         ];
         entries.into_iter().flatten().collect()

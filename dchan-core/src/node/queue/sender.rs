@@ -5,7 +5,7 @@ use std::{fmt, num::NonZeroU64, sync::Arc};
 use crate::{
     Headers, JobId, Namespace, StoredMessage,
     channel::{HostNode, OpenError},
-    lane::{JobOutcome, JobOutcomes, Meta, ReceiptCell},
+    lane::{Attempt, JobOutcome, JobOutcomes, Meta, ReceiptCell},
     node::{Node, guard::NodeGuard},
     router::{Choice, Router},
 };
@@ -46,7 +46,7 @@ pub struct QueuedJob {
 }
 
 /// How the leader of replicated queues lends a job.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Loan {
     /// The fencing token of the leader. It is at least 1, and higher than those of all earlier leaders in the cluster.
     pub fence: u64,
@@ -54,6 +54,8 @@ pub struct Loan {
     pub stamp: u64,
     /// Marks the job as redelivered, even if it has had no attempt.
     pub may_have_run: bool,
+    /// What the worker learns about the attempt.
+    pub attempt: Option<Box<Attempt>>,
 }
 
 impl QueueSender {
@@ -117,7 +119,12 @@ impl QueueSender {
     /// `lost` must be a handle from this sender.
     pub fn lend_fenced(&self, job: QueuedJob, loan: Loan, lost: Option<LentJob>) -> LentJob {
         let fence = NonZeroU64::new(loan.fence).or(Some(NonZeroU64::MIN));
-        let meta = Meta { queued: Some(Some(loan.stamp)), fence, ..Meta::default() };
+        let meta = Meta {
+            queued: Some(Some(loan.stamp)),
+            fence,
+            attempt: loan.attempt,
+            ..Meta::default()
+        };
         self.lend_with(job, meta, loan.may_have_run, lost)
     }
 

@@ -36,7 +36,7 @@ fn lender(node: &Node) -> QueueSender {
 /// Lends a job, whose stamp is its fence, and waits until it has arrived.
 async fn lend(queue: &QueueSender, job: QueuedJob, fence: u64) {
     assert!(soon("room", queue.has_room()).await);
-    queue.lend_fenced(job, Loan { fence, stamp: fence, may_have_run: false }, None);
+    queue.lend_fenced(job, Loan { fence, stamp: fence, may_have_run: false, attempt: None }, None);
     sleep(SECOND).await;
 }
 
@@ -132,7 +132,11 @@ async fn a_dropped_sender_leaves_workers_only_the_jobs_that_they_have_begun() {
             lend(&queue, number(id), 1).await;
         }
         // This one waits in the router.
-        queue.lend_fenced(number(4), Loan { fence: 1, stamp: 1, may_have_run: false }, None);
+        queue.lend_fenced(
+            number(4),
+            Loan { fence: 1, stamp: 1, may_have_run: false, attempt: None },
+            None,
+        );
         let (first, second) = (next(&mut worker).await, next(&mut worker).await);
         drop(queue);
         let later = lender(&old);

@@ -290,6 +290,11 @@ impl Duties<'_> {
 
     async fn survey_or_invite(&self, node: NodeId) -> Result<Report, AskError> {
         let report = self.ask(node, Request::Survey).await?;
+        if report.version < self.running.store.applied.lock().state.version_any() {
+            return Err(AskError::Refused(
+                "its dchan is too old for the format of the queues: upgrade it".into(),
+            ));
+        }
         // A node gives up a damaged copy only for a leader that has a majority without it.
         let is_needed = !self.is_ours(&report) && report.copy != CopyState::Unavailable;
         if is_needed && self.term.has_lease() && self.term.confirm().await.is_ok() {

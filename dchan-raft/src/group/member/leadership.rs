@@ -43,7 +43,6 @@ pub(crate) struct Leadership {
     pub(super) raft: Raft,
     pub(super) vote: Vote,
     pub(super) group: GroupId,
-    pub(super) version: u32,
     pub(super) addr: Addr,
     pub(super) timing: Timing,
     pub(super) timers: Timers,
@@ -136,10 +135,6 @@ impl Leadership {
     pub(crate) fn lack_of_room(&self) -> Option<String> {
         let own = || self.followers.own_lack_of_room(self.addr.as_str());
         self.followers.lack_of_room().or_else(own)
-    }
-
-    pub(crate) fn lowest_version(&self) -> Option<u32> {
-        Some(self.followers.lowest_version()?.min(self.version))
     }
 
     /// Returns the voter that is best suited to lead next, among those that `may_lead`.

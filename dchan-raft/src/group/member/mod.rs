@@ -13,4 +13,5 @@ mod receiver;
 mod running;
 pub(crate) mod server;
 pub(crate) mod supervisor;
+pub(super) mod versions;
 mod voters;

@@ -122,7 +122,6 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
         raft: running.raft.clone(),
         vote,
         group: running.store.group,
-        version: engine.state_type.version,
         addr: engine.node.addr().clone(),
         timing: engine.timing,
         timers: engine.timers.clone(),

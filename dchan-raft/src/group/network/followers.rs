@@ -178,15 +178,6 @@ impl Followers {
         times.any(|time| time.elapsed() < CATCH_UP_TIME)
     }
 
-    /// Returns the lowest version of the state among the other members, or `None` if one has not announced its own.
-    pub(crate) fn lowest_version(&self) -> Option<u32> {
-        let state = self.state.lock();
-        let mut others = state.members.nodes().filter(|(member, _)| **member != self.me);
-        others.try_fold(u32::MAX, |lowest, (member, _)| {
-            Some(lowest.min(state.followers.get(member)?.condition.version))
-        })
-    }
-
     /// Names the voters without room, if that leaves no majority that answers and has room.
     pub(crate) fn lack_of_room(&self) -> Option<String> {
         let state = self.state.lock();

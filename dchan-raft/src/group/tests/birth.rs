@@ -33,8 +33,9 @@ async fn founders_that_found_at_once_get_one_group() {
         cluster.start_all(1..=4).await;
         let founded = join_all((1..=3).map(|founder| cluster.found(founder))).await;
         assert_eq!(founded, [Ok(()), Ok(()), Ok(())], "seed {seed}");
-        let (_, term) = cluster.leader().await;
-        assert_eq!(term.lowest_version(), Some(7));
+        let (leader, _) = cluster.leader().await;
+        assert_eq!(cluster.members[&leader].group.confirm_version(7).await, Ok(()));
+        assert!(cluster.members[&leader].group.confirm_version(8).await.is_err());
         cluster.add(0..3, 10).await;
         cluster.check().await;
         assert!((1..=4).all(|node| cluster.status(node).is_known));

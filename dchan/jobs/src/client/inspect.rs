@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use dchan_core::{CallError, JobId, Namespace, NodeId, internal::Erased};
+use dchan_core::{CallError, JobId, MembershipError, Namespace, NodeId, internal::Erased};
 use dchan_raft::internal::{ReplicaState, Status};
 use futures::future::join_all;
 
@@ -13,7 +13,8 @@ use crate::{
     exported::ExportedJob,
     info::{JobPage, truncated},
     members::has_members,
-    protocol::{Answer, Copies, MAX_TEXT_LEN, Query, STATUS},
+    protocol::{Answer, Copies, MAX_TEXT_LEN, PushExtras, Query, STATUS},
+    retry::Retries,
 };
 
 /// How long a node may take to tell what it knows of the group.
@@ -88,7 +89,11 @@ impl Client {
     pub fn why_replica_lags(&self) -> Erased<'_, Result<Option<String>, ClientError>> {
         Erased::new(async move {
             let me = self.node.id();
-            let founders = self.node.founders().await.unwrap_or_default();
+            let founders = match self.node.founders().await {
+                Ok(founders) => founders,
+                Err(MembershipError::NoFounders) => return Ok(None),
+                Err(error) => return Err(ClientError::NoQuorum(error.to_string())),
+            };
             // A founder that has lost its disk has a new id, and is about to get the vote of its address.
             let is_founder = founders
                 .iter()
@@ -170,7 +175,9 @@ impl Client {
         };
         let (group, expires_in) = (job.group.map(Into::into), job.expires_in.map(millis));
         let options = PushOptions { priority: job.priority, group, expires_in, replaces: false };
-        match self.push_with(queue, new, options, &headers, message).await? {
+        let retries = Retries { overflow: attempts.saturating_sub(u8::MAX.into()), ..job.retries };
+        let extras = (retries != Retries::NONE).then(|| Box::new(PushExtras { retries, at: None }));
+        match self.push_with(queue, new, options, extras, &headers, message).await? {
             Outcome::Added => Ok(PushOutcome::Added(id)),
             Outcome::Known { id, state } => Ok(PushOutcome::Known { id, state }),
             _ => Err(ClientError::unexpected()),

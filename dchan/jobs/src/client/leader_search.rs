@@ -11,7 +11,7 @@ use super::ClientError;
 use crate::{
     client::time_limit,
     members::{QUEUES_TAG, has_members, members},
-    protocol::{Answer, Query, Request},
+    protocol::{Answer, Query, Request, needs_upgrade},
 };
 
 /// How long a request is repeated while no leader answers.
@@ -106,6 +106,10 @@ impl LeaderSearch {
                     Ok(Answer::NotLeader { leader: Some(successor), reason: String::new() })
                 }
             };
+            let answer = match answer {
+                Err(CallError::WrongRequest) => Box::pin(self.ask_older(at)).await,
+                answer => answer,
+            };
             let reason = match answer {
                 Ok(Answer::NotLeader { leader, reason }) => {
                     next = leader;
@@ -120,6 +124,7 @@ impl LeaderSearch {
                     "it cannot commit with a majority".into()
                 }
                 Ok(Answer::Unable(reason)) => return Err(ClientError::Unable(reason)),
+                Ok(Answer::NotYet(reason)) => return Err(ClientError::NoQuorum(reason)),
                 Ok(Answer::Refused(reason)) => return Err(ClientError::Refused(reason)),
                 Ok(answer) => {
                     *self.leader.lock() = Some(at);
@@ -152,20 +157,33 @@ impl LeaderSearch {
 
     /// Asks a node again and again until it answers as the leader, which it does only with a majority.
     async fn probe(&self, at: NodeId) -> NodeId {
-        let request = Request::Query(Query::Generation);
-        loop {
-            let asking = self.node.ask_live_node(
-                at,
-                request.service(),
-                request.clone(),
-                SILENCE_TIMEOUT,
-                SILENCE_TIMEOUT,
-            );
-            if let Ok(Answer::Generation(_)) = asking.await {
-                return at;
-            }
+        while !matches!(self.ask_if_leader(at).await, Ok(Answer::Generation(_))) {
             sleep(PROBE_INTERVAL).await;
         }
+        at
+    }
+
+    /// Returns the answer for a node that cannot decode a request: a refusal if it leads, and else where to ask.
+    async fn ask_older(&self, at: NodeId) -> Result<Answer, CallError> {
+        Ok(match self.ask_if_leader(at).await? {
+            Answer::Generation(_) => {
+                let addr =
+                    self.node.view().borrow().nodes.get(&at).map(|entry| entry.addr.to_string());
+                Answer::Refused(needs_upgrade(&addr.unwrap_or_else(|| format!("node {at}"))))
+            }
+            Answer::NotLeader { leader, reason } => Answer::NotLeader {
+                leader,
+                reason: format!("its dchan is too old for this request, and {reason}"),
+            },
+            answer => answer,
+        })
+    }
+
+    async fn ask_if_leader(&self, at: NodeId) -> Result<Answer, CallError> {
+        let request = Request::Query(Query::Generation);
+        self.node
+            .ask_live_node(at, request.service(), request, SILENCE_TIMEOUT, SILENCE_TIMEOUT)
+            .await
     }
 
     /// Returns why a node has not answered, or an error if asking others is of no use.

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{
-    Headers, JobId, LogLimit, Namespace, Node, StoredMessage,
+    Headers, JobCounts, JobId, LogLimit, Namespace, Node, StoredMessage,
     internal::{
         Erased, environment,
         queue::{FencedOutcome, QueueHost},
@@ -29,9 +29,12 @@ use crate::{
     JobState, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
     content::{self, PART_LEN},
     doubts,
-    entry::{Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings, Upload},
-    limits::Limits,
-    protocol::{Action, Answer, Command, ContentPart, MAX_TEXT_LEN, Query, Request},
+    entry::{Cursor, Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings, Upload},
+    limits::{Limits, Rate},
+    protocol::{
+        Action, Answer, Command, ContentPart, LeaseRequest, MAX_TEXT_LEN, PushExtras, Query,
+        Request, check_name,
+    },
     state::{MAX_QUEUES, MAX_SCHEDULES},
     status::{JobEnd, JobStatus},
     targets,
@@ -96,8 +99,13 @@ impl Client {
         queue: &Namespace,
         limits: Limits,
         clears: bool,
+        group_rate: Option<Rate>,
     ) -> Result<(), ClientError> {
-        self.submit(queue, Action::Limit(limits, clears)).await.map(drop)
+        let action = match group_rate {
+            Some(rate) => Action::LimitWithGroupRate(limits, clears, rate),
+            None => Action::Limit(limits, clears),
+        };
+        self.submit(queue, action).await.map(drop)
     }
 
     /// Adds a job without options.
@@ -108,7 +116,7 @@ impl Client {
         headers: &'a Headers,
         message: StoredMessage,
     ) -> Erased<'a, Result<Outcome, ClientError>> {
-        self.push_with(queue, job, PushOptions::default(), headers, message)
+        self.push_with(queue, job, PushOptions::default(), None, headers, message)
     }
 
     /// Adds a job. Jobs of up to [`PART_LEN`] bytes are added in the order in which their futures are first polled.
@@ -117,6 +125,7 @@ impl Client {
         queue: &'a Namespace,
         mut job: NewJob,
         options: PushOptions,
+        extras: Option<Box<PushExtras>>,
         headers: &'a Headers,
         message: StoredMessage,
     ) -> Erased<'a, Result<Outcome, ClientError>> {
@@ -149,12 +158,12 @@ impl Client {
                 // The future of an upload is large, and would make that of each small push so.
                 job.upload = Some(Box::pin(self.upload(parts)).await?);
             }
-            match self.submit(queue, Action::Push { job, size, content, options }).await? {
+            match self.submit(queue, Action::Push { job, size, content, options, extras }).await? {
             Outcome::TooLarge { limit } => Err(ClientError::TooLarge { size, limit }),
 known @ Outcome::Known { id: holder, state: Some(JobState::Running) } if holder == id => {
 let begun = QueueHost(&self.node).begun_fenced();
 if begun.iter().any(|job| job.id == id && job.queue == *queue) {
-self.warn(queue, "a push has added nothing, because it has the id of a job that this node is running. A follow-up needs an id of its own");
+self.warn(queue, "a push has added nothing, because it has the id of a job that this node is running. A follow-up needs an id of its own, such as `job.id().child(label)`");
 }
 Ok(known)
 }
@@ -222,9 +231,34 @@ Ok(known)
         change: QueueChange,
     ) -> Erased<'a, Result<Option<usize>, ClientError>> {
         Erased::new(async move {
-            let (mut total, mut cursor) = (0, None);
+            self.change_in_parts(queue, &|cursor| Action::Change(change.clone(), cursor)).await
+        })
+    }
+
+    /// Cancels all jobs of a group, and returns their number.
+    pub async fn cancel_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
+        Ok(self.change_in_parts(queue, &|_| Action::CancelGroup(group.into())).await?.unwrap_or(0))
+    }
+
+    /// Retries the failed jobs of a group, and returns their number.
+    pub async fn retry_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
+        Ok(self
+            .change_in_parts(queue, &|cursor| Action::RetryGroup(group.into(), cursor))
+            .await?
+            .unwrap_or(0))
+    }
+
+    /// Repeats a change until the leader has no cursor for a rest.
+    fn change_in_parts<'a>(
+        &'a self,
+        queue: &'a Namespace,
+        action: &'a (dyn Fn(Option<Cursor>) -> Action + Sync),
+    ) -> Erased<'a, Result<Option<usize>, ClientError>> {
+        Erased::new(async move {
+            let mut total = 0;
+            let mut cursor = None;
             loop {
-                match self.submit(queue, Action::Change(change.clone(), cursor)).await {
+                match self.submit(queue, action(cursor)).await {
                     Ok(Outcome::Changed { jobs, rest }) => {
                         (total, cursor) = (total + jobs as usize, rest)
                     }
@@ -279,6 +313,15 @@ Ok(known)
         keep: Millis,
     ) -> Result<(), ClientError> {
         self.submit(queue, Action::Release(jobs, keep)).await.map(drop)
+    }
+
+    /// Returns the token if the offer has the lease afterwards.
+    pub(crate) async fn lease(&self, request: LeaseRequest) -> Result<Option<i64>, ClientError> {
+        match self.ask(Request::Lease(request)).await? {
+            Answer::Lease(token) => Ok(token),
+            Answer::Full(reason) => Err(ClientError::Full(reason)),
+            _ => Err(ClientError::unexpected()),
+        }
     }
 
     /// Has the leader commit the last outcomes of this process's workers.
@@ -369,10 +412,43 @@ Ok(known)
         after: Option<u64>,
         most: usize,
     ) -> Result<Vec<QueueJob>, ClientError> {
+        self.jobs_of(queue, None, state, after, most).await
+    }
+
+    pub async fn group_counts(
+        &self,
+        queue: &Namespace,
+        group: &str,
+    ) -> Result<JobCounts, ClientError> {
+        check_name("group", group).map_err(ClientError::Refused)?;
+        match self.query(Query::GroupCounts { queue: queue.clone(), group: group.into() }).await? {
+            Answer::Counts(counts) => Ok(counts),
+            _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Like [`jobs`](Self::jobs), and with `group` only those of that group.
+    pub async fn jobs_of(
+        &self,
+        queue: &Namespace,
+        group: Option<&str>,
+        state: JobState,
+        after: Option<u64>,
+        most: usize,
+    ) -> Result<Vec<QueueJob>, ClientError> {
+        group
+            .iter()
+            .try_for_each(|group| check_name("group", group))
+            .map_err(ClientError::Refused)?;
         let mut all: Vec<QueueJob> = Vec::new();
         while all.len() < most {
             let (after, most) = (all.last().map(|last| last.number).or(after), most - all.len());
-            match self.query(Query::Jobs { queue: queue.clone(), state, after, most }).await? {
+            let queue = queue.clone();
+            let query = match group {
+                Some(group) => Query::GroupJobs { queue, group: group.into(), state, after, most },
+                None => Query::Jobs { queue, state, after, most },
+            };
+            match self.query(query).await? {
                 Answer::Jobs(page) if page.is_empty() => break,
                 Answer::Jobs(page) => all.extend(page),
                 _ => return Err(ClientError::unexpected()),

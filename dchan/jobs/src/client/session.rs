@@ -11,7 +11,7 @@ use super::{
     leader_search::{Attempts, LeaderSearch},
 };
 use crate::{
-    entry::{BatchId, Outcome},
+    entry::{BatchId, Format, Outcome},
     protocol::{Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Request},
 };
 
@@ -31,13 +31,16 @@ struct Waiting {
     commands: VecDeque<(Command, Reply, Instant)>,
     /// The id of the last batch. The task that sends batches takes it for as long as it runs.
     last: Option<BatchId>,
+    /// The format that the queues are known to have. Commands that need a later one get batches of their own, because a
+    /// batch is refused as a whole.
+    format: Format,
 }
 
 impl Session {
     /// Call it in the node's runtime.
     pub(super) fn new(search: Arc<LeaderSearch>) -> Arc<Self> {
         let last = Some(BatchId { session: environment::unpredictable(), sequence: 0, seen: 0 });
-        let waiting = Mutex::new(Waiting { commands: VecDeque::new(), last });
+        let waiting = Mutex::new(Waiting { commands: VecDeque::new(), last, format: Format::One });
         Arc::new(Self { search, runtime: Handle::current(), waiting })
     }
 
@@ -110,7 +113,10 @@ impl Session {
                 continue;
             }
             weight += command.weight();
-            if weight > MAX_BATCH_WEIGHT && newest.is_some() {
+            let is_known = |command: &Command| command.action.format() <= waiting.format;
+            if commands.first().is_some_and(|first| {
+                weight > MAX_BATCH_WEIGHT || is_known(first) != is_known(&command)
+            }) {
                 waiting.commands.push_front((command, reply, since));
                 break;
             }
@@ -130,11 +136,14 @@ impl Session {
     ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
         id.sequence += 1;
         let count = commands.len();
-        let mut request = Request::Batch(*id, commands);
+        let mut request = Request::batch(*id, commands);
         loop {
             match self.search.ask(&request, attempts).await? {
                 Answer::Applied { outcomes, seen, full } if outcomes.len() == count => {
                     id.seen = seen;
+                    if let Request::Batch2(..) = request {
+                        self.waiting.lock().format = Format::Two;
+                    }
                     let full =
                         full.unwrap_or_else(|| "the disks of the founders were too full".into());
                     let result = |outcome| match outcome {
@@ -147,7 +156,9 @@ impl Session {
                 Answer::Forgotten { seen } => {
                     let is_news = std::mem::replace(&mut id.seen, seen) != seen;
                     match &mut request {
-                        Request::Batch(batch, _) if is_news && !attempts.may_have_run => {
+                        Request::Batch(batch, _) | Request::Batch2(batch, _)
+                            if is_news && !attempts.may_have_run =>
+                        {
                             *batch = *id
                         }
                         _ => {

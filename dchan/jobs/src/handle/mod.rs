@@ -1,3 +1,4 @@
+mod group;
 mod push;
 mod push_all;
 mod schedule;
@@ -8,6 +9,7 @@ use dchan_core::{JobCounts, JobId, Namespace, Node};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
+    group::JobGroup,
     push::ReplicatedPush,
     push_all::{PushAll, PushAllError},
     schedule::DeclareSchedule,
@@ -188,6 +190,14 @@ impl<T> ReplicatedQueue<T> {
         most: usize,
     ) -> Result<Vec<QueueJob>, QueueError> {
         Ok(self.client().jobs(&self.name, state, after.map(|job| job.number), most).await?)
+    }
+
+    /// Returns the jobs of one [group](ReplicatedPush::group), to count, list, retry or cancel them.
+    #[doc(alias = "tenant")]
+    pub fn group(&self, name: impl Into<String>) -> JobGroup {
+        let queue =
+            ReplicatedQueue::new(self.name.clone(), self.node.clone(), self.replicated.clone());
+        JobGroup { queue, name: name.into() }
     }
 
     /// Reads the content of an unfinished job. Returns `None` if the queue has no such job.

@@ -1,4 +1,10 @@
-use std::{fmt, future::IntoFuture, pin::Pin, time::Duration};
+use std::{
+    fmt,
+    future::IntoFuture,
+    ops::RangeInclusive,
+    pin::Pin,
+    time::{Duration, SystemTime},
+};
 
 use dchan_core::{Headers, JobId, StoredMessage, begin_pushing};
 use serde::Serialize;
@@ -7,6 +13,7 @@ use crate::{
     Priority, PushError, PushOutcome, ReplicatedQueue,
     client::ClientError,
     entry::{NewJob, Outcome, PushOptions, millis},
+    protocol::PushExtras,
 };
 
 /// A builder for one push, returned by [`ReplicatedQueue::push`]. Await it to add the job.
@@ -16,6 +23,7 @@ pub struct ReplicatedPush<T> {
     job: T,
     new: NewJob,
     pub(crate) options: PushOptions,
+    pub(crate) extras: Option<Box<PushExtras>>,
     headers: Headers,
 }
 
@@ -26,6 +34,7 @@ impl<T> ReplicatedPush<T> {
             job,
             new: NewJob::new(JobId(fastrand::u128(..))),
             options: PushOptions::default(),
+            extras: None,
             headers: Headers::default(),
         }
     }
@@ -37,6 +46,32 @@ impl<T> ReplicatedPush<T> {
     #[doc(alias = "delay")]
     pub fn after(mut self, delay: Duration) -> Self {
         self.new.delay = millis(delay);
+        if let Some(extras) = &mut self.extras {
+            extras.at = None;
+        }
+        self
+    }
+
+    /// Delays the job until this time, in place of [`after`](Self::after). A time in the past is now.
+    ///
+    /// The leader converts it to a delay once, by its wall clock. In a test cluster, that is the cluster's clock.
+    #[doc(alias = "scheduled_at")]
+    pub fn at(mut self, time: SystemTime) -> Self {
+        // Only warnings depend on this estimate.
+        self.new.delay = millis(crate::doubts::delay_until(time));
+        self.extras.get_or_insert_default().set_at(time);
+        self
+    }
+
+    /// Sets the maximum number of attempts for this job, in place of [the queue's](crate::OpenJobs::attempts).
+    pub fn attempts(mut self, attempts: u32) -> Self {
+        self.extras.get_or_insert_default().retries.attempts = Some(attempts);
+        self
+    }
+
+    /// Sets the backoff for this job, in place of [the queue's](crate::OpenJobs::retry_after).
+    pub fn retry_after(mut self, delays: RangeInclusive<Duration>) -> Self {
+        self.extras.get_or_insert_default().retries.backoff = Some(delays.into_inner());
         self
     }
 
@@ -112,14 +147,15 @@ impl<T> ReplicatedPush<T> {
 
 impl<T: Serialize + Send + 'static> ReplicatedPush<T> {
     pub(crate) async fn run(self) -> Result<PushOutcome, PushError<T>> {
-        let Self { queue, job, new, options, mut headers } = self;
+        let Self { queue, job, new, options, extras, mut headers } = self;
         headers.check().map_err(PushError::Headers)?;
         let message = match StoredMessage::new(&job) {
             Ok(message) => message,
             Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
         };
         let (id, span) = (new.id, begin_pushing(queue.name(), new.id, &mut headers));
-        let pushed = queue.client().push_with(queue.name(), new, options, &headers, message).await;
+        let pushed =
+            queue.client().push_with(queue.name(), new, options, extras, &headers, message).await;
         span.end(pushed.as_ref().err().map(kind_of));
         match pushed {
             Ok(Outcome::Added) => Ok(PushOutcome::Added(id)),

@@ -1,4 +1,11 @@
-use std::{collections::VecDeque, fmt, future::IntoFuture, pin::Pin, time::Duration};
+use std::{
+    collections::VecDeque,
+    fmt,
+    future::IntoFuture,
+    ops::RangeInclusive,
+    pin::Pin,
+    time::{Duration, SystemTime},
+};
 
 use dchan_core::JobId;
 use futures::{StreamExt, stream::FuturesOrdered};
@@ -7,7 +14,7 @@ use serde::Serialize;
 use crate::{
     Priority, PushError, ReplicatedQueue,
     entry::{PushOptions, millis},
-    protocol::MAX_BATCH_COMMANDS,
+    protocol::{MAX_BATCH_COMMANDS, PushExtras},
 };
 
 /// A builder for the push of many jobs, returned by [`ReplicatedQueue::push_all`]. Await it to add them.
@@ -19,6 +26,7 @@ pub struct PushAll<T> {
     jobs: VecDeque<T>,
     delay: Duration,
     options: PushOptions,
+    extras: Option<Box<PushExtras>>,
 }
 
 /// The error returned when not all jobs of [`ReplicatedQueue::push_all`] were added. It accounts for each job.
@@ -34,12 +42,35 @@ pub struct PushAllError<T> {
 
 impl<T> PushAll<T> {
     pub(crate) fn new(queue: ReplicatedQueue<T>, jobs: VecDeque<T>) -> Self {
-        Self { queue, jobs, delay: Duration::ZERO, options: PushOptions::default() }
+        Self { queue, jobs, delay: Duration::ZERO, options: PushOptions::default(), extras: None }
     }
 
     /// [Delays](crate::ReplicatedPush::after) the jobs.
-    pub fn after(self, delay: Duration) -> Self {
+    pub fn after(mut self, delay: Duration) -> Self {
+        if let Some(extras) = &mut self.extras {
+            extras.at = None;
+        }
+
         Self { delay, ..self }
+    }
+
+    /// Delays the jobs [until this time](crate::ReplicatedPush::at).
+    pub fn at(mut self, time: SystemTime) -> Self {
+        self.delay = crate::doubts::delay_until(time);
+        self.extras.get_or_insert_default().set_at(time);
+        self
+    }
+
+    /// Sets the [attempts](crate::ReplicatedPush::attempts) of each job.
+    pub fn attempts(mut self, attempts: u32) -> Self {
+        self.extras.get_or_insert_default().retries.attempts = Some(attempts);
+        self
+    }
+
+    /// Sets the [backoff](crate::ReplicatedPush::retry_after) of each job.
+    pub fn retry_after(mut self, delays: RangeInclusive<Duration>) -> Self {
+        self.extras.get_or_insert_default().retries.backoff = Some(delays.into_inner());
+        self
     }
 
     /// Sets the [priority](crate::ReplicatedPush::priority) of the jobs.
@@ -71,6 +102,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
             {
                 let mut push = self.queue.push(job).after(self.delay);
                 push.options = self.options.clone();
+                push.extras = self.extras.clone();
                 open.push_back(push.run());
             }
             match open.next().await {

@@ -12,7 +12,7 @@ use dchan_core::{
 use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 
-use super::{lending::Lending, timetable::Timetable};
+use super::{leases::Leases, lending::Lending, timetable::Timetable};
 use crate::{
     entry::{JobNumber, Op, Return, millis},
     info::truncated,
@@ -37,6 +37,7 @@ pub(super) struct Agenda {
     /// The outcomes of jobs for the next entries.
     pub(super) outcomes: VecDeque<Settlement>,
     pub(super) timetable: Timetable,
+    pub(super) leases: Leases,
     /// When the entry was proposed that is not committed yet.
     pub(super) proposed_at: Option<Instant>,
     /// A test has moved the clock of the group. Only an entry makes that survive a restart.
@@ -66,7 +67,21 @@ impl Agenda {
         for key in state.schedules().keys() {
             agenda.timetable.update(state, key, group_time(now));
         }
+        for name in state.singletons().holders.keys() {
+            agenda.leases.begin(name.clone());
+        }
         agenda
+    }
+
+    /// Brings the rates of a queue's groups up to date. Returns whether that is news for the proposer.
+    pub(super) fn pace(&mut self, state: &mut State, queue: QueueNumber, now: Duration) -> bool {
+        let Some(lending) = self.queues.get_mut(&queue) else { return false };
+        let rate = lending.groups.rate();
+        let has_more = lending.groups.update(state, queue, &mut lending.loans, now);
+        if lending.groups.rate() != rate {
+            self.give_back(state, queue, |job| job.group.is_some());
+        }
+        has_more && self.hungry.insert(queue)
     }
 
     /// Returns `None` if the term has ended.
@@ -119,7 +134,7 @@ impl Agenda {
         jobs.len()
     }
 
-    /// Applies the retry policy of its queue to a failed attempt of a job.
+    /// Applies the retry policy of a job to its failed attempt.
     pub(super) fn fail_attempt(
         &mut self,
         state: &State,
@@ -129,9 +144,9 @@ impl Agenda {
     ) {
         let Some(job) = state.jobs().get(number) else { return };
         let Some(queue) = state.queue(job.queue) else { return };
-        let attempt = u32::from(job.attempts) + 1;
+        let attempt = state.jobs().attempts(number, job) + 1;
         let reason = truncated(failure.reason(), MAX_TEXT_LEN);
-        let back = match queue.settings.retry_policy().decide(failure, attempt, fastrand::f64()) {
+        let back = match state.retry_policy(number, job).decide(failure, attempt, fastrand::f64()) {
             Retry::After(delay) if failure.is_snooze() => Return::Snoozed { delay: millis(delay) },
             Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,
             Retry::After(delay) => Return::Retry { delay: millis(delay), reason: reason.into() },

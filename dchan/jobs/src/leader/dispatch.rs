@@ -81,7 +81,7 @@ impl Leader {
         let largest = jobs.ready().largest(queue, MAX_SHOWN_GROUPS);
         let schedules = state.schedules_of(queue).take(MAX_SHOWN_SCHEDULES);
         let mut dispatch = Dispatch::default();
-        dispatch.limits = state.throttle(queue).limits.to_string();
+        dispatch.limits = state.describe_limits(queue);
         if let Some(HeldBack { jobs, limit }) = lending.held_back(state, queue, now) {
             dispatch.held_back = jobs;
             dispatch.held_back_by = limit.into();
@@ -125,7 +125,7 @@ impl Lending {
         now: Millis,
     ) -> Backlog {
         let count = state.jobs().ready().waiting(queue, priority);
-        let lent = [self.loans.held(), self.loans.returning()];
+        let lent = [self.loans.held(), self.loans.early(), self.loans.returning()];
 
         let count = count + lent.iter().map(|jobs| jobs.count(priority)).sum::<usize>();
         let times = lent
@@ -146,6 +146,9 @@ impl Lending {
         let has_next = !self.loans.held().is_empty() || state.jobs().ready().best(queue).is_some();
         let limit = match self.brake(now) {
             _ if waiting == 0 || state.queue(queue)?.is_paused => return None,
+            _ if !has_next && self.groups.first_due().or(self.loans.first_early()).is_some() => {
+                "rate_per_group"
+            }
             _ if !has_next => {
                 state.throttle(queue).limits.per_group.map(|_| "at_once_per_group")?
             }

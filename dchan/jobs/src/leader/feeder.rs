@@ -8,7 +8,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use dchan_core::{
     JobId, Namespace,
     internal::{
-        queue::{JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob},
+        queue::{Attempt, JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob},
         retry::Failure,
     },
 };
@@ -22,7 +22,7 @@ use tracing::{debug, error};
 use super::{
     LEASE_CHECK_PERIOD, Leader,
     agenda::Agenda,
-    lending::{Brake, is_outranked},
+    lending::is_outranked,
     read_ahead::{Content, ReadAhead},
 };
 use crate::{
@@ -168,7 +168,7 @@ impl Feeder {
             let has_slot = slot.is_some() || self.sender.has_room_now();
             let now = self.leader.group.now();
             let Decision { next, is_halted, due } =
-                leader.with(|agenda, state| self.decide(agenda, state, has_slot, now));
+                leader.with_mut(|agenda, state| self.decide(agenda, state, has_slot, now));
             self.wake_at = due.map(|due| Instant::now() + due.saturating_sub(now).min(MAX_SLEEP));
             match next {
                 Ok(delivery) => {
@@ -191,10 +191,13 @@ impl Feeder {
     fn decide(
         &mut self,
         agenda: &mut Agenda,
-        state: &State,
+        state: &mut State,
         has_slot: bool,
         now: Duration,
     ) -> Decision {
+        if agenda.pace(state, self.queue, now) {
+            self.leader.has_news.notify_one();
+        }
         self.give_back_outdated(agenda, state, now);
         let is_paused =
             agenda.is_stopping || state.queue(self.queue).is_none_or(|queue| queue.is_paused);
@@ -218,7 +221,10 @@ impl Feeder {
         if has_new_limits || has_expired {
             self.give_back(agenda, state, |job| has_new_limits || job.expires <= now);
         }
-        if may_be_outranked && let Some(limit) = limits.per_group {
+        let has_group_rate = state.group_rates().get(self.queue).is_some();
+        if may_be_outranked
+            && let Some(limit) = limits.per_group.or(has_group_rate.then_some(u32::MAX))
+        {
             self.give_back(agenda, state, |job| is_outranked(state, self.queue, limit, job));
         }
     }
@@ -237,10 +243,7 @@ impl Feeder {
     fn next_due(&self, agenda: &Agenda, now: Duration) -> Option<Duration> {
         let lending = agenda.queues.get(&self.queue)?;
         let expiry = lending.loans.held().first_expiry().map(Duration::from_millis);
-        match lending.brake(now) {
-            Some(Brake::Rate(until)) => Some(expiry.map_or(until, |expiry| expiry.min(until))),
-            Some(Brake::AtOnce) | None => expiry,
-        }
+        expiry.into_iter().chain(lending.rate_due(now)).min()
     }
 
     /// Takes the next job for a worker, or returns what is needed for that.
@@ -255,7 +258,7 @@ impl Feeder {
         let has_waiting = state.jobs().ready().best(self.queue).is_some();
         let may_begin =
             lending.brake(now).is_none() && (has_waiting || !lending.loans.held().is_empty());
-        if lending.loans.held().is_empty() {
+        if lending.loans.held().is_empty() && lending.loans.early().is_empty() {
             self.ahead.clear();
         } else if !has_slot && !self.sent.is_empty() {
             // The workers are busy, and will soon want the next jobs.
@@ -266,7 +269,7 @@ impl Feeder {
             return Err(if may_begin { Need::Slot } else { Need::News });
         }
         let fence = self.leader.term.fence();
-        let next = lending.next_job(state, self.queue);
+        let next = lending.next_job(state, self.queue, now);
         let mut content = None;
         match next {
             Some((number, job)) => {
@@ -275,7 +278,7 @@ impl Feeder {
                     return Err(Need::Content);
                 };
                 content = read;
-                lending.hand_out(now);
+                lending.hand_out(state.jobs().options(number).group_key(), now);
             }
             None if has_waiting => lending.on_starved(),
             None => lending.is_starved = false,
@@ -287,11 +290,18 @@ impl Feeder {
         let (number, job) = next.ok_or(if has_waiting { Need::Loan } else { Need::News })?;
         let waited = Duration::from_millis(group_time(now).saturating_sub(job.time));
         lending.activity.waits.record(waited);
+        let attempts = state.jobs().attempts(number, job);
+        let attempt = Some(Box::new(Attempt {
+            number: attempts + 1,
+            is_last: state.is_last_attempt(number, job),
+            pushed_at: job.pushed_at,
+            group: state.jobs().options(number).group.clone(),
+        }));
         Ok(Delivery {
             number,
             id: job.id(),
-            attempts: job.attempts.into(),
-            loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0 },
+            attempts,
+            loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0, attempt },
             lost: lending.setbacks.take_lost(job.id(), Some(number)),
             content,
         })

@@ -36,6 +36,7 @@ pub(crate) fn propose(
         full: is_full.then(|| "no room".into()),
         now,
         wall: 1 << 40,
+        epoch: 0,
     };
     let proposal = Proposal::build(&mut agenda, state, &conditions);
     assert_eq!(proposal.waiters.len(), 1, "a valid request fits into an entry");

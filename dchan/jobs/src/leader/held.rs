@@ -8,7 +8,7 @@ use std::{
 use crate::{
     Priority,
     entry::{JobNumber, Millis},
-    state::{GroupKey, Options},
+    state::{GroupKey, Options, UNGROUPED},
 };
 
 /// They are handed out by priority. Within a priority, their groups take turns (round robin).
@@ -22,6 +22,8 @@ pub(super) struct Held {
     last: [GroupKey; 3],
     /// No job expires before this time.
     first_expiry: Option<Millis>,
+    /// The groups that have gained or lost a job, since this was last emptied.
+    pub(super) changed: Vec<GroupKey>,
 }
 
 /// The order of the fields is that of the jobs.
@@ -90,6 +92,7 @@ impl Held {
         if self.places.insert(job, place).is_none() {
             self.order.insert((place, job));
             self.counts[place.priority as usize] += 1;
+            self.note_change(place.group);
             self.note_expiry(options);
         }
     }
@@ -107,6 +110,7 @@ impl Held {
         let place = self.places.remove(&job)?;
         self.order.remove(&(place, job));
         self.counts[place.priority as usize] -= 1;
+        self.note_change(place.group);
         Some(place.priority)
     }
 
@@ -127,6 +131,12 @@ impl Held {
             self.remove(*job);
         }
         removed
+    }
+
+    fn note_change(&mut self, group: GroupKey) {
+        if group != UNGROUPED && self.changed.last() != Some(&group) {
+            self.changed.push(group);
+        }
     }
 
     fn note_expiry(&mut self, options: &Options) {

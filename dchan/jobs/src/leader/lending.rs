@@ -10,6 +10,7 @@ use dchan_core::{JobCounts, QueueActivity};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
+    group_pacers::GroupPacers,
     loans::Loans,
     pacer::{self, Pacer},
     turns::{Choice, Turn, Turns},
@@ -19,7 +20,7 @@ use crate::{
     entry::{JobNumber, Op},
     limits::Limits,
     setbacks::Setbacks,
-    state::{GroupKey, Job, Options, Phase, Queue, QueueNumber, State, Tally, UNGROUPED},
+    state::{GroupKey, Job, Options, Phase, QueueNumber, State, Tally, UNGROUPED},
 };
 
 const MIN_WINDOW: usize = 8;
@@ -30,6 +31,9 @@ const WINDOW_TIME: Duration = Duration::from_millis(250);
 const MAX_MISSES: u8 = 2;
 /// Jobs whose rate limit has such an interval are not lent ahead. The log then tells a new leader how long to wait.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The same for the rate of a group. It is longer, because such jobs take a commit each, and there may be many groups.
+const SLOW_GROUP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The leader's view of one queue.
 #[derive(Default)]
@@ -49,6 +53,7 @@ pub(super) struct Lending {
     pub(super) limits: Limits,
     /// A commit has changed the queue since the held jobs were compared with the others of their groups.
     pub(super) has_changed: bool,
+    pub(super) groups: GroupPacers,
     pacer: Pacer,
     window: Window,
     /// For each priority, the group of the last job that was lent.
@@ -86,7 +91,8 @@ impl Lending {
         let throttle = state.throttle(queue);
         let settled_at = throttle.settled_at.map(|at| Duration::from_millis(at.saturating_add(1)));
         let pacer = Pacer::after(if loans.running_count() == 0 { settled_at } else { Some(now) });
-        Self { loans, pacer, limits: throttle.limits, ..Self::default() }
+        let groups = GroupPacers::new(state, queue, now);
+        Self { loans, pacer, groups, limits: throttle.limits, ..Self::default() }
     }
 
     /// Adds the next loans to `ops`, at most `most`. Returns the room for new jobs in the same entry.
@@ -95,18 +101,26 @@ impl Lending {
         state: &State,
         number: QueueNumber,
         most: usize,
+        now: Duration,
         ops: &mut Vec<Op>,
     ) -> Room {
-        let Some(queue) = state.queue(number).filter(|queue| !queue.is_paused && most > 0) else {
+        if most == 0 || state.queue(number).is_none_or(|queue| queue.is_paused) {
             return Room::default();
-        };
+        }
         self.window.shrink();
         let rate = state.throttle(number).limits.rate;
         let is_slow = rate.is_some_and(|rate| pacer::interval(rate) >= SLOW_INTERVAL);
-        let is_counted = |job| state.jobs().get(job).is_some_and(|job| must_count(job, queue));
-        let is_alone = |job| is_slow || is_counted(job);
+        let has_slow_groups =
+            self.groups.rate().is_some_and(|rate| pacer::interval(rate) >= SLOW_GROUP_INTERVAL);
+        let is_counted = |job| must_count(state, job);
+        let is_alone = |job| {
+            is_slow
+                || is_counted(job)
+                || (has_slow_groups && state.jobs().options(job).group.is_some())
+        };
+        let allowance = |group| self.groups.allowance(group, now);
         let mut count = 0;
-        let Choice { mut turns, left } = self.turns(state, number).choose(|job| {
+        let Choice { mut turns, left } = self.turns(state, number).choose(allowance, |job| {
             count += 1;
             is_alone(job) || count == most
         });
@@ -122,16 +136,23 @@ impl Lending {
             ops.push(Op::Lend { job, is_counted: is_counted(job) });
         }
         self.left = left;
-        let may_lend = !is_slow && queue.settings.retry_policy().attempts > 1;
         Room(Priority::ALL.map(|priority| {
             let chosen = turns.iter().take_while(|turn| turn.priority <= priority).count();
             let room = self.window.size.saturating_sub(self.loans.held().ahead(priority) + chosen);
-            if may_lend && left.is_none_or(|left| priority < left) { room } else { 0 }
+            if !is_slow && left.is_none_or(|left| priority < left) { room } else { 0 }
         }))
     }
 
-    /// Returns whether a new job can be lent in the entry of its push.
-    pub(super) fn take_room(&mut self, Room(room): &mut Room, priority: Priority) -> bool {
+    /// Returns whether a new job can be lent in the entry of its push. One that is lent alone cannot, nor any behind it.
+    pub(super) fn take_room(
+        &mut self,
+        Room(room): &mut Room,
+        priority: Priority,
+        is_alone: bool,
+    ) -> bool {
+        if is_alone {
+            room[priority as usize..].fill(0);
+        }
         let has_room = room[priority as usize] > 0;
         room[priority as usize..].iter_mut().for_each(|room| *room = room.saturating_sub(1));
         if !has_room {
@@ -169,11 +190,21 @@ impl Lending {
         rate.map(|rate| self.pacer.ready_at(rate)).filter(|at| *at > now).map(Brake::Rate)
     }
 
+    /// Returns the next time at which a rate may allow more than now.
+    pub(super) fn rate_due(&self, now: Duration) -> Option<Duration> {
+        let own = match self.brake(now) {
+            Some(Brake::Rate(until)) => Some(until),
+            Some(Brake::AtOnce) | None => None,
+        };
+        [own, self.groups.first_due(), self.loans.first_early()].into_iter().flatten().min()
+    }
+
     /// Returns the held job that a worker is to get next, unless one with a higher priority must be lent first.
     pub(super) fn next_job<'a>(
         &mut self,
         state: &'a State,
         queue: QueueNumber,
+        now: Duration,
     ) -> Option<(JobNumber, &'a Job)> {
         loop {
             let best = self.loans.held().best()?;
@@ -185,7 +216,12 @@ impl Lending {
             }
             let number = self.loans.held().peek()?;
             if let Some(job) = state.jobs().get(number).filter(|job| job.phase == Phase::Lent) {
-                return Some((number, job));
+                let options = state.jobs().options(number);
+                let Some(until) = self.groups.blocked_until(options.group_key(), now) else {
+                    return Some((number, job));
+                };
+                self.loans.set_early(number, options, until);
+                continue;
             }
             // A worker that was considered lost has completed the job since it was lent.
             self.loans.begin_next();
@@ -194,7 +230,8 @@ impl Lending {
     }
 
     /// Notes that a worker gets the [next job](Self::next_job).
-    pub(super) fn hand_out(&mut self, now: Duration) {
+    pub(super) fn hand_out(&mut self, group: GroupKey, now: Duration) {
+        self.groups.take(group, now);
         self.loans.begin_next();
         self.window.taken = self.window.taken.saturating_add(1);
         if let Some(rate) = self.limits.rate {
@@ -211,7 +248,7 @@ impl Lending {
         if is_higher(self.loans.returning().best()) {
             return true;
         }
-        if self.limits.per_group.is_none() {
+        if self.limits.per_group.is_none() && self.groups.rate().is_none() {
             return (is_higher(self.left) || is_higher(self.returned))
                 && is_higher(ready.best(queue));
         }
@@ -273,9 +310,18 @@ impl Lending {
         first: JobNumber,
         most: usize,
     ) -> Vec<JobNumber> {
+        self.list_among(|phase| state.jobs().in_phase(queue, phase, first), shown, most)
+    }
+
+    /// Like [`list`](Self::list), among the jobs that `of` returns for each phase.
+    pub(super) fn list_among<I: Iterator<Item = JobNumber>>(
+        &self,
+        of: impl Fn(Phase) -> I,
+        shown: &[JobState],
+        most: usize,
+    ) -> Vec<JobNumber> {
         let mut all = Vec::new();
         for shown in shown {
-            let of = |phase| state.jobs().in_phase(queue, phase, first);
             let lent = |is_running| {
                 of(Phase::Lent).filter(move |job| self.loans.is_running(*job) == is_running)
             };
@@ -295,13 +341,20 @@ impl Lending {
 
     pub(super) fn counts(&self, state: &State, queue: QueueNumber) -> JobCounts {
         let jobs = state.jobs();
+        self.count_among(jobs.in_phase(queue, Phase::Lent, 0), |phase| jobs.count(queue, phase))
+    }
+
+    /// Counts some jobs by their states. `count` returns their number in a phase.
+    pub(super) fn count_among(
+        &self,
+        lent: impl Iterator<Item = JobNumber>,
+        count: impl Fn(Phase) -> usize,
+    ) -> JobCounts {
         let mut counts = JobCounts::default();
-        counts.running =
-            jobs.in_phase(queue, Phase::Lent, 0).filter(|job| self.loans.is_running(*job)).count();
-        counts.waiting =
-            jobs.count(queue, Phase::Waiting) + jobs.count(queue, Phase::Lent) - counts.running;
-        counts.delayed = jobs.count(queue, Phase::Delayed);
-        counts.failed = jobs.count(queue, Phase::Failed);
+        counts.running = lent.filter(|job| self.loans.is_running(*job)).count();
+        counts.waiting = count(Phase::Waiting) + count(Phase::Lent) - counts.running;
+        counts.delayed = count(Phase::Delayed);
+        counts.failed = count(Phase::Failed);
         counts
     }
 }
@@ -316,9 +369,11 @@ pub(super) fn is_outranked(state: &State, queue: QueueNumber, limit: u32, job: &
 
 /// Returns whether a job is lent alone, only when a worker has a slot for it, and uses an attempt even if it is missing
 /// afterwards. That keeps a job from running more often than its last attempt allows, or from killing leaders forever.
-fn must_count(job: &Job, queue: &Queue) -> bool {
-    job.misses >= MAX_MISSES
-        || u32::from(job.attempts) + 1 >= queue.settings.retry_policy().attempts
+fn must_count(state: &State, number: JobNumber) -> bool {
+    state
+        .jobs()
+        .get(number)
+        .is_some_and(|job| job.misses >= MAX_MISSES || state.is_last_attempt(number, job))
 }
 
 impl Window {

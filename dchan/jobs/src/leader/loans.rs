@@ -11,13 +11,16 @@
 //! A worker that was considered lost can complete a job at any time. So `settle` also takes a job that is held, or is not
 //! lent at all, to `Settling`.
 
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    time::Duration,
+};
 
 use super::held::Held;
 use crate::{
     Priority,
     entry::JobNumber,
-    state::{Jobs, Options},
+    state::{GroupKey, Jobs, Options},
 };
 
 /// The lent jobs of a queue. All fields but `states` are its indexes.
@@ -25,6 +28,9 @@ use crate::{
 pub(super) struct Loans {
     states: BTreeMap<JobNumber, LoanState>,
     held: Held,
+    /// The jobs that are `Held`, and have left `held` until the rate of their group lets them begin.
+    early: Held,
+    early_until: BTreeSet<(Duration, JobNumber)>,
     /// The jobs that are `Returning` or `DoneReturning`.
     returning: Held,
     /// The number of jobs that count as running.
@@ -74,6 +80,48 @@ impl Loans {
         Some(job)
     }
 
+    /// Passes over a held job until this time.
+    pub(super) fn set_early(&mut self, job: JobNumber, options: &Options, until: Duration) {
+        self.held.remove(job);
+        self.early.insert(job, options);
+        self.early_until.insert((until, job));
+    }
+
+    /// Lets the early jobs take turns again whose time has come.
+    pub(super) fn wake_early(&mut self, jobs: &Jobs, now: Duration) {
+        while let Some(&(until, job)) = self.early_until.first()
+            && until <= now
+        {
+            self.early_until.pop_first();
+            if self.early.remove(job).is_some() {
+                self.held.insert(job, jobs.options(job));
+            }
+        }
+    }
+
+    pub(super) fn first_early(&self) -> Option<Duration> {
+        self.early_until.first().map(|(until, _)| *until)
+    }
+
+    pub(super) fn early(&self) -> &Held {
+        &self.early
+    }
+
+    /// Returns whether a job of the group is lent, and no worker has got it.
+    pub(super) fn holds_group(&self, group: GroupKey) -> bool {
+        let has =
+            |jobs: &Held| Priority::ALL.into_iter().any(|priority| jobs.has_group(priority, group));
+        has(&self.held) || has(&self.early) || has(&self.returning)
+    }
+
+    /// Returns the groups for which [`holds_group`](Self::holds_group) may have changed since the last call.
+    pub(super) fn take_changed_groups(&mut self) -> Vec<GroupKey> {
+        let mut groups = std::mem::take(&mut self.held.changed);
+        groups.append(&mut self.early.changed);
+        groups.append(&mut self.returning.changed);
+        groups
+    }
+
     /// Gives back the held jobs that are unwanted, and returns them for the agenda. `per_group` is the queue's limit.
     pub(super) fn give_back(
         &mut self,
@@ -81,8 +129,8 @@ impl Loans {
         per_group: Option<u32>,
         is_unwanted: impl Fn(&Options) -> bool,
     ) -> Vec<JobNumber> {
-        let unwanted =
-            self.held.retain(|job| Some(jobs.options(job)).filter(|it| !is_unwanted(it)));
+        let kept = |job| Some(jobs.options(job)).filter(|it| !is_unwanted(it));
+        let unwanted = [self.held.retain(kept), self.early.retain(kept)].concat();
         for &job in &unwanted {
             self.states.insert(job, LoanState::Returning);
             self.returning.insert(job, jobs.options(job));
@@ -95,7 +143,8 @@ impl Loans {
 
     /// Forgets the held jobs that an entry has removed from the queue.
     pub(super) fn drop_removed(&mut self, jobs: &Jobs) {
-        for job in self.held.retain(|job| jobs.get(job).map(|_| jobs.options(job))) {
+        let kept = |job| jobs.get(job).map(|_| jobs.options(job));
+        for job in [self.held.retain(kept), self.early.retain(kept)].concat() {
             self.states.remove(&job);
         }
     }
@@ -109,6 +158,7 @@ impl Loans {
         };
         self.states.insert(job, after);
         if before == Some(LoanState::Held) {
+            self.early.remove(job);
             self.held.remove(job);
         }
         if !before.is_some_and(LoanState::is_running) {

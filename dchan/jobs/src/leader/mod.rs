@@ -20,10 +20,13 @@ mod agenda;
 mod canceller;
 mod clocks;
 mod dispatch;
+mod drain;
 mod feeder;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
+mod group_pacers;
 mod held;
+mod leases;
 mod lending;
 mod loans;
 mod pacer;
@@ -41,17 +44,18 @@ mod turns_tests;
 use std::{sync::Arc, time::Duration};
 
 use dchan_core::{LogLimit, Node, internal::queue::FencedOutcome};
-use dchan_raft::internal::{Group, Term};
+use dchan_raft::internal::{Group, Term, VersionError};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
     task::JoinSet,
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use self::agenda::Agenda;
 use crate::{
-    protocol::{Answer, Request},
+    entry::Format,
+    protocol::{Answer, Request, needs_upgrade},
     state::{State, group_time},
     wall_clock::WallClock,
 };
@@ -72,6 +76,7 @@ pub struct Leader {
     node: Node,
     group: Group<State>,
     term: Term<State>,
+    began: Instant,
     agenda: Mutex<Agenda>,
     has_news: Notify,
     has_schedules: Notify,
@@ -93,6 +98,7 @@ impl Leader {
             group,
             term,
             agenda,
+            began: Instant::now(),
             has_news: Notify::new(),
             has_schedules: Notify::new(),
             has_cancellations: Notify::new(),
@@ -123,12 +129,23 @@ impl Leader {
 
     /// Handles a request. Returns `None`, and has changed nothing, unless a majority follows this leader.
     pub(crate) async fn answer(self: &Arc<Self>, request: Request) -> Option<Answer> {
-        if let Request::Query(query) = request {
-            self.term.confirm().await.ok()?;
-            return queries::answer(self, query).await;
+        match request {
+            Request::Query(query) => {
+                self.term.confirm().await.ok()?;
+                queries::answer(self, query).await
+            }
+            Request::Lease(request) => leases::answer(self, request).await,
+            request => self.commit(request).await,
         }
+    }
+
+    /// Puts a request on the agenda, and waits for its entry.
+    async fn commit(&self, request: Request) -> Option<Answer> {
         if !self.term.has_lease() {
             return None;
+        }
+        if let Some(refusal) = self.check_format(request.format()).await {
+            return Some(refusal);
         }
         if let Request::Outcomes(outcomes) = &request {
             self.on_last_outcomes(outcomes);
@@ -150,6 +167,24 @@ impl Leader {
             () = lapsed => Answer::Unconfirmed,
             () = sleep(COMMIT_TIMEOUT) => Answer::Unconfirmed,
         })
+    }
+
+    /// Returns a refusal unless the queues have this format, or may begin it with their next entry.
+    async fn check_format(&self, format: Format) -> Option<Answer> {
+        if format == Format::One || format <= self.group.read(State::format) {
+            return None;
+        }
+        Some(match self.group.confirm_version(format as u32).await.err()? {
+            VersionError::Older(founders) => Answer::Refused(needs_upgrade(&founders)),
+            VersionError::Unknown(reasons) => Answer::NotYet(format!(
+                "all founders must be up when a cluster first uses a feature of dchan 0.5 ({reasons})"
+            )),
+        })
+    }
+
+    /// Returns the number of recoveries of the cluster.
+    fn epoch(&self) -> u32 {
+        (self.term.fence() >> 32) as u32
     }
 
     /// Returns a reason if the disks are so full that not even the refusal of a push can be committed.
@@ -186,7 +221,12 @@ impl Leader {
 
     /// Runs `work` under the locks of the agenda and of the state.
     fn with<R>(&self, work: impl FnOnce(&mut Agenda, &State) -> R) -> R {
+        self.with_mut(|agenda, state| work(agenda, state))
+    }
+
+    /// Like [`with`](Self::with), for work that [paces](State::set_paced) groups.
+    fn with_mut<R>(&self, work: impl FnOnce(&mut Agenda, &mut State) -> R) -> R {
         let mut agenda = self.agenda.lock();
-        self.group.read(|state| work(&mut agenda, state))
+        self.group.annotate(|state| work(&mut agenda, state))
     }
 }

@@ -25,6 +25,19 @@ impl Pacer {
         self.emptied_at.map_or(Duration::ZERO, |at| at.saturating_add(interval(rate)))
     }
 
+    /// Returns the number of jobs that may begin at this time.
+    pub(super) fn tokens(self, rate: Rate, time: Duration) -> u32 {
+        let refilled = self
+            .emptied_at
+            .map_or(u128::MAX, |at| time.saturating_sub(at).as_nanos() / interval(rate).as_nanos());
+        refilled.min(burst(rate).into()) as u32
+    }
+
+    /// Returns the time from which on this pacer is like a new one.
+    pub(super) fn full_at(self, rate: Rate) -> Duration {
+        self.ready_at(rate).saturating_add(interval(rate) * (burst(rate) - 1))
+    }
+
     /// Takes the token for a job that begins now.
     pub(super) fn take(&mut self, rate: Rate, now: Duration) {
         let full_since = now.saturating_sub(interval(rate) * (burst(rate) - 1));

@@ -14,9 +14,11 @@ use super::{agenda::Agenda, lending::Room};
 use crate::{
     JobState, Priority, QueueChange,
     entry::{
-        Cursor, Entry, JobNumber, Millis, NewJob, Op, Outcome, PushOptions, Recurring, Step, Tick,
+        Cursor, Entry, Holder, JobNumber, Millis, NewJob, Op, Outcome, PushOptions, Recurring,
+        Step, Tick,
     },
-    protocol::{Action, Answer, Command, Request},
+    protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request},
+    retry::Retries,
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, group_time},
 };
 
@@ -57,6 +59,8 @@ pub(super) struct Conditions {
     pub(super) now: Duration,
     /// The time on the leader's wall clock, in milliseconds since 1970.
     pub(super) wall: Millis,
+    /// The number of recoveries of the cluster.
+    pub(super) epoch: u32,
 }
 
 struct Builder<'a> {
@@ -89,6 +93,8 @@ impl Proposal {
             scanned: 0,
             tick_bytes: 0,
         };
+        builder.proposal.entry.format = state.format();
+        builder.agenda.leases.revoke_expired(state.singletons(), &mut builder.proposal.entry.ops);
         builder.add_outcomes();
         builder.add_ticks();
         builder.add_requests();
@@ -161,8 +167,9 @@ impl Builder<'_> {
     }
 
     fn add_request(&mut self, request: Request) -> Waiter {
+        self.proposal.entry.format = self.proposal.entry.format.max(request.format());
         let (op, waiter) = match request {
-            Request::Batch(batch, commands) => {
+            Request::Batch(batch, commands) | Request::Batch2(batch, commands) => {
                 let queues =
                     commands.iter().map(|command| self.state.number_of(&command.queue)).collect();
                 let commands =
@@ -179,7 +186,20 @@ impl Builder<'_> {
                     (Op::Part { upload, index, payload }, Waiter::Fixed(Answer::Committed))
                 }
             },
-            Request::Outcomes(_) | Request::Query(_) => return Waiter::Fixed(Answer::Committed),
+            Request::Lease(LeaseRequest { name, offer, action: LeaseAction::Acquire(node) }) => {
+                let token = self.conditions.wall.saturating_mul(1000).try_into().unwrap_or(0);
+                let holder = Holder { offer, node, token };
+                (
+                    Op::Grant { name, holder, epoch: self.conditions.epoch },
+                    Waiter::Fixed(Answer::Committed),
+                )
+            }
+            Request::Lease(LeaseRequest { name, offer, action: LeaseAction::Release }) => {
+                (Op::Revoke { name, offer }, Waiter::Fixed(Answer::Committed))
+            }
+            Request::Lease(_) | Request::Outcomes(_) | Request::Query(_) => {
+                return Waiter::Fixed(Answer::Committed);
+            }
         };
         self.proposal.entry.ops.push(op);
         waiter
@@ -188,8 +208,10 @@ impl Builder<'_> {
     fn resolve(&mut self, Command { queue: name, action }: Command) -> Step {
         match (action, self.state.number_of(&name)) {
             (Action::Open(settings), _) => Step::Open(name, settings),
-            (Action::Push { job, size, content, options }, _) => {
-                self.push(name, job, options, size, content)
+            (Action::Push { mut job, size, content, options, extras }, _) => {
+                let PushExtras { retries, at } = extras.map(|it| *it).unwrap_or_default();
+                job.delay = at.map_or(job.delay, |at| at.saturating_sub(self.conditions.wall));
+                self.push(name, job, options, retries, size, content)
             }
             (Action::Cancel(id), queue) => {
                 let running = queue.and_then(|queue| self.suspend_unless_running(queue, id));
@@ -209,7 +231,21 @@ impl Builder<'_> {
             (Action::Change(change, cursor), Some(queue)) => {
                 self.change(name, queue, change, cursor)
             }
-            (Action::Change(..), None) => Step::Answer(Outcome::NoQueue),
+            (Action::LimitWithGroupRate(limits, clears, rate), queue) => {
+                if let Some(queue) = queue {
+                    self.suspend(queue);
+                }
+                Step::LimitWithGroupRate(name, limits, clears, rate)
+            }
+            (Action::CancelGroup(group), Some(queue)) => self.cancel_group(name, queue, group),
+            // An earlier step of this entry may create the queue.
+            (Action::CancelGroup(group), None) => {
+                Step::CancelGroup { queue: name, group, held: Vec::new() }
+            }
+            (Action::RetryGroup(group, cursor), Some(queue)) => {
+                self.retry_group(queue, &group, cursor)
+            }
+            (Action::Change(..) | Action::RetryGroup(..), None) => Step::Answer(Outcome::NoQueue),
         }
     }
 
@@ -218,6 +254,7 @@ impl Builder<'_> {
         name: Namespace,
         job: NewJob,
         options: PushOptions,
+        retries: Retries,
         size: u64,
         content: Bytes,
     ) -> Step {
@@ -239,22 +276,40 @@ impl Builder<'_> {
         let lend = queue.is_some_and(|queue| {
             self.enter_group(queue, options.group.as_deref())
                 && is_ready
-                && self.take_room(queue, options.priority)
+                && self.take_room(queue, options.priority, &retries)
         });
         let payload = self.add_payload(content);
-        if options == PushOptions::default() {
+        if options == PushOptions::default() && retries == Retries::NONE {
             return Step::Push { queue: name, job, payload, lend };
         }
         let key = job.unique.as_deref().filter(|_| options.replaces);
         let held = queue.zip(key).and_then(|(queue, key)| self.suspend_if_held(queue, key));
-        Step::PushWith { queue: name, job, options, payload, lend, held }
+        if retries == Retries::NONE {
+            return Step::PushWith { queue: name, job, options, payload, lend, held };
+        }
+        Step::PushWithRetries {
+            queue: name,
+            job,
+            options,
+            retries: Box::new(retries),
+            payload,
+            lend,
+            held,
+        }
     }
 
     /// Notes that a group gets a job. Returns whether its limit surely allows that job to be lent.
     fn enter_group(&mut self, queue: QueueNumber, group: Option<&str>) -> bool {
         let group = group_key(group);
-        group == UNGROUPED
-            || self.state.throttle(queue).limits.per_group.is_none()
+        if group == UNGROUPED {
+            return true;
+        }
+        if self.state.group_rates().get(queue).is_some()
+            || self.state.jobs().ready().is_swept(queue, group)
+        {
+            return false;
+        }
+        self.state.throttle(queue).limits.per_group.is_none()
             || (self.entered.insert((queue, group))
                 && self.state.jobs().ready().any_member(queue, group).is_none())
     }
@@ -311,10 +366,14 @@ impl Builder<'_> {
     }
 
     /// Returns whether a new job can be lent in the entry of its push.
-    fn take_room(&mut self, queue: QueueNumber, priority: Priority) -> bool {
+    fn take_room(&mut self, queue: QueueNumber, priority: Priority, retries: &Retries) -> bool {
         self.lend(queue);
+        let is_last_attempt = self
+            .state
+            .queue(queue)
+            .is_none_or(|it| it.settings.retry_policy(retries).attempts == 1);
         let both = self.agenda.queues.get_mut(&queue).zip(self.room.get_mut(&queue));
-        both.is_some_and(|(lending, room)| lending.take_room(room, priority))
+        both.is_some_and(|(lending, room)| lending.take_room(room, priority, is_last_attempt))
     }
 
     /// Decides on the loans of a queue, unless that is done.
@@ -325,7 +384,9 @@ impl Builder<'_> {
         let most =
             if self.agenda.is_stopping { 0 } else { MAX_LOANS.saturating_sub(self.loans.len()) };
         let room = match self.agenda.queues.get_mut(&queue) {
-            Some(lending) => lending.lend(self.state, queue, most, &mut self.loans),
+            Some(lending) => {
+                lending.lend(self.state, queue, most, self.conditions.now, &mut self.loans)
+            }
             None => Room::default(),
         };
         self.room.insert(queue, room);
@@ -340,11 +401,7 @@ impl Builder<'_> {
     ) -> Step {
         const IDLE: &[JobState] = &[JobState::Waiting, JobState::Delayed, JobState::Failed];
         const FAILED: &[JobState] = &[JobState::Failed];
-        let all = cursor.unwrap_or(Cursor {
-            first: 0,
-            end: self.state.jobs().end(),
-            failed_until: Millis::MAX,
-        });
+        let all = cursor.unwrap_or(self.first_cursor());
         let (jobs, rest) = match &change {
             QueueChange::Resume => return Step::Resume(name),
             QueueChange::Pause => {
@@ -384,6 +441,51 @@ impl Builder<'_> {
         Step::Discard(jobs, rest)
     }
 
+    fn cancel_group(&mut self, name: Namespace, queue: QueueNumber, group: Box<str>) -> Step {
+        if self.scanned >= MAX_SCANNED {
+            return Step::Answer(Outcome::Changed { jobs: 0, rest: Some(self.first_cursor()) });
+        }
+        self.suspend(queue);
+        let jobs = self.state.jobs();
+        let lending = self.agenda.queues.entry(queue).or_default();
+        lending.setbacks.forget_if(|id| {
+            jobs.by_id(queue, id)
+                .is_some_and(|(job, _)| jobs.options(job).group.as_ref() == Some(&group))
+        });
+        let held: Vec<_> = jobs
+            .of_group(queue, &group, Phase::Lent, 0)
+            .filter(|job| !lending.loans.is_running(*job))
+            .collect();
+        self.scanned += held.len();
+        Step::CancelGroup { queue: name, group, held }
+    }
+
+    fn retry_group(&mut self, queue: QueueNumber, group: &str, cursor: Option<Cursor>) -> Step {
+        let cursor = cursor.unwrap_or(self.first_cursor());
+        let (jobs, rest) = self.next_part(
+            self.state.jobs().of_group(queue, group, Phase::Failed, cursor.first),
+            cursor,
+        );
+        Step::Retry(jobs, rest)
+    }
+
+    /// Returns the cursor of a change that begins now.
+    fn first_cursor(&self) -> Cursor {
+        Cursor { first: 0, end: self.state.jobs().end(), failed_until: Millis::MAX }
+    }
+
+    /// Takes as many jobs of a change as this entry has room for, and returns them with the cursor for the rest.
+    fn next_part(
+        &mut self,
+        jobs: impl Iterator<Item = JobNumber>,
+        cursor: Cursor,
+    ) -> (Vec<JobNumber>, Option<Cursor>) {
+        let mut jobs = jobs.take_while(|job| *job < cursor.end);
+        let part: Vec<_> = jobs.by_ref().take(MAX_SCANNED.saturating_sub(self.scanned)).collect();
+        self.scanned += part.len();
+        (part, jobs.next().map(|first| Cursor { first, ..cursor }))
+    }
+
     /// Finds a job, unless it is running.
     fn idle_job(&mut self, queue: QueueNumber, id: JobId) -> Option<JobNumber> {
         let (number, job) = self.state.jobs().by_id(queue, id)?;
@@ -399,13 +501,10 @@ impl Builder<'_> {
         cursor: Cursor,
         reason: Option<&str>,
     ) -> (Vec<JobNumber>, Option<Cursor>) {
-        let most = MAX_SCANNED - self.scanned;
+        let most = MAX_SCANNED.saturating_sub(self.scanned);
         let lending = self.agenda.queues.entry(queue).or_default();
-        let mut jobs = lending.list(self.state, queue, states, cursor.first, most + 1);
-        jobs.retain(|job| *job < cursor.end);
-        let rest = jobs.get(most).map(|first| Cursor { first: *first, ..cursor });
-        jobs.truncate(most);
-        self.scanned += jobs.len();
+        let jobs = lending.list(self.state, queue, states, cursor.first, most + 1);
+        let (mut jobs, rest) = self.next_part(jobs.into_iter(), cursor);
         if let Some(pattern) = reason {
             jobs.retain(|job| {
                 let job = self.state.jobs().get(*job).filter(|job| job.time <= cursor.failed_until);

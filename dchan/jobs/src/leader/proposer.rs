@@ -38,8 +38,10 @@ enum Next {
 
 /// Commits entries until the term ends, and starts the feeders of queues that have jobs.
 pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
-    leader.with(|agenda, state| {
-        for queue in state.queues_after(None) {
+    leader.with_mut(|agenda, state| {
+        for queue in Vec::from_iter(state.queues_after(None)) {
+            // The marks may stem from an earlier term of this member.
+            state.clear_paced(queue);
             on_changed(leader, agenda, state, queue, feeders);
         }
     });
@@ -49,6 +51,7 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
             full: leader.term.lack_of_room(),
             now: leader.group.now(),
             wall: leader.wall_clock.now(),
+            epoch: leader.epoch(),
         };
         let mut proposal = match leader.with(|agenda, state| next(agenda, state, &conditions)) {
             Next::Commit(proposal) => proposal,
@@ -65,7 +68,7 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
         let Ok(applied) = leader.term.commit(proposal.entry.encode(), payloads).await else {
             return;
         };
-        leader.with(|agenda, state| {
+        leader.with_mut(|agenda, state| {
             account(agenda, state, &proposal, &applied);
             for key in &applied.schedules {
                 agenda.timetable.update(state, key, group_time(conditions.now));
@@ -91,7 +94,9 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
     let until_due = state.next_due().into_iter().chain(tick).min();
     let until_due = until_due.map(|due| Duration::from_millis(due.saturating_sub(now)));
     let due = until_due.map(|time| Instant::now() + time.min(MAX_SLEEP));
-    let deadline = agenda.outcomes.front().map(|first| first.due).into_iter().chain(due).min();
+    let outcome = agenda.outcomes.front().map(|first| first.due);
+    let deadline =
+        [outcome, due, agenda.leases.next_check(state.singletons())].into_iter().flatten().min();
     let is_due = std::mem::take(&mut agenda.has_skipped)
         || deadline.is_some_and(|deadline| deadline <= Instant::now());
     // An entry only for loans is worth its fsync once a queue runs low.
@@ -114,6 +119,9 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
 /// Updates the agenda after a commit.
 fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Applied) {
     agenda.proposed_at = None;
+    for name in &applied.granted {
+        agenda.leases.begin(name.clone());
+    }
     for (queue, tally) in &applied.changed {
         agenda.queues.entry(*queue).or_default().on_changed(*tally);
     }
@@ -141,10 +149,11 @@ fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Ap
 fn on_changed(
     leader: &Arc<Leader>,
     agenda: &mut Agenda,
-    state: &State,
+    state: &mut State,
     number: QueueNumber,
     feeders: &mut JoinSet<()>,
 ) {
+    agenda.pace(state, number, leader.group.now());
     let Some(queue) = state.queue(number) else {
         if let Some(lending) = agenda.queues.remove(&number) {
             lending.wake_feeder();

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use dchan_core::{JobId, Namespace, internal::environment};
+use dchan_core::{JobCounts, JobId, Namespace, internal::environment};
 
 use super::{Leader, agenda::Agenda};
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
     entry::{JobNumber, Millis},
     info::JobPage,
     protocol::{Answer, ContentPart, Copies, Query, Void},
+    retry::Retries,
     state::{End, Job, Options, Phase, QueueNumber, State, group_time},
     status::{JobEnd, JobStatus},
 };
@@ -36,25 +37,19 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
                 .into_iter()
                 .collect()
         })),
-        Query::Jobs { queue, state: shown, after, most } => {
-            Answer::Jobs(leader.with(|agenda, state| {
-                let Some(queue) = state.number_of(&queue) else { return Vec::new() };
-                let first = after.map_or(0, |after| after.saturating_add(1));
-                let numbers = agenda.queues.entry(queue).or_default().list(
-                    state,
-                    queue,
-                    &[shown],
-                    first,
-                    most.min(MAX_LISTED),
-                );
-                numbers
-                    .into_iter()
-                    .filter_map(|number| {
-                        Some(describe(state, number, state.jobs().get(number)?, shown, now))
-                    })
-                    .collect()
-            }))
+        Query::Jobs { queue, state, after, most } => list(leader, &queue, None, state, after, most),
+        Query::GroupJobs { queue, group, state, after, most } => {
+            list(leader, &queue, Some(&group), state, after, most)
         }
+        Query::GroupCounts { queue, group } => Answer::Counts(leader.with(|agenda, state| {
+            let Some(queue) = state.number_of(&queue) else { return JobCounts::default() };
+            let of = |phase| state.jobs().of_group(queue, &group, phase, 0);
+            agenda
+                .queues
+                .entry(queue)
+                .or_default()
+                .count_among(of(Phase::Lent), |phase| of(phase).count())
+        })),
         Query::Status { queue, job } => {
             Answer::Status(leader.with(|agenda, state| job_status(agenda, state, &queue, job, now)))
         }
@@ -85,6 +80,37 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
     })
 }
 
+fn list(
+    leader: &Leader,
+    queue: &Namespace,
+    group: Option<&str>,
+    shown: JobState,
+    after: Option<JobNumber>,
+    most: usize,
+) -> Answer {
+    let now = group_time(leader.group.now());
+    let first = after.map_or(0, |after| after.saturating_add(1));
+    let most = most.min(MAX_LISTED);
+    Answer::Jobs(leader.with(|agenda, state| {
+        let Some(queue) = state.number_of(queue) else { return Vec::new() };
+        let lending = agenda.queues.entry(queue).or_default();
+        let numbers = match group {
+            Some(group) => lending.list_among(
+                |phase| state.jobs().of_group(queue, group, phase, first),
+                &[shown],
+                most,
+            ),
+            None => lending.list(state, queue, &[shown], first, most),
+        };
+        numbers
+            .into_iter()
+            .filter_map(|number| {
+                Some(describe(state, number, state.jobs().get(number)?, shown, now))
+            })
+            .collect()
+    }))
+}
+
 fn all_jobs(
     agenda: &mut Agenda,
     state: &State,
@@ -96,11 +122,13 @@ fn all_jobs(
     let lending = agenda.queues.entry(queue).or_default();
     let first = after.map_or(0, |after| after.saturating_add(1));
     let numbers = lending.list(state, queue, &JobState::ALL, first, MAX_LISTED);
+    let retries = numbers.iter().map(|job| (*job, state.jobs().retries(*job).clone()));
+    let retries = retries.filter(|(_, retries)| *retries != Retries::NONE).collect();
     let jobs = numbers.into_iter().filter_map(|number| {
         let job = state.jobs().get(number)?;
         Some(describe(state, number, job, lending.state_of(number, job), now))
     });
-    JobPage { jobs: jobs.collect(), end: state.jobs().end() }
+    JobPage { jobs: jobs.collect(), end: state.jobs().end(), retries }
 }
 
 async fn excerpt(leader: Arc<Leader>, queue: &Namespace, id: JobId) -> Option<Answer> {
@@ -123,12 +151,12 @@ pub(super) fn queue_status(
         name: queue.name.clone(),
         jobs: agenda.queues.entry(number).or_default().counts(state, number),
         is_paused: queue.is_paused,
-        attempts: Some(queue.settings.retry_policy().attempts),
+        attempts: Some(queue.settings.retry_policy(&Retries::NONE).attempts),
         fault: None,
         is_closed: false,
         is_paused_everywhere: queue.is_paused,
         is_replicated: true,
-        limits: state.throttle(number).limits.to_string(),
+        limits: state.describe_limits(number),
         schedules: state.schedules_of(number).count(),
     })
 }
@@ -146,7 +174,7 @@ pub(crate) fn describe(
     QueueJob {
         id: job.id(),
         state: shown,
-        attempts: u32::from(job.attempts) + u32::from(shown == JobState::Running),
+        attempts: state.jobs().attempts(number, job) + u32::from(shown == JobState::Running),
         pushed_at: UNIX_EPOCH + Duration::from_secs(job.pushed_at.into()),
         due_in: Duration::from_millis(due_in),
         reason: job.reason().map(String::from),

@@ -3,7 +3,10 @@
 use std::{cmp::Reverse, collections::BTreeMap, io};
 
 use dchan_core::QueueLeaderMetrics;
-use dchan_report::report::{QueueReport, SeenQueue};
+use dchan_report::{
+    SingletonRow,
+    report::{QueueReport, SeenQueue},
+};
 
 use super::{Leader, agenda::Agenda, dispatch::running_rows, lending::Lending, queries::describe};
 use crate::{
@@ -24,6 +27,17 @@ impl Leader {
     /// Returns why pushes are refused, if the disks are too full.
     pub(crate) fn lack_of_room(&self) -> Option<String> {
         self.term.lack_of_room()
+    }
+
+    pub(crate) fn singletons(&self) -> Vec<SingletonRow> {
+        self.group.read(|state| {
+            state
+                .singletons()
+                .holders
+                .iter()
+                .map(|(name, holder)| SingletonRow::new(name, &holder.node, holder.token))
+                .collect()
+        })
     }
 
     pub(crate) fn queue_names(&self) -> Vec<String> {

@@ -42,13 +42,20 @@ pub(super) struct Choice {
 type Line<I> = (GroupKey, Peekable<I>);
 
 impl Turns<'_> {
-    /// Returns the next jobs. The choice ends with the first job for which `is_last` returns true.
-    pub(super) fn choose(self, mut is_last: impl FnMut(JobNumber) -> bool) -> Choice {
+    /// Returns the next jobs, and of each group at most its `allowance`.
+    /// The choice ends with the first job for which `is_last` returns true.
+    pub(super) fn choose(
+        self,
+        allowance: impl Fn(GroupKey) -> usize,
+        mut is_last: impl FnMut(JobNumber) -> bool,
+    ) -> Choice {
         let mut choice = Choice::default();
         // For each priority, the groups that have had a turn, and whose next job has that priority.
         let mut lines: [VecDeque<Line<_>>; 3] = Default::default();
         for priority in Priority::ALL {
-            let line = |group| (group, self.ready.jobs(self.queue, group).peekable());
+            let line = |group| {
+                (group, self.ready.jobs(self.queue, group).take(allowance(group)).peekable())
+            };
             let mut first_round =
                 self.groups(priority).map(line).chain(take(&mut lines[priority as usize]));
             loop {

@@ -77,7 +77,7 @@ impl Model {
     fn choose(&self, window: usize, last: GroupKey) -> Vec<Turn> {
         let turns =
             Turns { ready: &self.ready, queue: 0, held: &Held::default(), window, last: [last; 3] };
-        turns.choose(|_| false).turns
+        turns.choose(|_| usize::MAX, |_| false).turns
     }
 }
 

@@ -1,6 +1,6 @@
 //! Applies one entry to the state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::Blobs;
@@ -12,15 +12,21 @@ use super::{
 use crate::{
     JobStatus,
     entry::{
-        Arrival, BatchId, Cursor, Entry, JobNumber, LastTick, Millis, NewJob, Op, Origin, Outcome,
-        PushOptions, Recurring, Return, Settings, Step, Tick,
+        Arrival, BatchId, Cursor, Entry, Format, JobNumber, LastTick, Millis, NewJob, Op, Origin,
+        Outcome, PushOptions, Recurring, Return, Settings, Step, Tick,
     },
-    limits::Limits,
+    limits::{Limits, Rate},
 };
 
 pub(crate) const MAX_QUEUES: usize = 10_000;
 /// The number of outcomes that all queues together keep.
 pub(super) const MAX_OUTCOMES: usize = 1 << 17;
+/// The same for the jobs that were cancelled with their groups.
+const MAX_SWEPT_OUTCOMES: usize = 1 << 15;
+
+/// The number of dead jobs that one entry removes.
+pub(super) const MAX_SWEPT: usize = 4096;
+
 /// The number of delays and outcomes that can expire in one entry, so that none holds the state's lock for long.
 const MAX_EXPIRIES: usize = 10_000;
 /// How long the receipt of a push stays that a keeper has passed on. The pusher has given up its retries by then.
@@ -40,6 +46,8 @@ pub(crate) struct Applied {
     pub(crate) changed: BTreeMap<QueueNumber, Tally>,
     /// The schedules that were added, changed or removed, or have ticked.
     pub(crate) schedules: Vec<ScheduleKey>,
+    /// The singletons that have a new holder.
+    pub(crate) granted: Vec<Box<str>>,
 }
 
 /// Counts what has happened to the jobs of a queue.
@@ -69,6 +77,7 @@ pub(super) fn apply(
     now: Millis,
     blobs: &mut dyn Blobs,
 ) -> Applied {
+    state.format = state.format.max(entry.format);
     state.now = state.now.max(now);
     state.entries = state.entries.saturating_add(1);
     let applied = Applied { entries: state.entries, ..Applied::default() };
@@ -76,6 +85,7 @@ pub(super) fn apply(
     for op in entry.ops {
         applier.apply(op);
     }
+    applier.sweep();
     applier.expire();
     applier.applied
 }
@@ -93,6 +103,12 @@ impl Applier<'_> {
             Op::Done(job) => _ = self.finish(job, End::Done),
             Op::Back(job, how) => self.take_back(job, how),
             Op::Tick(tick) => self.tick(tick),
+            Op::Grant { name, holder, epoch } => {
+                if self.state.singletons.grant(name.clone(), holder, epoch) {
+                    self.applied.granted.push(name);
+                }
+            }
+            Op::Revoke { name, offer } => self.state.singletons.revoke(&name, offer),
         }
     }
 
@@ -123,6 +139,16 @@ impl Applier<'_> {
                 }
                 outcome
             }
+            Step::PushWithRetries { queue, job, options, retries, payload, lend, held } => {
+                let outcome =
+                    self.step(Step::PushWith { queue, job, options, payload, lend, held });
+                if outcome == Outcome::Added {
+                    let newest = self.state.jobs.end() - 1;
+                    self.state.jobs.update_retries(newest, |it| *it = *retries);
+                }
+                outcome
+            }
+            Step::CancelGroup { queue, group, held } => self.cancel_group(&queue, &group, held),
             Step::SetPaused(name, is_paused) => self.set_paused(&name, is_paused),
             Step::Resume(name) => self.resume(&name),
             Step::Retry(jobs, rest) => change_each(jobs, rest, |job| self.retry(job)),
@@ -141,7 +167,10 @@ impl Applier<'_> {
             Step::Cancel { queue, id, running } => {
                 Outcome::Status(self.cancel(&queue, id, running))
             }
-            Step::Limit(name, limits, clears) => self.limit(name, limits, clears),
+            Step::Limit(name, limits, clears) => self.limit(name, limits, clears, None),
+            Step::LimitWithGroupRate(name, limits, clears, rate) => {
+                self.limit(name, limits, clears, Some(rate))
+            }
             Step::Schedule(queue, name, recurring) => self.declare(queue, name, recurring),
             Step::Unschedule(queue, name) => match self.state.number_of(&queue) {
                 Some(queue) => {
@@ -206,11 +235,21 @@ impl Applier<'_> {
         Outcome::OK
     }
 
-    fn limit(&mut self, name: Namespace, limits: Limits, clears: bool) -> Outcome {
+    fn limit(
+        &mut self,
+        name: Namespace,
+        limits: Limits,
+        clears: bool,
+        group_rate: Option<Rate>,
+    ) -> Outcome {
         let Some(queue) = self.open(name) else { return Outcome::TooManyQueues };
         let mut throttle = self.state.throttles.remove(&queue).unwrap_or_default();
         if clears {
             throttle.limits = Limits::default();
+            self.state.group_rates.rates.remove(&queue);
+        }
+        if let Some(rate) = group_rate.filter(|rate| rate.check("rate_per_group").is_ok()) {
+            self.state.group_rates.rates.insert(queue, rate);
         }
         throttle.limits.set(limits.check().map(|()| limits).unwrap_or_default());
         if throttle.limits != Limits::default() {
@@ -223,7 +262,7 @@ impl Applier<'_> {
 
     fn delete(&mut self, name: &Namespace) -> Outcome {
         let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
-        if Phase::ALL.into_iter().any(|phase| self.state.jobs.count(number, phase) > 0) {
+        if self.state.jobs.total(number) > 0 || self.state.jobs.tombstones().has_queue(number) {
             return Outcome::HasJobs;
         }
         // A later queue of this name can inherit a pause again.
@@ -233,6 +272,7 @@ impl Applier<'_> {
         self.state.queues.remove(&number);
         self.state.jobs.forget_queue(number);
         self.state.throttles.remove(&number);
+        self.state.group_rates.rates.remove(&number);
         let schedules: Vec<_> =
             self.state.schedules_of(number).map(|(key, _)| key.clone()).collect();
         for key in schedules {
@@ -269,6 +309,7 @@ impl Applier<'_> {
     /// Adds the job of a tick, unless that of an earlier one is in its way. A failed job is in nobody's way.
     fn tick(&mut self, Tick { queue, name, after, last, id, payload }: Tick) {
         let key = ScheduleKey { queue, name };
+        self.sweep_ahead(queue, id, None);
         let State { schedules, jobs, .. } = &mut *self.state;
         self.applied.schedules.push(key.clone());
         let Some(schedule) = schedules.get_mut(&key).filter(|it| it.last == after) else { return };
@@ -301,6 +342,7 @@ impl Applier<'_> {
         held: Option<JobNumber>,
     ) -> Outcome {
         let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
+        self.sweep_ahead(queue, new.id, new.unique.as_deref());
         let arrival = new.arrival.take();
         let refusal = arrival.as_deref().and_then(|arrival| self.check_arrival(queue, arrival));
         if let Some(outcome) =
@@ -448,6 +490,44 @@ impl Applier<'_> {
         }
     }
 
+    fn cancel_group(&mut self, queue: &Namespace, group: &str, held: Vec<JobNumber>) -> Outcome {
+        let Some(queue) = self.state.number_of(queue) else { return Outcome::NoQueue };
+        let idle: BTreeSet<_> = self.applied.lent.iter().map(|(_, job)| *job).chain(held).collect();
+        let mut cancelled = 0;
+        for number in Vec::from_iter(self.state.jobs.of_group(queue, group, Phase::Lent, 0)) {
+            cancelled += usize::from(!self.state.jobs.options(number).is_cancelled);
+            if idle.contains(&number) {
+                self.finish(number, End::Cancelled);
+            } else {
+                self.state.jobs.update(number, |_, options| options.is_cancelled = true);
+                // A later push with its key is a new job.
+                self.state.jobs.drop_key(number);
+            }
+        }
+        let jobs = &mut self.state.jobs;
+        let before = jobs.total(queue);
+        // Unlike `Jobs::end`, this is the same on a member that has loaded a checkpoint.
+        let end = jobs.last_of(queue).map_or(0, |last| last.saturating_add(1));
+        jobs.bury(queue, group, end);
+        cancelled += before.saturating_sub(jobs.total(queue));
+        self.mark_changed(queue);
+        Outcome::Changed { jobs: cancelled.try_into().unwrap_or(u32::MAX), rest: None }
+    }
+
+    /// Removes the next dead jobs.
+    fn sweep(&mut self) {
+        for number in Vec::from_iter(self.state.jobs.dead().take(MAX_SWEPT)) {
+            self.finish(number, End::Cancelled);
+        }
+    }
+
+    /// Removes the dead jobs that are in the way of a new one with this id and key.
+    fn sweep_ahead(&mut self, queue: QueueNumber, id: JobId, key: Option<&str>) {
+        for number in self.state.jobs.dead_with(queue, id, key) {
+            self.finish(number, End::Cancelled);
+        }
+    }
+
     fn lend(&mut self, number: JobNumber, is_counted: bool) {
         let Some(queue) = self.queue_if(number, &[Phase::Waiting]) else { return };
         self.mark_changed(queue);
@@ -466,10 +546,19 @@ impl Applier<'_> {
             return;
         }
         self.on_settled(queue);
+        if how != Return::Unbegun {
+            self.charge_group(number);
+        }
+        let is_attempt = matches!(how, Return::Retry { .. } | Return::Fail { .. });
+        let is_saturated = self.state.jobs.get(number).is_some_and(|job| job.attempts == u8::MAX);
+        if is_attempt && is_saturated && self.state.format >= Format::Two {
+            self.state
+                .jobs
+                .update_retries(number, |it| it.overflow = it.overflow.saturating_add(1));
+        }
         let now = self.state.now;
         let tally = self.tally(queue);
-        tally.attempts_failed +=
-            u64::from(matches!(how, Return::Retry { .. } | Return::Fail { .. }));
+        tally.attempts_failed += u64::from(is_attempt);
         tally.failed += u64::from(matches!(how, Return::Fail { .. }));
         let end_attempt = |job: &mut Job, reason| {
             job.attempts = job.attempts.saturating_add(1);
@@ -515,6 +604,16 @@ impl Applier<'_> {
         }
     }
 
+    /// Does the same for the group of a job that is lent, and may have begun.
+    fn charge_group(&mut self, number: JobNumber) {
+        if !self.state.group_rates.rates.is_empty()
+            && let Some(queue) = self.queue_if(number, &[Phase::Lent])
+        {
+            let group = self.state.jobs.options(number).group_key();
+            self.state.group_rates.on_loan_ended(queue, group, self.state.now);
+        }
+    }
+
     fn retry(&mut self, number: JobNumber) -> bool {
         let now = self.state.now;
         let Some(queue) = self.queue_if(number, &[Phase::Failed, Phase::Delayed]) else {
@@ -528,16 +627,26 @@ impl Applier<'_> {
             job.set_reason(None);
             schedule(job, now, 0);
         });
+        self.state.jobs.update_retries(number, |it| it.overflow = 0);
         true
     }
 
     /// Removes a job in any phase, as a worker that was considered lost can still complete it.
     fn finish(&mut self, number: JobNumber, end: End) -> bool {
+        self.charge_group(number);
+        let is_dead = self.state.jobs.is_dead(number);
+        let end = if is_dead { End::Cancelled } else { end };
         let state = &mut *self.state;
         let Some(job) = state.jobs.remove(number) else { return false };
         job.blobs(number).for_each(|blob| self.blobs.release(blob));
         let keep = state.queues.get(&job.queue).map_or(0, |queue| queue.settings.keep_outcomes());
-        state.outcomes.insert((job.queue, job.id), end, state.now.saturating_add(keep));
+        let (history, other) = if is_dead {
+            (&mut state.swept, &mut state.outcomes)
+        } else {
+            (&mut state.outcomes, &mut state.swept)
+        };
+        other.remove((job.queue, job.id));
+        history.insert((job.queue, job.id), end, state.now.saturating_add(keep));
         if let Some(details) = job.details.filter(|details| details.remember > 0) {
             let until = state.now.saturating_add(details.remember).saturating_add(1);
             state.remembered.insert((job.queue, job.id), end, until);
@@ -571,8 +680,11 @@ impl Applier<'_> {
             };
             if let Some(queue) = self.queue_if(number, &[Phase::Delayed]) {
                 self.mark_changed(queue);
+                self.state.jobs.update(number, |job, _| job.phase = Phase::Waiting);
+            } else {
+                // It is dead.
+                self.finish(number, End::Cancelled);
             }
-            self.state.jobs.update(number, |job, _| job.phase = Phase::Waiting);
         }
         while let Some((_, upload)) = self.state.uploads.first_due().filter(|(due, _)| *due <= now)
         {
@@ -580,12 +692,18 @@ impl Applier<'_> {
         }
         self.state.outcomes.prune(now, MAX_EXPIRIES, MAX_OUTCOMES);
         self.state.remembered.prune(now, MAX_EXPIRIES, usize::MAX);
+        self.state.swept.prune(now, MAX_EXPIRIES, MAX_SWEPT_OUTCOMES);
+        self.state.group_rates.prune(now, MAX_EXPIRIES);
         self.state.receipts.prune(now, MAX_EXPIRIES);
     }
 
-    /// Returns the queue of a job that is in one of these phases.
+    /// Returns the queue of a job that is in one of these phases, and not dead.
     fn queue_if(&self, number: JobNumber, phases: &[Phase]) -> Option<QueueNumber> {
-        self.state.jobs.get(number).filter(|job| phases.contains(&job.phase)).map(|job| job.queue)
+        self.state
+            .jobs
+            .get(number)
+            .filter(|job| phases.contains(&job.phase) && !self.state.jobs.is_dead(number))
+            .map(|job| job.queue)
     }
 
     fn mark_changed(&mut self, queue: QueueNumber) {

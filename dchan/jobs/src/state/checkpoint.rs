@@ -5,6 +5,8 @@
 //!
 //! If there are limits, schedules or jobs with options, the first frame is [`EXTENDED`] instead. Lists of the limits and
 //! of the schedules then precede that of the jobs, in which each job is followed by its options, if it has any.
+//!
+//! Format 2 always has those parts, and ends with what [`freeze_additions`] writes.
 
 use std::io::{self, Read, Write};
 
@@ -12,10 +14,10 @@ use dchan_raft::internal::Frozen;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Job, Options, Queue, QueueNumber, State, Throttle};
-use crate::entry::{FORMAT, Millis, check_format};
+use crate::entry::{Format, Millis};
 
 /// Marks a checkpoint of format 1 that has the optional parts.
-const EXTENDED: u32 = 0x100 | FORMAT;
+const EXTENDED: u32 = 0x101;
 
 const ITEMS_PER_FRAME: usize = 256;
 /// Exceeds the size of so many items of any list.
@@ -43,9 +45,13 @@ pub(super) fn freeze(state: &State) -> Frozen {
     let throttles = state.throttles.clone();
     let schedules = state.schedules.clone();
     let options = state.jobs.all_options().clone();
-    let is_extended = !(throttles.is_empty() && schedules.is_empty() && options.is_empty());
+    let additions = (state.format >= Format::Two).then(|| freeze_additions(state));
+    let is_extended = additions.is_some()
+        || !(throttles.is_empty() && schedules.is_empty() && options.is_empty());
+    let mark =
+        if is_extended && state.format == Format::One { EXTENDED } else { state.format as u32 };
     Box::new(move |to| {
-        write_frame(to, if is_extended { &EXTENDED } else { &FORMAT })?;
+        write_frame(to, &mark)?;
         write_frame(to, &head)?;
         write_list(to, queues.iter())?;
         if is_extended {
@@ -59,21 +65,46 @@ pub(super) fn freeze(state: &State) -> Frozen {
         write_list(to, remembered.iter())?;
         write_list(to, sessions.iter())?;
         write_list(to, uploads.by_id.iter())?;
-        write_list(to, receipts.iter())
+        write_list(to, receipts.iter())?;
+        additions.map_or(Ok(()), |write| write(to))
+    })
+}
+
+/// Takes a copy of what format 2 adds to the state.
+fn freeze_additions(state: &State) -> Frozen {
+    let retries = state.jobs.all_retries().clone();
+    let tombstones: Vec<_> = state
+        .jobs
+        .tombstones()
+        .iter()
+        .map(|(queue, group, end)| (queue, group.to_owned(), end))
+        .collect();
+    let swept = state.swept.ends().clone();
+    let rates = state.group_rates.rates.clone();
+    let recent = state.group_rates.recent().clone();
+    let singletons = state.singletons.clone();
+    Box::new(move |to| {
+        write_list(to, retries.iter())?;
+        write_list(to, tombstones.iter())?;
+        write_list(to, swept.iter())?;
+        write_list(to, rates.iter())?;
+        write_list(to, recent.iter())?;
+        write_frame(to, &singletons)
     })
 }
 
 pub(super) fn load(from: &mut dyn Read) -> io::Result<State> {
-    let format = read_frame(from)?;
-    check_format(if format == EXTENDED { FORMAT } else { format })?;
+    let mark = read_frame(from)?;
+    let format = if mark == EXTENDED { Format::One } else { Format::from_number(mark)? };
+    let is_extended = mark != Format::One as u32;
     let Head { now, entries, next_queue, evicted_until } = read_frame(from)?;
-    let mut state = State { now, entries, next_queue, ..State::default() };
+    let mut state = State { format, now, entries, next_queue, ..State::default() };
     state.sessions.evicted_until = evicted_until;
     read_list(from, |(number, queue): (QueueNumber, Queue)| {
         state.names.insert(queue.name.clone(), number);
         state.queues.insert(number, queue);
     })?;
-    if format == EXTENDED {
+    if is_extended {
         read_list(from, |(queue, throttle): (QueueNumber, Throttle)| {
             state.jobs.set_group_limit(queue, throttle.limits.per_group);
             state.throttles.insert(queue, throttle);
@@ -87,16 +118,34 @@ pub(super) fn load(from: &mut dyn Read) -> io::Result<State> {
             state.jobs.insert(number, job, options.unwrap_or_default());
         }
     };
-    match format {
-        EXTENDED => read_list(from, add)?,
-        _ => read_list(from, |(number, job)| add((number, job, None)))?,
+    match is_extended {
+        true => read_list(from, add)?,
+        false => read_list(from, |(number, job)| add((number, job, None)))?,
     }
     read_list(from, |((until, key), end)| state.outcomes.insert(key, end, until))?;
     read_list(from, |((until, key), end)| state.remembered.insert(key, end, until))?;
     read_list(from, |(id, session)| state.sessions.insert(id, session))?;
     read_list(from, |(id, parts)| _ = state.uploads.by_id.insert(id, parts))?;
     read_list(from, |(job, receipt)| state.receipts.insert(job, receipt))?;
+    if format >= Format::Two {
+        load_additions(&mut state, from)?;
+    }
     is_consistent.then_some(state).ok_or_else(malformed)
+}
+
+fn load_additions(state: &mut State, from: &mut dyn Read) -> io::Result<()> {
+    read_list(from, |(job, retries)| state.jobs.update_retries(job, |it| *it = retries))?;
+    read_list(from, |(queue, group, end): (_, String, _)| state.jobs.bury(queue, &group, end))?;
+    read_list(from, |((until, key), end)| state.swept.insert(key, end, until))?;
+    read_list(from, |(queue, rate)| _ = state.group_rates.rates.insert(queue, rate))?;
+    read_list(from, |(key, last)| state.group_rates.insert(key, last))?;
+    state.singletons = read_frame(from)?;
+    state
+        .group_rates
+        .rates
+        .values()
+        .try_for_each(|rate| rate.check("rate_per_group"))
+        .map_err(io::Error::other)
 }
 
 fn write_list<T: Serialize>(

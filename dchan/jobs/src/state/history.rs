@@ -54,6 +54,14 @@ impl History {
         self.ends.insert((until, key), end);
     }
 
+    pub(super) fn remove(&mut self, key: Key) {
+        if !self.expiries.is_empty()
+            && let Some(until) = self.expiries.remove(&key)
+        {
+            self.ends.remove(&(until, key));
+        }
+    }
+
     /// Forgets the ends that have expired, but at most `effort` of them. Then forgets those that would expire first,
     /// until at most `most` are left.
     pub(super) fn prune(&mut self, now: Millis, mut effort: usize, most: usize) {

@@ -14,12 +14,14 @@ use super::{
     id_index::IdIndex,
     number_set::NumberSet,
     ready::{GroupKey, Ready, Standing, group_key},
+    tombstones::{Tombstone, Tombstones},
     waits::Waits,
 };
 use crate::{
     JobState, Priority,
     entry::{JobNumber, Millis},
     mix::mix,
+    retry::Retries,
 };
 
 /// An unfinished job, without its content.
@@ -33,8 +35,8 @@ pub(crate) struct Job {
     pub(crate) phase: Phase,
     /// When a delayed job is due, when a failed one has failed, and otherwise when it became ready.
     pub(crate) time: Millis,
-    /// The number of attempts that have ended.
-    pub(crate) attempts: u8,
+    /// The number of attempts that have ended, up to 255. [`Jobs::attempts`] has the whole number.
+    pub(super) attempts: u8,
     /// How often new leaders have found the job at no worker, since its last attempt.
     pub(crate) misses: u8,
     /// Whether the present loan counts as an attempt even if the job is missing afterwards.
@@ -85,11 +87,13 @@ static NO_OPTIONS: Options = Options {
     is_cancelled: false,
 };
 
-/// The unfinished jobs. Checkpoints contain only the two tables, from which the indexes are rebuilt.
+/// The unfinished jobs. Checkpoints contain only the three tables and the tombstones, from which the indexes are rebuilt.
 #[derive(Default)]
 pub(crate) struct Jobs {
     table: SeqMap<Job>,
     options: SeqMap<Options>,
+    retries: SeqMap<Retries>,
+    tombstones: Tombstones,
     /// Exceeds the numbers of all jobs in the table.
     end: JobNumber,
     ids: IdIndex,
@@ -165,6 +169,11 @@ impl Job {
         self.details.as_ref()?.reason.as_deref()
     }
 
+    /// Returns whether a worker may ever have had the job.
+    pub(crate) fn was_lent(&self) -> bool {
+        self.loans > 0
+    }
+
     /// Returns whether the content takes several blobs.
     pub(crate) fn has_parts(&self) -> bool {
         self.details.as_ref().is_some_and(|details| !details.parts.is_empty())
@@ -197,6 +206,33 @@ impl Jobs {
         self.options.get(number).unwrap_or(&NO_OPTIONS)
     }
 
+    pub(crate) fn retries(&self, number: JobNumber) -> &Retries {
+        self.retries.get(number).unwrap_or(&Retries::NONE)
+    }
+
+    /// Returns the number of a job's attempts that have ended. The next one is never number `u32::MAX`, so a job with that
+    /// limit is retried for ever.
+    pub(crate) fn attempts(&self, number: JobNumber, job: &Job) -> u32 {
+        self.retries(number).overflow.saturating_add(job.attempts.into()).min(u32::MAX - 2)
+    }
+
+    /// Returns whether a job is under the [tombstone](super::tombstones) of its group.
+    pub(super) fn is_dead(&self, number: JobNumber) -> bool {
+        if self.tombstones.is_empty() {
+            return false;
+        }
+        let both = self.get(number).zip(self.options(number).group.as_deref());
+        both.is_some_and(|(job, group)| number < self.tombstones.end(job.queue, group, job.phase))
+    }
+
+    pub(super) fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
+    }
+
+    pub(super) fn ready_mut(&mut self) -> &mut Ready {
+        &mut self.ready
+    }
+
     pub(crate) fn ready(&self) -> &Ready {
         &self.ready
     }
@@ -212,6 +248,25 @@ impl Jobs {
     }
 
     pub(crate) fn by_id(&self, queue: QueueNumber, id: JobId) -> Option<(JobNumber, &Job)> {
+        self.stored_by_id(queue, id).filter(|(number, _)| !self.is_dead(*number))
+    }
+
+    /// Returns the dead jobs that have this id or this key.
+    pub(super) fn dead_with(
+        &self,
+        queue: QueueNumber,
+        id: JobId,
+        key: Option<&str>,
+    ) -> Vec<JobNumber> {
+        if !self.tombstones.has_queue(queue) {
+            return Vec::new();
+        }
+        let by_id = self.stored_by_id(queue, id).map(|(number, _)| number);
+        let by_key = key.and_then(|key| self.keys.get(&(queue, key.into())).copied());
+        by_id.into_iter().chain(by_key).filter(|number| self.is_dead(*number)).collect()
+    }
+
+    fn stored_by_id(&self, queue: QueueNumber, id: JobId) -> Option<(JobNumber, &Job)> {
         let key = (queue, id.0.to_le_bytes());
         let numbers = self.ids.candidates(key).flat_map(|low| self.numbers_ending_in(low));
         let mut jobs = numbers.filter_map(|number| Some((number, self.get(number)?)));
@@ -227,7 +282,8 @@ impl Jobs {
     }
 
     pub(crate) fn by_key(&self, queue: QueueNumber, key: &str) -> Option<(JobNumber, &Job)> {
-        let number = *self.keys.get(&(queue, key.into()))?;
+        let number =
+            *self.keys.get(&(queue, key.into())).filter(|number| !self.is_dead(**number))?;
         Some((number, self.get(number)?))
     }
 
@@ -238,11 +294,75 @@ impl Jobs {
         phase: Phase,
         first: JobNumber,
     ) -> impl DoubleEndedIterator<Item = JobNumber> {
-        self.phases.get(&(queue, phase)).into_iter().flat_map(move |all| all.iter_from(first))
+        let all = self.phases.get(&(queue, phase)).filter(|_| self.count(queue, phase) > 0);
+        all.into_iter()
+            .flat_map(move |all| all.iter_from(first))
+            .filter(|number| !self.is_dead(*number))
+    }
+
+    /// Like [`in_phase`](Self::in_phase), for one group. It looks at no other job.
+    pub(crate) fn of_group(
+        &self,
+        queue: QueueNumber,
+        group: &str,
+        phase: Phase,
+        first: JobNumber,
+    ) -> impl Iterator<Item = JobNumber> {
+        self.stored_of_group(
+            queue,
+            group,
+            phase,
+            first.max(self.tombstones.end(queue, group, phase)),
+        )
+    }
+
+    fn stored_of_group(
+        &self,
+        queue: QueueNumber,
+        group: &str,
+        phase: Phase,
+        first: JobNumber,
+    ) -> impl Iterator<Item = JobNumber> {
+        let with_key = self.ready.of_group(queue, group_key(Some(group)), phase, first);
+        with_key.filter(move |number| self.options(*number).group.as_deref() == Some(group))
+    }
+
+    /// Iterates over the jobs of a group that a tombstone with this end covers.
+    fn covered(
+        &self,
+        queue: QueueNumber,
+        group: &str,
+        phase: Phase,
+        end: JobNumber,
+    ) -> impl Iterator<Item = JobNumber> {
+        self.stored_of_group(queue, group, phase, 0)
+            .take_while(move |number| *number < end && phase != Phase::Lent)
+    }
+
+    /// Iterates over the dead jobs, in the order in which they are swept.
+    pub(super) fn dead(&self) -> impl Iterator<Item = JobNumber> {
+        self.tombstones.iter().flat_map(move |(queue, group, end)| {
+            Phase::ALL.into_iter().flat_map(move |phase| self.covered(queue, group, phase, end))
+        })
     }
 
     pub(crate) fn count(&self, queue: QueueNumber, phase: Phase) -> usize {
-        self.phases.get(&(queue, phase)).map_or(0, NumberSet::len)
+        self.phases
+            .get(&(queue, phase))
+            .map_or(0, NumberSet::len)
+            .saturating_sub(self.tombstones.dead(queue, phase))
+    }
+
+    pub(super) fn total(&self, queue: QueueNumber) -> usize {
+        Phase::ALL.into_iter().map(|phase| self.count(queue, phase)).sum()
+    }
+
+    /// Returns the newest job of a queue, even if it is dead.
+    pub(super) fn last_of(&self, queue: QueueNumber) -> Option<JobNumber> {
+        Phase::ALL
+            .into_iter()
+            .filter_map(|phase| self.phases.get(&(queue, phase))?.iter_from(0).next_back())
+            .max()
     }
 
     /// Returns a number that exceeds those of all jobs.
@@ -262,6 +382,10 @@ impl Jobs {
 
     pub(super) fn all_options(&self) -> &SeqMap<Options> {
         &self.options
+    }
+
+    pub(super) fn all_retries(&self) -> &SeqMap<Retries> {
+        &self.retries
     }
 
     pub(super) fn table(&self) -> &SeqMap<Job> {
@@ -303,6 +427,22 @@ impl Jobs {
         self.reindex(queue, group, number, Some(before), Some(after));
     }
 
+    pub(super) fn update_retries(&mut self, number: JobNumber, change: impl FnOnce(&mut Retries)) {
+        let mut retries = self.retries.remove(number).unwrap_or_default();
+        change(&mut retries);
+        if retries != Retries::NONE {
+            self.retries.insert(number, retries);
+        }
+    }
+
+    /// Puts a tombstone on the jobs of a group whose numbers are below `end`.
+    pub(super) fn bury(&mut self, queue: QueueNumber, group: &str, end: JobNumber) {
+        let dead = Phase::ALL.map(|phase| self.covered(queue, group, phase, end).count());
+        if dead != [0; 4] && self.tombstones.insert(queue, group, Tombstone { end, dead }) {
+            self.ready.set_swept(queue, group_key(Some(group)), true);
+        }
+    }
+
     /// Frees the unique key of a job, which stays in its queue.
     pub(super) fn drop_key(&mut self, number: JobNumber) {
         let Some(job) = self.table.get_mut(number) else { return };
@@ -320,6 +460,12 @@ impl Jobs {
             self.keys.remove(&(job.queue, key.into()));
         }
         self.ids.remove((job.queue, job.id), number);
+        self.retries.remove(number);
+        if let Some(group) = &options.group
+            && self.tombstones.on_removed(job.queue, group, job.phase, number)
+        {
+            self.ready.set_swept(job.queue, options.group_key(), false);
+        }
         Some(job)
     }
 

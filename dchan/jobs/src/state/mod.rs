@@ -5,6 +5,9 @@
 
 mod apply;
 mod checkpoint;
+#[cfg(test)]
+mod format_2_tests;
+mod group_rates;
 mod history;
 mod id_index;
 mod jobs;
@@ -17,20 +20,25 @@ mod recorded_log_tests;
 mod recorded_tests;
 mod schedules;
 mod sessions;
+mod singletons;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod uploads;
 mod waits;
 
 use std::{collections::BTreeMap, io, ops::Bound, time::Duration};
 
-use dchan_core::{JobId, Namespace};
+use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
 use dchan_raft::internal::{Blobs, Frozen, StateMachine};
 use serde::{Deserialize, Serialize};
 
-use self::{history::History, receipts::Receipts, sessions::Sessions, uploads::Uploads};
+use self::{
+    group_rates::GroupRates, history::History, receipts::Receipts, sessions::Sessions,
+    uploads::Uploads,
+};
 use crate::{
-    entry::{BatchId, Entry, FORMAT, Millis, Settings},
+    entry::{BatchId, Entry, Format, JobNumber, Millis, Settings},
     limits::Limits,
 };
 
@@ -43,6 +51,7 @@ pub(crate) use self::{
     ready::{GroupKey, Ready, UNGROUPED, group_key},
     schedules::{MAX_SCHEDULES, Schedule, ScheduleKey, Schedules},
     sessions::Verdict,
+    singletons::{MAX_SINGLETONS, Singletons},
 };
 
 /// Identifies a queue within the group. The number of a deleted queue is not used again.
@@ -50,6 +59,7 @@ pub(crate) type QueueNumber = u32;
 
 #[derive(Default)]
 pub(crate) struct State {
+    format: Format,
     /// The time of the last entry.
     now: Millis,
     /// The number of entries so far.
@@ -62,12 +72,16 @@ pub(crate) struct State {
     outcomes: History,
     /// How the jobs have ended whose ids stay taken. Like jobs, they are never evicted.
     remembered: History,
+    /// The last jobs that were cancelled with their groups. They must not evict other outcomes.
+    swept: History,
     sessions: Sessions,
     uploads: Uploads,
     receipts: Receipts,
     /// Only for the queues that have limits.
     throttles: BTreeMap<QueueNumber, Throttle>,
     schedules: Schedules,
+    group_rates: GroupRates,
+    singletons: Singletons,
 }
 
 /// The limits of a queue.
@@ -86,6 +100,10 @@ pub(crate) struct Queue {
 }
 
 impl State {
+    pub(crate) fn format(&self) -> Format {
+        self.format
+    }
+
     pub(crate) fn jobs(&self) -> &Jobs {
         &self.jobs
     }
@@ -96,6 +114,51 @@ impl State {
 
     pub(crate) fn throttle(&self, queue: QueueNumber) -> Throttle {
         self.throttles.get(&queue).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn group_rates(&self) -> &GroupRates {
+        &self.group_rates
+    }
+
+    /// Returns the limits of a queue in words.
+    pub(crate) fn describe_limits(&self, queue: QueueNumber) -> String {
+        let others = self.throttle(queue).limits.to_string();
+        match self.group_rates.get(queue) {
+            None => others,
+            Some(rate) if others.is_empty() => format!("{rate} per group"),
+            Some(rate) => format!("{others}, {rate} per group"),
+        }
+    }
+
+    /// Lets the leader pass over a group because of its rate, and returns whether that is a change. Neither entries nor
+    /// checkpoints depend on it.
+    pub(crate) fn set_paced(
+        &mut self,
+        queue: QueueNumber,
+        group: GroupKey,
+        is_paced: bool,
+    ) -> bool {
+        self.jobs.ready_mut().set_paced(queue, group, is_paced)
+    }
+
+    /// Undoes [`set_paced`](Self::set_paced) for all groups of a queue.
+    pub(crate) fn clear_paced(&mut self, queue: QueueNumber) {
+        self.jobs.ready_mut().clear_paced(queue);
+    }
+
+    pub(crate) fn retry_policy(&self, number: JobNumber, job: &Job) -> RetryPolicy {
+        let default = Settings::default();
+        let settings = self.queue(job.queue).map_or(&default, |queue| &queue.settings);
+        settings.retry_policy(self.jobs.retries(number))
+    }
+
+    /// Returns whether the present or next attempt of a job is its last.
+    pub(crate) fn is_last_attempt(&self, number: JobNumber, job: &Job) -> bool {
+        self.jobs.attempts(number, job) + 1 >= self.retry_policy(number, job).attempts
+    }
+
+    pub(crate) fn singletons(&self) -> &Singletons {
+        &self.singletons
     }
 
     pub(crate) fn schedules(&self) -> &Schedules {
@@ -131,11 +194,19 @@ impl State {
 
     /// Returns how the last job with this id has ended, if that is still known at the time `now`.
     pub(crate) fn end_of(&self, queue: QueueNumber, id: JobId, now: Millis) -> Option<End> {
-        self.remembered.get(queue, id, now).or_else(|| self.outcomes.get(queue, id, now))
+        if !self.jobs.dead_with(queue, id, None).is_empty() {
+            return Some(End::Cancelled);
+        }
+        [&self.remembered, &self.outcomes, &self.swept]
+            .into_iter()
+            .find_map(|it| it.get(queue, id, now))
     }
 
     /// Returns the time from which an entry would change the state, even an empty one.
     pub(crate) fn next_due(&self) -> Option<Millis> {
+        if !self.jobs.tombstones().is_empty() {
+            return Some(self.now);
+        }
         let all = [self.jobs.first_due(), self.jobs.first_expiry(), self.uploads.first_due()];
         all.into_iter().flatten().map(|(due, _)| due).min()
     }
@@ -147,9 +218,13 @@ impl State {
 }
 
 impl StateMachine for State {
-    const VERSION: u32 = FORMAT;
+    const VERSION: u32 = Format::LATEST as u32;
 
     type Output = Applied;
+
+    fn version(&self) -> u32 {
+        self.format as u32
+    }
 
     fn apply(
         &mut self,

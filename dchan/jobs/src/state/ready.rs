@@ -5,14 +5,15 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::{DefaultHasher, Hasher},
     ops::Bound::{Excluded, Included},
 };
+
+use siphasher::sip::SipHasher13;
 
 use super::{Phase, QueueNumber, number_set::NumberSet};
 use crate::{Priority, entry::JobNumber};
 
-/// The hash of a group's name. Groups take turns in the order of their keys.
+/// The hash of a group's name. Groups take turns in the order of their keys. The hash is part of format 2.
 pub(crate) type GroupKey = u64;
 
 /// The jobs without a group take turns like one group, which has no limit.
@@ -79,14 +80,16 @@ pub(crate) struct Ready {
     sizes: BTreeMap<(QueueNumber, GroupKey), usize>,
     /// How many jobs of one group may be lent at a time.
     limits: BTreeMap<QueueNumber, u32>,
+    /// The jobs of groups that are no members: the failed ones, and those that are delayed and have not begun.
+    dormant: BTreeSet<(QueueNumber, GroupKey, Phase, JobNumber)>,
+    /// The groups that get no loans because they have dead jobs, with the number of such names that have this key.
+    swept: BTreeMap<(QueueNumber, GroupKey), usize>,
+    /// The groups that get no loans because of their rate. Only the leader sets these.
+    paced: BTreeSet<(QueueNumber, GroupKey)>,
 }
 
 pub(crate) fn group_key(name: Option<&str>) -> GroupKey {
-    name.map_or(UNGROUPED, |name| {
-        let mut hasher = DefaultHasher::new();
-        hasher.write(name.as_bytes());
-        hasher.finish().max(UNGROUPED + 1)
-    })
+    name.map_or(UNGROUPED, |name| SipHasher13::new().hash(name.as_bytes()).max(UNGROUPED + 1))
 }
 
 impl Ready {
@@ -100,7 +103,7 @@ impl Ready {
     /// Returns the highest priority of the waiting jobs of a group, whether or not its limit lets them be lent.
     pub(crate) fn best_of_group(&self, queue: QueueNumber, group: GroupKey) -> Option<Priority> {
         match self.members(queue, group, Role::Waiting(Priority::High)).next()?.role {
-            Role::Waiting(priority) => Some(priority),
+            Role::Waiting(priority) if !self.is_swept(queue, group) => Some(priority),
             _ => None,
         }
     }
@@ -142,6 +145,9 @@ impl Ready {
     ) -> impl Iterator<Item = (Priority, JobNumber)> {
         let waiting = Role::Waiting(Priority::High);
         let (first, most) = match self.limits.get(&queue).map(|limit| *limit as usize) {
+            _ if self.is_swept(queue, group) || self.paced.contains(&(queue, group)) => {
+                (waiting, 0)
+            }
             None => (waiting, usize::MAX),
             // A job that has begun holds up its group until it is over, which keeps the order.
             Some(1) => (Role::Lent, 1),
@@ -154,6 +160,38 @@ impl Ready {
             Role::Resumed(priority) | Role::Waiting(priority) => Some((priority, it.job)),
             Role::Lent | Role::Backoff => None,
         })
+    }
+
+    /// Iterates over the jobs with this group key and phase in ascending order, from the number `first` on.
+    pub(super) fn of_group(
+        &self,
+        queue: QueueNumber,
+        group: GroupKey,
+        phase: Phase,
+        first: JobNumber,
+    ) -> impl Iterator<Item = JobNumber> {
+        let roles = match phase {
+            Phase::Waiting => Priority::ALL.map(Role::Waiting).to_vec(),
+            Phase::Delayed => vec![Role::Backoff],
+            Phase::Lent => vec![Role::Lent],
+            Phase::Failed => Vec::new(),
+        };
+        let dormant = self
+            .dormant
+            .range((queue, group, phase, first)..=(queue, group, phase, JobNumber::MAX));
+        let mut lists: Vec<Box<dyn Iterator<Item = JobNumber>>> =
+            vec![Box::new(dormant.map(|(.., job)| *job))];
+        for role in roles {
+            let member = |job| Member { queue, group, role, job };
+            lists.push(Box::new(
+                self.members.range(member(first)..=member(JobNumber::MAX)).map(|it| it.job),
+            ));
+        }
+        merge(lists)
+    }
+
+    pub(crate) fn is_swept(&self, queue: QueueNumber, group: GroupKey) -> bool {
+        self.swept.contains_key(&(queue, group))
     }
 
     /// Returns a job of the group that is lent, waits, or is between two attempts.
@@ -204,6 +242,13 @@ impl Ready {
         }
         if is_grouped {
             self.update_group(queue, group, job, Roles::of(before), Roles::of(after));
+            let is_dormant = |it: &Standing| Roles::of(Some(*it)).counted.is_none();
+            if let Some(Standing { phase, .. }) = before.filter(is_dormant) {
+                self.dormant.remove(&(queue, group, phase, job));
+            }
+            if let Some(Standing { phase, .. }) = after.filter(is_dormant) {
+                self.dormant.insert((queue, group, phase, job));
+            }
         }
     }
 
@@ -229,6 +274,46 @@ impl Ready {
             }
         }
         self.members.extend(after.all().map(|role| Member { queue, group, role, job }));
+        self.replace_head(queue, group, head);
+    }
+
+    /// Notes that the sweep of a cancelled group begins or has ended.
+    pub(super) fn set_swept(&mut self, queue: QueueNumber, group: GroupKey, is_swept: bool) {
+        let head = self.head(queue, group);
+        let names = self.swept.remove(&(queue, group)).unwrap_or(0);
+        let names = if is_swept { names + 1 } else { names.saturating_sub(1) };
+        if names > 0 {
+            self.swept.insert((queue, group), names);
+        }
+        self.replace_head(queue, group, head);
+    }
+
+    /// Sets whether a group is passed over because of its rate. Returns whether that is a change.
+    pub(super) fn set_paced(
+        &mut self,
+        queue: QueueNumber,
+        group: GroupKey,
+        is_paced: bool,
+    ) -> bool {
+        let head = self.head(queue, group);
+        let has_changed = if is_paced {
+            self.paced.insert((queue, group))
+        } else {
+            self.paced.remove(&(queue, group))
+        };
+        self.replace_head(queue, group, head);
+        has_changed
+    }
+
+    pub(super) fn clear_paced(&mut self, queue: QueueNumber) {
+        while let Some(&(_, group)) =
+            self.paced.range((queue, UNGROUPED)..=(queue, GroupKey::MAX)).next()
+        {
+            self.set_paced(queue, group, false);
+        }
+    }
+
+    fn replace_head(&mut self, queue: QueueNumber, group: GroupKey, head: Option<Head>) {
         let new_head = self.head(queue, group);
         if head != new_head {
             if let Some(head) = head {
@@ -263,6 +348,7 @@ impl Ready {
     /// Drops what is left of a queue without jobs.
     pub(super) fn forget_queue(&mut self, queue: QueueNumber) {
         self.waiting.retain(|class, _| class.queue != queue);
+        self.clear_paced(queue);
         self.limits.remove(&queue);
     }
 
@@ -315,4 +401,19 @@ impl Roles {
     fn all(self) -> impl Iterator<Item = Role> {
         self.counted.into_iter().chain(self.resumed)
     }
+}
+
+/// Merges ascending lists.
+fn merge(lists: Vec<impl Iterator<Item = JobNumber>>) -> impl Iterator<Item = JobNumber> {
+    let mut heads: Vec<_> =
+        lists.into_iter().filter_map(|mut rest| Some((rest.next()?, rest))).collect();
+    std::iter::from_fn(move || {
+        let (at, (head, rest)) = heads.iter_mut().enumerate().min_by_key(|(_, (head, _))| *head)?;
+        let least = *head;
+        match rest.next() {
+            Some(next) => *head = next,
+            None => drop(heads.swap_remove(at)),
+        }
+        Some(least)
+    })
 }

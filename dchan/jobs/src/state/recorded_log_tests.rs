@@ -54,7 +54,7 @@ fn the_recorded_limits_of_the_state_hold() {
     let batch = |session, steps| Op::Batch(BatchId { session, sequence: 1, seen: 0 }, steps);
     let checksum_after = |ops| {
         let mut member = Member::default();
-        member.apply(0, &Entry { wall: 0, ops }.encode());
+        member.apply(0, &Entry { format: super::Format::One, wall: 0, ops }.encode());
         member.apply(1000, &Entry::default().encode());
         member.checksum()
     };

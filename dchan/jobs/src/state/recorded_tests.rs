@@ -91,15 +91,15 @@ fn entry() -> Entry {
         Op::Back(9, Return::Fail { reason: "never".into() }),
         Op::Lend { job: 10, is_counted: true },
     ];
-    Entry { wall: 1_800_000_000, ops }
+    Entry { format: Format::One, wall: 1_800_000_000, ops }
 }
 
 #[test]
 fn recorded_entries_are_written_and_read() {
     assert_eq!(entry().encode(), ENTRY);
     assert_eq!(Entry::decode(ENTRY).unwrap(), entry());
-    let later = [&[2], &ENTRY[1..]].concat();
-    assert!(Entry::decode(&later).unwrap_err().to_string().contains("format 2"));
+    let later = [&[3], &ENTRY[1..]].concat();
+    assert!(Entry::decode(&later).unwrap_err().to_string().contains("format 3"));
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn extended_entry() -> Entry {
         Op::Back(2, Return::Snoozed { delay: 10 }),
         Op::Tick(Tick { queue: 0, name: "cron".into(), after, last, id: JobId(11), payload: 0 }),
     ];
-    Entry { wall: 1_800_000_000, ops }
+    Entry { format: Format::One, wall: 1_800_000_000, ops }
 }
 
 #[test]

@@ -13,8 +13,9 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Replica {
     pub(super) state: State,
+    pub(super) format: Format,
     blobs: CountedBlobs,
-    now: Millis,
+    pub(super) now: Millis,
     sequence: u64,
 }
 
@@ -42,7 +43,7 @@ impl Replica {
     }
 
     pub(super) fn apply(&mut self, ops: Vec<Op>) -> Applied {
-        let entry = Entry { wall: 1_800_000_000, ops }.encode();
+        let entry = Entry { format: self.format, wall: 1_800_000_000, ops }.encode();
         self.state.apply(&entry, Duration::from_millis(self.now), &mut self.blobs).unwrap()
     }
 
@@ -50,7 +51,7 @@ impl Replica {
         self.apply(vec![Op::Batch(batch, steps)]).verdicts.pop().unwrap()
     }
 
-    fn step(&mut self, step: Step) -> Outcome {
+    pub(super) fn step(&mut self, step: Step) -> Outcome {
         self.sequence += 1;
         match self
             .batch(BatchId { session: 99, sequence: self.sequence, seen: u64::MAX }, vec![step])
@@ -315,8 +316,11 @@ fn a_damaged_checkpoint_causes_no_panic() {
         let mut flipped = intact.clone();
         flipped[cut] ^= 1 << rng.u8(..8);
         let Ok(mut state) = State::load(&mut &flipped[..]) else { continue };
-        let entry =
-            Entry { wall: 0, ops: (1..9).map(|job| Op::Lend { job, is_counted: false }).collect() };
+        let entry = Entry {
+            format: super::Format::One,
+            wall: 0,
+            ops: (1..9).map(|job| Op::Lend { job, is_counted: false }).collect(),
+        };
         state.apply(&entry.encode(), Duration::from_secs(1), &mut replica.blobs.clone()).unwrap();
     }
 }

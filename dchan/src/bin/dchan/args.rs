@@ -33,7 +33,8 @@ pub(crate) use self::{
     founders::FoundersArgs,
     node::{DEFAULT_CLUSTER, NodeArgs},
     queue::{
-        Discarded, JobsArgs, LimitArgs, PriorityArg, PushArgs, ShownState, WhichJobs, short_name,
+        Cancelled, Discarded, JobsArgs, LimitArgs, PriorityArg, PushArgs, ShownState, WhichJobs,
+        short_name,
     },
     schedule::ScheduleArgs,
     top::TopArgs,

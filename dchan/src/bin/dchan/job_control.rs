@@ -1,4 +1,4 @@
-//! The options of `dchan jobs` that only a replicated queue has: cancelling a job, waiting for one, and limits.
+//! The options of `dchan jobs` that only a replicated queue has: changing a group, cancelling a job, waiting for one, and limits.
 
 use anyhow::anyhow;
 use dchan::{
@@ -6,23 +6,34 @@ use dchan::{
 };
 
 use crate::{
-    args::{JobsArgs, LimitArgs},
+    args::{Cancelled, JobsArgs, LimitArgs},
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
+    jobs::count_jobs,
     wait_report::report_while_waiting,
 };
 
 /// Does what the arguments ask for, and returns the text to print. `None` if they have none of these options.
 pub(crate) async fn run(node: &Node, args: &JobsArgs) -> Option<Result<String, Failure>> {
     let queue = args.queue.as_ref()?;
-    if args.cancel.is_none() && args.wait.is_none() && !args.limits.is_set() {
+    if args.group.is_none() && args.cancel.is_none() && args.wait.is_none() && !args.limits.is_set()
+    {
         return None;
     }
     if let Err(failure) = limits_of(node, queue).await {
         return Some(Err(failure));
     }
+    if let Some(group) = &args.group {
+        let group = internal::unopened(node, queue).group(group);
+        let (changed, done) = match (args.cancel, args.retry) {
+            (Some(_), _) => (group.cancel().await, "cancelled"),
+            (_, Some(_)) => (group.retry_failed().await, "requeued"),
+            _ => return None,
+        };
+        return Some(changed.map(|jobs| format!("{} {done}\n", count_jobs(jobs))).map_err(broken));
+    }
     Some(match (args.cancel, args.wait) {
-        (Some(job), _) => cancel(node, queue, job).await,
+        (Some(Cancelled::One(job)), _) => cancel(node, queue, job).await,
         (_, Some(job)) => wait(node, queue, job).await,
         _ => limit(node, queue, &args.limits).await,
     })
@@ -48,7 +59,7 @@ pub(crate) async fn replicated_queues(node: &Node) -> Result<Vec<QueueStatus>, F
 }
 
 async fn cancel(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Failure> {
-    match internal::cancel(node, queue, job).await.map_err(broken)? {
+    match internal::unopened(node, queue).cancel(job).await.map_err(broken)? {
         JobStatus::Cancelled => Ok("cancelled\n".into()),
         JobStatus::Running => Ok("cancelled while running: its worker is told to stop it\n".into()),
         JobStatus::Done => Err(refusal("the job is done already")),
@@ -61,7 +72,7 @@ const UNKNOWN: &str = "no such job, or it has been over for so long that its out
 
 async fn wait(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Failure> {
     let waiting = || "waits for the end of the job".into();
-    match report_while_waiting(internal::outcome(node, queue, job), waiting)
+    match report_while_waiting(internal::unopened(node, queue).outcome(job), waiting)
         .await
         .map_err(broken)?
     {
@@ -82,6 +93,10 @@ async fn limit(node: &Node, queue: &Namespace, limits: &LimitArgs) -> Result<Str
     let opening =
         limits.at_once_per_group.into_iter().fold(opening, |it, jobs| it.at_once_per_group(jobs));
     let opening = limits.rate.into_iter().fold(opening, |it, (jobs, per)| it.rate(jobs, per));
+    let opening = limits
+        .rate_per_group
+        .into_iter()
+        .fold(opening, |it, (jobs, per)| it.rate_per_group(jobs, per));
     opening.await.map_err(|error| match error {
         OpenQueueError::Limit(_) => Failure::new(Exit::Usage, error),
         error => Failure::new(Exit::Broken, error),

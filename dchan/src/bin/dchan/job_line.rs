@@ -8,6 +8,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use dchan::{Headers, JobState, Priority, core::StoredMessage, internal::ExportedJob};
+use dchan_jobs::retry::Retries;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use dchan::parse::job_id;
@@ -34,13 +35,18 @@ struct JobLine {
     /// The rest of the delay, in milliseconds.
     due_in_ms: u64,
     unique: Option<String>,
-    /// This and the next two fields are left out where they have their defaults.
+    /// This and the next four fields are left out where they have their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     priority: Option<PriorityArg>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires_in_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    max_attempts: Option<u32>,
+    /// The first and the longest delay of the job's own backoff.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    retry_after_ms: Option<(u64, u64)>,
     /// In RFC 3339.
     pushed_at: String,
     headers: BTreeMap<String, String>,
@@ -76,6 +82,11 @@ pub(crate) fn write(job: ExportedJob) -> String {
         },
         group,
         expires_in_ms: expires_in.map(millis),
+        max_attempts: job.retries.attempts,
+        retry_after_ms: job
+            .retries
+            .backoff
+            .map(|(first, longest)| (millis(first), millis(longest))),
         pushed_at: humantime::format_rfc3339_seconds(pushed_at).to_string(),
         headers: headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
         schema: BASE64_STANDARD.encode(message.schema),
@@ -98,9 +109,11 @@ pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
     let pushed_at = parse_time(&line.pushed_at).ok_or(
         "`pushed_at`: expected a time in RFC 3339 from 1970 to 2105, such as 2026-01-31T12:00:00Z",
     )?;
-    if attempts > u8::MAX.into() {
-        return Err(format!("`attempts` is {attempts}: expected at most {}", u8::MAX));
-    }
+    let backoff = line
+        .retry_after_ms
+        .map(|(first, longest)| (Duration::from_millis(first), Duration::from_millis(longest)));
+    let retries = Retries::new(line.max_attempts, backoff);
+    retries.check()?;
     if due_in_ms > 0 && state != JobState::Delayed {
         return Err("`due_in_ms` is not 0, although the job is not delayed".into());
     }
@@ -131,6 +144,7 @@ pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
         priority,
         group,
         expires_in,
+        retries,
         headers,
         message,
     })

@@ -28,6 +28,7 @@ use crate::{
 
 /// Runs `dchan jobs`.
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
+    args.check().map_err(|reason| Failure::new(Exit::Usage, anyhow!(reason)))?;
     Text::set_style(Style::TextForms);
     if let (Some(dir), Some(queue)) = (&args.from, &args.queue) {
         let exporter = Exporter::new(args.state.map(Into::into), &stop);
@@ -131,7 +132,7 @@ impl<'a> QueueQuery<'a> {
         if let Some(done) = job_control::run(node, args).await {
             return done;
         }
-        let (found, stranded) = join(self.find(queue), find_stranded(node, queue)).await;
+        let (mut found, stranded) = join(self.find(queue), find_stranded(node, queue)).await;
         match stranded {
             Ok(stranded) => self.stranded = stranded,
             Err(error) => {
@@ -182,6 +183,17 @@ impl<'a> QueueQuery<'a> {
                 false => self.change_everywhere(queue, &change).await,
             };
             return self.describe_change(&change, changed);
+        }
+        if let Some(group) = &args.group {
+            self.stranded.clear();
+            found.retain(|at| at.status.is_replicated);
+            for at in &mut found {
+                at.status.jobs = internal::unopened(node, queue)
+                    .group(group)
+                    .counts()
+                    .await
+                    .map_err(job_control::broken)?;
+            }
         }
         let mut rows = Vec::new();
         for at in &found {
@@ -269,8 +281,16 @@ impl<'a> QueueQuery<'a> {
         for state in states {
             let mut jobs = Vec::new();
             while jobs.len() < args.count {
-                let page =
-                    queues.try_jobs(queue, state, jobs.last(), args.count - jobs.len()).await?;
+                let most = args.count - jobs.len();
+                let page = match &args.group {
+                    Some(group) => {
+                        internal::unopened(self.node, queue)
+                            .group(group)
+                            .jobs(state, jobs.last(), most)
+                            .await?
+                    }
+                    None => queues.try_jobs(queue, state, jobs.last(), most).await?,
+                };
                 if page.is_empty() {
                     break;
                 }

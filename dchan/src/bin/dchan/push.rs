@@ -45,10 +45,18 @@ const REMEMBER_IMPORTED: Duration = Duration::from_secs(3600);
 /// How long a keeper may take to say what attempts the queue has, which only a warning needs.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+const MAX_LOCAL_ATTEMPTS: u8 = 15;
+
 /// Runs `dchan push`.
 pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let headers: Headers = args.headers.iter().cloned().collect();
     headers.check().map_err(|error| Failure::new(Exit::Usage, error))?;
+    if args.attempts > Some(MAX_LOCAL_ATTEMPTS.into()) && !(args.replicated || args.import) {
+        return Err(Failure::new(
+            Exit::Usage,
+            anyhow!("--attempts above {MAX_LOCAL_ATTEMPTS} needs --replicated"),
+        ));
+    }
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     let queue = match open(&node, &args).await {
         Ok(queue) => queue,
@@ -117,7 +125,7 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
 async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
     let name = args.queue.as_str();
     if args.replicated || args.import {
-        let mut opening = node.queue(name).replicated();
+        let mut opening = node.jobs(name);
         if let Some(attempts) = args.attempts {
             warn_of_other_attempts(vec![internal::replicated_queues(node)], args, attempts).await;
             opening = opening.attempts(attempts);
@@ -138,7 +146,7 @@ async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
         false => node.nodes_with_queues().into_iter().map(|at| node.queues_at(at)).collect(),
     };
     warn_of_other_attempts(homes, args, attempts).await;
-    opening().attempts(attempts).await.map(Target::Own)
+    opening().attempts(attempts.try_into().unwrap_or(MAX_LOCAL_ATTEMPTS)).await.map(Target::Own)
 }
 
 /// Reports that the queue did not open. Without a majority, that is like a push that no keeper takes.
@@ -155,13 +163,13 @@ fn has_disk(node: &Node) -> bool {
 }
 
 /// Warns if `attempts` changes those of jobs that are in the queue already.
-async fn warn_of_other_attempts(homes: Vec<QueueAt>, args: &PushArgs, attempts: u8) {
+async fn warn_of_other_attempts(homes: Vec<QueueAt>, args: &PushArgs, attempts: u32) {
     // A keeper that does not answer gets no job either.
     let ask = async |at: QueueAt| timeout(STATUS_TIMEOUT, at.try_status()).await.ok()?.ok();
     let all = join_all(homes.into_iter().map(ask)).await.into_iter().flatten().flatten();
     let (mut jobs, mut before) = (0, 0);
     for status in all.filter(|status| status.name == args.queue) {
-        if let Some(other) = status.attempts.filter(|other| *other != u32::from(attempts)) {
+        if let Some(other) = status.attempts.filter(|other| *other != attempts) {
             jobs += status.jobs.waiting + status.jobs.delayed + status.jobs.running;
             before = other;
         }
@@ -328,6 +336,10 @@ impl Pushing {
                 let push = push.priority(priority.map(Into::into).unwrap_or_default());
                 let push = group.iter().fold(push, ReplicatedPush::group);
                 let push = expires_after.into_iter().fold(push, ReplicatedPush::expires_after);
+                let push = self.args.at.into_iter().fold(push, ReplicatedPush::at);
+                let push = self.args.job_attempts.into_iter().fold(push, ReplicatedPush::attempts);
+                let push =
+                    self.args.retry_after.iter().cloned().fold(push, ReplicatedPush::retry_after);
                 let push = if replace { push.replace() } else { push };
                 async move { Ok(push.await?) }.boxed()
             }

@@ -3,6 +3,8 @@
 mod body;
 mod calls;
 mod channels;
+#[cfg(feature = "queue")]
+mod groups;
 mod params;
 mod problem;
 #[cfg(feature = "queue")]
@@ -58,10 +60,20 @@ enum Route<'a> {
     Jobs,
     #[cfg_attr(not(feature = "queue"), expect(dead_code, reason = "the id is for queues"))]
     Job(&'a str),
+    #[cfg_attr(not(feature = "queue"), expect(dead_code, reason = "groups are for queues"))]
+    Group(&'a str, GroupRoute),
+    Limits,
     Send,
     Broadcast,
     Events,
     Call,
+}
+
+#[derive(Clone, Copy)]
+enum GroupRoute {
+    Whole,
+    Jobs,
+    Retry,
 }
 
 impl Api {
@@ -86,7 +98,7 @@ impl Api {
     ) -> Answer {
         let ignores_key = request.headers().contains_key(IDEMPOTENCY_KEY)
             && request.method() == Method::POST
-            && !request.uri().path().starts_with("/queues/");
+            && !matches!(Route::of(request.uri().path()), Ok((_, Route::Jobs)));
         let mut answer =
             self.try_answer(request, access, exchange).await.unwrap_or_else(Problem::into_answer);
         if ignores_key {
@@ -142,8 +154,14 @@ impl Api {
             Route::Jobs => queues::push(backend, name, params, &head.headers, body.await?).await,
             #[cfg(feature = "queue")]
             Route::Job(id) => queues::job(backend, &name, id, params, &head.method).await,
+            #[cfg(feature = "queue")]
+            Route::Group(group, route) => {
+                groups::answer(backend, &name, group, route, params, &head.method).await
+            }
+            #[cfg(feature = "queue")]
+            Route::Limits => queues::limit(backend, &name, params).await,
             #[cfg(not(feature = "queue"))]
-            Route::Jobs | Route::Job(_) => Err(Problem::new(
+            Route::Jobs | Route::Job(_) | Route::Group(..) | Route::Limits => Err(Problem::new(
                 StatusCode::NOT_FOUND,
                 "this program lacks the feature `queue` of dchan",
             )),
@@ -162,9 +180,17 @@ impl<'a> Route<'a> {
     /// Returns the encoded name in a path, and its route.
     fn of(path: &'a str) -> Result<(&'a str, Self), Problem> {
         let path = path.strip_suffix('/').unwrap_or(path);
-        Ok(match path.splitn(6, '/').collect::<Vec<_>>()[1..] {
+        Ok(match path.splitn(7, '/').collect::<Vec<_>>()[1..] {
             ["queues", name, "jobs"] => (name, Self::Jobs),
             ["queues", name, "jobs", id] => (name, Self::Job(id)),
+            ["queues", name, "limits"] => (name, Self::Limits),
+            ["queues", name, "groups", group] => (name, Self::Group(group, GroupRoute::Whole)),
+            ["queues", name, "groups", group, "jobs"] => {
+                (name, Self::Group(group, GroupRoute::Jobs))
+            }
+            ["queues", name, "groups", group, "retry"] => {
+                (name, Self::Group(group, GroupRoute::Retry))
+            }
             ["channels", name] => (name, Self::Send),
             ["channels", name, "broadcast"] => (name, Self::Broadcast),
             ["channels", name, "events"] => (name, Self::Events),
@@ -178,9 +204,16 @@ impl<'a> Route<'a> {
 
     fn methods(self) -> &'static [Method] {
         match self {
-            Self::Job(_) => &[Method::GET, Method::HEAD, Method::DELETE],
-            Self::Events => &[Method::GET, Method::HEAD],
-            Self::Jobs | Self::Send | Self::Broadcast | Self::Call => &[Method::POST],
+            Self::Job(_) | Self::Group(_, GroupRoute::Whole) => {
+                &[Method::GET, Method::HEAD, Method::DELETE]
+            }
+            Self::Events | Self::Group(_, GroupRoute::Jobs) => &[Method::GET, Method::HEAD],
+            Self::Jobs
+            | Self::Send
+            | Self::Broadcast
+            | Self::Call
+            | Self::Limits
+            | Self::Group(_, GroupRoute::Retry) => &[Method::POST],
         }
     }
 }

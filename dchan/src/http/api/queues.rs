@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration}
 
 use dchan_core::{JobId, Namespace};
 use dchan_jobs::{
-    JobEnd, JobStatus, Priority, PushError, PushOutcome, ReplicatedPush, ReplicatedQueue,
-    client::ClientError, doubts, local::inherit_pause,
+    JobEnd, JobStatus, OpenJobs, OpenQueueError, Priority, PushError, PushOutcome, ReplicatedPush,
+    ReplicatedQueue, client::ClientError, doubts, local::inherit_pause,
 };
 use dchan_local_queue::queues::Queues;
 use hyper::{HeaderMap, Method, StatusCode};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{Backend, IDEMPOTENCY_KEY, JsonBody, Params, Problem, json};
 use crate::{
     http::answers::Answer,
-    parse::{delay, duration, job_id},
+    parse::{backoff, delay, duration, job_id, positive, rate, timestamp},
 };
 
 /// How long an idempotency key stays taken after its job is over, unless the request has `remember`.
@@ -131,7 +131,17 @@ fn with_options(
     let after = params.take("after", delay)?;
     let expiry = params.take("expires-after", duration)?;
     let unique = params.take("unique", text)?;
-    let warnings = doubts::of_push(unique.as_deref(), after.unwrap_or_default(), expiry).collect();
+    let at = params
+        .take("at", |text| timestamp(text).map_err(|why| format!("{why}. Write + as %2B")))?;
+    if at.is_some() && after.is_some() {
+        return Err(Problem::invalid("expected `at` or `after`, not both"));
+    }
+    let due_in = after.or(at.map(doubts::delay_until)).unwrap_or_default();
+    let warnings = doubts::of_push(unique.as_deref(), due_in, expiry).collect();
+    let push = at.into_iter().fold(push, ReplicatedPush::at);
+    let push = params.take("attempts", positive)?.into_iter().fold(push, ReplicatedPush::attempts);
+    let push =
+        params.take("retry-after", backoff)?.into_iter().fold(push, ReplicatedPush::retry_after);
     let push = after.into_iter().fold(push, ReplicatedPush::after);
     let push = expiry.into_iter().fold(push, ReplicatedPush::expires_after);
     let push = params.take("priority", priority)?.into_iter().fold(push, ReplicatedPush::priority);
@@ -146,6 +156,41 @@ fn priority(text: &str) -> Result<Priority, &'static str> {
         .into_iter()
         .find(|it| it.to_string() == text)
         .ok_or("expected high, normal or low")
+}
+
+/// Changes the limits of a queue that are given, and returns all of them in words.
+pub(super) async fn limit(
+    backend: &Backend,
+    name: &Namespace,
+    mut params: Params,
+) -> Result<Answer, Problem> {
+    let queues = queues(backend)?;
+    let open = OpenJobs::<()>::new(
+        backend.node.clone(),
+        queues.replicated().clone(),
+        queues.clone(),
+        name.as_str(),
+    );
+    let open = if params.flag("clear")? { open.clear_limits() } else { open };
+    let open = params.take("at-once", positive)?.into_iter().fold(open, OpenJobs::at_once);
+    let open = params
+        .take("at-once-per-group", positive)?
+        .into_iter()
+        .fold(open, OpenJobs::at_once_per_group);
+    let open =
+        params.take("rate", rate)?.into_iter().fold(open, |it, (jobs, per)| it.rate(jobs, per));
+    let open = params
+        .take("rate-per-group", rate)?
+        .into_iter()
+        .fold(open, |it, (jobs, per)| it.rate_per_group(jobs, per));
+    params.finish()?;
+    open.await.map_err(|error| match error {
+        OpenQueueError::Limit(_) => Problem::invalid(error),
+        OpenQueueError::NoQuorum(_) => Problem::unavailable(error),
+        _ => Problem::refused(error),
+    })?;
+    let limits = queues.replicated().client().status(name).await?.map(|status| status.limits);
+    Ok(json(StatusCode::OK, &json!({"limits": limits.unwrap_or_default()})))
 }
 
 /// Returns the state of a job, after cancelling it if the method is `DELETE`.
@@ -188,7 +233,7 @@ pub(super) async fn job(
     Ok(json(StatusCode::OK, &job))
 }
 
-fn queues(backend: &Backend) -> Result<Arc<Queues>, Problem> {
+pub(super) fn queues(backend: &Backend) -> Result<Arc<Queues>, Problem> {
     backend.queues.upgrade().ok_or_else(|| Problem::unavailable("the node has stopped"))
 }
 

@@ -9,8 +9,6 @@ use tokio::time::{Instant, sleep};
 use super::*;
 use crate::{OpenQueueError, Priority};
 
-const SECOND: Duration = Duration::from_secs(1);
-
 async fn finish(worker: &mut Worker<u32>, jobs: usize) -> Vec<u32> {
     let mut values = Vec::new();
     for _ in 0..jobs {
@@ -222,7 +220,7 @@ async fn jobs_that_a_pause_or_new_limits_take_back_stay_waiting() {
         let client = node.queues().replicated().client();
         match is_pause {
             true => queue.pause().await.unwrap(),
-            false => client.limit(queue.name(), at_once(5), false).await.unwrap(),
+            false => client.limit(queue.name(), at_once(5), false, None).await.unwrap(),
         }
         let counts = queue.counts().await.unwrap();
         assert_eq!((counts.running, counts.waiting), (0, 3));
@@ -240,7 +238,7 @@ async fn low_jobs_do_not_overtake_the_high_ones_that_new_limits_take_back() {
         .queues()
         .replicated()
         .client()
-        .limit(queue.name(), at_once(1), false)
+        .limit(queue.name(), at_once(1), false, None)
         .await
         .unwrap();
     queue.push_all([1; 4]).priority(Priority::High).await.unwrap();
@@ -253,7 +251,7 @@ async fn low_jobs_do_not_overtake_the_high_ones_that_new_limits_take_back() {
         .queues()
         .replicated()
         .client()
-        .limit(queue.name(), at_once(2), false)
+        .limit(queue.name(), at_once(2), false, None)
         .await
         .unwrap();
     assert_eq!(finish(&mut worker, 4).await, [1, 1, 1, 3]);

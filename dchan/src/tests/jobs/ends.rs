@@ -11,8 +11,6 @@ use tokio::{
 use super::*;
 use crate::{JobEnd, PushOutcome};
 
-const SECOND: Duration = Duration::from_secs(1);
-
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_job_that_waits_is_gone_at_once_even_if_it_is_lent_ahead() {
     let (cluster, queue) = start().await;

@@ -3,9 +3,12 @@
 mod dispatch;
 mod ends;
 mod failover;
+mod groups;
 mod operators;
 mod orphans;
+mod retries;
 mod schedules;
+mod singletons;
 mod without_faults;
 
 use std::time::Duration;
@@ -18,6 +21,8 @@ use crate::{JobStatus, Node, ReplicatedQueue, testing::Cluster};
 
 /// Longer than any failover, and than the removal of a node from the view.
 const LONG: Duration = Duration::from_secs(60);
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
 const FOUNDERS: [usize; 3] = [0, 1, 2];
 /// The nodes without a disk.
 const CLIENT: usize = 3;
@@ -43,6 +48,9 @@ async fn assert_idle(worker: &mut Worker<u32>) {
         panic!("a job has come: {:?}", job.unwrap().map(|job| *job));
     }
 }
+
+/// What the handlers or hooks of a test have seen.
+type Seen<T> = std::sync::Arc<parking_lot::Mutex<Vec<T>>>;
 
 /// Returns the founder that leads, once the queue answers.
 async fn leader(cluster: &Cluster, queue: &ReplicatedQueue<u32>) -> usize {

@@ -8,7 +8,6 @@ use tokio::time::sleep;
 use super::*;
 use crate::{QueueError, every};
 
-const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The times for which the jobs were scheduled, since 1970.

@@ -167,9 +167,7 @@ async fn an_option_out_of_range_is_refused_where_the_released_builder_clamps_it(
     };
     let open = || node.jobs::<u32>("q");
     for (opening, reason) in [
-        (open().attempts(0), "`attempts` is 0: expected 1 to 15"),
-        (open().attempts(16), "`attempts` is 16: expected 1 to 15"),
-        (open().attempts(257), "`attempts` is 257: expected 1 to 15"),
+        (open().attempts(0), "`attempts` is 0: expected at least 1"),
         (open().retry_after(LONG..=LONG / 2), "`retry_after` is 60s..=30s"),
     ] {
         let Err(OpenQueueError::Limit(found)) = opening.await else { panic!("not: {reason}") };

@@ -147,6 +147,7 @@ Examples:
   dchan jobs pictures --retry failed
   dchan jobs pictures --discard waiting
   dchan jobs pictures --cancel \"$id\"
+  dchan jobs pictures --group acme --cancel all
   dchan jobs pictures --at-once 8 --at-once-per-group 2 --rate 10/s
   dchan jobs pictures --export > backup.jsonl
   dchan jobs pictures --replicate

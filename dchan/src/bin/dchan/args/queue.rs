@@ -1,12 +1,16 @@
 //! The arguments of `dchan push` and `dchan jobs`.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    path::PathBuf,
+    time::{Duration, SystemTime},
+};
 
 use clap::{ArgGroup, ValueEnum};
 use dchan::{Addr, JobId, JobState, Namespace, Priority};
 use serde::{Deserialize, Serialize};
 
-use dchan::parse::{delay, duration, job_id};
+use dchan::parse::{backoff, delay, duration, job_id, positive, rate, timestamp};
 
 use super::{HttpArgs, NodeArgs, addr::trimmed, header, path::path, timeout::TimeoutArgs};
 
@@ -25,6 +29,10 @@ pub(crate) struct PushArgs {
     /// Delay the jobs by this time, such as 0, 30s, 5m or 1h30m
     #[arg(long, value_name = "TIME", value_parser = delay)]
     pub(crate) after: Option<Duration>,
+    /// Delay the jobs until this time in RFC 3339, such as 2027-01-31T12:00:00Z. A time in the past is now
+    #[arg(long, value_name = "TIME", value_parser = timestamp, requires = "replicated", conflicts_with_all = ["after", "import"])]
+    pub(crate) at: Option<SystemTime>,
+
     /// Deduplication key: skip the push while a job with this key is in the queue, even a failed one
     #[arg(long, value_name = "KEY")]
     pub(crate) unique: Option<String>,
@@ -48,12 +56,20 @@ pub(crate) struct PushArgs {
     /// This needs a replicated queue. With --import, it applies to the id of each job, and the default is 1h.
     #[arg(long, value_name = "TIME", value_parser = delay, requires = "ids", requires = "replicating")]
     pub(crate) remember: Option<Duration>,
-    /// The maximum number of attempts per job, 1 to 15 [default: 15, or the value last set]
+    /// The maximum number of attempts per job; at most 15 without --replicated [default: 15, or the value last set]
     ///
     /// This is a setting of the whole queue, so it also applies to the jobs that are already there. Without --replicated,
     /// pass it with every push, because a keeper learns it only from a push that reaches it.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=15))]
-    pub(crate) attempts: Option<u8>,
+    #[arg(long, value_name = "N", value_parser = positive)]
+    pub(crate) attempts: Option<u32>,
+
+    /// The maximum number of attempts for only these jobs, in place of the queue's
+    #[arg(long, value_name = "N", value_parser = positive, requires = "replicated", conflicts_with = "import")]
+    pub(crate) job_attempts: Option<u32>,
+
+    /// The backoff for only these jobs: its first and its longest delay, such as 1m..1d
+    #[arg(long, value_name = "TIME..TIME", value_parser = backoff, requires = "replicated", conflicts_with = "import")]
+    pub(crate) retry_after: Option<RangeInclusive<Duration>>,
     /// Deprecated, use --replicated. Store a copy of each job on N other keepers, for failover if the first keeper is
     /// lost [default: 0, or the value last set on the keeper]
     ///
@@ -106,6 +122,16 @@ pub(crate) struct JobsArgs {
     /// List only jobs in this state
     #[arg(long, value_enum, value_name = "STATE", requires = "queue")]
     pub(crate) state: Option<ShownState>,
+    /// Count and list only the jobs of this group, or change them with `--retry failed` or `--cancel all`
+    #[arg(
+        long,
+        value_name = "GROUP",
+        value_parser = short_name,
+        requires = "queue",
+        conflicts_with_all = ["discard", "wait", "delete", "pause", "resume", "replicate", "export", "forget", "LimitArgs"]
+    )]
+    pub(crate) group: Option<String>,
+
     /// The maximum number of jobs to list per state
     #[arg(long, value_name = "N", default_value_t = 20, requires = "queue")]
     pub(crate) count: usize,
@@ -115,9 +141,10 @@ pub(crate) struct JobsArgs {
     /// Delete jobs permanently; JOB is a job id, `failed`, `waiting`, `delayed` or `all`. Running jobs are not affected
     #[arg(long, value_name = "JOB", value_parser = Discarded::parse, requires = "queue", group = "change")]
     pub(crate) discard: Option<Discarded>,
-    /// Cancel a job of a replicated queue. A running one is stopped by its worker, and is not retried
-    #[arg(long, value_name = "ID", value_parser = job_id, requires = "queue", group = "change")]
-    pub(crate) cancel: Option<JobId>,
+    /// Cancel a job of a replicated queue, or `all` of a --group. A running one is stopped by its worker, and is not retried
+    #[arg(long, value_name = "ID", value_parser = Cancelled::parse, requires = "queue", group = "change")]
+    pub(crate) cancel: Option<Cancelled>,
+
     /// Wait for the end of a job of a replicated queue. The exit code is 0 only if it is done, and 4 if the
     /// queue has had no leader for 10 s
     #[arg(long, value_name = "ID", value_parser = job_id, requires = "queue", group = "change")]
@@ -159,6 +186,21 @@ pub(crate) struct JobsArgs {
     pub(crate) timeout: TimeoutArgs,
 }
 
+impl JobsArgs {
+    /// Returns why the values of the options do not fit together.
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
+        match (&self.group, self.cancel, self.retry) {
+            (None, Some(Cancelled::Group), _) => {
+                Err("`--cancel all` needs --group. `--discard all` empties a whole queue")
+            }
+            (Some(_), Some(Cancelled::One(_)), _) | (Some(_), _, Some(WhichJobs::One(_))) => {
+                Err("expected the id of a job or --group, not both")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 /// The limits of a replicated queue. Those that are not given stay as they are.
 #[derive(Debug, clap::Args)]
 #[group(multiple = true, requires = "queue", conflicts_with_all = ["change", "json", "state", "count"])]
@@ -172,6 +214,10 @@ pub(crate) struct LimitArgs {
     /// Let at most N attempts begin in any such time, in the whole cluster, such as 10/s or 500/15m
     #[arg(long, value_name = "N/TIME", value_parser = rate)]
     pub(crate) rate: Option<(u32, Duration)>,
+    /// Like --rate, for each group by itself
+    #[arg(long, value_name = "N/TIME", value_parser = rate)]
+    pub(crate) rate_per_group: Option<(u32, Duration)>,
+
     /// Remove the limits of the queue, other than those that this command sets
     #[arg(long)]
     pub(crate) clear_limits: bool,
@@ -180,7 +226,7 @@ pub(crate) struct LimitArgs {
 impl LimitArgs {
     pub(crate) fn is_set(&self) -> bool {
         self.at_once.or(self.at_once_per_group).is_some()
-            || self.rate.is_some()
+            || self.rate.or(self.rate_per_group).is_some()
             || self.clear_limits
     }
 }
@@ -188,15 +234,6 @@ impl LimitArgs {
 /// Checks the name of a group or a schedule. The queue would refuse it only after it was created.
 pub(crate) fn short_name(text: &str) -> Result<String, &'static str> {
     (1..=256).contains(&text.len()).then(|| text.into()).ok_or("expected 1 to 256 bytes")
-}
-
-/// Parses a rate, such as `10/s` or `500/15m`.
-fn rate(text: &str) -> Result<(u32, Duration), String> {
-    let expected = "expected a number above 0 and a time, such as 10/s or 500/15m";
-    let (jobs, per) = text.split_once('/').ok_or(expected)?;
-    let jobs = jobs.trim().parse().ok().filter(|jobs| *jobs > 0).ok_or(expected)?;
-    let one = if per.trim_start().starts_with(char::is_alphabetic) { "1" } else { "" };
-    Ok((jobs, duration(&format!("{one}{per}"))?))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -232,6 +269,19 @@ impl WhichJobs {
         job_id(text)
             .map(Self::One)
             .map_err(|_| "expected the id of a job, which has 32 digits, or `failed`")
+    }
+}
+
+/// The jobs that `--cancel` is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cancelled {
+    Group,
+    One(JobId),
+}
+
+impl Cancelled {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        if text == "all" { Ok(Self::Group) } else { job_id(text).map(Self::One) }
     }
 }
 

@@ -57,14 +57,15 @@ pub(super) const SERVICES: [Column; 6] = [
     number("errors/s", "errors", 8, 3),
 ];
 
-/// The last column is only shown if the cluster has replicated queues.
-const NODES: [Column; 6] = [
+/// The last two columns are only shown if the cluster has replicated queues, and singletons.
+const NODES: [Column; 7] = [
     text("state", "silent", 13, 0),
     text("role", "leads", 6, 2),
     number("round trip", "trip", 10, 3),
     number("seen by", "hears", 8, 1),
     number("version", "version", 7, 4),
     text("queues", "copy", 14, 1),
+    text("singletons", "singletons", 16, 1),
 ];
 
 /// One of the three tables.
@@ -90,7 +91,8 @@ impl Table {
         match self {
             Self::Channels => &CHANNELS,
             Self::Services => &SERVICES,
-            Self::Nodes if of.copies.is_empty() => &NODES[..NODES.len() - 1],
+            Self::Nodes if of.copies.is_empty() => &NODES[..NODES.len() - 2],
+            Self::Nodes if of.singletons.is_empty() => &NODES[..NODES.len() - 1],
             Self::Nodes => &NODES,
         }
     }
@@ -191,6 +193,7 @@ fn node(of: &Snapshot, node: &NodeRow, look: Capabilities) -> Row {
         heard,
         Cell::text(escaped(&node.version, look)),
         Cell::text(copy(of, node)),
+        Cell::text(escaped(&singletons(of, node), look)),
     ];
     let target = Target::Entity(format!("node/{}", node.name));
     Row { name: escaped(&node.name, look), cells, level: 0, target }
@@ -222,6 +225,12 @@ pub(super) fn copy(of: &Snapshot, node: &NodeRow) -> String {
         Some(copy) => copy.state.to_string(),
         None => String::new(),
     }
+}
+
+/// The names of the singletons that a node holds.
+fn singletons(of: &Snapshot, node: &NodeRow) -> String {
+    let held = of.singletons.iter().filter(|singleton| singleton.node == node.name);
+    Vec::from_iter(held.map(|singleton| singleton.name.as_str())).join(", ")
 }
 
 /// A number that may be unknown.

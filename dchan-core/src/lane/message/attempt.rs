@@ -1,0 +1,49 @@
+use std::fmt;
+
+/// What the leader of a replicated queue tells a worker about one attempt at a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// Counts from 1. The flags of a message have room only for the first 16.
+    pub number: u32,
+    /// The job fails for good if this attempt does.
+    pub is_last: bool,
+    /// The time of the push, in seconds since 1970.
+    pub pushed_at: u32,
+    /// The group of the job, which has at most 256 bytes.
+    pub group: Option<Box<str>>,
+}
+
+impl Attempt {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.splitn(4, ' ');
+        let mut number = || u32::from_str_radix(fields.next()?, 16).ok();
+        Some(Self {
+            number: number()?,
+            is_last: number()? != 0,
+            pushed_at: number()?,
+            group: fields.next().map(Into::into),
+        })
+    }
+}
+
+impl fmt::Display for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x} {} {:x}", self.number, u8::from(self.is_last), self.pushed_at)?;
+        self.group.iter().try_for_each(|group| write!(f, " {group}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_attempts_are_written_and_read() {
+        for (text, group) in [("12c 1 ff", None), ("12c 1 ff a b", Some("a b".into()))] {
+            let attempt = Attempt { number: 300, is_last: true, pushed_at: 255, group };
+            assert_eq!(attempt.to_string(), text);
+            assert_eq!(Attempt::parse(text), Some(attempt));
+        }
+        assert_eq!(Attempt::parse("12c 1"), None);
+    }
+}

@@ -1,0 +1,80 @@
+//! Tells a test cluster which work is left, while it waits for the queues to run empty.
+
+use std::time::Duration;
+
+use dchan_core::Namespace;
+
+use super::{Leader, queries::describe};
+use crate::{
+    JobState, QueueJob,
+    state::{Phase, group_time},
+};
+
+pub struct WorkLeft {
+    /// Describes each queue with jobs that wait, run or are to be retried.
+    pub queues: Vec<String>,
+    /// The time until the next backoff ends or a rate allows more, if no job is running.
+    pub idle_for: Option<Duration>,
+}
+
+impl Leader {
+    pub fn work_left(&self) -> WorkLeft {
+        let now = self.group.now();
+        let view = self.node.view().borrow().clone();
+        self.with(|agenda, state| {
+            let jobs = state.jobs();
+            let mut queues = Vec::new();
+            let mut times = Vec::new();
+            for (&number, lending) in &agenda.queues {
+                let Some(queue) = state.queue(number) else { continue };
+                let counts = lending.counts(state, number);
+                let delayed =
+                    jobs.in_phase(number, Phase::Delayed, 0).filter_map(|job| jobs.get(job));
+                let retried: Vec<_> = delayed.filter(|job| job.was_lent()).collect();
+                if counts.waiting + counts.running + retried.len() == 0 {
+                    continue;
+                }
+                times.extend(retried.iter().map(|job| Duration::from_millis(job.time)));
+                times.extend(lending.rate_due(now).filter(|_| counts.waiting > 0));
+
+                let mut text = format!(
+                    "{:?} has {} waiting, {} running and {} to be retried",
+                    queue.name.as_str(),
+                    counts.waiting,
+                    counts.running,
+                    retried.len()
+                );
+                if queue.is_paused {
+                    text += ", and is paused";
+                } else if view.receivers_of(&queue.name).next().is_none() {
+                    text += ", and no worker";
+                }
+                let lent = jobs.in_phase(number, Phase::Lent, 0).filter_map(|job| jobs.get(job));
+                if let Some(reason) = retried.into_iter().chain(lent).find_map(|job| job.reason()) {
+                    text += &format!(" (an attempt has failed: {reason})");
+                }
+                queues.push(text);
+            }
+            let due = times.into_iter().min().filter(|_| agenda.running().next().is_none());
+            WorkLeft { queues, idle_for: due.map(|due| due.saturating_sub(now)) }
+        })
+    }
+
+    /// Lists the failed jobs of all queues.
+    pub fn failed_jobs(&self) -> Vec<(Namespace, QueueJob)> {
+        let now = group_time(self.group.now());
+        self.group.read(|state| {
+            let numbers = state
+                .queues_after(None)
+                .flat_map(|queue| state.jobs().in_phase(queue, Phase::Failed, 0));
+            let with_queue = |number| {
+                let job = state.jobs().get(number)?;
+                Some((
+                    state.queue(job.queue)?.name.clone(),
+                    describe(state, number, job, JobState::Failed, now),
+                ))
+            };
+            numbers.filter_map(with_queue).collect()
+        })
+    }
+}

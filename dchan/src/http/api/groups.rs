@@ -1,0 +1,62 @@
+//! Counts, lists, retries and cancels the jobs of one group.
+
+use dchan_core::Namespace;
+use hyper::{Method, StatusCode};
+use percent_encoding::percent_decode_str;
+use serde_json::json;
+
+use super::{Backend, GroupRoute, Params, Problem, json, queues::queues};
+use crate::{
+    http::{answers::Answer, job_json},
+    parse::positive,
+};
+
+const DEFAULT_LISTED: u32 = 100;
+const MAX_LISTED: u32 = 1000;
+
+pub(super) async fn answer(
+    backend: &Backend,
+    queue: &Namespace,
+    group: &str,
+    route: GroupRoute,
+    mut params: Params,
+    method: &Method,
+) -> Result<Answer, Problem> {
+    let group = percent_decode_str(group)
+        .decode_utf8()
+        .map_err(|_| Problem::invalid("the group is not UTF-8"))?;
+    let queues = queues(backend)?;
+    let client = queues.replicated().client();
+    if !client.is_in_use().await? || client.status(queue).await?.is_none() {
+        return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"));
+    }
+    let body = match route {
+        GroupRoute::Jobs => {
+            let state = params
+                .take("state", job_json::parse_state)?
+                .ok_or_else(|| Problem::invalid("`state` is missing"))?;
+            let cursor = params.take("cursor", str::parse)?;
+            let count = params.take("count", positive)?.unwrap_or(DEFAULT_LISTED);
+            if count > MAX_LISTED {
+                return Err(Problem::invalid(format!("`count`: expected at most {MAX_LISTED}")));
+            }
+            params.finish()?;
+            let jobs = client.jobs_of(queue, Some(&group), state, cursor, count as usize).await?;
+            let next = jobs.get(count as usize - 1).map(|last| last.number.to_string());
+            json!({"jobs": Vec::from_iter(jobs.iter().map(job_json::describe)), "next": next})
+        }
+        GroupRoute::Retry => {
+            params.finish()?;
+            json!({"jobs": client.retry_group(queue, &group).await?})
+        }
+        GroupRoute::Whole if method == Method::DELETE => {
+            params.finish()?;
+            json!({"jobs": client.cancel_group(queue, &group).await?})
+        }
+        GroupRoute::Whole => {
+            params.finish()?;
+            json!(client.group_counts(queue, &group).await?)
+        }
+    };
+    Ok(json(StatusCode::OK, &body))
+}

@@ -1,0 +1,30 @@
+//! Listed jobs as JSON. Fields are never renamed or removed, as programs read them.
+
+use dchan_jobs::{JobState, QueueJob};
+use serde_json::{Value, json};
+
+pub(super) fn describe(job: &QueueJob) -> Value {
+    json!({
+        "id": job.id.to_string(),
+        "state": name_of(job.state),
+        "attempts": job.attempts,
+        "pushed_at": jiff::Timestamp::try_from(job.pushed_at).ok().map(|time| time.to_string()),
+        "due_in": job.due_in.as_secs_f64(),
+        "expires_in": job.expires_in.map(|time| time.as_secs_f64()),
+        "priority": job.priority.to_string(),
+        "group": job.group,
+        "unique": job.unique,
+        "reason": job.reason,
+    })
+}
+
+pub(super) fn parse_state(text: &str) -> Result<JobState, &'static str> {
+    JobState::ALL
+        .into_iter()
+        .find(|state| name_of(*state) == text)
+        .ok_or("expected waiting, delayed, running or failed")
+}
+
+fn name_of(state: JobState) -> String {
+    format!("{state:?}").to_lowercase()
+}
