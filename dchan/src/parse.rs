@@ -63,7 +63,7 @@ fn from_iso(period: &str) -> Result<String, String> {
 
 /// Parses a time of day in RFC 3339. It must have its offset, as the time zones of machines differ.
 pub fn timestamp(text: &str) -> Result<SystemTime, &'static str> {
-    let expected = "expected a time in RFC 3339 with its offset, such as 2027-01-31T12:00:00Z or 2027-01-31T13:00:00+01:00";
+    let expected = "expected a time before the year 9999 in RFC 3339, with Z or an offset as in 2027-01-31T13:00:00+01:00";
     let time: jiff::Timestamp = text.trim().parse().map_err(|_| expected)?;
     Ok(UNIX_EPOCH + Duration::from_millis(time.as_millisecond().try_into().unwrap_or(0)))
 }

@@ -345,7 +345,8 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// Fails after a minute of tokio's time, and says what is stuck.
+    /// Fails after a minute of tokio's time, or once a job that never gives up has failed 100 times. The error says what
+    /// is stuck.
     #[cfg(feature = "queue")]
     pub async fn drain(
         &self,

@@ -13,9 +13,9 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// The error returned by [`Cluster::drain`](super::Cluster::drain). Its message says what is stuck.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the queues are not drained after {limit:?}: {stuck}")]
+#[error("the queues are not drained after {waited:.0?}: {stuck}")]
 pub struct DrainError {
-    limit: Duration,
+    waited: Duration,
     stuck: String,
 }
 
@@ -35,6 +35,12 @@ pub(super) fn drain(
                     if left.queues.is_empty() {
                         return Ok(leader.failed_jobs());
                     }
+                    if left.is_endless {
+                        return Err(DrainError {
+                            waited: began.elapsed(),
+                            stuck: left.queues.join("; "),
+                        });
+                    }
                     leader.skip(left.idle_for.unwrap_or_default());
                     left.queues.join("; ")
                 }
@@ -44,7 +50,7 @@ pub(super) fn drain(
                 None => return Ok(Vec::new()),
             };
             if began.elapsed() >= limit {
-                return Err(DrainError { limit, stuck });
+                return Err(DrainError { waited: limit, stuck });
             }
         }
     })

@@ -481,6 +481,7 @@ async fn a_group_is_listed_limited_and_cancelled() {
         group("GET", &format!("/jobs?state=waiting&cursor={}", first["next"].as_str().unwrap()));
     assert_ne!(first["jobs"][0]["id"], rest["jobs"][0]["id"]);
     assert_eq!(json!([rest["jobs"][0]["group"], rest["next"]]), json!(["a/b", null]));
+    assert_eq!(served.json("POST /queues/q/limits", r#"{"rate": "1/s"}"#).0, 400);
     assert_eq!(group("POST", "/retry"), json!({"jobs": 0}));
     assert_eq!(group("DELETE", ""), json!({"jobs": 3}));
     assert_eq!(

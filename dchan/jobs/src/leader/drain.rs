@@ -7,14 +7,20 @@ use dchan_core::Namespace;
 use super::{Leader, queries::describe};
 use crate::{
     JobState, QueueJob,
-    state::{Phase, group_time},
+    entry::JobNumber,
+    state::{Phase, State, group_time},
 };
+
+/// A job that never gives up counts as stuck after so many attempts.
+const MAX_ENDLESS_ATTEMPTS: u32 = 100;
 
 pub struct WorkLeft {
     /// Describes each queue with jobs that wait, run or are to be retried.
     pub queues: Vec<String>,
     /// The time until the next backoff ends or a rate allows more, if no job is running.
     pub idle_for: Option<Duration>,
+    /// A job keeps failing, and never gives up.
+    pub is_endless: bool,
 }
 
 impl Leader {
@@ -25,6 +31,7 @@ impl Leader {
             let jobs = state.jobs();
             let mut queues = Vec::new();
             let mut times = Vec::new();
+            let mut is_endless = false;
             for (&number, lending) in &agenda.queues {
                 let Some(queue) = state.queue(number) else { continue };
                 let counts = lending.counts(state, number);
@@ -53,10 +60,16 @@ impl Leader {
                 if let Some(reason) = retried.into_iter().chain(lent).find_map(|job| job.reason()) {
                     text += &format!(" (an attempt has failed: {reason})");
                 }
+                if jobs.in_phase(number, Phase::Delayed, 0).any(|job| fails_for_ever(state, job)) {
+                    text += &format!(
+                        ", and a job that never gives up has failed {MAX_ENDLESS_ATTEMPTS} times"
+                    );
+                    is_endless = true;
+                }
                 queues.push(text);
             }
             let due = times.into_iter().min().filter(|_| agenda.running().next().is_none());
-            WorkLeft { queues, idle_for: due.map(|due| due.saturating_sub(now)) }
+            WorkLeft { queues, is_endless, idle_for: due.map(|due| due.saturating_sub(now)) }
         })
     }
 
@@ -77,4 +90,11 @@ impl Leader {
             numbers.filter_map(with_queue).collect()
         })
     }
+}
+
+fn fails_for_ever(state: &State, number: JobNumber) -> bool {
+    state.jobs().get(number).is_some_and(|job| {
+        state.jobs().attempts(number, job) >= MAX_ENDLESS_ATTEMPTS
+            && state.retry_policy(number, job).attempts == u32::MAX
+    })
 }

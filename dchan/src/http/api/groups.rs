@@ -35,11 +35,10 @@ pub(super) async fn answer(
             let state = params
                 .take("state", job_json::parse_state)?
                 .ok_or_else(|| Problem::invalid("`state` is missing"))?;
-            let cursor = params.take("cursor", str::parse)?;
-            let count = params.take("count", positive)?.unwrap_or(DEFAULT_LISTED);
-            if count > MAX_LISTED {
-                return Err(Problem::invalid(format!("`count`: expected at most {MAX_LISTED}")));
-            }
+            let cursor = params.take("cursor", |text| {
+                text.parse().map_err(|_| "expected `next` of the previous page")
+            })?;
+            let count = params.take("count", page_size)?.unwrap_or(DEFAULT_LISTED);
             params.finish()?;
             let jobs = client.jobs_of(queue, Some(&group), state, cursor, count as usize).await?;
             let next = jobs.get(count as usize - 1).map(|last| last.number.to_string());
@@ -59,4 +58,11 @@ pub(super) async fn answer(
         }
     };
     Ok(json(StatusCode::OK, &body))
+}
+
+fn page_size(text: &str) -> Result<u32, String> {
+    positive(text)
+        .ok()
+        .filter(|count| *count <= MAX_LISTED)
+        .ok_or_else(|| format!("expected a number from 1 to {MAX_LISTED}"))
 }

@@ -13,7 +13,11 @@ mod queues;
 use std::sync::{Arc, OnceLock};
 
 use dchan_core::{Namespace, Node};
-use hyper::{Method, Request, StatusCode, body::Incoming, header::HeaderValue};
+use hyper::{
+    Method, Request, StatusCode,
+    body::{Body, Incoming},
+    header::HeaderValue,
+};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -148,6 +152,11 @@ impl Api {
         let (name, params) = (parse_name(name)?, Params::parse(head.uri.query())?);
         let backend =
             self.backend.get().ok_or_else(|| Problem::unavailable("the node is starting"))?;
+        if matches!(route, Route::Limits | Route::Group(..)) && !body.is_end_stream() {
+            return Err(Problem::invalid(
+                "this path takes no body: its parameters go into the query",
+            ));
+        }
         let (node, body) = (&backend.node, JsonBody::read(&head.headers, body));
         match route {
             #[cfg(feature = "queue")]

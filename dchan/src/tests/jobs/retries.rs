@@ -139,6 +139,18 @@ async fn the_first_new_option_needs_all_founders_and_fails_no_other_push() {
     assert!(matches!(queue.push(4).attempts(0).await, Err(PushError::Refused { .. })));
 }
 
+#[tokio::test(start_paused = true)]
+async fn drain_gives_up_on_a_job_that_does_not() {
+    let (cluster, queue) = start().await;
+    run_failing(&cluster, WORKER);
+    queue.push(0).attempts(u32::MAX).await.unwrap();
+    let stuck = cluster.drain().await.unwrap_err().to_string();
+    assert!(
+        stuck.ends_with("failed: no), and a job that never gives up has failed 100 times"),
+        "{stuck}"
+    );
+}
+
 #[test]
 fn the_recorded_id_of_a_follow_up_stays() {
     assert_eq!(JobId(1).child("mail").to_string(), "56cac69c72b8d3b6ce1237fd154f8a54");

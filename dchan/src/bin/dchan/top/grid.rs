@@ -80,8 +80,15 @@ impl Grid {
         self.draw(&self.fit(width, look), rows, marked, look)
     }
 
-    /// The head and all rows. No name is cut.
-    pub(super) fn whole(&self, look: Capabilities) -> Vec<Line<'static>> {
+    /// The head and all rows. No text is cut.
+    pub(super) fn whole(mut self, look: Capabilities) -> Vec<Line<'static>> {
+        for (at, column) in self.columns.iter_mut().enumerate() {
+            column.width = self
+                .rows
+                .iter()
+                .map(|row| text::width(&row.cells[at].text))
+                .fold(column.width, usize::max);
+        }
         let names = self.rows.iter().map(|row| &row.name).chain([&self.title]);
         let name = names.map(|name| text::width(name)).max().unwrap_or(0).max(MIN_NAME);
         let shown =
