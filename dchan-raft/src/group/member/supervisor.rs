@@ -212,6 +212,8 @@ impl Supervisor {
     }
 
     fn set_diverged(&mut self, path: Option<PathBuf>) {
+        // Operators read it on other nodes, where they do not know the working directory.
+        let path = path.map(|path| std::path::absolute(&path).unwrap_or(path));
         self.diverged = path.map(|path| (path, Instant::now() + DIVERGED_CHECK));
     }
 

@@ -128,11 +128,16 @@ fn slow(node: &str, reason: &str) -> Trouble {
 }
 
 fn diverged(node: &str, path: &str) -> Trouble {
-    Trouble::new(CRITICAL, "copy-diverged", format!("the replicated queues have lost changes that {node} had confirmed"))
-.on("node", node)
-.cells(&["copy"])
-.why(format!("Other founders were started from older files. Its copy from before that is in {path}."))
-.todo("Export the missing jobs with `dchan jobs NAME --export --from` that directory, import them, and remove it.")
+    let what = format!("the replicated queues have lost changes that {node} had confirmed");
+    let why = format!(
+        "Other founders were started from older files. The lost jobs of all queues are only in {path}. `dchan jobs \
+         NAME --export --from DIR` exports one queue from there, and lists them all if none has that name."
+    );
+    Trouble::new(CRITICAL, "copy-diverged", what)
+        .on("node", node)
+        .cells(&["copy"])
+        .why(why)
+        .todo("Export and import every queue of that directory. Only then remove it.")
 }
 
 fn full(reason: &str, all: &[CopyRow]) -> Trouble {
