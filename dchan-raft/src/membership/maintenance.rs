@@ -6,6 +6,7 @@ use dchan_core::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
+use super::divergence;
 use crate::{
     state::Shared,
     storage::Raft,
@@ -56,6 +57,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             .take_if(|snapshot| snapshot.updated.elapsed() > SNAPSHOT_TIMEOUT);
         tokio::select! {
             biased;
+            _ = shared.state.diverged.wait() => return divergence::give_up_log(&shared, raft).await,
             changed = metrics.changed() => if changed.is_err() {
                 // The final metrics contain the reason why openraft stopped.
                 let last = metrics.borrow_watched().clone();

@@ -1,5 +1,6 @@
 //! [`RaftMembership`] and its life cycle: starting, keeping the node registered, serving other nodes, and leaving.
 
+mod divergence;
 mod error;
 mod founders;
 mod leave;

@@ -11,6 +11,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use super::divergence;
 use crate::{
     leader_client, leadership,
     network::{
@@ -90,6 +91,7 @@ async fn respond(
         request if shared.peers.is_outdated(from, &request) => {
             Some(Response::Recovered(shared.recovery_notice()))
         }
+        request if !divergence::admit(&shared, from, &request) => None,
         request => handle_request(&shared, from, request).await,
     };
     let Some(response) = response else { return };

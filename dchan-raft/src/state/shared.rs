@@ -27,7 +27,7 @@ use crate::{
     network::{PeerClient, ProcessInstance, Profile, RecoveryNotice, SnapshotAssembly},
     storage::{Raft, Store},
     telemetry::{LogBackoff, StartReporter, Telemetry, targets},
-    types::{Metrics, PastVoters, runtime},
+    types::{Metrics, PastVoters, Vote, runtime},
 };
 
 /// The upper bound of the first delay in the exponential backoff.
@@ -94,6 +94,10 @@ pub(crate) struct State {
     pub(crate) initial_cluster_accepted: Notify,
     /// Why openraft has ended before the membership was stopped.
     pub(crate) raft_fault: SetOnce<String>,
+    /// The last leader whose log has contradicted a committed entry.
+    pub(crate) contradicting_leader: Mutex<Option<Vote>>,
+    /// Set once a majority follows such a leader.
+    pub(crate) diverged: SetOnce<()>,
     /// Why this node may not register: another process with its identity is in the view.
     pub(crate) superseded: watch::Sender<Option<String>>,
     /// This node's tags after their last change, or `None` if it still has the tags that it started with.
@@ -132,6 +136,8 @@ impl State {
             incoming_snapshot: Mutex::default(),
             initial_cluster_accepted: Notify::new(),
             raft_fault: SetOnce::new(),
+            contradicting_leader: Mutex::default(),
+            diverged: SetOnce::new(),
             superseded: watch::Sender::new(None),
             changed_tags: Mutex::default(),
             address_claim: AddressClaim::default(),
@@ -220,6 +226,7 @@ impl Shared {
     pub(crate) fn error_for_fault(&self, fault: &str) -> MembershipError {
         match &*self.state.superseded.borrow() {
             Some(reason) => MembershipError::Refused(reason.clone()),
+            None if self.state.diverged.initialized() => MembershipError::Refused(fault.into()),
             None => MembershipError::Storage(fault.into()),
         }
     }

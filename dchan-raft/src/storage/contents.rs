@@ -42,7 +42,7 @@ pub(super) struct SizedEntry {
 pub(crate) struct StoredCluster {
     /// `None` until the node has found or formed a cluster.
     pub(crate) id: Option<ClusterId>,
-    /// The initial cluster that this node accepted as one of its founders. Never replaced.
+    /// The initial cluster that this node accepted as one of its founders. Never replaced by another.
     pub(crate) initial: Option<InitialCluster>,
 }
 

@@ -91,6 +91,19 @@ impl SnapshotStore {
         self.run_blocking(move || read(&path)).await
     }
 
+    /// Removes the file of the snapshot, if there is one.
+    pub(super) async fn remove(&self) -> io::Result<()> {
+        let Location::Disk { dir, saved } = self.location.clone() else { return Ok(()) };
+        self.run_blocking(move || {
+            let _writing = saved.lock();
+            match fs::remove_file(&dir.path().join(files::SNAPSHOT)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => fs::sync_dir(dir.path()),
+            }
+        })
+        .await
+    }
+
     /// Runs slow work on a new thread, or inline with [`Writes::Inline`]. It avoids tokio's blocking pool, because the
     /// runtime could not shut down while the disk hangs.
     pub(super) async fn run_blocking<T: Send + 'static>(

@@ -10,12 +10,15 @@ use super::{
     contents::Contents,
     open,
     snapshot::SnapshotStore,
-    tables::{ADDR, CLUSTER, EPOCH, INITIAL_CLUSTER, PAST_VOTERS, PROMOTED, VOTERS, encode_value},
+    tables::{
+        ADDR, CLUSTER, COMMITTED, EPOCH, INITIAL_CLUSTER, PAST_VOTERS, PROMOTED, VOTE, VOTERS,
+        encode_value,
+    },
     writer::{WriteOp, Writer},
 };
 use crate::{
     Writes,
-    types::{Entry, Epoch, InitialCluster, LogId, PastVoters, election_hold::ElectionHold},
+    types::{Entry, Epoch, InitialCluster, LogId, PastVoters, Vote, election_hold::ElectionHold},
 };
 
 /// A node's log, vote and cluster. They are stored on disk and cached in memory, so reads never wait for the disk.
@@ -129,6 +132,38 @@ impl Store {
         Ok(snapshot.is_some_and(|snapshot| {
             snapshot.meta.last_membership.voter_ids().any(|voter| voter == id.0)
         }))
+    }
+
+    /// Returns whether a leader that is not deposed has one of `ids` in its log, and so lacks a committed entry.
+    pub(crate) fn is_contradicted(
+        &self,
+        leader: &Vote,
+        ids: impl IntoIterator<Item = LogId>,
+    ) -> bool {
+        let contents = self.inner.contents.lock();
+        let Some(committed) = contents.committed.max(contents.purged) else { return false };
+        let voted_in = contents.vote.map_or(0, |vote| vote.leader_id.term);
+        let is_current = leader.leader_id.term >= voted_in.max(committed.leader_id.term);
+        // Within one log, later entries never have earlier terms.
+        is_current && ids.into_iter().any(|id| id.index.cmp(&committed.index) != id.cmp(&committed))
+    }
+
+    /// Erases the log and the snapshot on disk, so that the next process gets them from the leader. Keeps the vote.
+    /// openraft must have stopped.
+    pub(crate) async fn erase_log(&self) -> io::Result<()> {
+        let mut values = vec![
+            (COMMITTED, encode_value(&None::<LogId>)?),
+            // With the first entry alone, a node that has founded the cluster by itself would elect itself.
+            (INITIAL_CLUSTER, encode_value(&None::<InitialCluster>)?),
+            (PROMOTED, encode_value(&true)?),
+        ];
+        let vote = self.inner.contents.lock().vote;
+        if let Some(vote) = vote {
+            values.push((VOTE, encode_value(&Vote { committed: false, ..vote })?));
+        }
+        // In this order, because a purged log without its snapshot counts as damaged.
+        self.inner.writer.write(WriteOp::Erase(values)).await?;
+        self.inner.snapshots.remove().await
     }
 
     /// For how long the current write has been waiting for the disk.

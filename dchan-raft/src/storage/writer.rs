@@ -46,6 +46,8 @@ pub(super) enum WriteOp {
     Truncate(u64),
     /// Removes this log entry and all earlier ones, and records the id of the entry.
     Purge(u64, Vec<u8>),
+    /// Removes the whole log and the id of the last purged entry, and puts these values.
+    Erase(Vec<(&'static str, Vec<u8>)>),
     /// Like `Put` for one value, but without an fsync, so a crash may undo it.
     PutUnsynced(&'static str, Vec<u8>),
 }
@@ -323,6 +325,13 @@ fn perform(transaction: &WriteTransaction, op: &WriteOp) -> Result<(), redb::Err
             }
         }
         WriteOp::Truncate(from) => transaction.open_table(LOG)?.retain_in(*from.., |_, _| false)?,
+        WriteOp::Erase(values) => {
+            transaction.open_table(LOG)?.retain(|_, _| false)?;
+            transaction.open_table(META)?.remove(PURGED)?;
+            for (name, value) in values {
+                put(transaction, name, value)?;
+            }
+        }
         WriteOp::Purge(upto, purged) => {
             put(transaction, PURGED, purged)?;
             transaction.open_table(LOG)?.retain_in(..=*upto, |_, _| false)?;

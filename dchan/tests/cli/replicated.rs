@@ -346,3 +346,63 @@ fn options_that_can_hardly_be_meant_get_a_warning() {
         assert!(ended.err.contains(warning), "{ended:?}");
     }
 }
+
+#[cfg(unix)]
+#[test]
+fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_lost_jobs() {
+    let (cluster, nodes) = three();
+    ok(&cluster, "push q --replicated", "first\n");
+    let backup = |at: usize| cluster.path(&format!("backup-{at}"));
+    for at in [1, 2] {
+        nodes[at].signal("-STOP");
+        let copied = std::process::Command::new("cp")
+            .arg("-a")
+            .args([cluster.data(at), backup(at)])
+            .status();
+        nodes[at].signal("-CONT");
+        assert!(copied.unwrap().success());
+    }
+    for _ in 0..5 {
+        ok(&cluster, "push lost --replicated", "job\n");
+    }
+    until("all copies have them", || {
+        each(&json(&cluster, "top --json")["copies"], "state")
+            == json!(["in-step", "in-step", "in-step"])
+    });
+    drop(nodes);
+    for at in [1, 2] {
+        fs::remove_dir_all(cluster.data(at)).unwrap();
+        fs::rename(backup(at), cluster.data(at)).unwrap();
+    }
+    // The new leaders need later terms than the lost ones, even if a busy machine has caused elections.
+    let start_others = || {
+        let others = [1, 2].map(|at| cluster.node(at)).map(Process::ready);
+        until("a push", || run(&cluster, "push q --replicated", "later\n").code == 0);
+        others
+    };
+    drop(start_others());
+    drop(start_others());
+    let [_second, third] = start_others();
+
+    let mut contradicted = cluster.node(0);
+    assert!(!contradicted.wait().success());
+    assert!(contradicted.stderr().contains("start this node again"), "{}", contradicted.stderr());
+    let aside = cluster.data(0).join("replicated/diverged-1").display().to_string();
+    let rejoin = || {
+        let node = cluster.node(0).ready();
+        until("the copy is reported and replaced", || {
+            let top = json(&cluster, "top --json");
+            let troubles = top["troubles"].to_string();
+            troubles.contains(&aside)
+                && troubles.contains("every queue")
+                && each(&top["copies"], "state") == json!(["in-step", "in-step", "in-step"])
+        });
+        node
+    };
+    drop(rejoin());
+    let _first = rejoin();
+    drop(third);
+    until("it votes", || run(&cluster, "push q --replicated", "last\n").code == 0);
+    let exported = ok(&cluster, &format!("jobs lost --export --from {aside}"), "");
+    assert_eq!(exported.out.lines().count(), 5);
+}
