@@ -199,6 +199,10 @@ impl Router {
         let routes = self.routes.load();
         for route in routes.iter().filter(|route| self.credit_needed_at(route.receiver()) == 0) {
             match route {
+                // The request stays, or the next burst would pass over a worker that was once full.
+                Route::Remote(lane) if self.choice.is_fenced() => {
+                    lane.update(|out| out.lane.owes_places() && out.lane.return_unneeded_places())
+                }
                 Route::Remote(lane) => lane.update(|out| out.lane.return_unneeded_places()),
                 Route::Local(lane) => lane.return_unneeded_places(),
             };

@@ -42,6 +42,11 @@ impl Router {
                 if out.lane.leads_to_worker() {
                     self.has_workers.store(true, Ordering::Relaxed);
                     out.hold_as_jobs(&self.peers.shared.job_budget);
+                    // A burst reaches only the workers that have lent slots before it. Once another lane has needed
+                    // them, they are requested only for jobs that wait.
+                    if self.choice.is_fenced() && !out.lane.has_returned_credit() {
+                        out.lane.request_credit();
+                    }
                 }
                 is_needed() && out.admit_or_ask()
             }),

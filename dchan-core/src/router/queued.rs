@@ -64,6 +64,20 @@ impl Router {
         is_known()
     }
 
+    /// Waits until each receiver is known to be a worker, to be none, or to be unreachable, unless there is no choice.
+    pub(crate) async fn wait_for_workers(&self) {
+        let is_added = |route: &Route| self.routes.load().iter().any(|known| known.is(route));
+        let is_known = |route: &Route| match route.has_answered() {
+            true => !self.may_use(route) || is_added(route),
+            false => route.is_unreachable(),
+        };
+        let are_known = || {
+            let lanes: Vec<_> = self.state.lock().lanes.values().cloned().collect();
+            lanes.len() < 2 || lanes.iter().all(is_known)
+        };
+        self.changes.wait_until(are_known).await;
+    }
+
     /// Gives up all lanes, as the node stops. Workers keep the jobs that they have begun.
     pub(crate) fn leave_jobs(&self) {
         let lanes: Vec<_> = self.state.lock().all().cloned().collect();

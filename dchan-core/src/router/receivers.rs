@@ -331,7 +331,7 @@ impl Route {
     }
 
     /// Whether a dial of the receiver's node has failed, and there was no connection since.
-    fn is_unreachable(&self) -> bool {
+    pub(super) fn is_unreachable(&self) -> bool {
         matches!(self, Self::Remote(lane) if lane.is_unreachable())
     }
 }

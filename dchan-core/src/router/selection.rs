@@ -225,10 +225,15 @@ impl Router {
 
     // ---- the strategies other than round robin ----
 
-    /// Asks each worker for slots. Returns whether all have lent some, or there is no choice.
-    pub(crate) fn ask_all_for_places(&self) -> bool {
-        let routes = self.routes.load();
-        routes.len() < 2 || routes.iter().filter(|route| route.load(false).is_none()).count() == 0
+    /// Asks each worker for slots, and waits until all have lent some, unless there is no choice.
+    pub(crate) async fn wait_for_places(&self) {
+        let have_all_lent = || {
+            let routes = self.routes.load();
+            // Counted, so that all are asked at once.
+            routes.len() < 2
+                || routes.iter().filter(|route| route.load(false).is_none()).count() == 0
+        };
+        self.changes.wait_until(have_all_lent).await;
     }
 
     /// Calls `visit` with each of the lanes, the one that `pick` prefers first, until it returns something.

@@ -38,6 +38,11 @@ impl Outbound {
         self.limits.total()
     }
 
+    /// Whether the lane has returned credit for any message in this connection.
+    pub(crate) fn has_returned_credit(&self) -> bool {
+        self.limits.returned.messages > 0
+    }
+
     /// Whether accepted messages wait for credit that the lane does not have.
     pub(crate) fn is_overdrawn(&self) -> bool {
         let total = self.limits.total();

@@ -271,6 +271,11 @@ impl Outbound {
         says
     }
 
+    /// Whether the lane has kept slots that the worker has reclaimed.
+    pub(crate) fn owes_places(&self) -> bool {
+        self.jobs.as_ref().is_some_and(|jobs| jobs.place_return_due)
+    }
+
     /// Returns the slots that the worker has reclaimed, and cancels the request for more. The caller has checked that
     /// no waiting message may go to this worker. The result is whether the lane has a `Want` to send.
     pub(crate) fn return_unneeded_places(&mut self) -> bool {

@@ -100,9 +100,14 @@ impl QueueSender {
         self.router.keep_place().await
     }
 
-    /// Asks each worker for slots. Returns whether all have lent some, or there is no choice among workers.
-    pub fn ask_all_for_places(&self) -> bool {
-        self.router.ask_all_for_places()
+    /// Waits until all workers have answered or are unreachable, if there are several. Needs a timeout.
+    pub async fn wait_for_workers(&self) {
+        self.router.wait_for_workers().await;
+    }
+
+    /// Waits until all workers that have answered have lent slots, if there are several. Needs a timeout.
+    pub async fn wait_for_places(&self) {
+        self.router.wait_for_places().await;
     }
 
     /// Like [`send`](Self::send), but returns a handle to the job.

@@ -11,6 +11,8 @@ pub(super) struct KnownLoad {
     load: AtomicU64,
     /// The unsettled messages and the credit together, when the lane was last read.
     slots: AtomicU64,
+    /// The most credit that the lane was seen to have. A worker lends no further slots while half are unused.
+    most_credit: AtomicU64,
 }
 
 impl KnownLoad {
@@ -28,7 +30,7 @@ impl OutLane {
 
     /// How many messages the receiver has granted this lane at a time, as of the last [`load`](Self::load).
     pub(crate) fn slots(&self) -> u64 {
-        self.known_load.slots.load(Relaxed)
+        self.known_load.slots.load(Relaxed).max(self.known_load.most_credit.load(Relaxed))
     }
 
     #[cold]
@@ -37,6 +39,7 @@ impl OutLane {
             let has_credit = out.admission() != Err(Missing::Credit);
             let load = has_credit.then(|| out.lane.unsettled())?;
             self.known_load.slots.store(load + out.lane.credit(), Relaxed);
+            self.known_load.most_credit.fetch_max(out.lane.credit(), Relaxed);
             // Under the lock, so that no change comes in between.
             self.known_load.load.store(load + 1, Relaxed);
             Some(load)

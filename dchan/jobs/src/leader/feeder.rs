@@ -15,7 +15,7 @@ use dchan_core::{
 use tokio::{
     sync::Notify,
     task::coop::consume_budget,
-    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until},
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
 };
 use tracing::{debug, error};
 
@@ -36,8 +36,10 @@ use crate::{
 const MAX_DELIVERY_BATCH: usize = 64;
 /// How often the feeder recalls jobs from the router. A job that one worker cannot decode waits there for another one.
 const RECALL_PERIOD: Duration = Duration::from_secs(1);
-/// How long a new feeder waits for workers that are busy or far away.
-const MEETING_TIME: Duration = Duration::from_millis(25);
+/// How long a new feeder waits for workers that do not answer. It may have to connect to them first.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
+/// The shortest time that it then allows for their slots. A busy worker lends none.
+const MIN_SLOT_TIMEOUT: Duration = Duration::from_millis(50);
 /// The longest wait for a time of the group, after which its clock is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
@@ -150,10 +152,10 @@ pub(super) async fn run(
 
 /// Gives all workers a moment to lend their slots. The first jobs would otherwise all go to the nearest one.
 async fn meet_workers(sender: &QueueSender) {
-    let deadline = Instant::now() + MEETING_TIME;
-    while !sender.ask_all_for_places() && Instant::now() < deadline {
-        sleep(Duration::from_millis(1)).await;
-    }
+    let began = Instant::now();
+    let _some_are_silent = timeout(ANSWER_TIMEOUT, sender.wait_for_workers()).await;
+    let round_trip = began.elapsed();
+    let _some_are_busy = timeout(MIN_SLOT_TIMEOUT + round_trip, sender.wait_for_places()).await;
 }
 
 impl Feeder {

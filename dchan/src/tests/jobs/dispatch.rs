@@ -268,19 +268,33 @@ async fn the_worker_with_the_smallest_share_of_busy_slots_gets_the_next_job() {
     for (at, slots) in [(leader(&cluster, &queue).await, 8), (CLIENT, 8), (WORKER, 16)] {
         workers.push(worker(&cluster.node(at), slots).await);
     }
+    cluster.delay(SECOND / 100..SECOND / 50);
+    assert_eq!(burst(&queue, &mut workers, 8).await, [2, 2, 4], "the first burst");
+    assert_eq!(burst(&queue, &mut workers, 32).await, [8, 8, 16]);
+    assert_eq!(burst(&queue, &mut workers, 8).await, [2, 2, 4], "after all were full");
+    workers.push(worker(&cluster.node(WORKER), 8).await);
+    assert_eq!(burst(&queue, &mut workers, 10).await, [2, 2, 4, 2], "with a new worker");
+}
+
+/// Pushes jobs at once to idle workers, and returns how many each has got. They are done only after that.
+async fn burst(
+    queue: &crate::ReplicatedQueue<u32>,
+    workers: &mut [dchan_core::Worker<u32>],
+    jobs: u32,
+) -> Vec<usize> {
     sleep(SECOND).await;
-    for n in 0..8 {
-        queue.push(n).await.unwrap();
-        sleep(SECOND / 20).await;
-    }
+    queue.push_all(0..jobs).await.unwrap();
     let mut running = Vec::new();
     let mut counts = Vec::new();
-    for worker in &mut workers {
+    for worker in workers {
         let before = running.len();
         while let Ok(job) = timeout(SECOND, worker.recv()).await {
             running.push(job.unwrap().unwrap());
         }
         counts.push(running.len() - before);
     }
-    assert_eq!(counts, [2, 2, 4]);
+    for job in running {
+        job.done();
+    }
+    counts
 }
