@@ -86,6 +86,21 @@ fn outcomes_settle_their_jobs_and_wrong_answers_settle_none() {
 }
 
 #[test]
+fn a_pretty_printed_answer_settles_its_job_and_a_pretty_printed_task_does_not() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --replicated", "json\npython\ntask\n");
+    let script = r#"while next; do echo 'a stray {'; case $job in
+        '"json"') printf '{\n  "id": "%s",\n  "answer": {\n    "a": "\\"}"\n  },\n  "outcome": "done"\n}\n' $id;;
+        '"python"') printf "it's over{'id': '%s',\n 'outcome': 'done'}\n" $id;;
+        *) printf '{\n  "id": "%s",\n  "job": {\n    "outcome": "done"\n  }\n}\n' $id; say refuse;;
+    esac; done"#;
+    let _worker = worker(&cluster, &[], script);
+    let jobs = || json(&cluster, "jobs q --json");
+    until("one job is left", || each(&jobs(), "state") == json!(["Failed"]));
+    assert_eq!(each(&jobs(), "text"), json!(["task"]));
+}
+
+#[test]
 fn an_exit_fails_only_the_jobs_that_were_read_and_not_answered() {
     let (cluster, _node) = one();
     ok(&cluster, "push q --replicated", "a\nb\nc\n");

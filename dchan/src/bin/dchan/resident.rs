@@ -1,6 +1,7 @@
 //! `--keep-running`: one *resident* command handles many jobs or calls, and exchanges a line of JSON for each.
 
 mod child;
+mod multiline;
 mod open_tasks;
 mod protocol;
 mod supervisor;

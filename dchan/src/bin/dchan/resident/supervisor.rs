@@ -12,6 +12,7 @@ use tracing::{error, warn};
 use super::{
     Phases, Task,
     child::{Child, Input, Output},
+    multiline::Multiline,
     open_tasks::{CANCEL_TIMEOUT, Ending, OpenTasks},
     protocol::{self, Said},
 };
@@ -58,6 +59,7 @@ pub(super) struct Supervisor {
 /// What is known of one process.
 struct Session {
     open: OpenTasks,
+    multiline: Multiline,
     started: Instant,
     /// When it was first seen to have read its stdin.
     reads_since: Option<Instant>,
@@ -142,9 +144,16 @@ impl Supervisor {
 
     /// Serves a process until it has ended, and settles its tasks. Returns whether it has answered for any.
     async fn supervise(&mut self, mut child: Child, stdout: &mpsc::Sender<Bytes>) -> bool {
-        let (open, reads_since, has_answered, hint, doom) = Default::default();
-        let mut session =
-            Session { open, started: Instant::now(), reads_since, has_answered, hint, doom };
+        let (open, multiline, reads_since, has_answered, hint, doom) = Default::default();
+        let mut session = Session {
+            open,
+            multiline,
+            started: Instant::now(),
+            reads_since,
+            has_answered,
+            hint,
+            doom,
+        };
         let (group, name) = (child.process.group(), self.runner.command().name());
         let mut ending = if self.runner.watchdog().add(group) {
             self.exchange(&mut child, &mut session, stdout).await
@@ -315,6 +324,18 @@ impl Supervisor {
     }
 
     fn on_line(&mut self, line: &[u8], session: &mut Session) {
+        if self.take_answer(line, session) {
+            return;
+        }
+        if let Some(joined) = session.multiline.push(line) {
+            self.take_answer(&joined, session);
+        }
+        self.noise.extend_from_slice(line);
+        self.noise.push(b'\n');
+    }
+
+    /// Settles the tasks for which a line answers. Returns whether it was a proper answer, and nothing else.
+    fn take_answer(&self, line: &[u8], session: &mut Session) -> bool {
         let (command, shown) = (self.runner.command(), Excerpt(line));
         match protocol::parse(line) {
             Said::Answer(id, outcome) => {
@@ -322,7 +343,7 @@ impl Supervisor {
                     |why| Outcome::Failed(format!("{} answered {shown}: {why}", command.name()));
                 if id.is_some_and(|id| session.open.settle(id, outcome.unwrap_or_else(invalid))) {
                     session.has_answered = true;
-                    return;
+                    return true;
                 }
                 let name = command.name();
                 let hint = "it has answered twice, or not with the id that it got";
@@ -350,8 +371,7 @@ impl Supervisor {
             }
             Said::Output => {}
         }
-        self.noise.extend_from_slice(line);
-        self.noise.push(b'\n');
+        false
     }
 
     fn log_end(&self, ending: &Ending, session: &Session) {
