@@ -1,8 +1,14 @@
 //! `dchan schedule`: declares, removes and lists the schedules of replicated queues.
 
+use std::time::Duration;
+
 use anyhow::anyhow;
-use dchan::{Namespace, Node, OpenQueueError, QueueError, ScheduleStatus, Timing, every, internal};
+use dchan::{
+    Namespace, Node, OpenQueueError, QueueError, ReplicatedQueue, ScheduleStatus, Timing, every,
+    internal,
+};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use crate::{
@@ -20,6 +26,10 @@ use crate::{
     stop::Stop,
     table::table,
 };
+
+/// How long the leader may take to plan the first tick of a schedule, and how often it is asked.
+const PLANNING_TIMEOUT: Duration = Duration::from_secs(3);
+const PLANNING_CHECK_PERIOD: Duration = Duration::from_millis(20);
 
 /// A schedule in JSON. Fields are never renamed or removed, as programs read them.
 #[derive(Serialize)]
@@ -103,15 +113,28 @@ async fn declare(
     if args.allow_overlap { schedule.allow_overlap() } else { schedule }
         .await
         .map_err(change_failure)?;
-    let listed = queue.schedules().await.unwrap_or_else(|error| {
-        let error = error.to_string();
-        warn!(target: TARGET, "the schedule is stored, but its next time is unknown: {}", Escaped(&error));
-        Vec::new()
-    });
-    Ok(match listed.iter().find(|it| it.name == name).and_then(next_tick) {
-        Some(next) => format!("scheduled, next at {next}\n"),
-        None => "scheduled\n".into(),
+    Ok(match first_tick(&queue, name).await {
+        Ok(next) => format!("scheduled, next at {next}\n"),
+        Err(why) => {
+            warn!(target: TARGET, "the schedule is stored, but its next time is unknown: {}", Escaped(&why));
+            "scheduled\n".into()
+        }
     })
+}
+
+/// Waits for the next time of a new schedule. For a cron expression, the leader first compares the founders' clocks.
+async fn first_tick(queue: &ReplicatedQueue<Payload>, name: &str) -> Result<String, String> {
+    let deadline = Instant::now() + PLANNING_TIMEOUT;
+    loop {
+        let listed = queue.schedules().await.map_err(|error| error.to_string())?;
+        let schedule =
+            listed.into_iter().find(|it| it.name == name).ok_or("it has been removed since")?;
+        if schedule.next.is_some() || Instant::now() >= deadline {
+            return next_tick(&schedule)
+                .ok_or_else(|| schedule.problem.unwrap_or("it is after the year 9999".into()));
+        }
+        sleep(PLANNING_CHECK_PERIOD).await;
+    }
 }
 
 async fn remove(node: &Node, queue: &Namespace, name: &str) -> Result<String, Failure> {
