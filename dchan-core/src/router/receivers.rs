@@ -32,6 +32,8 @@ impl Router {
         added: &[(ReceiverId, NodeId)],
         removed: &[ReceiverId],
     ) {
+        // Counted first, or a sender that fills a new lane at once would be told that there is no receiver.
+        self.receivers.store(self.chosen(view).count(), Ordering::Relaxed);
         self.mark_unlisted(removed);
         self.change(|dispatch| {
             for (receiver, node) in
@@ -41,7 +43,6 @@ impl Router {
             }
             removed.iter().for_each(|receiver| dispatch.stop_lane(*receiver));
         });
-        self.receivers.store(self.chosen(view).count(), Ordering::Relaxed);
     }
 
     /// Has the lanes to these receivers say why they end, while senders may have more for them.
