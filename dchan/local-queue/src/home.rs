@@ -67,8 +67,9 @@ pub struct Home {
     /// nodes.
     pub(crate) stamp_mask: u64,
     pub dir: PathBuf,
-    /// Stays locked while the pause file is written.
     pause: Mutex<Option<Pause>>,
+    /// Held while the pause is changed and written, so that its readers wait for no disk.
+    writing_pause: Mutex<()>,
     is_paused: AtomicBool,
     /// The node is shutting down, so workers get no more jobs.
     is_stopping: AtomicBool,
@@ -148,6 +149,7 @@ impl Home {
             stamp_mask: lasting_id.map_or(0, |id| mix(id.0)),
             dir,
             pause: Mutex::new(pause),
+            writing_pause: Mutex::default(),
             is_paused: pause.is_some().into(),
             writing_settings: Mutex::default(),
             is_stopping: false.into(),
@@ -326,11 +328,12 @@ impl Home {
         &self,
         change: impl FnOnce(Option<Pause>) -> Option<Pause>,
     ) -> io::Result<()> {
-        let mut now = self.pause.lock();
-        *now = change(*now);
+        let _writing = self.writing_pause.lock();
+        let now = change(self.pause());
+        *self.pause.lock() = now;
         self.is_paused.store(now.is_some(), Ordering::SeqCst);
         self.changed.notify_one();
-        match *now {
+        match now {
             // This compares with the file rather than with memory, because an earlier write may
             // have failed.
             pause if pause == read_pause(&self.dir) => Ok(()),

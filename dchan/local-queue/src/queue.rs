@@ -175,11 +175,14 @@ impl<T> Queue<T> {
     /// called.
     ///
     /// The pause survives a restart. Jobs can still be pushed to a paused queue.
+    ///
+    /// Blocks its thread until the pause is fsynced. `Node::change_queue` is async, and pauses the
+    /// queue on all nodes.
     pub fn pause(&self) {
         self.home("pause").inspect(|home| home.set_paused(Some(Pause::Here)));
     }
 
-    /// Resumes the delivery of jobs after a [`pause`](Self::pause).
+    /// Resumes the delivery of jobs after a [`pause`](Self::pause), and blocks like that.
     pub fn resume(&self) {
         self.home("resume").inspect(|home| home.set_paused(None));
     }
