@@ -114,11 +114,7 @@ impl Disk {
         T: Send + 'static,
         F: FnOnce() -> io::Result<T> + Send + 'static,
     {
-        let (disk, token) = (self.clone(), self.jobs.token());
-        let job = environment::spawn_blocking(move || {
-            let _token = token;
-            disk.check().and_then(|()| job())
-        });
+        let job = environment::spawn_blocking(self.tracked(job));
         async move { job.await? }
     }
 
@@ -131,13 +127,25 @@ impl Disk {
         T: Send + 'static,
         F: FnOnce() -> io::Result<T> + Send + 'static,
     {
-        let disk = self.clone();
-        let held = (self.jobs.token(), self.reads.begin());
-        let job = environment::spawn_reading(move || {
-            let _held = held;
-            disk.check().and_then(|()| job())
-        });
+        let reading = self.reads.begin();
+        let job = environment::spawn_reading(self.tracked(move || {
+            let _reading = reading;
+            job()
+        }));
         async move { job.await? }
+    }
+
+    /// Wraps a job so that [`close`](Self::close) waits for it, and it does not begin on a copy that has stopped.
+    fn tracked<T, F>(self: &Arc<Self>, job: F) -> impl FnOnce() -> io::Result<T> + use<T, F>
+    where
+        F: FnOnce() -> io::Result<T>,
+    {
+        let disk = self.clone();
+        let token = self.jobs.token();
+        move || {
+            let _token = token;
+            disk.check().and_then(|()| job())
+        }
     }
 
     /// Describes what has been slow for some seconds.
