@@ -8,11 +8,7 @@
 //! Of two founders that try at once, each binds itself before it asks the other, so at most one gets to step 3. A
 //! founder that is killed before step 3 leaves only promises behind, which the next ballot replaces.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dchan_core::{Addr, NodeId, internal::environment};
 use futures::{FutureExt, future::join_all};
@@ -108,7 +104,7 @@ async fn attempt(engine: &Engine, began: Instant) -> Result<(), Setback> {
         let Some(again) = survey(engine, &parties, epoch, began).await? else { return Ok(()) };
         reports = again;
         if can_finish(&reports) {
-            return Ok(());
+            return check_majority(&reports).map_err(Setback::Lasting);
         }
     }
     let ballots = reports.iter().map(|(_, report)| match report.standing {
@@ -228,26 +224,60 @@ fn can_finish(reports: &[(Party, Report)]) -> bool {
     let has_free_founder = reports.iter().any(|(party, report)| {
         party.is_founder && matches!(report.standing, Standing::Free { .. })
     });
-    let reports = || reports.iter().map(|(_, report)| report);
-    let alive: BTreeSet<_> = reports().map(|report| report.member).collect();
     // No job is stored before each founder has an entry, so one without any shows that a damaged copy has no jobs.
-    let has_no_jobs = reports().any(|report| {
+    let has_no_jobs = reports.iter().any(|(_, report)| {
         matches!(
             report.standing,
             Standing::Free { ballot: 1.., .. } | Standing::Founding { is_blank: true, .. }
         )
     });
-    reports().any(|report| match &report.standing {
+    reports.iter().any(|(_, report)| match &report.standing {
         Standing::Founding { .. } if report.copy == CopyState::Unusable => !has_no_jobs,
         Standing::Founding { .. } if report.copy == CopyState::Absent => {
             !has_no_jobs && !has_free_founder
         }
-        Standing::Founding { is_blank, voters, .. } => {
-            !is_blank
-                || voters.iter().filter(|voter| alive.contains(voter)).count() > voters.len() / 2
-        }
+        Standing::Founding { is_blank, voters, .. } => !is_blank || has_majority(reports, voters),
         _ => false,
     })
+}
+
+/// Fails if a birth that must not be replaced has lost so many copies that the others cannot elect a leader.
+fn check_majority(reports: &[(Party, Report)]) -> Result<(), FoundError> {
+    let is_founding = |report: &Report| matches!(report.standing, Standing::Founding { .. });
+    let is_lost = |report: &Report| {
+        is_founding(report) && matches!(report.copy, CopyState::Unusable | CopyState::Absent)
+    };
+    let addrs = |is_meant: &dyn Fn(&Report) -> bool| {
+        let meant = reports.iter().filter(|(_, report)| is_meant(report));
+        meant.map(|(party, _)| party.addr.as_str()).collect::<Vec<_>>().join(", ")
+    };
+    let may_elect = reports.iter().any(|(_, report)| match &report.standing {
+        Standing::Founding { voters, .. } => {
+            report.copy == CopyState::Unavailable || has_majority(reports, voters)
+        }
+        _ => false,
+    });
+    let has_own_fault = reports.first().is_some_and(|(_, own)| is_lost(own));
+    let lost = addrs(&is_lost);
+    // A copy that cannot name its group may be an old one full of jobs, and its own fault tells how to save them.
+    let mut groups = reports.iter().filter_map(|(_, report)| report.standing.group());
+    let may_be_old = groups.any(|group| group == GroupId::unnamed(group.epoch));
+    if may_elect || may_be_old || has_own_fault || lost.is_empty() {
+        return Ok(());
+    }
+    Err(FoundError::Unanswered(format!(
+        "the replicated queues cannot be set up, because their first copies on {lost} are damaged or gone, and no \
+         majority is left. Start any former founder that is down. If there is none, stop {}, move `replicated` out \
+         of their data directories, and start them again. `dchan jobs NAME --export --from DIR` reads any jobs from \
+         what you have moved",
+        addrs(&is_founding)
+    )))
+}
+
+/// Returns whether most of these voters still exist.
+fn has_majority(reports: &[(Party, Report)], voters: &[MemberId]) -> bool {
+    let exists = |voter: &&MemberId| reports.iter().any(|(_, report)| report.member == **voter);
+    voters.iter().filter(exists).count() > voters.len() / 2
 }
 
 /// Gets the promises of all parties, first that of this node. Returns the first voters.

@@ -260,3 +260,35 @@ async fn an_interrupted_birth_ends_with_a_group_whatever_one_founder_has_lost() 
     }
     assert!(births > 10, "only {births} births were interrupted");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_birth_that_has_lost_its_majority_names_a_remedy_that_works() {
+    let mut stuck = 0;
+    for changes in 0.. {
+        let Some(files) = files_of_a_birth(1, changes).await else { break };
+        let mut cluster = Cluster::new(3, !changes);
+        for (number, mut files) in (1..).zip(files) {
+            files.retain(|path, _| number == 1 || !path.ends_with("meta"));
+            cluster.machines[&number].set_files(files);
+        }
+        cluster.start_all(1..=3).await;
+        sleep(secs(5)).await;
+        if (1..=3).any(|number| cluster.status(number).is_known) {
+            continue;
+        }
+        if let Err(error) = cluster.found(1).await {
+            stuck += 1;
+            assert!(error.to_string().contains("move `replicated` out"), "{error}");
+            for number in 1..=3 {
+                cluster.kill(number).await;
+                let mut files = cluster.machines[&number].files();
+                files.retain(|path, _| !path.starts_with("/replicated"));
+                cluster.machines[&number].set_files(files);
+            }
+            cluster.start_all(1..=3).await;
+        }
+        cluster.add(0..1, 10).await;
+        cluster.check().await;
+    }
+    assert!(stuck > 0, "every birth could be replaced");
+}
