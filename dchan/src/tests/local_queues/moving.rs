@@ -222,6 +222,40 @@ async fn a_copied_directory_adds_its_new_jobs_and_not_the_moved_ones() {
     assert_eq!(drain(&mut world.worker().await).await, [8, 9, 10]);
 }
 
+/// Kills a home before it has released the receipts of five jobs. Returns how many of them expire.
+async fn expired_receipts_after_a_crash(keeps_file: bool) -> usize {
+    let world = World::start().await;
+    let home = world.fill(HOME, 0..5).await;
+    let dir = |at| world.cluster.dir_of(at).unwrap().join("queues/q");
+    let backup = tempfile::tempdir().unwrap();
+    copy_dir(&dir(HOME), backup.path());
+    world.cluster.delay(Duration::from_millis(30)..Duration::from_millis(31));
+    let queue = world.replicated().await;
+    WAIT.until("the jobs have left", || home.store.counts().waiting == 0).await;
+    drop(home);
+    world.cluster.kill(HOME).await;
+    if !keeps_file {
+        std::fs::remove_file(dir(HOME).join("receipts")).unwrap();
+    }
+    world.cluster.restart(HOME).await;
+    world.emptied(HOME).await;
+    assert_eq!(drain(&mut world.worker().await).await.len(), 5);
+
+    // Receipts expire with the first entry after their time. Only a job without one can move again.
+    sleep(Duration::from_secs(610)).await;
+    queue.push(9).after(HOUR).await.unwrap();
+    copy_dir(backup.path(), &dir(OTHER));
+    world.fill(OTHER, 0..0).await;
+    world.replicate().await;
+    drain(&mut world.worker().await).await.len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_file_of_receipts_lets_them_expire_after_a_crash() {
+    assert_eq!(expired_receipts_after_a_crash(true).await, 5);
+    assert_eq!(expired_receipts_after_a_crash(false).await, 0, "the crash came after the release");
+}
+
 #[tokio::test(start_paused = true)]
 async fn jobs_of_two_homes_are_one_only_if_id_and_content_are_equal() {
     let world = World::start().await;
