@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
 use super::cron_syntax;
 use crate::{
@@ -12,12 +12,14 @@ use crate::{
 
 /// The maximum length of an expression, in bytes.
 const MAX_LEN: usize = 256;
+/// How many changes of a zone's clocks are searched for a tick. Within twelve years, a date falls on every weekday.
+const MAX_CLOCK_CHANGES: usize = 24;
 
 /// The times of a [schedule](crate::ReplicatedQueue::schedule): a cron expression in a time zone.
 ///
 /// ```
 /// # fn main() -> Result<(), dchan::CronError> {
-/// let nightly = dchan::Cron::new("30 2 * * *")?.zone("Europe/Berlin")?;
+/// let nightly = dchan::Cron::new("0 3 * * *")?.zone("Europe/Berlin")?;
 /// # Ok(()) }
 /// ```
 ///
@@ -100,12 +102,73 @@ impl Cron {
             .ok()?;
         Millis::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > wall)
     }
+
+    /// Describes the first tick after `now` that a change of the clocks moves, and the first that it does not repeat.
+    pub(super) fn doubts_about_clock_changes(&self, now: SystemTime) -> Vec<String> {
+        let Ok(now) = Timestamp::try_from(now) else { return Vec::new() };
+        let changes = || {
+            self.zone
+                .following(now)
+                .take(MAX_CLOCK_CHANGES)
+                .map(|change| change.timestamp().as_second())
+        };
+        let zone = self.zone_name;
+        let skipped = changes().find_map(|change| self.skipped_time(change)).map(|time| {
+            format!(
+                "daylight saving leaves out {time} in {zone}. The schedule then ticks right after the gap, whereas \
+                 some schedulers skip that tick"
+            )
+        });
+        let repeated = changes().find_map(|change| self.repeated_time(change)).map(|time| {
+            format!(
+                "daylight saving repeats {time} in {zone}. The schedule then ticks once, whereas some schedulers \
+                 tick twice"
+            )
+        });
+        skipped.into_iter().chain(repeated).collect()
+    }
+
+    /// Returns a local time that the change of the clocks at this second leaves out, and whose tick is made up.
+    fn skipped_time(&self, change: i64) -> Option<DateTime> {
+        let gap = self.local(change - 1)? + 1..self.local(change)?;
+        let time = self.first_match(gap.start).filter(|time| gap.contains(time))?;
+        let ticks_anyway = self.first_match(gap.end) == Some(gap.end);
+        civil(time).filter(|_| self.ticks_at(change) && !ticks_anyway)
+    }
+
+    /// Returns a local time that the change of the clocks at this second repeats, and that does not tick again.
+    fn repeated_time(&self, change: i64) -> Option<DateTime> {
+        let fold = self.local(change)?..self.local(change - 1)? + 1;
+        let time = self.first_match(fold.start).filter(|time| fold.contains(time))?;
+        civil(time).filter(|_| !self.ticks_at(change + time - fold.start))
+    }
+
+    /// Converts seconds since 1970 to the same count on the zone's clocks.
+    fn local(&self, second: i64) -> Option<i64> {
+        let offset = self.zone.to_offset(Timestamp::from_second(second).ok()?);
+        Some(second + i64::from(offset.seconds()))
+    }
+
+    /// Returns the first local second from this one on that matches the expression, even if the zone lacks it.
+    fn first_match(&self, local: i64) -> Option<i64> {
+        let start = Timestamp::from_second(local).ok()?.to_zoned_datetime(TimeZone::UTC);
+        Some(self.parsed.find_next_occurrence(&start, true).ok()?.timestamp().as_second())
+    }
+
+    fn ticks_at(&self, second: i64) -> bool {
+        let Ok(wall @ 1..) = Millis::try_from(second * 1000) else { return false };
+        self.next_after_millis(wall - 1) == Some(wall)
+    }
 }
 
 impl From<Cron> for Timing {
     fn from(cron: Cron) -> Self {
         Self(Rule::Cron { expression: cron.expression, zone: cron.zone_name.into() })
     }
+}
+
+fn civil(local: i64) -> Option<DateTime> {
+    Some(TimeZone::UTC.to_datetime(Timestamp::from_second(local).ok()?))
 }
 
 #[cfg(test)]
@@ -210,5 +273,26 @@ mod tests {
         let millis = |time: &str| time.parse::<Timestamp>().unwrap().as_millisecond() as Millis;
         let next = cron.next_after_millis(millis("2027-01-15T00:00Z"));
         assert_eq!(next, Some(millis("2027-01-15T16:00Z")));
+    }
+
+    #[test]
+    fn a_time_that_daylight_saving_leaves_out_or_repeats_gets_a_warning() {
+        let now = "2026-01-01T00:00Z".parse::<Timestamp>().unwrap().try_into().unwrap();
+        let doubts = |expression, zone| {
+            Cron::new(expression)
+                .unwrap()
+                .zone(zone)
+                .unwrap()
+                .doubts_about_clock_changes(now)
+                .concat()
+        };
+        let nightly = doubts("30 2 * * *", "Europe/Berlin");
+        assert!(nightly.contains("leaves out 2026-03-29T02:30"), "{nightly}");
+        assert!(nightly.contains("repeats 2026-10-25T02:30"), "{nightly}");
+        assert!(doubts("15 2 31 3 *", "Europe/Berlin").contains("leaves out 2030-03-31T02:15"));
+        for expression in ["0 3 * * *", "59 1 * * *", "30 2 * * MON", "30 * * * *", "* * * * *"] {
+            assert_eq!(doubts(expression, "Europe/Berlin"), "", "{expression}");
+        }
+        assert_eq!(doubts("30 2 * * *", "UTC"), "");
     }
 }

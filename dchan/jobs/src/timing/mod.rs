@@ -51,7 +51,14 @@ impl Timing {
     pub(crate) fn doubts(&self) -> Vec<String> {
         match &self.0 {
             #[cfg(feature = "cron")]
-            Rule::Cron { expression, .. } => cron_syntax::doubts(expression),
+            Rule::Cron { expression, zone } => {
+                let mut doubts = cron_syntax::doubts(expression);
+                if let Ok(cron) = Cron::new(expression).and_then(|cron| cron.zone(zone)) {
+                    let now = dchan_core::internal::environment::wall_clock();
+                    doubts.extend(cron.doubts_about_clock_changes(now));
+                }
+                doubts
+            }
             _ => Vec::new(),
         }
     }
