@@ -240,6 +240,8 @@ mod tests {
             ("0 24 * * *", "the hour is \"24\""),
             ("0 0 * 13 *", "the month is \"13\""),
             ("CRON_TZ=Asia/Tokyo 0 3 * * *", "--zone"),
+            ("0 0 * * FRI-MON/2", "list the values"),
+            ("0 0 28-L * *", "write 31"),
             ("@every 5m", "--every"),
             ("0 0 12 * * ? 2030", "a year"),
         ] {

@@ -188,6 +188,9 @@ impl Field {
     }
 
     fn describe(&self, text: &str, why: &str) -> String {
+        if let Some(why) = self.rewrite(text).split(',').find_map(|item| self.refuse_range(item)) {
+            return format!("the {} is {text:?}, but {why}", self.name);
+        }
         let why = why.rsplit(": ").next().unwrap_or(why).trim_end_matches('.');
         format!(
             "the {} is {text:?}, but ranges from {} to {}: {why}",
@@ -195,6 +198,16 @@ impl Field {
             self.first,
             self.highest()
         )
+    }
+
+    /// Explains a range that some schedulers take, and that is not rewritten.
+    fn refuse_range(&self, item: &str) -> Option<&'static str> {
+        let (start, end) = item.split('/').next()?.split_once('-')?;
+        if end == "L" && self.name == DAY.name {
+            return Some("a range cannot end with `L`: write 31");
+        }
+        let wraps = self.value(start)? > self.value(end)?;
+        wraps.then_some("schedulers disagree on steps in a range that wraps: list the values")
     }
 
     fn doubt_step(&self, text: &str) -> Option<String> {
