@@ -73,6 +73,8 @@ pub enum Step {
     Opened { member: u64, term: u64, last: Option<(u64, u64)> },
     /// The leader with this fencing token believes that no later one exists.
     Leased { group: u64, fence: u64 },
+    /// The leader with this token sends a job to a worker.
+    HandedOut { fence: u64 },
     /// The leader with this token has got a node's answer about the jobs of earlier leaders.
     Searched { node: u64, fence: u64 },
     /// From now on, the process begins no job with a lower token.

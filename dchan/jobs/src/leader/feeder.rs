@@ -8,6 +8,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use dchan_core::{
     JobId, Namespace,
     internal::{
+        environment::{Step, observe},
         queue::{Attempt, JobOutcome, LentJob, Loan, QueueHost, QueueSender, QueuedJob},
         retry::Failure,
     },
@@ -324,6 +325,7 @@ impl Feeder {
             self.leader.has_news.notify_one();
             return;
         };
+        observe(|| Step::HandedOut { fence: loan.fence });
         let lent =
             self.sender.lend_fenced(QueuedJob { id, attempts, headers, message }, loan, lost);
         self.sent.insert(id, Sent { number, lent, began: Instant::now() });

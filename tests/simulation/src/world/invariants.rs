@@ -15,6 +15,8 @@ pub(crate) struct Invariants {
     /// The highest token with which a leader has had a lease, by group and epoch. Founders that a recovery has left out
     /// may go on in their epoch.
     leases: BTreeMap<(u64, u64), u64>,
+    /// The group in which each process has last had a lease.
+    groups: BTreeMap<ProcessId, u64>,
     /// The fence of each process.
     fences: BTreeMap<ProcessId, u64>,
     /// The processes of each node.
@@ -68,11 +70,14 @@ impl Invariants {
                 }
             }
             Step::Leased { group, fence } => {
-                let highest = self.leases.entry((group, fence >> 32)).or_default();
-                *highest = fence.max(*highest);
-                if fence < *highest {
-                    return Some(format!("{step:?}, after a leader with {highest}"));
-                }
+                self.groups.insert(process, group);
+                return self.check_leader(step, group, fence);
+            }
+            Step::HandedOut { fence } => {
+                let Some(&group) = self.groups.get(&process) else {
+                    return Some(format!("{step:?}, before any lease"));
+                };
+                return self.check_leader(step, group, fence);
             }
             Step::Searched { node, fence } => {
                 // A node may answer before its start has returned.
@@ -102,6 +107,13 @@ impl Invariants {
             }
         }
         None
+    }
+
+    /// Checks that a leader does not act once its successor has.
+    fn check_leader(&mut self, step: Step, group: u64, fence: u64) -> Option<String> {
+        let highest = self.leases.entry((group, fence >> 32)).or_default();
+        *highest = fence.max(*highest);
+        (fence < *highest).then(|| format!("{step:?}, after a leader with {highest}"))
     }
 
     fn promises(&mut self, process: ProcessId, member: u64) -> &mut Promises {
