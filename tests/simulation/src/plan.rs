@@ -85,13 +85,13 @@ switches! {
         /// The disk has no more free space than the reserve of its queues.
         DiskLow,
         DiskStall,
-/// Each write takes from 0.3 to 2 s, on one founder or on all.
-SlowDisk,
-/// Reads do not complete for a while.
-ReadsHang,
-/// A follower's replica of the queues is put back as it was some seconds ago.
-Rollback,
-DiskLost,
+        /// Each write takes from 0.3 to 2 s, on one founder or on all.
+        SlowDisk,
+        /// Reads do not complete for a while.
+        ReadsHang,
+        /// A follower's replica of the queues is put back as it was some seconds ago.
+        Rollback,
+        DiskLost,
         Damage,
         ClockJump,
         /// An operator adds, removes or replaces a random founder.
@@ -130,6 +130,8 @@ pub(crate) struct Plan {
     pub(crate) active: Duration,
     features: BTreeSet<Feature>,
     pub(crate) faults: Vec<FaultKind>,
+    /// The faults come one at a time, and each costs the replicated queues their leader.
+    pub(crate) has_failovers: bool,
     /// The longest time between two faults, in milliseconds.
     pub(crate) fault_gap: u64,
     /// The longest one-way latency between two machines, in milliseconds.
@@ -138,8 +140,9 @@ pub(crate) struct Plan {
     pub(crate) max_message: usize,
     /// The size of the log files of replicated queues, in bytes.
     pub(crate) segment: u64,
-    /// The wall clocks of the machines are an hour apart from the start.
-    pub(crate) has_skewed_clocks: bool,
+    lane: Duration,
+    /// How far the wall clock of each machine is ahead at the start, in milliseconds. Empty if all are right.
+    clock_errors: Vec<i64>,
     /// The first `founders` machines are the founders.
     pub(crate) founders: usize,
     pub(crate) machines: Vec<MachinePlan>,
@@ -154,6 +157,8 @@ pub(crate) struct TaskPlan {
     pub(crate) per_group: Option<u32>,
     /// The number of tasks in each [`PERIOD`](Self::PERIOD).
     pub(crate) rate: Option<u32>,
+    /// How long a handler may run.
+    pub(crate) time_limit: Duration,
 }
 
 impl TaskPlan {
@@ -162,7 +167,27 @@ impl TaskPlan {
     pub(crate) const TICK: Duration = Duration::from_millis(1300);
     /// A cron expression, and the time between its ticks.
     pub(crate) const CRON: (&str, Duration) = ("*/2 * * * * *", Duration::from_secs(2));
-    pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(2);
+    /// The interval of the schedule without overlap. Its jobs and their backoffs often take longer.
+    pub(crate) const SERIAL_TICK: Duration = Duration::from_millis(700);
+
+    fn draw() -> Self {
+        Self {
+            at_once: pick(&[None, None, Some(1), Some(2), Some(3)]),
+            per_group: pick(&[None, Some(1), Some(1), Some(2)]),
+            rate: pick(&[None, None, None, Some(8), Some(2), Some(1)]),
+            time_limit: Duration::from_secs(2),
+        }
+    }
+
+    /// Draws limits that a new leader finds in use: a handler that hangs outlasts an election.
+    fn for_failovers() -> Self {
+        Self {
+            at_once: pick(&[None, Some(1), Some(2)]),
+            rate: pick(&[None, Some(2)]),
+            time_limit: Duration::from_secs(5),
+            ..Self::draw()
+        }
+    }
 }
 
 /// The kind of time that a run takes place in.
@@ -256,11 +281,13 @@ impl Plan {
             focus: None,
             active: Duration::from_secs(fastrand::u64(6..=20)),
             faults,
+            has_failovers: false,
             fault_gap: pick(&[1500, 4000, 12_000]),
             latency: pick(&[1, 5, 30]),
             max_message: MAX_MESSAGE_BYTES,
             segment: pick(&[16 << 10, 64 << 10, FULL_SIZE_SEGMENT]),
-            has_skewed_clocks: false,
+            lane: Duration::from_secs(if clock == Clock::Real { 300 } else { 8 }),
+            clock_errors: Vec::new(),
             founders,
             machines: machines.collect(),
             channels: channels.map(|names| ChannelPlan::draw(*names, &features)).collect(),
@@ -381,6 +408,18 @@ impl Plan {
                 self.fault_gap = 4000;
                 self.active = Duration::from_secs(30);
             }
+            10..13 => {
+                self.features.retain(|it| {
+                    !matches!(it, PoisonJobs | Floods | LargeMessages | Feature::Pauses)
+                });
+                self.faults = vec![Kill, Shutdown, Freeze, LeaderCutOff];
+                self.has_failovers = true;
+                self.founders = 3;
+                self.fault_gap = 5000;
+                self.active = Duration::from_secs(40);
+                // No outage lasts as long as a node's lease, so each worker must keep its jobs.
+                self.lane = self.active * 2;
+            }
             _ => {
                 // Leaders change, and little else happens that would excuse a repeat.
                 self.features.retain(|it| !matches!(it, PoisonJobs | Feature::Pauses));
@@ -406,16 +445,16 @@ impl Plan {
         let names = &[("a", "a.dead"), ("b", "b.dead")][..pick(&[1, 1, 2])];
         self.channels =
             names.iter().map(|names| ChannelPlan::replicated(*names, &self.features)).collect();
-        if !self.faults.contains(&Disaster) && chance(0.25) {
+        if !self.faults.contains(&Disaster) && !self.has_failovers && chance(0.25) {
             self.add_move();
         }
         self.max_message = pick(&[MAX_MESSAGE_BYTES, MAX_PARTED_BYTES]);
-        self.has_skewed_clocks = chance(0.5);
-        self.tasks = chance(0.5).then(|| TaskPlan {
-            at_once: pick(&[None, None, Some(1), Some(2), Some(3)]),
-            per_group: pick(&[None, Some(1), Some(1), Some(2)]),
-            rate: pick(&[None, None, None, Some(8), Some(2), Some(1)]),
-        });
+        self.clock_errors = draw_clock_errors(count);
+        self.tasks = if self.has_failovers {
+            Some(TaskPlan::for_failovers())
+        } else {
+            chance(0.5).then(TaskPlan::draw)
+        };
     }
 
     /// Lets the first channel begin with queues on the nodes' own disks and on keepers.
@@ -451,6 +490,15 @@ impl Plan {
         self.channels.iter().find(|channel| channel.name == name)
     }
 
+    /// Returns how far the wall clock of a machine is ahead at the start, in milliseconds.
+    pub(crate) fn clock_error(&self, machine: usize) -> i64 {
+        self.clock_errors.get(machine).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn has_skewed_clocks(&self) -> bool {
+        self.clock_errors.iter().any(|error| *error != 0)
+    }
+
     /// Returns how many bytes a connection can have in flight.
     pub(crate) fn network_buffer(&self) -> usize {
         if self.has(Feature::LowLimits) { 16 << 10 } else { MemoryNetwork::BUFFER }
@@ -462,10 +510,10 @@ impl Plan {
         Duration::from_millis(self.latency * (bytes / self.network_buffer()) as u64)
     }
 
-    /// Returns `times.lane`. In virtual time it is short, so that faults outlast it. In real time it is long, so that
+    /// Returns `times.lane`. In virtual time it is mostly short, so that faults outlast it. In real time it is long, so that
     /// a busy machine does not.
     pub(crate) fn lane(&self) -> Duration {
-        Duration::from_secs(if self.clock == Clock::Real { 300 } else { 8 })
+        self.lane
     }
 
     /// Returns how long a silent node stays in the membership view.
@@ -505,6 +553,16 @@ impl Plan {
             (limits.log_entries, limits.kept_entries, limits.snapshot_chunk) = (30, 5, 1 << 10);
             limits.waiting = 4;
         }
+    }
+}
+
+/// Draws how far the wall clock of each machine is ahead, in milliseconds.
+fn draw_clock_errors(machines: usize) -> Vec<i64> {
+    match fastrand::u8(..3) {
+        0 => Vec::new(),
+        1 => (0..machines).map(|_| pick(&[-3_600_000, 0, 3_600_000])).collect(),
+        // These clocks agree on the time of day, so each leader follows its own.
+        _ => (0..machines).map(|_| pick(&[-12_000, 0, 12_000])).collect(),
     }
 }
 

@@ -45,6 +45,7 @@ impl Nemesis {
         }
         for at in &slow {
             *world.machines[*at].slowness.lock() = Duration::ZERO;
+            *world.machines[*at].slow_writes_end.lock() = Instant::now() + time;
         }
         // The last slow write may only just have begun.
         sleep(time).await;

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// After this time without a leader, the other founders have usually elected a new one.
-const ELECTION_TIME: Duration = Duration::from_millis(2300);
+pub(super) const ELECTION_TIME: Duration = Duration::from_millis(2300);
 
 impl Nemesis {
     /// Cuts the leader of the replicated queues off from the machines with a disk, until they have replaced it. It may
@@ -186,7 +186,7 @@ impl Nemesis {
     }
 
     /// Waits for this long, or until the faults must end.
-    async fn wait(&self, time: Duration) {
+    pub(super) async fn wait(&self, time: Duration) {
         sleep_until((Instant::now() + time).min(self.world.calm_at())).await;
     }
 

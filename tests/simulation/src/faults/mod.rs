@@ -1,6 +1,7 @@
 //! Injects random faults while the program is active (a nemesis), and ends each of them in time.
 
 mod disks;
+mod failovers;
 mod founders;
 mod losses;
 
@@ -57,6 +58,10 @@ pub(crate) async fn inject(world: Arc<World>) {
         open_commands,
         applied_commands,
     });
+    if world.plan.has_failovers {
+        let failovers = async move { nemesis.fail_leaders().await };
+        return world.simulator.spawn_work("the series of failovers".into(), failovers);
+    }
     while let Some(kind) = fastrand::choice(&world.plan.faults).copied() {
         let next = Instant::now() + world.plan.up_to(world.plan.fault_gap);
         if next >= world.calm_at() {
@@ -314,7 +319,7 @@ async fn shut_down(process: &Arc<Process>) {
     let mut deadline = || {
         let machine = &process.machine;
         let disk = (*machine.stalled_until.lock()).max(*machine.reads_hang_until.lock());
-        was_slow |= !machine.slowness.lock().is_zero();
+        was_slow |= !machine.slowness.lock().is_zero() || began < *machine.slow_writes_end.lock();
         (began + within).max(disk) + if was_slow { SLOW_WRITES } else { Duration::from_secs(1) }
     };
     while timeout_at(deadline(), process.ended()).await.is_err() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dchan::{JobEnd, JobId, JobStatus, Priority};
+use dchan::{JobEnd, JobId, JobStatus, NodeId, Priority};
 
 #[derive(Debug)]
 pub(crate) enum TaskEvent {
@@ -12,8 +12,8 @@ pub(crate) enum TaskEvent {
     Added(JobId),
     /// A `push_all` that began at this time has added these jobs.
     AddedAll(Duration, TaskOptions, Vec<JobId>),
-    /// A handler begins the attempt with this number, which no other has.
-    Began(u64, JobId, Option<Tick>),
+    /// A handler begins the attempt with this number, which no other has. The node is the leader that has sent it.
+    Began(u64, JobId, NodeId, Option<Tick>),
     Ended(u64, TaskEnding),
     Cancelling(JobId),
     Cancelled(JobId, JobStatus),
@@ -35,6 +35,8 @@ pub(crate) struct TaskOptions {
 pub(crate) enum Tick {
     Interval(u64),
     Cron(u64),
+    /// Of the schedule without overlap.
+    Serial(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,13 +1,9 @@
 //! Handlers, priorities, limits, cancelling, expiry, replacing and schedules do what `docs/jobs.md` says. Only a worker that
 //! is killed or cut off, or a recovery, excuses an attempt. A new leader excuses none.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    time::Duration,
-};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use dchan::{JobEnd, JobId, JobStatus};
+use dchan::{JobEnd, JobId, JobStatus, NodeId};
 
 use super::{
     Run, Verdict,
@@ -20,6 +16,9 @@ use crate::{
     plan::{FaultKind, TaskPlan},
     world::WALL_CLOCK_START,
 };
+
+/// Wall clocks agree on the time of day if they differ by at most this many milliseconds.
+const CLOCK_TOLERANCE: u64 = 60_000;
 
 #[derive(Default)]
 struct Task<'a> {
@@ -53,6 +52,7 @@ impl Task<'_> {
 struct Attempt {
     job: JobId,
     tick: Option<Tick>,
+    leader: NodeId,
     process: ProcessId,
     period: Range<Duration>,
     ending: Option<TaskEnding>,
@@ -74,6 +74,8 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         tasks.check_stop(attempt)?;
         if tasks.is_connected(attempt) {
             tasks.check_start(attempt, &tasks.attempts[..at])?;
+            tasks.check_repeat(attempt, &tasks.attempts[..at])?;
+            tasks.check_overlap(attempt, &tasks.attempts[..at])?;
             tasks.check_priority(attempt)?;
         }
     }
@@ -112,10 +114,13 @@ impl<'a> Tasks<'a> {
                     jobs.entry(job).or_default().cancelled = Some((at, status))
                 }
                 TaskEvent::Over(job, ref end) => jobs.entry(job).or_default().end = Some(end),
-                TaskEvent::Began(number, job, tick) => {
+                TaskEvent::Began(number, job, leader, tick) => {
                     let period = at..run.timeline.end_of(process);
                     jobs.entry(job).or_default();
-                    attempts.insert(number, Attempt { job, tick, process, period, ending: None });
+                    attempts.insert(
+                        number,
+                        Attempt { job, tick, leader, process, period, ending: None },
+                    );
                 }
                 TaskEvent::Ended(number, ending) => {
                     attempts
@@ -145,13 +150,20 @@ impl<'a> Tasks<'a> {
 
     /// Whether no leader can have given up on the worker of an attempt while it had the job.
     fn is_connected(&self, attempt: &Attempt) -> bool {
+        self.is_connected_until(attempt, attempt.period.end)
+    }
+
+    fn is_connected_until(&self, attempt: &Attempt, until: Duration) -> bool {
         let (run, machine) = (self.run, attempt.process.machine);
         let has_spare = run.plan.founders > 1 && has_fixed_founders(run);
-        let period =
-            self.jobs[&attempt.job].offered..attempt.period.end.min(FOREVER - TRANSIT) + TRANSIT;
+        let period = self.jobs[&attempt.job].offered..until.min(FOREVER - TRANSIT) + TRANSIT;
         // A node that shuts down without a leader is given up before its process ends.
-        !run.timeline.may_cut_off(run.plan, machine, has_spare, &period)
-            && !run.timeline.has_fault(FaultKind::Shutdown, Some(machine), attempt.period.clone())
+        !run.timeline.may_cut_off(run.plan, machine, has_spare, run.plan.lease(), &period)
+            && !run.timeline.has_fault(
+                FaultKind::Shutdown,
+                Some(machine),
+                attempt.period.start..until,
+            )
             && !self.may_be_rewound(attempt.job, period.end)
     }
 
@@ -185,7 +197,7 @@ impl<'a> Tasks<'a> {
             self.jobs[job].cancelled.filter(|_| !self.may_be_rewound(*job, period.start));
         let cancelled = cancelled.map(|(at, _)| at.max(period.start) + TRANSIT);
         let deadline =
-            cancelled.unwrap_or(FOREVER).min(period.start + TaskPlan::TIME_LIMIT + TRANSIT / 10);
+            cancelled.unwrap_or(FOREVER).min(period.start + self.plan.time_limit + TRANSIT / 10);
         let is_due = self.run.is_complete && self.run.timeline.is_calm(period.start..deadline);
         require!(period.end <= deadline || !is_due, "the task {job} still runs at {deadline:?}");
         Ok(())
@@ -247,6 +259,42 @@ impl<'a> Tasks<'a> {
         Ok(())
     }
 
+    /// Checks that a task that is done does not begin again. A tick that is made twice would, as it has the same id.
+    fn check_repeat(&self, attempt: &Attempt, earlier: &[Attempt]) -> Verdict {
+        let timeline = &self.run.timeline;
+        let began = attempt.period.start;
+        let is_final = |done: &Attempt| {
+            let reported = done.period.end + TRANSIT;
+            // Otherwise, a later leader may have to ask the worker.
+            let until =
+                if timeline.is_calm(done.period.start..reported) { reported } else { began };
+            self.is_connected_until(done, until) && timeline.end_of(done.process) > until + TRANSIT
+        };
+        let mut done = earlier
+            .iter()
+            .filter(|it| it.job == attempt.job && it.ending == Some(TaskEnding::Done));
+        require!(!done.any(is_final), "the task {} begins after it was done", attempt.job);
+        Ok(())
+    }
+
+    /// Checks that each job of the schedule without overlap has had all its attempts before the next one begins.
+    fn check_overlap(&self, attempt: &Attempt, earlier: &[Attempt]) -> Verdict {
+        let is_serial = |attempt: &Attempt| {
+            matches!(attempt.tick, Some(Tick::Serial(_)))
+                && self.attempts_of(attempt.job).all(|it| self.is_connected(it))
+        };
+        if !is_serial(attempt) {
+            return Ok(());
+        }
+        let id = attempt.job;
+        let first = earlier.iter().find(|it| it.job == id).unwrap_or(attempt);
+        let other = earlier
+            .iter()
+            .find(|it| it.job != id && it.period.end > first.period.start && is_serial(it));
+        require!(other.is_none(), "the tick {id} overlaps {:?}", other.map(|it| it.job));
+        Ok(())
+    }
+
     /// How much the order and the times of the starts may differ from those of the leader's hand-outs, as jobs take
     /// different times to their workers.
     fn slack(&self) -> Duration {
@@ -280,27 +328,33 @@ impl<'a> Tasks<'a> {
         Ok(())
     }
 
+    /// A new leader is no cause for a higher rate, but a job that was held up on its way to the handler is.
     fn check_rate(&self) -> Verdict {
         let Some(most) = self.plan.rate else { return Ok(()) };
         for all in self.attempts.windows(most as usize + 1) {
             let period = all[0].period.start..all[most as usize].period.start;
             let is_dense = period.end - period.start + self.slack() < TaskPlan::PERIOD
                 && !all.iter().any(|it| self.may_be_rewound(it.job, period.end));
-            // A new leader is no cause, but a job that was held up on its way to the worker is.
-            let timeline = &self.run.timeline;
-            let is_held_up = |attempt: &Attempt| {
-                let start = attempt.period.start;
-                (0..self.run.plan.machines.len())
-                    .any(|at| timeline.is_separated(at, attempt.process.machine, start..start))
-            };
             let has_cause = || {
-                all.iter().any(is_held_up)
+                all.iter().any(|it| self.may_be_held_up(it))
                     || may_skip_time(self.run, period.end)
-                    || !timeline.is_timed()
+                    || !self.run.timeline.is_timed()
             };
             require!(!is_dense || has_cause(), "too many tasks begin in {period:?}");
         }
         Ok(())
+    }
+
+    fn may_be_held_up(&self, attempt: &Attempt) -> bool {
+        let timeline = &self.run.timeline;
+        let start = attempt.period.start;
+        let is_separated = self.run.facts.processes_of(attempt.leader).any(|leader| {
+            timeline.is_separated(leader.machine, attempt.process.machine, start..start)
+        });
+        // A worker gets jobs once it is registered, but a fault can delay the answer that its opening waits for.
+        let mut of_worker = self.attempts.iter().filter(|it| it.process == attempt.process);
+        let is_first = of_worker.all(|it| it.period.start >= start);
+        is_separated || (is_first && !timeline.is_calm(start..start))
     }
 
     fn check_ticks(&self) -> Verdict {
@@ -323,53 +377,77 @@ impl<'a> Tasks<'a> {
         self.run.timeline.has_fault(FaultKind::ClockJump, None, Duration::ZERO..FOREVER)
     }
 
+    fn has_right_clocks(&self) -> bool {
+        let plan = self.run.plan;
+        let mut with_disks = (0..plan.machines.len()).filter(|at| plan.machines[*at].has_disk);
+        self.run.timeline.is_timed()
+            && !self.has_jumps()
+            && with_disks.all(|at| plan.clock_error(at) == 0)
+    }
+
     /// Checks that at most one tick of the interval is made up for a time in which most founders were down.
     fn check_missed_ticks(&self) -> Verdict {
         let (plan, timeline) = (self.run.plan, &self.run.timeline);
-        if !timeline.is_timed()
-            || plan.has_skewed_clocks
-            || self.has_jumps()
-            || !has_fixed_founders(self.run)
-        {
+        if !timeline.is_timed() || self.has_jumps() || !has_fixed_founders(self.run) {
             return Ok(());
         }
-        let ticks = self.attempts.iter().filter_map(|attempt| match attempt.tick? {
-            Tick::Interval(tick) => {
-                Some(Duration::from_millis(tick.saturating_sub(WALL_CLOCK_START)))
+        let mut ticks = BTreeMap::new();
+        for attempt in &self.attempts {
+            if let Some(Tick::Interval(tick)) = attempt.tick {
+                let times = (0..plan.founders).filter_map(|at| self.when_shown(at, tick, attempt));
+                ticks.entry(tick).or_insert_with(|| Vec::from_iter(times));
             }
-            Tick::Cron(_) => None,
-        });
-        let ticks = Vec::from_iter(BTreeSet::from_iter(ticks));
-        for pair in ticks.windows(2) {
+        }
+        for ((tick, own), next) in ticks.iter().zip(ticks.values().skip(1)) {
+            // Each tick has the time of one founder's clock, and it is unknown whose.
+            let times = || own.iter().chain(next).copied();
+            let Some((first, last)) = times().min().zip(times().max()) else { continue };
             // A leader notices only after a while that it has lost its majority.
-            let period = pair[0].saturating_sub(TRANSIT)..pair[1] + self.slack();
+            let period = first.saturating_sub(TRANSIT)..last + self.slack();
             let down = (0..plan.founders).filter(|at| timeline.is_down(*at, &period)).count();
-            require!(down <= plan.founders / 2, "the ticks at {pair:?} are both made up");
+            require!(down <= plan.founders / 2, "the tick at {tick} and the next are both made up");
         }
         Ok(())
     }
 
-    /// Checks that all leaders follow the same time of day, although the clocks are hours apart.
+    /// Returns when the wall clock of a machine has shown the time of a tick, if it has before an attempt began.
+    fn when_shown(&self, machine: usize, tick: u64, attempt: &Attempt) -> Option<Duration> {
+        let start = WALL_CLOCK_START.saturating_add_signed(self.run.plan.clock_error(machine));
+        let time = Duration::from_millis(tick.checked_sub(start)?);
+        (time <= attempt.period.start + self.slack()).then_some(time)
+    }
+
+    /// Checks that cron follows a clock with which most founders agree, and does not tick if there is none.
     fn check_cron_clock(&self) -> Verdict {
-        let hours_ahead = |attempt: &Attempt| {
-            let Tick::Cron(tick) = attempt.tick? else { return None };
-            let began = WALL_CLOCK_START as f64 / 1000.0 + attempt.period.start.as_secs_f64();
-            Some(((tick as f64 / 1000.0 - began) / 3600.0).round() as i64)
+        let plan = self.run.plan;
+        if !self.run.timeline.is_timed() || self.has_jumps() || !has_fixed_founders(self.run) {
+            return Ok(());
+        }
+        let is_agreed = |founder: &usize| {
+            let own = plan.clock_error(*founder);
+            let agrees = |at: &usize| plan.clock_error(*at).abs_diff(own) <= CLOCK_TOLERANCE;
+            (0..plan.founders).filter(agrees).count() > plan.founders / 2
         };
-        let hours: BTreeSet<_> = self.attempts.iter().filter_map(hours_ahead).collect();
-        let has_cause = self.has_jumps() || !has_fixed_founders(self.run);
-        require!(
-            hours.len() <= 1 || has_cause,
-            "cron follows clocks that are {hours:?} hours ahead"
-        );
+        for attempt in &self.attempts {
+            let Some(Tick::Cron(tick)) = attempt.tick else { continue };
+            // A leader whose clock is ahead makes up a tick that lies between its own time and that of its predecessor.
+            let elapsed = (attempt.period.start + self.slack()).as_millis() as u64;
+            let majority = (0..plan.founders).filter(is_agreed);
+            let mut starts =
+                majority.map(|at| WALL_CLOCK_START.saturating_add_signed(plan.clock_error(at)));
+            require!(
+                starts.clone().any(|start| start <= tick)
+                    && starts.any(|start| tick <= start + elapsed),
+                "cron has ticked at {tick}, by no clock of the majority"
+            );
+        }
         Ok(())
     }
 
     /// Checks that cron ticks at its times. Where all clocks are right, no tick is early, and only a fault leaves one out.
     fn check_cron(&self) -> Verdict {
         let (timeline, step) = (&self.run.timeline, TaskPlan::CRON.1.as_millis() as u64);
-        let has_right_clocks =
-            timeline.is_timed() && !self.run.plan.has_skewed_clocks && !self.has_jumps();
+        let has_right_clocks = self.has_right_clocks();
         let in_run = |tick: u64| Duration::from_millis(tick.saturating_sub(WALL_CLOCK_START));
         let mut starts = BTreeMap::new();
         for attempt in &self.attempts {

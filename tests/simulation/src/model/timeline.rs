@@ -228,13 +228,14 @@ impl Timeline {
     }
 
     /// Whether a leader of replicated queues may have given up on the workers of a machine in the period. That takes an
-    /// outage as long as the lease of a node. With `has_spare`, it does not count that one founder alone is cut off from
+    /// outage as long as `patience`. With `has_spare`, it does not count that one founder alone is cut off from
     /// the others, because another one leads then.
     pub(super) fn may_cut_off(
         &self,
         plan: &Plan,
         worker: usize,
         has_spare: bool,
+        patience: Duration,
         period: &Period,
     ) -> bool {
         let separates = |(own, fault): &&(Period, Fault)| {
@@ -259,7 +260,7 @@ impl Timeline {
         };
         let outages =
             self.faults.iter().filter(separates).map(|(own, _)| own.start..own.end + RECOVERY);
-        let is_long = |outage: &Period| outage.end - outage.start >= plan.lease();
+        let is_long = |outage: &Period| outage.end - outage.start >= patience;
         merged(outages.collect()).iter().any(|outage| is_long(outage) && meet(outage, period))
     }
 

@@ -1,6 +1,6 @@
 //! A replicated queue with handlers, priorities, groups, limits, cancelling, expiry, replacing and schedules.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use dchan::{Cron, Job, JobId, Priority, ReplicatedQueue, every};
 use tokio::time::sleep;
@@ -8,28 +8,27 @@ use tokio::time::sleep;
 use super::{App, troubles::despite_full_disks};
 use crate::{
     history::{Event, TaskEnding, TaskEvent, TaskOptions, Tick},
-    plan::{BACKOFF, TaskPlan},
+    plan::{BACKOFF, FaultKind, TaskPlan},
     random::{chance, pick},
 };
 
 const INTERVAL: &str = "interval";
 const CRON: &str = "cron";
+const SERIAL: &str = "serial";
 /// Longer than any run, and than what its clocks jump.
 const KEEP_OUTCOMES: Duration = Duration::from_secs(365 * 24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn start(app: &App) {
-    if app.plan().tasks.is_none() {
-        return;
-    }
+    let Some(plan) = app.plan().tasks else { return };
     let own = app.clone();
     app.process.spawn(async move {
         let (worker, handling) = (own.node.worker(TaskPlan::QUEUE), own.clone());
-        let worker = worker.at_once(pick(&[1, 3])).within(TaskPlan::TIME_LIMIT);
+        let worker = worker.at_once(pick(&[1, 3])).within(plan.time_limit);
         own.expect("running a handler", worker.run(|job| handle(handling, job)).await);
     });
     let own = app.clone();
-    let is_slow = app.plan().tasks.and_then(|tasks| tasks.rate).is_some_and(|rate| rate < 8);
+    let is_slow = plan.rate.is_some_and(|rate| rate < 8);
     app.repeat("a push of tasks".into(), if is_slow { 25_000 } else { 8000 }, move || {
         session(own.clone())
     });
@@ -48,7 +47,7 @@ pub(super) fn conclude(app: &App) {
 
 async fn ask_outcomes(app: &App) -> Option<()> {
     let queue = app.expect("opening the queue of tasks", despite_full_disks(|| open(app)).await)?;
-    for schedule in [INTERVAL, CRON] {
+    for schedule in [INTERVAL, CRON, SERIAL] {
         app.expect("removing a schedule", queue.unschedule(schedule).await)?;
     }
     loop {
@@ -70,11 +69,19 @@ async fn ask_outcomes(app: &App) -> Option<()> {
 
 async fn open(app: &App) -> Result<ReplicatedQueue<()>, dchan::OpenQueueError> {
     let open = app.node.jobs(TaskPlan::QUEUE).keep_outcomes(KEEP_OUTCOMES);
-    let (open, plan) =
-        (open.retry_after(BACKOFF.0..=BACKOFF.1), app.plan().tasks.unwrap_or_default());
+    let open = open.retry_after(BACKOFF.0..=BACKOFF.1);
+    // Setting the limits again would hide that a founder has forgotten them. Only a recovery may do that.
+    if app.world.has_task_limits.load(Relaxed) && !app.plan().faults.contains(&FaultKind::Disaster)
+    {
+        return open.await;
+    }
+    let plan = app.plan().tasks.unwrap_or_default();
     let open = plan.at_once.into_iter().fold(open, |open, jobs| open.at_once(jobs));
     let open = plan.per_group.into_iter().fold(open, |open, jobs| open.at_once_per_group(jobs));
-    plan.rate.into_iter().fold(open, |open, jobs| open.rate(jobs, TaskPlan::PERIOD)).await
+    let open = plan.rate.into_iter().fold(open, |open, jobs| open.rate(jobs, TaskPlan::PERIOD));
+    let queue = open.await?;
+    app.world.has_task_limits.store(true, Relaxed);
+    Ok(queue)
 }
 
 /// The scenario of the other replicated queues checks when a request may fail.
@@ -85,6 +92,9 @@ async fn session(app: App) -> Option<()> {
         queue.schedule(INTERVAL, every(TaskPlan::TICK), ()).allow_overlap().await.ok()?;
     }
     if chance(0.2) {
+        queue.schedule(SERIAL, every(TaskPlan::SERIAL_TICK), ()).await.ok()?;
+    }
+    if chance(0.4) {
         let cron = app.expect("a cron expression", Cron::new(TaskPlan::CRON.0))?;
         queue.schedule(CRON, cron, ()).allow_overlap().await.ok()?;
     }
@@ -138,10 +148,13 @@ async fn push_all(app: &App, queue: &ReplicatedQueue<()>) -> Option<()> {
 
 async fn handle(app: App, job: Job<()>) -> Result<(), &'static str> {
     let number = app.world.history.next_number();
-    let kind =
-        if job.headers().get("schedule") == Some(CRON) { Tick::Cron } else { Tick::Interval };
+    let kind = match job.headers().get("schedule") {
+        Some(CRON) => Tick::Cron,
+        Some(SERIAL) => Tick::Serial,
+        _ => Tick::Interval,
+    };
     let tick = job.headers().get("tick-ms").and_then(|time| time.parse().ok()).map(kind);
-    record(&app, TaskEvent::Began(number, job.id(), tick));
+    record(&app, TaskEvent::Began(number, job.id(), job.from(), tick));
     // It is declared last, so it is dropped before the job.
     let mut attempt = Attempt { app: &app, number, ending: TaskEnding::Stopped };
     sleep(app.plan().up_to(pick(&[20, 20, 600]))).await;

@@ -58,7 +58,7 @@ async fn expect_none(app: &App) {
         troubles.retain(|trouble| !trouble.what.ends_with("keeps dropping"));
         // Nobody sets a clock right again.
         let has_jumps =
-            app.plan().has_skewed_clocks || app.plan().faults.contains(&FaultKind::ClockJump);
+            app.plan().has_skewed_clocks() || app.plan().faults.contains(&FaultKind::ClockJump);
         troubles.retain(|trouble| trouble.kind != "clock" || !has_jumps);
         // Nobody corrects the options of a founder that was removed.
         let has_changes = |kind: &_| matches!(kind, FaultKind::FounderChange | FaultKind::Disaster);

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -43,6 +43,8 @@ pub(crate) struct World {
     pub(crate) replicated_jobs: Mutex<Vec<(&'static str, JobId)>>,
     /// The tasks whose pushes have succeeded.
     pub(crate) tasks: Mutex<Vec<JobId>>,
+    /// A process has set the limits of the queue of tasks.
+    pub(crate) has_task_limits: AtomicBool,
     /// The size of all replicated jobs together.
     pub(crate) replicated_bytes: AtomicUsize,
     pub(crate) watch: Arc<Watch>,
@@ -71,6 +73,8 @@ pub(crate) struct Machine {
     pub(crate) stalled_until: Mutex<Instant>,
     /// How much longer each write takes.
     pub(crate) slowness: Mutex<Duration>,
+    /// Until then, a write may go on that has begun while the disk was slow.
+    pub(crate) slow_writes_end: Mutex<Instant>,
     /// Until then, no read completes that needs a thread.
     pub(crate) reads_hang_until: Mutex<Instant>,
     /// How far the wall clock is ahead, in milliseconds.
@@ -95,8 +99,8 @@ impl World {
             scheduler.clone(),
         );
         let machines: Vec<_> = (0..count).map(|number| Machine::new(number, root)).collect();
-        for machine in machines.iter().filter(|_| plan.has_skewed_clocks) {
-            machine.clock_error.store(pick(&[-3_600_000, 0, 3_600_000]), Relaxed);
+        for machine in &machines {
+            machine.clock_error.store(plan.clock_error(machine.number), Relaxed);
         }
         let world = Self {
             founders: Mutex::new(
@@ -104,6 +108,7 @@ impl World {
             ),
             replicated_jobs: Mutex::default(),
             tasks: Mutex::default(),
+            has_task_limits: AtomicBool::new(false),
             replicated_bytes: AtomicUsize::new(0),
             plan: Arc::new(plan),
             history,
@@ -212,6 +217,7 @@ impl Machine {
             disk_latency: pick(&[1, 5, 40]),
             stalled_until: Mutex::new(Instant::now()),
             slowness: Mutex::default(),
+            slow_writes_end: Mutex::new(Instant::now()),
             reads_hang_until: Mutex::new(Instant::now()),
             clock_error: AtomicI64::new(0),
             reserved: tokio::sync::Mutex::default(),

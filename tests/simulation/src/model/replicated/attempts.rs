@@ -15,13 +15,15 @@ use crate::{
         Run, Verdict,
         facts::{Handout, Message, OpenEnd},
         require,
-        timeline::{FOREVER, TRANSIT, meet},
+        timeline::{FOREVER, RECOVERY, TRANSIT, meet},
     },
     plan::FaultKind,
 };
 
 /// How often an attempt that is not the last can begin without being counted, because the leader is lost as well.
 const MAX_MISSES: usize = 2;
+/// How long a new leader waits for a silent worker that is closing. It waits for any other as long as its node's lease.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn check(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
     repeats(queue, job)?;
@@ -197,6 +199,16 @@ fn is_killed(run: &Run<'_>, handout: &Handout, until: Duration) -> bool {
 /// Whether a leader may have given up on the worker between the push and the time `until`.
 fn may_be_cut_off(run: &Run<'_>, job: &Message<'_>, handout: &Handout, until: Duration) -> bool {
     let has_spare = run.plan.founders > 1 && has_fixed_founders(run);
-    let period = job.offered.at..until;
-    run.timeline.may_cut_off(run.plan, handout.process.machine, has_spare, &period)
+    let has_outage = |length, since| {
+        run.timeline.may_cut_off(
+            run.plan,
+            handout.process.machine,
+            has_spare,
+            length,
+            &(since..until),
+        )
+    };
+    let closing = run.facts.ends[&handout.end].closing_at().max(job.offered.at);
+    has_outage(run.plan.lease(), job.offered.at)
+        || (closing < until && has_outage(CLOSING_TIMEOUT + RECOVERY, closing))
 }
