@@ -8,7 +8,8 @@ use dchan::{CallError, JobStatus, ReceiptError};
 use crate::{
     history::{
         Answer, CallMode, Change, Disposal, Effect, End, Ending, Entry, Event, Offer, Outcome,
-        PushResult, ReceiverOptions, SenderOptions, StreamEnd, TaskEnding, TaskEvent, Tick,
+        PushResult, ReceiverOptions, SenderOptions, SingletonEvent, StreamEnd, TaskEnding,
+        TaskEvent, Tick,
     },
     plan::FaultKind,
 };
@@ -97,6 +98,9 @@ goals! {
     "task: tick of an interval": Event::Task(TaskEvent::Began(.., Some(Tick::Interval(_)))),
     "task: tick of cron": Event::Task(TaskEvent::Began(.., Some(Tick::Cron(_)))),
     "task: tick without overlap": Event::Task(TaskEvent::Began(.., Some(Tick::Serial(_)))),
+    "task: group cancelled": Event::Task(TaskEvent::CancelledGroup(..)),
+    "singleton: held": Event::Singleton(SingletonEvent::Began(..)),
+    "singleton: refused by an old founder": Event::Singleton(SingletonEvent::Refused(_)),
     "call: answered": Event::Answered(_, Ok(_)),
     "call: to all": Event::Offered(_, _, Offer::Call { mode: CallMode::All, .. }),
     "call: timed out": Event::Answered(_, Err(CallError::TimedOut { .. })),

@@ -159,10 +159,23 @@ pub(crate) struct TaskPlan {
     pub(crate) rate: Option<u32>,
     /// How long a handler may run.
     pub(crate) time_limit: Duration,
+    /// `None` if the queues stay at format 1.
+    pub(crate) format_2: Option<Format2>,
+}
+
+/// How a run uses retry options, operations on groups and a singleton.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format2 {
+    Plain,
+    /// With this number of tasks for each group in each [`PERIOD`](TaskPlan::PERIOD).
+    WithGroupRate(u32),
+    /// The first process of the first founder announces only format 1, so a fault that restarts it is an upgrade.
+    AfterUpgrade,
 }
 
 impl TaskPlan {
     pub(crate) const QUEUE: &str = "tasks";
+    pub(crate) const GROUPS: [&str; 2] = ["x", "y"];
     pub(crate) const PERIOD: Duration = Duration::from_secs(1);
     pub(crate) const TICK: Duration = Duration::from_millis(1300);
     /// A cron expression, and the time between its ticks.
@@ -172,6 +185,13 @@ impl TaskPlan {
 
     fn draw() -> Self {
         Self {
+            format_2: pick(&[
+                None,
+                None,
+                Some(Format2::Plain),
+                Some(Format2::WithGroupRate(3)),
+                Some(Format2::AfterUpgrade),
+            ]),
             at_once: pick(&[None, None, Some(1), Some(2), Some(3)]),
             per_group: pick(&[None, Some(1), Some(1), Some(2)]),
             rate: pick(&[None, None, None, Some(8), Some(2), Some(1)]),
@@ -261,6 +281,23 @@ pub(crate) enum Pauses {
 }
 
 impl Plan {
+    pub(crate) fn format_2(&self) -> Option<Format2> {
+        self.tasks?.format_2
+    }
+
+    /// An old founder that is removed could not be added again, so only runs with fixed founders have one.
+    pub(crate) fn has_old_founder(&self) -> bool {
+        self.format_2() == Some(Format2::AfterUpgrade) && self.has_fixed_founders()
+    }
+
+    /// Whether the founders are the same during the whole run.
+    pub(crate) fn has_fixed_founders(&self) -> bool {
+        !self
+            .faults
+            .iter()
+            .any(|kind| matches!(kind, FaultKind::FounderChange | FaultKind::Disaster))
+    }
+
     /// Draws a plan from the thread's random numbers.
     pub(crate) fn draw(clock: Clock) -> Self {
         let share = if clock == Clock::Real { 0.9 } else { pick(&[0.4, 0.6, 0.8]) };

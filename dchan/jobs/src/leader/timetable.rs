@@ -24,7 +24,8 @@ const OFFSET_TOLERANCE: u64 = 20;
 /// If the last tick lies further in the future than this, the clocks were wrong then, and the schedule does not wait.
 const MAX_SETBACK: Millis = 3 * 3600 * 1000;
 
-const NO_CLOCK: &str = "the leader has not yet found a majority of the founders that agrees on the time of day";
+const NO_CLOCK: &str =
+    "the leader has not yet found a majority of the founders that agrees on the time of day";
 
 /// The id in a tick that adds no job, if its schedule has never had one.
 pub(super) const NO_JOB: JobId = JobId(0);

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use dchan::{CallError, JobCounts, JobId, JobStatus, NodeId, Pick, ReceiptError};
 
-use super::TaskEvent;
+use super::{SingletonEvent, TaskEvent};
 use crate::plan::FaultKind;
 
 /// Something that happened.
@@ -106,6 +106,7 @@ pub(crate) enum Event {
     /// A change of the founders, which began at the given time, has returned.
     Commanded(Duration, Seats, Effect),
     Task(TaskEvent),
+    Singleton(SingletonEvent),
 
     // Calls and private channels.
     Answered(MessageId, Result<Content, CallError>),

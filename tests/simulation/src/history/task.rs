@@ -19,6 +19,13 @@ pub(crate) enum TaskEvent {
     Cancelled(JobId, JobStatus),
     /// The result of `outcome`, after all work has ended.
     Over(JobId, JobEnd),
+    /// The hook has seen a failed attempt, and whether it was the last.
+    Reported(JobId, bool),
+    CancellingGroup(&'static str),
+    /// The cancellation that began at this time is confirmed.
+    CancelledGroup(&'static str, Duration),
+    /// All outcomes are known, and the failed tasks are retried.
+    Retrying,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +33,7 @@ pub(crate) struct TaskOptions {
     pub(crate) priority: Priority,
     pub(crate) group: Option<&'static str>,
     pub(crate) expires_after: Option<Duration>,
+    pub(crate) attempts: Option<u32>,
     /// The unique key. Each push with a key replaces.
     pub(crate) key: Option<&'static str>,
 }
@@ -46,4 +54,14 @@ pub(crate) enum TaskEnding {
     Snoozed,
     /// The handler was dropped.
     Stopped,
+}
+
+/// What happens to the singleton.
+#[derive(Debug)]
+pub(crate) enum SingletonEvent {
+    /// A tenure begins with this token, while the leases with these others are valid.
+    Began(i64, Vec<i64>),
+    /// The task with this token is running.
+    Polled(i64),
+    Refused(String),
 }

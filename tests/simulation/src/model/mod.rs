@@ -14,6 +14,7 @@ mod order;
 mod queues;
 mod repeats;
 mod replicated;
+mod singleton;
 mod tasks;
 mod timeline;
 mod values;
@@ -46,6 +47,7 @@ const PROMISES: &[Promise] = &[
     ("queues", queues::check),
     ("replicated queues", replicated::check),
     ("handlers, limits and schedules", tasks::check),
+    ("one holder of a singleton", singleton::check),
     ("calls", calls::check),
     ("memory within its limits", memory::check),
     ("failover in time", delays::check),

@@ -7,13 +7,13 @@ use dchan::{JobEnd, JobId, JobStatus, NodeId};
 
 use super::{
     Run, Verdict,
-    replicated::{has_fixed_founders, may_skip_time},
+    replicated::may_skip_time,
     require,
     timeline::{FOREVER, TRANSIT},
 };
 use crate::{
     history::{Entry, Event, ProcessId, TaskEnding, TaskEvent, TaskOptions, Tick},
-    plan::{FaultKind, TaskPlan},
+    plan::{FaultKind, Format2, TaskPlan},
     world::WALL_CLOCK_START,
 };
 
@@ -33,6 +33,8 @@ struct Task<'a> {
     may_be_cancelled: bool,
     cancelled: Option<(Duration, JobStatus)>,
     end: Option<&'a JobEnd>,
+    /// For each failure that a hook has seen, whether it was called the last.
+    reports: Vec<bool>,
 }
 
 impl Task<'_> {
@@ -42,6 +44,10 @@ impl Task<'_> {
             Some((own, other)) if own.0 == other.0 => own.1 < other.1,
             _ => self.added.is_some_and(|added| added < other.offered),
         }
+    }
+
+    fn group(&self) -> Option<&'static str> {
+        self.options?.group
     }
 
     fn key(&self) -> Option<&'static str> {
@@ -79,7 +85,11 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             tasks.check_priority(attempt)?;
         }
     }
-    tasks.check_rate()?;
+    tasks.jobs.iter().try_for_each(|(id, task)| tasks.check_attempts(*id, task))?;
+    plan.rate.into_iter().try_for_each(|most| tasks.check_rate(most, None))?;
+    if let Some(Format2::WithGroupRate(most)) = plan.format_2 {
+        TaskPlan::GROUPS.into_iter().try_for_each(|group| tasks.check_rate(most, Some(group)))?;
+    }
     tasks.check_ticks()?;
     tasks.check_missed_ticks()?;
     tasks.check_cron_clock()?;
@@ -90,6 +100,8 @@ impl<'a> Tasks<'a> {
     fn of(run: &'a Run<'a>, plan: TaskPlan) -> Self {
         let (mut jobs, mut attempts) = (BTreeMap::<_, Task<'_>>::new(), BTreeMap::new());
         let mut openings = BTreeMap::new();
+        // When each cancellation of a group was confirmed.
+        let mut cancellations = BTreeMap::new();
         for &Entry { at, process, ref event } in run.history {
             let (Event::Task(event), Some(process)) = (event, process) else { continue };
             let opened = openings.get(&process).copied().unwrap_or_default();
@@ -100,6 +112,22 @@ impl<'a> Tasks<'a> {
                 ..Task::default()
             };
             match *event {
+                TaskEvent::Retrying => break,
+                TaskEvent::Reported(job, is_last) => {
+                    jobs.entry(job).or_default().reports.push(is_last)
+                }
+                TaskEvent::CancellingGroup(group) => {
+                    _ = cancellations.insert((group, at, process), FOREVER)
+                }
+                TaskEvent::CancelledGroup(group, began) => {
+                    cancellations.insert((group, began, process), at);
+                    let is_covered = |task: &&mut Task<'_>| {
+                        task.group() == Some(group) && task.added.is_some_and(|added| added < began)
+                    };
+                    for task in jobs.values_mut().filter(is_covered) {
+                        task.cancelled.get_or_insert((at, JobStatus::Running));
+                    }
+                }
                 TaskEvent::Opening => _ = openings.insert(process, at),
                 TaskEvent::Offered(job, options) => _ = jobs.insert(job, task(at, options)),
                 TaskEvent::AddedAll(offered, options, ref all) => {
@@ -129,6 +157,11 @@ impl<'a> Tasks<'a> {
                 }
             }
         }
+        for ((group, ..), confirmed) in cancellations {
+            for task in jobs.values_mut().filter(|task| task.group() == Some(group)) {
+                task.may_be_cancelled |= task.offered <= confirmed;
+            }
+        }
         Self { run, plan, jobs, attempts: attempts.into_values().collect() }
     }
 
@@ -155,7 +188,7 @@ impl<'a> Tasks<'a> {
 
     fn is_connected_until(&self, attempt: &Attempt, until: Duration) -> bool {
         let (run, machine) = (self.run, attempt.process.machine);
-        let has_spare = run.plan.founders > 1 && has_fixed_founders(run);
+        let has_spare = run.plan.founders > 1 && run.plan.has_fixed_founders();
         let period = self.jobs[&attempt.job].offered..until.min(FOREVER - TRANSIT) + TRANSIT;
         // A node that shuts down without a leader is given up before its process ends.
         !run.timeline.may_cut_off(run.plan, machine, has_spare, run.plan.lease(), &period)
@@ -178,7 +211,9 @@ impl<'a> Tasks<'a> {
                 task.may_be_cancelled || self.rivals(id).any(|it| !it.precedes(task))
             }
             JobEnd::Expired => task.options.is_some_and(|options| options.expires_after.is_some()),
-            JobEnd::Failed(_) => !self.run.timeline.is_calm(task.offered..FOREVER),
+            JobEnd::Failed(_) => {
+                task.reports.contains(&true) || !self.run.timeline.is_calm(task.offered..FOREVER)
+            }
             _ => false,
         };
         require!(has_cause, "the task {id} was added, and ends as {end:?}");
@@ -187,6 +222,26 @@ impl<'a> Tasks<'a> {
         let is_true =
             *end == JobEnd::Cancelled || !self.attempts_of(id).all(|it| self.is_connected(it));
         require!(!is_removed || is_true, "the task {id} was cancelled, and ends as {end:?}");
+        Ok(())
+    }
+
+    /// Checks a task's own limit on attempts, and that the hook knows the last one.
+    fn check_attempts(&self, id: JobId, task: &Task<'_>) -> Verdict {
+        let Some(most) =
+            task.options.and_then(|it| it.attempts).filter(|_| !self.may_be_rewound(id, FOREVER))
+        else {
+            return Ok(());
+        };
+        // Only a last attempt counts even if it vanishes together with its leader.
+        let is_exact = most == 1 || self.run.timeline.is_calm(task.offered..FOREVER);
+        let used = self.attempts_of(id).filter(|it| it.ending != Some(TaskEnding::Snoozed)).count();
+        require!(
+            used <= most as usize || !is_exact,
+            "the task {id} has had {used} of {most} attempts"
+        );
+        let is_true =
+            task.reports.iter().zip(1..).all(|(is_last, attempt)| *is_last == (attempt == most));
+        require!(is_true || !is_exact, "the hook has seen {:?} for the task {id}", task.reports);
         Ok(())
     }
 
@@ -309,7 +364,9 @@ impl<'a> Tasks<'a> {
         if !is_first || !self.run.timeline.is_calm(task.offered..began) {
             return Ok(());
         }
-        let may_be_held = own.group.is_some() && self.plan.per_group.is_some();
+        let may_be_held = own.group.is_some()
+            && (self.plan.per_group.is_some()
+                || matches!(self.plan.format_2, Some(Format2::WithGroupRate(_))));
         let overtakes = |attempt: &Attempt| {
             let (other, start) = (&self.jobs[&attempt.job], attempt.period.start);
             let is_lower = other.options.is_some_and(|it| {
@@ -329,9 +386,12 @@ impl<'a> Tasks<'a> {
     }
 
     /// A new leader is no cause for a higher rate, but a job that was held up on its way to the handler is.
-    fn check_rate(&self) -> Verdict {
-        let Some(most) = self.plan.rate else { return Ok(()) };
-        for all in self.attempts.windows(most as usize + 1) {
+    fn check_rate(&self, most: u32, group: Option<&str>) -> Verdict {
+        let attempts = self
+            .attempts
+            .iter()
+            .filter(|it| group.is_none() || self.jobs[&it.job].group() == group);
+        for all in Vec::from_iter(attempts).windows(most as usize + 1) {
             let period = all[0].period.start..all[most as usize].period.start;
             let is_dense = period.end - period.start + self.slack() < TaskPlan::PERIOD
                 && !all.iter().any(|it| self.may_be_rewound(it.job, period.end));
@@ -388,7 +448,7 @@ impl<'a> Tasks<'a> {
     /// Checks that at most one tick of the interval is made up for a time in which most founders were down.
     fn check_missed_ticks(&self) -> Verdict {
         let (plan, timeline) = (self.run.plan, &self.run.timeline);
-        if !timeline.is_timed() || self.has_jumps() || !has_fixed_founders(self.run) {
+        if !timeline.is_timed() || self.has_jumps() || !self.run.plan.has_fixed_founders() {
             return Ok(());
         }
         let mut ticks = BTreeMap::new();
@@ -420,7 +480,8 @@ impl<'a> Tasks<'a> {
     /// Checks that cron follows a clock with which most founders agree, and does not tick if there is none.
     fn check_cron_clock(&self) -> Verdict {
         let plan = self.run.plan;
-        if !self.run.timeline.is_timed() || self.has_jumps() || !has_fixed_founders(self.run) {
+        if !self.run.timeline.is_timed() || self.has_jumps() || !self.run.plan.has_fixed_founders()
+        {
             return Ok(());
         }
         let is_agreed = |founder: &usize| {

@@ -12,6 +12,7 @@ mod queues;
 mod receivers;
 mod replicated;
 mod senders;
+mod singleton;
 mod streams;
 mod subscriptions;
 mod tags;
@@ -51,6 +52,7 @@ pub(crate) fn start(app: &App) {
     subscriptions::start(app);
     conversions::start(app);
     tasks::start(app);
+    singleton::start(app);
 }
 
 fn start_queue(channel: Channel) {
@@ -89,6 +91,7 @@ pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
 pub(crate) fn conclude(app: App) {
     monitor::conclude(&app);
     tasks::conclude(&app);
+    singleton::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
         if !channel.own().is_moving {

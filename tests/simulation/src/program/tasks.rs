@@ -2,13 +2,13 @@
 
 use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use dchan::{Cron, Job, JobId, Priority, ReplicatedQueue, every};
+use dchan::{Cron, Job, JobId, JobState, Priority, ReplicatedQueue, every};
 use tokio::time::sleep;
 
 use super::{App, troubles::despite_full_disks};
 use crate::{
     history::{Event, TaskEnding, TaskEvent, TaskOptions, Tick},
-    plan::{BACKOFF, FaultKind, TaskPlan},
+    plan::{BACKOFF, FaultKind, Format2, TaskPlan},
     random::{chance, pick},
 };
 
@@ -25,6 +25,10 @@ pub(super) fn start(app: &App) {
     app.process.spawn(async move {
         let (worker, handling) = (own.node.worker(TaskPlan::QUEUE), own.clone());
         let worker = worker.at_once(pick(&[1, 3])).within(plan.time_limit);
+        let hooked = own.clone();
+        let worker = worker.on_failure(move |failure| {
+            record(&hooked, TaskEvent::Reported(failure.id, failure.is_last))
+        });
         own.expect("running a handler", worker.run(|job| handle(handling, job)).await);
     });
     let own = app.clone();
@@ -63,6 +67,29 @@ async fn ask_outcomes(app: &App) -> Option<()> {
         for (job, end) in jobs.into_iter().zip(ends) {
             record(app, TaskEvent::Over(job, app.expect("asking for an outcome", end)?));
         }
+        record(app, TaskEvent::Retrying);
+        retry_groups(app, &queue).await?;
+    }
+    Some(())
+}
+
+/// Compares the failed tasks of each group with those of the queue, and retries them.
+async fn retry_groups(app: &App, queue: &ReplicatedQueue<()>) -> Option<()> {
+    let all = app.expect("listing tasks", queue.jobs(JobState::Failed, None, usize::MAX).await)?;
+    for name in TaskPlan::GROUPS {
+        let group = queue.group(name);
+        let own: Vec<_> =
+            all.iter().filter(|job| job.group.as_deref() == Some(name)).map(|job| job.id).collect();
+        let listed =
+            app.expect("listing a group", group.jobs(JobState::Failed, None, usize::MAX).await)?;
+        assert_eq!(Vec::from_iter(listed.iter().map(|job| job.id)), own);
+        assert_eq!(app.expect("counting a group", group.counts().await)?.failed, own.len());
+        if !own.is_empty() {
+            assert_eq!(app.expect("retrying a group", group.retry_failed().await)?, own.len());
+        }
+        for job in own {
+            app.expect("waiting for a retried task", queue.outcome(job).await)?;
+        }
     }
     Some(())
 }
@@ -79,6 +106,10 @@ async fn open(app: &App) -> Result<ReplicatedQueue<()>, dchan::OpenQueueError> {
     let open = plan.at_once.into_iter().fold(open, |open, jobs| open.at_once(jobs));
     let open = plan.per_group.into_iter().fold(open, |open, jobs| open.at_once_per_group(jobs));
     let open = plan.rate.into_iter().fold(open, |open, jobs| open.rate(jobs, TaskPlan::PERIOD));
+    let open = match plan.format_2 {
+        Some(Format2::WithGroupRate(jobs)) => open.rate_per_group(jobs, TaskPlan::PERIOD),
+        _ => open,
+    };
     let queue = open.await?;
     app.world.has_task_limits.store(true, Relaxed);
     Ok(queue)
@@ -109,6 +140,14 @@ async fn session(app: App) -> Option<()> {
             record(&app, TaskEvent::Cancelled(job, queue.cancel(job).await.ok()?));
         }
     }
+    if app.plan().format_2().is_some() && chance(0.2) {
+        let group = pick(&TaskPlan::GROUPS);
+        let began = app.world.history.now();
+        record(&app, TaskEvent::CancellingGroup(group));
+        queue.group(group).cancel().await.ok()?;
+        record(&app, TaskEvent::CancelledGroup(group, began));
+    }
+
     Some(())
 }
 
@@ -118,16 +157,21 @@ fn draw_options(app: &App) -> TaskOptions {
         group: pick(&[None, Some("x"), Some("x"), Some("y")]),
         expires_after: chance(0.2).then(|| app.plan().up_to(1500)),
         key: None,
+        attempts: None,
     }
 }
 
 async fn push(app: &App, queue: &ReplicatedQueue<()>) -> Option<JobId> {
-    let options = TaskOptions { key: chance(0.3).then_some("key"), ..draw_options(app) };
+    let mut options = TaskOptions { key: chance(0.3).then_some("key"), ..draw_options(app) };
+    if app.plan().format_2().is_some() && options.group.is_some() {
+        options.attempts = pick(&[None, None, Some(1), Some(2)]);
+    }
     let job = JobId(app.world.history.next_number().into());
     let push = queue.push(()).id(job).priority(options.priority);
     let push = options.group.into_iter().fold(push, |push, group| push.group(group));
     let push = options.expires_after.into_iter().fold(push, |push, time| push.expires_after(time));
     let push = options.key.into_iter().fold(push, |push, key| push.unique(key).replace());
+    let push = options.attempts.into_iter().fold(push, |push, attempts| push.attempts(attempts));
     record(app, TaskEvent::Offered(job, options));
     push.await.ok()?;
     record(app, TaskEvent::Added(job));

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use dchan::{Addr, Builder, JobId, MemoryNetwork, Node};
+use dchan::{Addr, Builder, JobId, Lease, MemoryNetwork, Node};
 use dchan_core::Faults;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
@@ -43,6 +43,8 @@ pub(crate) struct World {
     pub(crate) replicated_jobs: Mutex<Vec<(&'static str, JobId)>>,
     /// The tasks whose pushes have succeeded.
     pub(crate) tasks: Mutex<Vec<JobId>>,
+    /// All leases of the singleton so far.
+    pub(crate) leases: Mutex<Vec<Lease>>,
     /// A process has set the limits of the queue of tasks.
     pub(crate) has_task_limits: AtomicBool,
     /// The size of all replicated jobs together.
@@ -108,6 +110,7 @@ impl World {
             ),
             replicated_jobs: Mutex::default(),
             tasks: Mutex::default(),
+            leases: Mutex::default(),
             has_task_limits: AtomicBool::new(false),
             replicated_bytes: AtomicUsize::new(0),
             plan: Arc::new(plan),
@@ -199,6 +202,9 @@ impl World {
             .raft(|config| plan.configure_raft(config));
         if own.has_disk {
             builder = builder.data_dir(&machine.data_dir);
+        }
+        if plan.has_old_founder() && machine.number == 0 && machine.runs.load(Relaxed) == 1 {
+            builder = builder.replica_format(1);
         }
         if own.is_keeper { builder.keep_queues() } else { builder }
     }

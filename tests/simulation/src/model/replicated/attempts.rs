@@ -6,7 +6,7 @@ use std::time::Duration;
 use dchan::JobStatus;
 
 use super::{
-    has_fixed_founders, may_skip_time,
+    may_skip_time,
     queue::{Job, Queue},
 };
 use crate::{
@@ -198,7 +198,7 @@ fn is_killed(run: &Run<'_>, handout: &Handout, until: Duration) -> bool {
 
 /// Whether a leader may have given up on the worker between the push and the time `until`.
 fn may_be_cut_off(run: &Run<'_>, job: &Message<'_>, handout: &Handout, until: Duration) -> bool {
-    let has_spare = run.plan.founders > 1 && has_fixed_founders(run);
+    let has_spare = run.plan.founders > 1 && run.plan.has_fixed_founders();
     let has_outage = |length, since| {
         run.timeline.may_cut_off(
             run.plan,

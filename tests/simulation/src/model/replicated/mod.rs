@@ -117,7 +117,7 @@ fn must_answer(run: &Run<'_>, process: ProcessId, period: &Period) -> bool {
     use FaultKind::{CopyDamage, DiskFull, DiskLost, Freeze, PowerLoss, Shutdown};
     let (plan, timeline) = (run.plan, &run.timeline);
     let is_spare = |at: &usize| {
-        *at != process.machine && has_fixed_founders(run) && (plan.founders > 1 || *at > 0)
+        *at != process.machine && run.plan.has_fixed_founders() && (plan.founders > 1 || *at > 0)
     };
     let kinds = [Shutdown, Freeze, PowerLoss, DiskLost, CopyDamage];
     // The first request needs all founders.
@@ -149,14 +149,6 @@ fn waits_for_room(run: &Run<'_>, period: &Period) -> bool {
         _ => false,
     });
     lost.zip(made_room).is_some_and(|(from, to)| meet(&(from.at..to.at + RECOVERY), period))
-}
-
-/// Whether the founders are those of the plan during the whole run.
-pub(super) fn has_fixed_founders(run: &Run<'_>) -> bool {
-    !run.plan
-        .faults
-        .iter()
-        .any(|kind| matches!(kind, FaultKind::FounderChange | FaultKind::Disaster))
 }
 
 /// Whether a disk was really about as full as the refusal `why` says.
