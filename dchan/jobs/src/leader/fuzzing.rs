@@ -37,6 +37,7 @@ pub(crate) fn propose(
         now,
         wall: 1 << 40,
         epoch: 0,
+        has_lease: true,
     };
     let proposal = Proposal::build(&mut agenda, state, &conditions);
     assert_eq!(proposal.waiters.len(), 1, "a valid request fits into an entry");

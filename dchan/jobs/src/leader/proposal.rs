@@ -61,6 +61,8 @@ pub(super) struct Conditions {
     pub(super) wall: Millis,
     /// The number of recoveries of the cluster.
     pub(super) epoch: u32,
+    /// A tick that is made without the leader's lease could be committed after an outage, beside the one that is made up.
+    pub(super) has_lease: bool,
 }
 
 struct Builder<'a> {
@@ -130,6 +132,7 @@ impl Builder<'_> {
         let now = group_time(self.conditions.now);
         while self.tick_bytes < MAX_TICK_BYTES
             && self.conditions.full.is_none()
+            && self.conditions.has_lease
             && let payload = self.proposal.payloads.len() as u32
             && let Some((tick, content)) =
                 self.agenda.timetable.take_due(self.state, now, self.conditions.wall, payload)

@@ -24,8 +24,8 @@ use crate::{
     state::{Applied, Phase, QueueNumber, State, Verdict, group_time},
 };
 
-/// How often the proposer looks whether full disks have room for a tick again, in milliseconds.
-const ROOM_CHECK_PERIOD: Millis = 1000;
+/// How often the proposer looks whether it has the room and the lease for a tick again, in milliseconds.
+const TICK_CHECK_PERIOD: Millis = 100;
 /// The longest wait for a delayed job, after which the group's clock is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
@@ -52,6 +52,7 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
             now: leader.group.now(),
             wall: leader.wall_clock.now(),
             epoch: leader.epoch(),
+            has_lease: leader.term.has_lease(),
         };
         let mut proposal = match leader.with(|agenda, state| next(agenda, state, &conditions)) {
             Next::Commit(proposal) => proposal,
@@ -88,8 +89,11 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
 
 fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
     let now = group_time(conditions.now);
-    let earliest_tick =
-        if conditions.full.is_some() { now.saturating_add(ROOM_CHECK_PERIOD) } else { 0 };
+    let earliest_tick = if conditions.full.is_some() || !conditions.has_lease {
+        now.saturating_add(TICK_CHECK_PERIOD)
+    } else {
+        0
+    };
     let tick = agenda.timetable.first_due().map(|due| due.max(earliest_tick));
     let until_due = state.next_due().into_iter().chain(tick).min();
     let until_due = until_due.map(|due| Duration::from_millis(due.saturating_sub(now)));
