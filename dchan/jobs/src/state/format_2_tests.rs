@@ -138,12 +138,12 @@ fn recorded_additions_lead_to_the_recorded_checkpoint() {
 
 #[test]
 fn a_group_with_the_same_hash_is_not_cancelled() {
-let [one, other] = ["gpgiehpniimicdok", "enajldgfhjkajdnf"];
-assert_eq!(group_key(Some(one)), group_key(Some(other)));
-let mut replica = replica();
-replica.step(push(NewJob::new(JobId(1)), one));
-assert_eq!(replica.step(cancel(other)), Outcome::OK);
-replica.step(push(NewJob::new(JobId(2)), other));
-assert_eq!(replica.step(cancel(one)), Outcome::Changed { jobs: 1, rest: None });
-assert!(replica.state.jobs().by_id(0, JobId(2)).is_some());
+    let [one, other] = ["gpgiehpniimicdok", "enajldgfhjkajdnf"];
+    assert_eq!(group_key(Some(one)), group_key(Some(other)));
+    let mut replica = replica();
+    replica.step(push(NewJob::new(JobId(1)), one));
+    assert_eq!(replica.step(cancel(other)), Outcome::OK);
+    replica.step(push(NewJob::new(JobId(2)), other));
+    assert_eq!(replica.step(cancel(one)), Outcome::Changed { jobs: 1, rest: None });
+    assert!(replica.state.jobs().by_id(0, JobId(2)).is_some());
 }

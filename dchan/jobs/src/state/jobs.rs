@@ -104,8 +104,8 @@ pub(crate) struct Jobs {
     expiries: BTreeSet<(Millis, JobNumber)>,
     cancelled: BTreeSet<JobNumber>,
     ready: Ready,
-/// The keys that groups with different names have shared. For all others, no job's name needs to be read.
-collisions: BTreeSet<(QueueNumber, GroupKey)>,
+    /// The keys that groups with different names have shared. For all others, no job's name needs to be read.
+    collisions: BTreeSet<(QueueNumber, GroupKey)>,
     waits: Waits,
 }
 
@@ -326,16 +326,19 @@ impl Jobs {
         first: JobNumber,
     ) -> impl Iterator<Item = JobNumber> {
         let key = group_key(Some(group));
-let is_shared = self.collisions.contains(&(queue, key)) || self.collides(queue, key, group);
-let with_key = self.ready.of_group(queue, key, phase, first);
-with_key.filter(move |number| !is_shared || self.is_in_group(*number, group)) }
+        let is_shared = self.collisions.contains(&(queue, key)) || self.collides(queue, key, group);
+        let with_key = self.ready.of_group(queue, key, phase, first);
+        with_key.filter(move |number| !is_shared || self.is_in_group(*number, group))
+    }
 
-/// Returns whether the first job with this key belongs to another group.
-fn collides(&self, queue: QueueNumber, key: GroupKey, group: &str) -> bool {
-self.ready.any_of_group(queue, key).is_some_and(|number| !self.is_in_group(number, group))
-}
+    /// Returns whether the first job with this key belongs to another group.
+    fn collides(&self, queue: QueueNumber, key: GroupKey, group: &str) -> bool {
+        self.ready.any_of_group(queue, key).is_some_and(|number| !self.is_in_group(number, group))
+    }
 
-fn is_in_group(&self, number: JobNumber, group: &str) -> bool { self.options(number).group.as_deref() == Some(group) }
+    fn is_in_group(&self, number: JobNumber, group: &str) -> bool {
+        self.options(number).group.as_deref() == Some(group)
+    }
 
     /// Iterates over the jobs of a group that a tombstone with this end covers.
     fn covered(
@@ -406,8 +409,10 @@ fn is_in_group(&self, number: JobNumber, group: &str) -> bool { self.options(num
     pub(super) fn insert(&mut self, number: JobNumber, job: Job, options: Options) {
         let after = Indexed::of(&job, &options);
         let group = options.group_key();
-if options.group.as_deref().is_some_and(|name| self.collides(job.queue, group, name)) { self.collisions.insert((job.queue, group)); }
-self.reindex(job.queue, group, number, None, Some(after));
+        if options.group.as_deref().is_some_and(|name| self.collides(job.queue, group, name)) {
+            self.collisions.insert((job.queue, group));
+        }
+        self.reindex(job.queue, group, number, None, Some(after));
         if let Some(key) = job.unique() {
             self.keys.insert((job.queue, key.into()), number);
         }
@@ -489,7 +494,7 @@ self.reindex(job.queue, group, number, None, Some(after));
     pub(super) fn forget_queue(&mut self, queue: QueueNumber) {
         self.phases.retain(|(of, _), _| *of != queue);
         self.collisions.retain(|(of, _)| *of != queue);
-self.ready.forget_queue(queue);
+        self.ready.forget_queue(queue);
     }
 
     fn reindex(

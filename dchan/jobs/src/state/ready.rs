@@ -191,12 +191,13 @@ impl Ready {
     }
 
     /// Returns any job with this group key.
-pub(super) fn any_of_group(&self, queue: QueueNumber, group: GroupKey) -> Option<JobNumber> {
-let all = (queue, group, Phase::Delayed, 0)..=(queue, group, Phase::Failed, JobNumber::MAX);
-self.any_member(queue, group).or_else(|| self.dormant.range(all).next().map(|(.., job)| *job))
-}
+    pub(super) fn any_of_group(&self, queue: QueueNumber, group: GroupKey) -> Option<JobNumber> {
+        let all = (queue, group, Phase::Delayed, 0)..=(queue, group, Phase::Failed, JobNumber::MAX);
+        self.any_member(queue, group)
+            .or_else(|| self.dormant.range(all).next().map(|(.., job)| *job))
+    }
 
-pub(crate) fn is_swept(&self, queue: QueueNumber, group: GroupKey) -> bool {
+    pub(crate) fn is_swept(&self, queue: QueueNumber, group: GroupKey) -> bool {
         self.swept.contains_key(&(queue, group))
     }
 

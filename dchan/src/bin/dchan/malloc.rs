@@ -13,6 +13,10 @@ const VARIABLE: &str = "MALLOC_MMAP_THRESHOLD_";
 /// The threshold with which glibc begins, in bytes.
 const THRESHOLD: &str = "131072";
 
+const PAD_VARIABLE: &str = "MALLOC_TOP_PAD_";
+/// The free bytes that a heap keeps at its end. Without them, each batch of jobs would fault in fresh pages.
+const PAD: &str = "16777216";
+
 /// Replaces the process by itself with the variable set. Returns if the user has set a threshold, or if that fails.
 pub(crate) fn restart_with_fixed_threshold() {
     let is_tuned = env::var("GLIBC_TUNABLES").is_ok_and(|all| all.contains("mmap_threshold"));
@@ -25,6 +29,7 @@ pub(crate) fn restart_with_fixed_threshold() {
             .arg0(args.next().unwrap_or_default())
             .args(args)
             .env(VARIABLE, THRESHOLD)
+            .env(PAD_VARIABLE, env::var_os(PAD_VARIABLE).unwrap_or(PAD.into()))
             .exec(),
         Err(error) => error,
     };
