@@ -1,7 +1,7 @@
 //! The requests of clients to the leader of the replicated queues. Fields and variants may be added.
 //!
 //! A leader ignores a field that it does not know, and fails on such a variant. So what needs format 2 travels in
-//! variants of [`Request`] that release 0.4 lacks.
+//! variants of `Request` that release 0.4 lacks.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

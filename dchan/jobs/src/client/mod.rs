@@ -43,6 +43,9 @@ use crate::{
 /// The number of parts of large jobs that a node has in flight.
 const MAX_PARTS_IN_FLIGHT: usize = 4;
 
+const OWN_ID: &str = "a push has added nothing, because it has the id of a job that this node is running. A follow-up \
+    needs an id of its own, such as `job.id().child(label)`";
+
 pub struct Client {
     node: Node,
     search: Arc<LeaderSearch>,
@@ -163,7 +166,7 @@ impl Client {
 known @ Outcome::Known { id: holder, state: Some(JobState::Running) } if holder == id => {
 let begun = QueueHost(&self.node).begun_fenced();
 if begun.iter().any(|job| job.id == id && job.queue == *queue) {
-self.warn(queue, "a push has added nothing, because it has the id of a job that this node is running. A follow-up needs an id of its own, such as `job.id().child(label)`");
+self.warn(queue, OWN_ID);
 }
 Ok(known)
 }
