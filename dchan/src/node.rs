@@ -168,8 +168,8 @@ impl Node {
     /// ```
     #[cfg(feature = "queue")]
     #[doc(alias = "leader election")]
-    pub fn singleton(&self, name: &str) -> crate::Singleton {
-        crate::Singleton::new(self.core.clone(), self.queues.replicated().clone(), name)
+    pub fn singleton(&self, name: &str) -> dchan_jobs::Singleton {
+        dchan_jobs::Singleton::new(self.core.clone(), self.queues.replicated().clone(), name)
     }
 
     /// Opens a local queue, whose jobs are on one disk and are lost with it. Configure the returned [`OpenQueue`], then

@@ -350,7 +350,7 @@ impl Cluster {
     #[cfg(feature = "queue")]
     pub async fn drain(
         &self,
-    ) -> Result<Vec<(crate::Namespace, crate::QueueJob)>, super::DrainError> {
+    ) -> Result<Vec<(dchan_core::Namespace, dchan_jobs::QueueJob)>, super::DrainError> {
         self.drain_within(Duration::from_secs(60)).await
     }
 
@@ -359,7 +359,7 @@ impl Cluster {
     pub async fn drain_within(
         &self,
         limit: Duration,
-    ) -> Result<Vec<(crate::Namespace, crate::QueueJob)>, super::DrainError> {
+    ) -> Result<Vec<(dchan_core::Namespace, dchan_jobs::QueueJob)>, super::DrainError> {
         super::drain::drain(&|| self.numbers().map(|at| self.node(at)).collect(), limit).await
     }
 

@@ -58,8 +58,8 @@ async fn jobs(node: &Node, order: &Order) -> Done {
     println!("{:?} {:?}", queue.read(id).await?, queue.schedules().await?);
     println!("{:?} {:?}", queue.cancel(id).await?, queue.outcome(id).await?);
     queue.pause().await?;
-queue.group("acme").cancel().await?;
-node.singleton("reaper").run(async |_| std::io::Result::Ok(())).await?;
+    queue.group("acme").cancel().await?;
+    node.singleton("reaper").run(async |_| std::io::Result::Ok(())).await?;
     Ok(node.worker("ship").run(ship).await?)
 }
 
@@ -94,6 +94,7 @@ async fn test_cluster() -> Done {
     cluster.kill(0).await;
     cluster.restart(0).await;
     cluster.replace_disk(1).await;
-    cluster.skip(HOUR).await;cluster.drain().await?;
+    cluster.skip(HOUR).await;
+    cluster.drain().await?;
     Ok(())
 }

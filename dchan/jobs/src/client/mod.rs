@@ -162,20 +162,20 @@ impl Client {
                 job.upload = Some(Box::pin(self.upload(parts)).await?);
             }
             match self.submit(queue, Action::Push { job, size, content, options, extras }).await? {
-            Outcome::TooLarge { limit } => Err(ClientError::TooLarge { size, limit }),
-known @ Outcome::Known { id: holder, state: Some(JobState::Running) } if holder == id => {
-let begun = QueueHost(&self.node).begun_fenced();
-if begun.iter().any(|job| job.id == id && job.queue == *queue) {
-self.warn(queue, OWN_ID);
-}
-Ok(known)
-}
-            Outcome::PartsMissing => Err(ClientError::NoQuorum(
-                "the founders have dropped the first parts of the job, as its push came too late"
-                    .into(),
-            )),
-            outcome => Ok(outcome),
-        }
+                Outcome::TooLarge { limit } => Err(ClientError::TooLarge { size, limit }),
+                known @ Outcome::Known { id: holder, state: Some(JobState::Running) } if holder == id => {
+                    let begun = QueueHost(&self.node).begun_fenced();
+                    if begun.iter().any(|job| job.id == id && job.queue == *queue) {
+                        self.warn(queue, OWN_ID);
+                    }
+                    Ok(known)
+                }
+                Outcome::PartsMissing => Err(ClientError::NoQuorum(
+                    "the founders have dropped the first parts of the job, as its push came too late"
+                        .into(),
+                )),
+                outcome => Ok(outcome),
+            }
         })
     }
 
