@@ -102,7 +102,7 @@ impl Headers {
 
     /// Appends a key that is not there yet.
     #[inline]
-    fn push(&mut self, key: &[u8], value: &[u8]) {
+    pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) {
         put_length(key.len(), |length| self.entries.extend(length));
         self.entries.extend(key);
         put_length(value.len(), |length| self.entries.extend(length));

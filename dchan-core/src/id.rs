@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, fmt, num::ParseIntError, str::FromStr, sync::Arc};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $int:ty, $format:literal) => {
@@ -156,8 +156,7 @@ impl fmt::Display for ReceiverId {
 /// queue name.
 ///
 /// A name is 1 to [`Namespace::MAX`] bytes of UTF-8. The characters `*` and `>` are reserved.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[doc(alias = "topic")]
 #[doc(alias = "queue")]
 #[doc(alias = "subject")]
@@ -262,6 +261,37 @@ pub enum NamespaceError {
         /// The reserved character.
         found: char,
     },
+}
+
+impl Serialize for Namespace {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Namespace {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_string(NameVisitor)
+    }
+}
+
+/// Reads a name without the detour through a `String`. Each job of a batch has one.
+struct NameVisitor;
+
+impl de::Visitor<'_> for NameVisitor {
+    type Value = Namespace;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E: de::Error>(self, name: &str) -> Result<Namespace, E> {
+        Namespace::new(name).map_err(E::custom)
+    }
+
+    fn visit_bytes<E: de::Error>(self, name: &[u8]) -> Result<Namespace, E> {
+        self.visit_str(str::from_utf8(name).map_err(E::custom)?)
+    }
 }
 
 impl TryFrom<String> for Namespace {

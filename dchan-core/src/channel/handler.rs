@@ -37,7 +37,8 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
                 // A handler may go on after it has settled its job.
                 job = self.recv(), if tasks.len() < at_once => match job {
                     Ok(Some(job)) => {
-                        tasks.spawn(environment::task(attempt(job, handler.clone(), limit)));
+                        // The future is large, and spawning would copy it several times.
+                        tasks.spawn(environment::task(Box::pin(attempt(job, handler.clone(), limit))));
                     }
                     ended => break ended.map(drop),
                 },

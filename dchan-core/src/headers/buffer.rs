@@ -43,7 +43,7 @@ impl Buffer {
         match self {
             Self::Heap(bytes) => bytes.extend_from_slice(more),
             Self::Inline { .. } => {
-                let mut bytes = Vec::with_capacity(2 * INLINE_BYTES + more.len());
+                let mut bytes = Vec::with_capacity(3 * INLINE_BYTES + more.len());
                 bytes.extend_from_slice(self.as_slice());
                 bytes.extend_from_slice(more);
                 *self = Self::Heap(bytes);

@@ -144,7 +144,8 @@ impl Inner {
         F: Fn(Req) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
-        let (name, id) = address_of(number, self.shared.me.boot)?;
+        let name = channel_of(number, self.shared.me.boot)?;
+        let id = receiver_of(number, self.shared.me.boot);
         let max_message = size_limit_of(id).bytes(self.shared.config.limits.message);
         let mut inboxes = self.shared.inboxes.lock();
         if self.is_closing() {
@@ -272,7 +273,7 @@ impl Inner {
         Resp: DeserializeOwned + Send + 'static,
     {
         let stopped = |_| CallError::NodeStopped { may_have_run: false };
-        let (name, id) = address_of(number, process).map_err(stopped)?;
+        let id = receiver_of(number, process);
         let mut clients = self.node_clients.lock();
         if let Some(NodeClient { router, client }) = clients.get(&id)
             && !router.is_closed()
@@ -286,6 +287,7 @@ impl Inner {
         *clients = used;
         // The process may offer the service now.
         gone.values().for_each(|client| self.forget_router(&client.router));
+        let name = channel_of(number, process).map_err(stopped)?;
         let limit = size_limit_of(id);
         let router = self.acquire_router_with(name, Choice::for_service(limit)).map_err(stopped)?;
         self.calls.listen_for(limit);
@@ -315,10 +317,9 @@ fn unreachable(node: NodeId, within: Duration) -> CallError {
     CallError::Busy { name: format!("node {node}"), within }
 }
 
-/// Returns the channel and the receiver id of a service of the given process.
-fn address_of(number: u8, process: Boot) -> Result<(Namespace, ReceiverId), OpenError> {
-    let name = service(&format!("{}{number}/{process}", Namespace::INTERNAL))?;
-    Ok((name, receiver_of(number, process)))
+/// Returns the channel of a service of the given process.
+fn channel_of(number: u8, process: Boot) -> Result<Namespace, OpenError> {
+    Ok(service(&format!("{}{number}/{process}", Namespace::INTERNAL))?)
 }
 
 /// Returns the receiver id of a service. The highest counter is reserved for the receiver of replies.

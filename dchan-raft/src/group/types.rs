@@ -1,12 +1,12 @@
 //! The types that openraft is configured with for the group, and the content of its log.
 
-use std::{any::Any, fmt};
+use std::{any::Any, fmt, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 use dchan_core::{NodeId, View};
 use openraft::{alias, impls::leader_id_std};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::types::runtime::Runtime;
 
@@ -117,7 +117,32 @@ pub(crate) struct Batch {
     pub(crate) time: u64,
     pub(crate) command: Bytes,
     /// These come last, so that their places follow from the end of their record.
-    pub(crate) payloads: Vec<Bytes>,
+    pub(crate) payloads: Payloads,
+}
+
+/// The payloads of an entry. Clones share them, as openraft clones each entry several times.
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[serde(from = "Vec<Bytes>")]
+pub(crate) struct Payloads(Arc<[Bytes]>);
+
+impl From<Vec<Bytes>> for Payloads {
+    fn from(payloads: Vec<Bytes>) -> Self {
+        Self(payloads.into())
+    }
+}
+
+impl Deref for Payloads {
+    type Target = [Bytes];
+
+    fn deref(&self) -> &[Bytes] {
+        &self.0
+    }
+}
+
+impl Serialize for Payloads {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter())
+    }
 }
 
 impl Batch {
@@ -138,6 +163,11 @@ pub(crate) fn batch_of(entry: &Entry) -> Option<&Batch> {
 /// Returns the approximate size of an entry's record, in bytes.
 pub(crate) fn size_of_entry(entry: &Entry) -> usize {
     24 + batch_of(entry).map_or(0, Batch::size)
+}
+
+/// Returns a capacity for a buffer that is to hold the encoding of so many bytes of entries.
+pub(crate) fn capacity_for(size: usize) -> usize {
+    size + size / 64 + 256
 }
 
 impl fmt::Display for Data {

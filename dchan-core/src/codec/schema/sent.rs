@@ -226,6 +226,6 @@ pub(crate) fn named_prefix() -> Vec<u8> {
     with_length(&named())
 }
 
-pub(super) fn with_length(schema: &[u8]) -> Vec<u8> {
+fn with_length(schema: &[u8]) -> Vec<u8> {
     postcard::to_allocvec(schema).unwrap_or_default()
 }

@@ -54,7 +54,9 @@ impl StoredMessage {
     /// Returns the message with its schema inline, for a receiver to which the type is not announced separately. The
     /// layout is the length of the schema, the schema, and the value.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = super::sent::with_length(&self.schema);
+        let bytes = Vec::with_capacity(4 + self.schema.len() + self.value.len());
+        // Encoding into memory cannot fail.
+        let mut bytes = postcard::to_io(&self.schema, bytes).unwrap_or_default();
         bytes.extend_from_slice(&self.value);
         bytes
     }

@@ -1,6 +1,10 @@
 //! The metadata of a message, and its encoding in the [block](HeaderBlock) that precedes the message on the wire.
 
-use std::{num::NonZeroU64, sync::Arc};
+use std::{
+    fmt::{self, Write},
+    num::NonZeroU64,
+    sync::Arc,
+};
 
 use bytes::{Buf, Bytes};
 
@@ -112,15 +116,31 @@ impl Meta {
     }
 
     fn node_entries(&self) -> Headers {
-        let stamp = |stamp: Option<u64>| stamp.map_or_else(String::new, |it| format!("{it:x}"));
-        let entries = [
-            self.job.map(|id| (JOB_KEY, id.to_string())),
-            self.queued.map(|queued| (QUEUED_KEY, stamp(queued))),
-            self.fence.map(|fence| (FENCE_KEY, format!("{fence:x}"))),
-            self.attempt.as_ref().map(|attempt| (ATTEMPT_KEY, attempt.to_string())),
-            self.copy.map(|mark| (COPY_KEY, mark.to_string())),
-        ];
-        entries.into_iter().flatten().collect()
+        let mut entries = Headers::default();
+        let mut text = String::with_capacity(64);
+        let mut add = |key: &str, value: fmt::Arguments<'_>| {
+            text.clear();
+            let _cannot_fail = text.write_fmt(value);
+            entries.push(key.as_bytes(), text.as_bytes());
+        };
+        if let Some(id) = self.job {
+            add(JOB_KEY, format_args!("{id}"));
+        }
+        match self.queued {
+            Some(Some(stamp)) => add(QUEUED_KEY, format_args!("{stamp:x}")),
+            Some(None) => add(QUEUED_KEY, format_args!("")),
+            None => {}
+        }
+        if let Some(fence) = self.fence {
+            add(FENCE_KEY, format_args!("{fence:x}"));
+        }
+        if let Some(attempt) = &self.attempt {
+            add(ATTEMPT_KEY, format_args!("{attempt}"));
+        }
+        if let Some(mark) = self.copy {
+            add(COPY_KEY, format_args!("{mark}"));
+        }
+        entries
     }
 
     /// Returns how many bytes the headers add to the size of the message. The node's entries add none.

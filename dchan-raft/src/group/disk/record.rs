@@ -11,7 +11,7 @@ use super::{
     small_file,
 };
 use crate::{
-    group::types::{Entry, GroupId, LogId, MemberId, Vote},
+    group::types::{Entry, GroupId, LogId, MemberId, Vote, capacity_for, size_of_entry},
     types::decode,
 };
 
@@ -69,6 +69,9 @@ pub(crate) fn encode(
     at: u32,
     buffer: &mut Vec<u8>,
 ) -> io::Result<()> {
+    if let Record::Entry(entry) = record {
+        buffer.reserve(capacity_for(size_of_entry(entry)));
+    }
     let start = buffer.len();
     buffer.extend_from_slice(&[0; HEADER_LEN]);
     postcard::to_io(record, &mut *buffer).map_err(io::Error::other)?;

@@ -77,7 +77,7 @@ impl Leadership {
         command: Bytes,
         payloads: Vec<Bytes>,
     ) -> Result<Box<dyn Any + Send>, Deposed> {
-        let batch = Batch { time: self.clock.now(), command, payloads };
+        let batch = Batch { time: self.clock.now(), command, payloads: payloads.into() };
         // The lengths of the payloads count here, and the whole must fit into one message.
         assert!(batch.size() <= MAX_ENTRY / 2 * 3, "an entry has {} bytes", batch.size());
         self.write(Data::Batch(batch)).await?.value.into_inner().ok_or(Deposed)

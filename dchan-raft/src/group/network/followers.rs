@@ -162,6 +162,18 @@ impl Followers {
         self.state.lock().followers.get(&member)?.matched(term)
     }
 
+    /// Returns whether a majority has an entry of this term without `member`. The leader counts as having it.
+    pub(crate) fn is_spare(&self, member: MemberId, term: u64, entry: Option<LogId>) -> bool {
+        let state = self.state.lock();
+        let matched = |voter| state.followers.get(&voter).and_then(|it| it.matched(term));
+        let has_it =
+            |voter: MemberId| voter == self.me || (voter != member && matched(voter) >= entry);
+        let has_majority = |voters: &BTreeSet<_>| {
+            voters.iter().filter(|it| has_it(**it)).count() > voters.len() / 2
+        };
+        state.members.get_joint_config().iter().all(has_majority)
+    }
+
     /// Returns a follower, if it has answered lately.
     pub(crate) fn answering(&self, member: MemberId) -> Option<Follower> {
         self.state.lock().followers.get(&member).copied().filter(|follower| self.answers(follower))

@@ -10,7 +10,7 @@ use crate::{
     group::{
         disk::checkpoint::Header,
         store::transfer::Part,
-        types::{GroupId, LogId, MemberId, PREFIX, TypeConfig, Vote},
+        types::{GroupId, LogId, MemberId, PREFIX, TypeConfig, Vote, capacity_for, size_of_entry},
     },
     types::wire::{AppendEntriesResponse, VoteRequest},
 };
@@ -166,6 +166,13 @@ pub(crate) enum CopyState {
 }
 
 impl Request {
+    /// Like [`encode`], into a buffer that need not grow.
+    pub(crate) fn encode(&self) -> Result<Bytes, postcard::Error> {
+        let Self::Member { rpc: Rpc::Append(append), .. } = self else { return encode(self) };
+        let size = append.request.entries.iter().map(size_of_entry).sum();
+        encode_into(self, Vec::with_capacity(capacity_for(size)))
+    }
+
     pub(crate) fn service(&self) -> u8 {
         match self {
             Self::Member { rpc, .. } => match rpc {
@@ -188,7 +195,12 @@ impl Standing {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, postcard::Error> {
-    postcard::to_io(message, PREFIX.to_vec()).map(Bytes::from)
+    encode_into(message, Vec::new())
+}
+
+fn encode_into(message: &impl Serialize, mut buffer: Vec<u8>) -> Result<Bytes, postcard::Error> {
+    buffer.extend(PREFIX);
+    postcard::to_io(message, buffer).map(Bytes::from)
 }
 
 /// Decodes untrusted bytes. Returns `None` for another format or another group's number.

@@ -38,7 +38,7 @@ pub(crate) async fn ask(
     silence: Duration,
     within: Duration,
 ) -> Result<Response, AskError> {
-    let bytes = messages::encode(request).map_err(|error| AskError::Refused(error.to_string()))?;
+    let bytes = request.encode().map_err(|error| AskError::Refused(error.to_string()))?;
     let answer = node.ask_live_node::<Bytes, Bytes>(to, request.service(), bytes, silence, within);
     match answer.await.map(|bytes| messages::decode(&bytes)) {
         Ok(Some(Response::Refused(reason))) => Err(AskError::Refused(reason)),

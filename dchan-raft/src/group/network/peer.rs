@@ -37,7 +37,7 @@ use crate::{
             raft_storage::{Snapshot, SnapshotData},
             transfer::Outgoing,
         },
-        types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote},
+        types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote, size_of_entry},
     },
     types::{
         election_hold::{DISK_TIMEOUT, ElectionHold},
@@ -47,6 +47,13 @@ use crate::{
 
 /// The time that a member has for loading a snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// How long entries gather for a follower that the last commit has not needed. It then takes several with one fsync.
+/// This is also the most that a commit can be delayed if another follower fails just then.
+const SPARE_LINGER: Duration = Duration::from_millis(4);
+
+/// With more bytes than this, a request is worth its fsync, and its follower may be catching up.
+const MAX_LINGER_BYTES: usize = 128 << 10;
 
 type Answer<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -243,14 +250,22 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let peer = &*self;
-        let responses = stream::unfold(Some((input, true)), move |state| async move {
-            let (mut input, is_first) = state?;
+        let responses = stream::unfold(Some((input, true, false)), move |state| async move {
+            let (mut input, is_first, lingers) = state?;
+            if lingers {
+                tokio::time::sleep(SPARE_LINGER).await;
+            }
             let mut request = input.next().await?;
             while !is_first && request.entries.is_empty() {
                 request = input.next().await?;
             }
+            let term = request.vote.leader_id.term;
+            let last = last_of(&request);
+            let size: usize = request.entries.iter().map(size_of_entry).sum();
             let result = peer.append(request).await.map_err(|error| peer.on_error(error));
-            let rest = matches!(result, Ok(Ok(_))).then_some((input, false));
+            let lingers = (1..=MAX_LINGER_BYTES).contains(&size)
+                && peer.network.followers.is_spare(peer.member, term, last);
+            let rest = matches!(result, Ok(Ok(_))).then_some((input, false, lingers));
             Some((result, rest))
         });
         Box::pin(async move { Ok(Box::pin(responses) as BoxStream<'s, _>) })

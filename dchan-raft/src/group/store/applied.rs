@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use openraft::EntryPayload;
 
-use super::recent_blobs::RecentBlobs;
+use super::recent_blobs::{Kept, RecentBlobs};
 use crate::group::{
     disk::{
         blobs::{BlobIndex, Place},
@@ -80,9 +80,10 @@ impl Applied {
         self.header.time = self.header.time.max(batch.time);
         let (now, offsets) =
             (Duration::from_micros(self.header.time), slot.offsets(&batch.payloads));
+        let first = index.next;
         let mut blobs = EntryBlobs {
             index,
-            recent,
+            kept: Vec::with_capacity(batch.payloads.len()),
             payloads: &batch.payloads,
             file: slot.file.number,
             offsets,
@@ -90,6 +91,7 @@ impl Applied {
         let apply = AssertUnwindSafe(|| self.state.apply_any(&batch.command, now, &mut blobs));
         let applied =
             catch_unwind(apply).unwrap_or_else(|_| Err(io::Error::other("it has panicked")));
+        recent.push(Kept { first, payloads: batch.payloads.clone(), indexes: blobs.kept });
         let kept = blobs.index.next - self.header.next_blob;
         self.header.next_blob = blobs.index.next;
         self.backlog.growth += batch.command.len() as u64 + kept * PLACE_LEN as u64;
@@ -102,7 +104,8 @@ impl Applied {
 /// The blobs, and the payloads of the entry that is being applied.
 struct EntryBlobs<'a> {
     index: &'a mut BlobIndex,
-    recent: &'a mut RecentBlobs,
+    /// The indexes of the payloads that have become blobs.
+    kept: Vec<usize>,
     payloads: &'a [Bytes],
     file: u32,
     offsets: Vec<u32>,
@@ -115,12 +118,11 @@ impl Blobs for EntryBlobs<'_> {
         let (len, checksum) = (bytes.len() as u32, crc32fast::hash(bytes));
         self.index.insert(blob, Place { file: self.file, at, len, checksum });
         self.index.next += 1;
-        self.recent.push(blob, bytes.clone());
+        self.kept.push(payload);
         Some(blob)
     }
 
     fn release(&mut self, blob: u64) {
         self.index.remove(blob);
-        self.recent.remove(blob);
     }
 }

@@ -4,19 +4,28 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// The memory that a blob takes besides its bytes.
+use crate::group::types::Payloads;
+
+/// The memory that a payload takes besides its bytes.
 const OVERHEAD: usize = 128;
 
 #[derive(Default)]
 pub(crate) struct RecentBlobs {
-    /// The memory for these blobs, in bytes.
+    /// The limit for `bytes`.
     max_bytes: usize,
+    /// In the order of their blobs.
+    entries: VecDeque<Kept>,
+    /// The memory of all entries together.
+    bytes: usize,
+}
+
+/// The blobs that stem from one entry.
+pub(super) struct Kept {
     /// The number of the first blob. The others follow without a gap.
-    first: u64,
-    /// `None` for a blob that has been released.
-    blobs: VecDeque<Option<Bytes>>,
-    /// The length of all blobs together.
-    len: usize,
+    pub(super) first: u64,
+    pub(super) payloads: Payloads,
+    /// For each blob, the index of its payload.
+    pub(super) indexes: Vec<usize>,
 }
 
 impl RecentBlobs {
@@ -24,36 +33,31 @@ impl RecentBlobs {
         Self { max_bytes, ..Self::default() }
     }
 
+    /// Returns a blob, even if it has been released.
     pub(crate) fn get(&self, blob: u64) -> Option<Bytes> {
-        self.blobs.get(self.position(blob)?)?.clone()
+        let later = self.entries.partition_point(|kept| kept.first <= blob);
+        let kept = &self.entries[later.checked_sub(1)?];
+        let index = kept.indexes.get(usize::try_from(blob - kept.first).ok()?)?;
+        Some(kept.payloads[*index].clone())
     }
 
-    /// Adds a blob whose number exceeds all earlier ones.
-    pub(super) fn push(&mut self, blob: u64, bytes: Bytes) {
-        if self.position(blob) != Some(self.blobs.len()) {
-            *self = Self { first: blob, ..Self::new(self.max_bytes) };
+    /// Adds blobs whose numbers exceed all earlier ones.
+    pub(super) fn push(&mut self, kept: Kept) {
+        if kept.indexes.is_empty() {
+            return;
         }
-        self.len += bytes.len();
-        self.blobs.push_back(Some(bytes));
-        while self.len + self.blobs.len() * OVERHEAD > self.max_bytes {
-            self.pop();
-        }
-    }
-
-    pub(super) fn remove(&mut self, blob: u64) {
-        let removed = self.position(blob).and_then(|at| self.blobs.get_mut(at)?.take());
-        self.len -= removed.map_or(0, |bytes| bytes.len());
-        while self.blobs.front().is_some_and(Option::is_none) {
-            self.pop();
+        self.bytes += kept.memory();
+        self.entries.push_back(kept);
+        while self.bytes > self.max_bytes
+            && let Some(oldest) = self.entries.pop_front()
+        {
+            self.bytes -= oldest.memory();
         }
     }
+}
 
-    fn pop(&mut self) {
-        self.len -= self.blobs.pop_front().flatten().map_or(0, |bytes| bytes.len());
-        self.first += 1;
-    }
-
-    fn position(&self, blob: u64) -> Option<usize> {
-        blob.checked_sub(self.first)?.try_into().ok()
+impl Kept {
+    fn memory(&self) -> usize {
+        self.payloads.iter().map(|payload| OVERHEAD + payload.len()).sum()
     }
 }

@@ -51,7 +51,8 @@ fn header() -> Header {
 
 fn entries() -> Vec<Entry> {
     let command = Command { add: vec![2, 3], remove: vec![] }.encode();
-    let batch = Batch { time: 2000, command, payloads: vec![payload(2, 3), payload(3, 130)] };
+    let batch =
+        Batch { time: 2000, command, payloads: vec![payload(2, 3), payload(3, 130)].into() };
     let payloads = [
         EntryPayload::Blank,
         EntryPayload::Membership(header().membership.membership().clone()),

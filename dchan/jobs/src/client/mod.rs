@@ -16,7 +16,7 @@ use dchan_core::{
         queue::{FencedOutcome, QueueHost},
     },
 };
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::Either, stream};
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::warn;
 
@@ -119,64 +119,89 @@ impl Client {
         headers: &'a Headers,
         message: StoredMessage,
     ) -> Erased<'a, Result<Outcome, ClientError>> {
-        self.push_with(queue, job, PushOptions::default(), None, headers, message)
+        Erased::new(async move {
+            self.push_with(queue, job, PushOptions::default(), None, headers, message).await
+        })
     }
 
-    /// Adds a job. Jobs of up to [`PART_LEN`] bytes are added in the order in which their futures are first polled.
+    /// Adds a job. One of up to [`PART_LEN`] bytes joins the next batch at once, so that its future is small.
     pub(crate) fn push_with<'a>(
         &'a self,
         queue: &'a Namespace,
         mut job: NewJob,
         options: PushOptions,
         extras: Option<Box<PushExtras>>,
-        headers: &'a Headers,
+        headers: &Headers,
         message: StoredMessage,
-    ) -> Erased<'a, Result<Outcome, ClientError>> {
-        Erased::new(async move {
-            let size = (message.schema.len() + message.value.len()) as u64;
-            let limit = QueueHost(&self.node).max_message();
-            if size > limit {
-                return Err(ClientError::TooLarge { size, limit });
-            }
-            if let Some(len) = job.unique.as_deref().map(str::len).filter(|len| *len > MAX_TEXT_LEN)
-            {
-                let reason =
-                    format!("the unique key has {len} bytes: expected at most {MAX_TEXT_LEN}");
-                return Err(ClientError::Refused(reason));
-            }
-            options.check(&job).map_err(ClientError::Refused)?;
-            let id = job.id;
-            if job.past.is_none() {
-                let expiry = options.expires_in.map(Duration::from_millis);
-                for doubt in
-                    doubts::of_push(job.unique.as_deref(), Duration::from_millis(job.delay), expiry)
-                {
-                    self.warn(queue, doubt);
-                }
-            }
+    ) -> impl Future<Output = Result<Outcome, ClientError>> + use<'a> {
+        let id = job.id;
+        let size = (message.schema.len() + message.value.len()) as u64;
+        let submitted = self.check_push(queue, &job, &options, size).map(|()| {
             let mut content = content::encode(headers, &message);
-            drop(message);
-            if content.len() > PART_LEN {
+            if content.len() <= PART_LEN {
+                return Either::Left(
+                    self.submit(queue, Action::Push { job, size, content, options, extras }),
+                );
+            }
+            Either::Right(Erased::new(async move {
                 let parts = content.split_to((content.len() - 1) / PART_LEN * PART_LEN);
-                // The future of an upload is large, and would make that of each small push so.
-                job.upload = Some(Box::pin(self.upload(parts)).await?);
+                job.upload = Some(self.upload(parts).await?);
+                self.submit(queue, Action::Push { job, size, content, options, extras }).await
+            }))
+        });
+        async move { self.on_pushed(queue, id, size, submitted?.await?) }
+    }
+
+    /// Refuses a push that is invalid, and warns of one that is doubtful.
+    fn check_push(
+        &self,
+        queue: &Namespace,
+        job: &NewJob,
+        options: &PushOptions,
+        size: u64,
+    ) -> Result<(), ClientError> {
+        let limit = QueueHost(&self.node).max_message();
+        if size > limit {
+            return Err(ClientError::TooLarge { size, limit });
+        }
+        if let Some(len) = job.unique.as_deref().map(str::len).filter(|len| *len > MAX_TEXT_LEN) {
+            let reason = format!("the unique key has {len} bytes: expected at most {MAX_TEXT_LEN}");
+            return Err(ClientError::Refused(reason));
+        }
+        options.check(job).map_err(ClientError::Refused)?;
+        if job.past.is_none() {
+            let expiry = options.expires_in.map(Duration::from_millis);
+            for doubt in
+                doubts::of_push(job.unique.as_deref(), Duration::from_millis(job.delay), expiry)
+            {
+                self.warn(queue, doubt);
             }
-            match self.submit(queue, Action::Push { job, size, content, options, extras }).await? {
-                Outcome::TooLarge { limit } => Err(ClientError::TooLarge { size, limit }),
-                known @ Outcome::Known { id: holder, state: Some(JobState::Running) } if holder == id => {
-                    let begun = QueueHost(&self.node).begun_fenced();
-                    if begun.iter().any(|job| job.id == id && job.queue == *queue) {
-                        self.warn(queue, OWN_ID);
-                    }
-                    Ok(known)
+        }
+        Ok(())
+    }
+
+    fn on_pushed(
+        &self,
+        queue: &Namespace,
+        id: JobId,
+        size: u64,
+        outcome: Outcome,
+    ) -> Result<Outcome, ClientError> {
+        match outcome {
+            Outcome::TooLarge { limit } => Err(ClientError::TooLarge { size, limit }),
+            Outcome::Known { id: holder, state: Some(JobState::Running) } if holder == id => {
+                let begun = QueueHost(&self.node).begun_fenced();
+                if begun.iter().any(|job| job.id == id && job.queue == *queue) {
+                    self.warn(queue, OWN_ID);
                 }
-                Outcome::PartsMissing => Err(ClientError::NoQuorum(
-                    "the founders have dropped the first parts of the job, as its push came too late"
-                        .into(),
-                )),
-                outcome => Ok(outcome),
+                Ok(outcome)
             }
-        })
+            Outcome::PartsMissing => Err(ClientError::NoQuorum(
+                "the founders have dropped the first parts of the job, as its push came too late"
+                    .into(),
+            )),
+            outcome => Ok(outcome),
+        }
     }
 
     /// Logs a warning about a push, unless there have been many like it.

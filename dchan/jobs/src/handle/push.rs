@@ -22,8 +22,8 @@ pub struct ReplicatedPush<T> {
     queue: ReplicatedQueue<T>,
     job: T,
     new: NewJob,
-    pub(crate) options: PushOptions,
-    pub(crate) extras: Option<Box<PushExtras>>,
+    options: PushOptions,
+    extras: Option<Box<PushExtras>>,
     headers: Headers,
 }
 
@@ -145,17 +145,26 @@ impl<T> ReplicatedPush<T> {
     }
 }
 
-impl<T: Serialize + Send + 'static> ReplicatedPush<T> {
-    pub(crate) async fn run(self) -> Result<PushOutcome, PushError<T>> {
-        let Self { queue, job, new, options, extras, mut headers } = self;
-        headers.check().map_err(PushError::Headers)?;
-        let message = match StoredMessage::new(&job) {
-            Ok(message) => message,
+/// Begins a push. Small jobs are added in the order of these calls.
+pub(super) fn begin<T: Serialize + 'static>(
+    queue: &ReplicatedQueue<T>,
+    job: T,
+    new: NewJob,
+    options: PushOptions,
+    extras: Option<Box<PushExtras>>,
+    mut headers: Headers,
+) -> impl Future<Output = Result<PushOutcome, PushError<T>>> {
+    let id = new.id;
+    let begun = StoredMessage::new(&job).map(|message| {
+        let span = begin_pushing(queue.name(), id, &mut headers);
+        (span, queue.client().push_with(queue.name(), new, options, extras, &headers, message))
+    });
+    async move {
+        let (span, pushing) = match begun {
+            Ok(begun) => begun,
             Err(error) => return Err(PushError::Encode { job, reason: error.to_string() }),
         };
-        let (id, span) = (new.id, begin_pushing(queue.name(), new.id, &mut headers));
-        let pushed =
-            queue.client().push_with(queue.name(), new, options, extras, &headers, message).await;
+        let pushed = pushing.await;
         span.end(pushed.as_ref().err().map(kind_of));
         match pushed {
             Ok(Outcome::Added) => Ok(PushOutcome::Added(id)),
@@ -174,7 +183,11 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        let Self { queue, job, new, options, extras, headers } = self;
+        Box::pin(async move {
+            headers.check().map_err(PushError::Headers)?;
+            begin(&queue, job, new, options, extras, headers).await
+        })
     }
 }
 

@@ -7,13 +7,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dchan_core::JobId;
+use dchan_core::{Headers, JobId};
 use futures::{StreamExt, stream::FuturesOrdered};
 use serde::Serialize;
 
+use super::push;
 use crate::{
     Priority, PushError, ReplicatedQueue,
-    entry::{PushOptions, millis},
+    entry::{NewJob, PushOptions, millis},
     protocol::{MAX_BATCH_COMMANDS, PushExtras},
 };
 
@@ -103,10 +104,17 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
                 && open.len() < MAX_OPEN
                 && let Some(job) = self.jobs.pop_front()
             {
-                let mut push = self.queue.push(job).after(self.delay);
-                push.options = self.options.clone();
-                push.extras = self.extras.clone();
-                open.push_back(push.run());
+                let new =
+                    NewJob { delay: millis(self.delay), ..NewJob::new(JobId(fastrand::u128(..))) };
+                let options = self.options.clone();
+                open.push_back(push::begin(
+                    &self.queue,
+                    job,
+                    new,
+                    options,
+                    self.extras.clone(),
+                    Headers::default(),
+                ));
             }
             match open.next().await {
                 Some(Ok(outcome)) => added.push(outcome.id()),

@@ -13,6 +13,7 @@ use dchan_core::{
         retry::Failure,
     },
 };
+use foldhash::fast::RandomState;
 use tokio::{
     sync::Notify,
     task::coop::consume_budget,
@@ -48,7 +49,7 @@ struct Feeder {
     leader: Arc<Leader>,
     queue: QueueNumber,
     sender: Arc<QueueSender>,
-    sent: HashMap<JobId, Sent>,
+    sent: HashMap<JobId, Sent, RandomState>,
     ahead: ReadAhead,
     /// When the rate limit allows the next job, or a held job expires.
     wake_at: Option<Instant>,
@@ -116,7 +117,7 @@ pub(super) async fn run(
         leader,
         queue,
         sender: sender.clone(),
-        sent: HashMap::new(),
+        sent: HashMap::default(),
         ahead,
         wake_at: None,
     };

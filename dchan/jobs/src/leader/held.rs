@@ -78,6 +78,9 @@ impl Held {
 
     fn next(&self) -> Option<(Place, JobNumber)> {
         let first @ (Place { priority, .. }, _) = *self.order.first()?;
+        if self.order.last()?.0 == first.0 {
+            return Some(first);
+        }
         let last = Place { priority, group: self.last[priority as usize] };
         let later = self.order.range((Excluded((last, JobNumber::MAX)), Unbounded)).next().copied();
         Some(later.filter(|(place, _)| place.priority == priority).unwrap_or(first))

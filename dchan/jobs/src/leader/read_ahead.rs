@@ -6,6 +6,7 @@ use std::{collections::HashMap, future::pending, io};
 
 use bytes::Bytes;
 use dchan_raft::internal::Group;
+use foldhash::fast::RandomState;
 use futures::{FutureExt, future::BoxFuture};
 
 use super::held::Held;
@@ -28,13 +29,13 @@ type Contents = Vec<(JobNumber, Content)>;
 
 pub(super) struct ReadAhead {
     group: Group<State>,
-    contents: HashMap<JobNumber, Content>,
+    contents: HashMap<JobNumber, Content, RandomState>,
     reading: Option<BoxFuture<'static, io::Result<Contents>>>,
 }
 
 impl ReadAhead {
     pub(super) fn new(group: Group<State>) -> Self {
-        Self { group, contents: HashMap::new(), reading: None }
+        Self { group, contents: HashMap::default(), reading: None }
     }
 
     /// Takes the content of a job, if it is in memory.
@@ -85,7 +86,7 @@ impl ReadAhead {
     /// Frees the memory, because no job is held.
     pub(super) fn clear(&mut self) {
         if !self.contents.is_empty() {
-            self.contents = HashMap::new();
+            self.contents = HashMap::default();
         }
     }
 }

@@ -7,12 +7,12 @@ use dchan_raft::internal::Blobs;
 
 use super::{
     End, Job, MAX_SCHEDULES, Options, Phase, Queue, QueueNumber, Schedule, ScheduleKey, State,
-    Verdict, jobs::Details, restore,
+    Verdict, history::Ended, jobs::Details, restore,
 };
 use crate::{
     JobStatus,
     entry::{
-        Arrival, BatchId, Cursor, Entry, Format, JobNumber, Millis, NewJob, Op, Origin, Outcome,
+        Arrival, BatchId, Entry, Format, JobNumber, Millis, NewJob, Op, Origin, Outcome,
         PushOptions, Recurring, Return, Settings, Step, Tick,
     },
     limits::{Limits, Rate},
@@ -84,7 +84,11 @@ pub(super) fn apply(
     state.entries = state.entries.saturating_add(1);
     let applied = Applied { entries: state.entries, ..Applied::default() };
     let mut applier = Applier { state, blobs, wall: entry.wall, applied };
-    for op in entry.ops {
+    // An entry begins with its outcomes, most of which are of this kind.
+    let as_done = |op: &Op| if let Op::Done(job) = op { Some(*job) } else { None };
+    let done: Vec<_> = entry.ops.iter().map_while(as_done).collect();
+    applier.finish_all(&done, End::Done);
+    for op in entry.ops.into_iter().skip(done.len()) {
         applier.apply(op);
     }
     applier.sweep();
@@ -102,7 +106,7 @@ impl Applier<'_> {
             }
             Op::Abandon { upload } => self.state.uploads.abandon(upload, self.blobs),
             Op::Lend { job, is_counted } => self.lend(job, is_counted),
-            Op::Done(job) => _ = self.finish(job, End::Done),
+            Op::Done(job) => self.finish(job, End::Done),
             Op::Back(job, how) => self.take_back(job, how),
             Op::Tick(tick) => self.tick(tick),
             Op::Grant { name, holder, epoch } => {
@@ -154,9 +158,12 @@ impl Applier<'_> {
             Step::CancelGroup { queue, group, held } => self.cancel_group(&queue, &group, held),
             Step::SetPaused(name, is_paused) => self.set_paused(&name, is_paused),
             Step::Resume(name) => self.resume(&name),
-            Step::Retry(jobs, rest) => change_each(jobs, rest, |job| self.retry(job)),
+            Step::Retry(jobs, rest) => {
+                let jobs = jobs.into_iter().map(|job| u32::from(self.retry(job))).sum();
+                Outcome::Changed { jobs, rest }
+            }
             Step::Discard(jobs, rest) => {
-                change_each(jobs, rest, |job| self.finish(job, End::Cancelled))
+                Outcome::Changed { jobs: self.finish_all(&jobs, End::Cancelled), rest }
             }
             Step::Delete(name) => self.delete(&name),
             Step::Answer(outcome) => outcome,
@@ -729,7 +736,20 @@ impl Applier<'_> {
     }
 
     /// Removes a job in any phase, as a worker that was considered lost can still complete it.
-    fn finish(&mut self, number: JobNumber, end: End) -> bool {
+    fn finish(&mut self, number: JobNumber, end: End) {
+        self.finish_all(&[number], end);
+    }
+
+    /// Returns how many of the jobs were there.
+    fn finish_all(&mut self, jobs: &[JobNumber], end: End) -> u32 {
+        let mut outcomes = Vec::with_capacity(jobs.len());
+        let found = jobs.iter().map(|job| u32::from(self.remove(*job, end, &mut outcomes))).sum();
+        self.state.outcomes.insert_all(&outcomes);
+        found
+    }
+
+    /// Finishes a job, except that its outcome is left in `outcomes`.
+    fn remove(&mut self, number: JobNumber, end: End, outcomes: &mut Vec<Ended>) -> bool {
         self.charge_group(number);
         let is_dead = self.state.jobs.is_dead(number);
         let end = if is_dead { End::Cancelled } else { end };
@@ -741,16 +761,18 @@ impl Applier<'_> {
             *last_end = Some(end);
         }
         let keep = state.queues.get(&job.queue).map_or(0, |queue| queue.settings.keep_outcomes());
-        let (history, other) = if is_dead {
-            (&mut state.swept, &mut state.outcomes)
+        let key = (job.queue, job.id);
+        let until = state.now.saturating_add(keep);
+        if is_dead {
+            state.outcomes.remove(key);
+            state.swept.insert(key, end, until);
         } else {
-            (&mut state.outcomes, &mut state.swept)
-        };
-        other.remove((job.queue, job.id));
-        history.insert((job.queue, job.id), end, state.now.saturating_add(keep));
+            state.swept.remove(key);
+            outcomes.push(((until, key), end));
+        }
         if let Some(details) = job.details.filter(|details| details.remember > 0) {
             let until = state.now.saturating_add(details.remember).saturating_add(1);
-            state.remembered.insert((job.queue, job.id), end, until);
+            state.remembered.insert(key, end, until);
         }
         if job.phase == Phase::Lent {
             self.on_settled(job.queue);
@@ -830,16 +852,4 @@ fn schedule(job: &mut Job, now: Millis, delay: Millis) {
         // `now` is rounded down.
         job.time = now.saturating_add(delay).saturating_add(1);
     }
-}
-
-fn change_each(
-    jobs: Vec<JobNumber>,
-    rest: Option<Cursor>,
-    mut change: impl FnMut(JobNumber) -> bool,
-) -> Outcome {
-    let mut changed = 0;
-    for job in jobs {
-        changed += u32::from(change(job));
-    }
-    Outcome::Changed { jobs: changed, rest }
 }

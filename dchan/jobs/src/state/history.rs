@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use dchan_core::JobId;
+use foldhash::fast::RandomState;
 use imbl::OrdMap;
 
 use super::QueueNumber;
@@ -17,6 +18,9 @@ type Key = (QueueNumber, [u8; 16]);
 /// The ends of jobs, ordered by the time at which they are forgotten. A clone costs nothing.
 pub(super) type Ends = OrdMap<(Millis, Key), End>;
 
+/// An item of [`Ends`].
+pub(super) type Ended = ((Millis, Key), End);
+
 impl From<End> for JobStatus {
     fn from(end: End) -> Self {
         match end {
@@ -30,7 +34,7 @@ impl From<End> for JobStatus {
 #[derive(Default)]
 pub(super) struct History {
     ends: Ends,
-    expiries: HashMap<Key, Millis>,
+    expiries: HashMap<Key, Millis, RandomState>,
 }
 
 impl History {
@@ -42,10 +46,17 @@ impl History {
 
     /// Remembers an end until the given time, in place of that of an earlier job with the same id.
     pub(super) fn insert(&mut self, key: Key, end: End, until: Millis) {
-        if let Some(earlier) = self.expiries.insert(key, until) {
-            self.ends.remove(&(earlier, key));
+        self.insert_all(&[((until, key), end)]);
+    }
+
+    /// Does the same for jobs with different keys. Each table has a loop of its own, in which the cache misses overlap.
+    pub(super) fn insert_all(&mut self, all: &[Ended]) {
+        for &((until, key), _) in all {
+            if let Some(earlier) = self.expiries.insert(key, until) {
+                self.ends.remove(&(earlier, key));
+            }
         }
-        self.ends.insert((until, key), end);
+        self.ends.extend(all.iter().copied());
     }
 
     pub(super) fn remove(&mut self, key: Key) {
@@ -59,11 +70,15 @@ impl History {
     /// Forgets the ends that have expired, but at most `effort` of them. Then forgets those that would expire first,
     /// until at most `most` are left.
     pub(super) fn prune(&mut self, now: Millis, mut effort: usize, most: usize) {
+        let mut forgotten = Vec::new();
         while let Some(&((until, key), _)) = self.ends.get_min()
             && (self.ends.len() > most || (until <= now && effort > 0))
         {
             effort = effort.saturating_sub(1);
             self.ends.remove(&(until, key));
+            forgotten.push(key);
+        }
+        for key in forgotten {
             self.expiries.remove(&key);
         }
     }

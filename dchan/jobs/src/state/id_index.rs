@@ -1,7 +1,8 @@
 //! Finds the number of a job by its queue and its id, with about 14 bytes for each job.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 
+use foldhash::quality::RandomState;
 use hashbrown::HashTable;
 
 use super::QueueNumber;
@@ -9,12 +10,16 @@ use super::QueueNumber;
 /// The index is split into so many tables, so that growing one of them does not stall the group.
 const TABLES: u64 = 256;
 
+const MAX_REMOVED: usize = 64;
+
 /// A job's queue and its id.
 pub(super) type Key = (QueueNumber, [u8; 16]);
 
 /// Holds neither the keys nor the whole numbers, so its user checks the candidates that it finds.
 pub(super) struct IdIndex {
     tables: Vec<HashTable<Slot>>,
+    /// The slots that are yet to leave their tables. In one loop, their cache misses overlap.
+    removed: Vec<(usize, Slot)>,
     hasher: RandomState,
 }
 
@@ -41,13 +46,18 @@ impl IdIndex {
     }
 
     pub(super) fn remove(&mut self, key: Key, number: u64) {
-        let (table, slot) = self.place(key, number);
-        let table = &mut self.tables[table];
-        if let Ok(entry) = table.find_entry(slot.spread(), |other| *other == slot) {
-            entry.remove();
+        self.removed.push(self.place(key, number));
+        if self.removed.len() < MAX_REMOVED {
+            return;
         }
-        if table.is_empty() && table.capacity() > 1024 {
-            *table = HashTable::new();
+        for (table, slot) in self.removed.drain(..) {
+            let table = &mut self.tables[table];
+            if let Ok(entry) = table.find_entry(slot.spread(), |other| *other == slot) {
+                entry.remove();
+            }
+            if table.len() < MAX_REMOVED && table.capacity() > 1024 {
+                table.shrink_to_fit(|slot| slot.spread());
+            }
         }
     }
 
@@ -63,7 +73,11 @@ impl IdIndex {
 
 impl Default for IdIndex {
     fn default() -> Self {
-        Self { tables: vec![HashTable::new(); TABLES as usize], hasher: RandomState::new() }
+        Self {
+            tables: vec![HashTable::new(); TABLES as usize],
+            removed: Vec::new(),
+            hasher: RandomState::default(),
+        }
     }
 }
 

@@ -14,7 +14,10 @@ impl NumberSet {
     }
 
     pub(super) fn insert(&mut self, number: u64) {
-        let word = self.words.entry(number / 64).or_default();
+        let word = match self.words.last_entry() {
+            Some(last) if *last.key() == number / 64 => last.into_mut(),
+            _ => self.words.entry(number / 64).or_default(),
+        };
         self.len += usize::from(*word & bit(number) == 0);
         *word |= bit(number);
     }
