@@ -1,6 +1,6 @@
 //! Ids of nodes, processes, lanes and receivers, and names of channels.
 
-use std::{borrow::Cow, fmt, num::ParseIntError, str::FromStr, sync::Arc};
+use std::{borrow::Cow, cell::RefCell, fmt, num::ParseIntError, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -275,7 +275,11 @@ impl<'de> Deserialize<'de> for Namespace {
     }
 }
 
-/// Reads a name without the detour through a `String`. Each job of a batch has one.
+thread_local! {
+/// Each job of a batch has the name of its queue, which is mostly that of the job before it.
+static LAST_READ: RefCell<Option<Namespace>> = const { RefCell::new(None) };
+}
+
 struct NameVisitor;
 
 impl de::Visitor<'_> for NameVisitor {
@@ -286,7 +290,11 @@ impl de::Visitor<'_> for NameVisitor {
     }
 
     fn visit_str<E: de::Error>(self, name: &str) -> Result<Namespace, E> {
-        Namespace::new(name).map_err(E::custom)
+        let shared = LAST_READ.try_with(|last| match &mut *last.borrow_mut() {
+            Some(last) if last.as_str() == name => Ok(last.clone()),
+            last => Ok(last.insert(Namespace::new(name)?).clone()),
+        });
+        shared.unwrap_or_else(|_thread_is_exiting| Namespace::new(name)).map_err(E::custom)
     }
 
     fn visit_bytes<E: de::Error>(self, name: &[u8]) -> Result<Namespace, E> {

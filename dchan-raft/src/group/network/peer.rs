@@ -37,7 +37,7 @@ use crate::{
             raft_storage::{Snapshot, SnapshotData},
             transfer::Outgoing,
         },
-        types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote, size_of_entry},
+        types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote, batch_of, size_of_entry},
     },
     types::{
         election_hold::{DISK_TIMEOUT, ElectionHold},
@@ -54,6 +54,9 @@ const SPARE_LINGER: Duration = Duration::from_millis(4);
 
 /// With more bytes than this, a request is worth its fsync, and its follower may be catching up.
 const MAX_LINGER_BYTES: usize = 128 << 10;
+
+/// A command of this length takes about a millisecond to apply.
+const LONG_COMMAND: usize = 16 << 10;
 
 type Answer<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -76,6 +79,17 @@ pub(crate) struct Peer {
     network: Network,
     member: MemberId,
     node: NodeId,
+}
+
+/// Which request of a stream is sent next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// Even one that only announces a commit. The member then applies a long command while the leader does.
+    Any,
+    /// One with entries, which would otherwise wait behind an announcement. It has the commit index, as heartbeats do.
+    Entries,
+    /// The same, after [`SPARE_LINGER`].
+    EntriesLater,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -138,6 +152,39 @@ impl Peer {
             followers.on_matched(self.member, vote.leader_id.term, last);
         }
         response.for_openraft(prev, last).ok_or(AskError::UNEXPECTED)
+    }
+
+    /// Sends the next request of a stream. Returns its answer, and what is to follow it.
+    async fn append_next(
+        &self,
+        input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
+        next: Next,
+    ) -> Option<(Answer<AppendResult<TypeConfig>>, Next)> {
+        if next == Next::EntriesLater {
+            tokio::time::sleep(SPARE_LINGER).await;
+        }
+        let mut request = input.next().await?;
+        while next != Next::Any && request.entries.is_empty() {
+            request = input.next().await?;
+        }
+        let term = request.vote.leader_id.term;
+        let last = last_of(&request);
+        let is_small =
+            (1..=MAX_LINGER_BYTES).contains(&request.entries.iter().map(size_of_entry).sum());
+        let is_long = request
+            .entries
+            .iter()
+            .filter_map(batch_of)
+            .any(|batch| batch.command.len() >= LONG_COMMAND);
+        let result = self.append(request).await.map_err(|error| self.on_error(error));
+        let next = if is_long {
+            Next::Any
+        } else if is_small && self.network.followers.is_spare(self.member, term, last) {
+            Next::EntriesLater
+        } else {
+            Next::Entries
+        };
+        Some((result, next))
     }
 
     /// Notes why entries or a snapshot have not reached the member.
@@ -239,8 +286,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         self.append(request).await.map_err(unreachable)
     }
 
-    /// Sends one request at a time. It leaves out those that only announce a commit, as the next entry would have to
-    /// wait for them. That entry or the next heartbeat has the commit index too.
+    /// Sends one request at a time.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -250,22 +296,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let peer = &*self;
-        let responses = stream::unfold(Some((input, true, false)), move |state| async move {
-            let (mut input, is_first, lingers) = state?;
-            if lingers {
-                tokio::time::sleep(SPARE_LINGER).await;
-            }
-            let mut request = input.next().await?;
-            while !is_first && request.entries.is_empty() {
-                request = input.next().await?;
-            }
-            let term = request.vote.leader_id.term;
-            let last = last_of(&request);
-            let size: usize = request.entries.iter().map(size_of_entry).sum();
-            let result = peer.append(request).await.map_err(|error| peer.on_error(error));
-            let lingers = (1..=MAX_LINGER_BYTES).contains(&size)
-                && peer.network.followers.is_spare(peer.member, term, last);
-            let rest = matches!(result, Ok(Ok(_))).then_some((input, false, lingers));
+        let responses = stream::unfold(Some((input, Next::Any)), move |state| async move {
+            let (mut input, next) = state?;
+            let (result, next) = peer.append_next(&mut input, next).await?;
+            let rest = matches!(result, Ok(Ok(_))).then_some((input, next));
             Some((result, rest))
         });
         Box::pin(async move { Ok(Box::pin(responses) as BoxStream<'s, _>) })

@@ -188,3 +188,23 @@ async fn a_copy_that_makes_no_progress_is_missing() {
     };
     WAIT.until("the copy is missing", is_missing).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_commits_do_not_need_writes_less_often_and_steps_in_at_once() {
+    let mut cluster = Cluster::running(3).await;
+    let [quick, spare] = cluster.followers().await[..] else { unreachable!() };
+    slow_down(&cluster, &[spare], Duration::from_millis(2));
+    cluster.machines.values().for_each(|machine| machine.state().fuse = Some(u64::MAX));
+    for _ in 0..120 {
+        commit(&cluster).await;
+    }
+    let writes = |number| u64::MAX - cluster.machines[&number].state().fuse.unwrap();
+    assert!(3 * writes(spare) < writes(quick), "{} and {}", writes(spare), writes(quick));
+
+    cluster.kill(quick).await;
+    let began = Instant::now();
+    for _ in 0..10 {
+        commit(&cluster).await;
+    }
+    assert!(began.elapsed() <= Duration::from_millis(10 * 2 + 6), "{:?}", began.elapsed());
+}

@@ -10,7 +10,8 @@ use super::QueueNumber;
 /// The index is split into so many tables, so that growing one of them does not stall the group.
 const TABLES: u64 = 256;
 
-const MAX_REMOVED: usize = 64;
+/// The tables get so many changes at a time. In one loop, their cache misses overlap.
+const MAX_PENDING: usize = 32;
 
 /// A job's queue and its id.
 pub(super) type Key = (QueueNumber, [u8; 16]);
@@ -18,7 +19,8 @@ pub(super) type Key = (QueueNumber, [u8; 16]);
 /// Holds neither the keys nor the whole numbers, so its user checks the candidates that it finds.
 pub(super) struct IdIndex {
     tables: Vec<HashTable<Slot>>,
-    /// The slots that are yet to leave their tables. In one loop, their cache misses overlap.
+    /// The slots that are yet to enter and to leave their tables.
+    added: Vec<(usize, Slot)>,
     removed: Vec<(usize, Slot)>,
     hasher: RandomState,
 }
@@ -37,25 +39,33 @@ impl IdIndex {
     pub(super) fn candidates(&self, key: Key) -> impl Iterator<Item = u32> {
         let (table, wanted) = self.place(key, 0);
         let near = self.tables[table].iter_hash(wanted.spread());
-        near.filter(move |slot| slot.hash == wanted.hash).map(|slot| slot.low)
+        let added = self.added.iter().map(|(_, slot)| slot);
+        near.chain(added).filter(move |slot| slot.hash == wanted.hash).map(|slot| slot.low)
     }
 
     pub(super) fn insert(&mut self, key: Key, number: u64) {
-        let (table, slot) = self.place(key, number);
-        self.tables[table].insert_unique(slot.spread(), slot, |slot| slot.spread());
+        self.added.push(self.place(key, number));
+        self.flush_if_due();
     }
 
     pub(super) fn remove(&mut self, key: Key, number: u64) {
         self.removed.push(self.place(key, number));
-        if self.removed.len() < MAX_REMOVED {
+        self.flush_if_due();
+    }
+
+    fn flush_if_due(&mut self) {
+        if self.added.len() + self.removed.len() < MAX_PENDING {
             return;
+        }
+        for (table, slot) in self.added.drain(..) {
+            self.tables[table].insert_unique(slot.spread(), slot, |slot| slot.spread());
         }
         for (table, slot) in self.removed.drain(..) {
             let table = &mut self.tables[table];
             if let Ok(entry) = table.find_entry(slot.spread(), |other| *other == slot) {
                 entry.remove();
             }
-            if table.len() < MAX_REMOVED && table.capacity() > 1024 {
+            if table.len() < MAX_PENDING && table.capacity() > 1024 {
                 table.shrink_to_fit(|slot| slot.spread());
             }
         }
@@ -75,6 +85,7 @@ impl Default for IdIndex {
     fn default() -> Self {
         Self {
             tables: vec![HashTable::new(); TABLES as usize],
+            added: Vec::new(),
             removed: Vec::new(),
             hasher: RandomState::default(),
         }
