@@ -10,6 +10,7 @@ use dchan_core::Addr;
 
 use crate::{
     close_bypass::close_connection,
+    driver::Driver,
     error::{CODE_ABORTED, CODE_DONE},
     socket::Socket,
 };
@@ -17,6 +18,7 @@ use crate::{
 /// A QUIC connection that its sink and its stream share. Once both are dropped, it is closed.
 pub(crate) struct QuicConnection {
     pub(crate) quinn: quinn::Connection,
+    pub(crate) driver: Driver,
     pub(crate) peer: Addr,
     send_closed: AtomicBool,
     receive_closed: AtomicBool,
@@ -26,9 +28,14 @@ pub(crate) struct QuicConnection {
 }
 
 impl QuicConnection {
-    pub(crate) fn new(quinn: quinn::Connection, peer: Addr, socket: Arc<Socket>) -> Arc<Self> {
+    pub(crate) fn new(
+        quinn: quinn::Connection,
+        driver: Driver,
+        peer: Addr,
+        socket: Arc<Socket>,
+    ) -> Arc<Self> {
         let (send_closed, receive_closed) = Default::default();
-        Arc::new(Self { quinn, peer, send_closed, receive_closed, socket })
+        Arc::new(Self { quinn, driver, peer, send_closed, receive_closed, socket })
     }
 
     /// Records that the peer has acknowledged all data from this side, including the end of each stream. Dropping the

@@ -4,7 +4,7 @@ use dchan_core::{Addr, Connection, ErrorKind, TransportError};
 use quinn::{ClientConfig, ConnectionError, RecvStream};
 
 use crate::{
-    connection::QuicConnection, error::connection_error, establish::establish,
+    connection::QuicConnection, driver::Driver, error::connection_error, establish::establish,
     port_probe::port_unreachable, security::Security, socket::Sockets,
 };
 
@@ -47,12 +47,13 @@ async fn connect_to(
     config: ClientConfig,
 ) -> Result<(Arc<QuicConnection>, RecvStream), TransportError> {
     let socket = sockets.for_dialling(at).map_err(|error| TransportError::io("dial", to, error))?;
-    let connecting = socket
-        .endpoint
-        .connect_with(config, at, to.host())
+    let (connecting, driver) =
+        Driver::spawned_by(|| socket.endpoint.connect_with(config, at, to.host()));
+    let connecting = connecting
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
     let error = |error: ConnectionError| connection_error("dial", to, error);
-    let connection = QuicConnection::new(connecting.await.map_err(error)?, to.clone(), socket);
+    let connection =
+        QuicConnection::new(connecting.await.map_err(error)?, driver, to.clone(), socket);
     // The dialler's handshake finishes before the listener has verified the client certificate. The listener opens a
     // stream once it has.
     let first = connection.quinn.accept_uni().await.map_err(error)?;

@@ -23,10 +23,12 @@
 mod close_bypass;
 mod connection;
 mod dial;
+mod driver;
 mod error;
 mod establish;
 mod listen;
 mod port_probe;
+mod runtime;
 mod security;
 mod sink;
 mod socket;

@@ -7,6 +7,7 @@ use tokio::net::lookup_host;
 
 use crate::{
     connection::QuicConnection,
+    driver::Driver,
     error::connection_error,
     establish::establish,
     security::Security,
@@ -110,8 +111,9 @@ async fn accept_connection(
 ) -> Result<Connection, TransportError> {
     let config = security.server_config("accept from", &peer)?;
     let error = |error| connection_error("accept from", &peer, error);
-    let quinn = incoming.accept_with(Arc::new(config)).map_err(error)?.await.map_err(error)?;
+    let (connecting, driver) = Driver::spawned_by(|| incoming.accept_with(Arc::new(config)));
+    let quinn = connecting.map_err(error)?.await.map_err(error)?;
     let identity = security.peer_identity(&quinn);
-    let connection = QuicConnection::new(quinn, peer.clone(), socket);
+    let connection = QuicConnection::new(quinn, driver, peer.clone(), socket);
     establish(connection, "accept from", None, identity).await
 }

@@ -24,6 +24,9 @@ use crate::{
 /// The number of bytes that blocked streams may buffer before the sink stops accepting frames for other lanes. Each
 /// blocked stream buffers the rest of one frame, and the overflow stream buffers one frame for each new lane.
 const MAX_BLOCKED_BYTES: usize = 8 << 20;
+/// The sending task transmits a batch of up to this many bytes itself. It leaves a larger one to the driver's task,
+/// which can encrypt on another thread.
+const MAX_INLINE_BYTES: usize = 4 * 1024;
 
 /// The streams that each direction opens when the connection is established.
 pub(crate) struct InitialStreams {
@@ -238,7 +241,12 @@ impl FrameSink for QuicSink {
         if batch.iter().any(|frame| frame.payload.len() > Frame::MAX) {
             return Err(TransportError::new(ErrorKind::Protocol, "send to", &self.connection.peer));
         }
-        let sent = poll_fn(|cx| self.poll_send(cx, batch)).await;
+        let sent = if batch.bytes() <= MAX_INLINE_BYTES {
+            let driver = self.connection.driver.clone();
+            poll_fn(|cx| driver.poll_after(|| self.poll_send(cx, batch))).await
+        } else {
+            poll_fn(|cx| self.poll_send(cx, batch)).await
+        };
         sent.map_err(|error| write_error("send to", &self.connection.peer, error))
     }
 

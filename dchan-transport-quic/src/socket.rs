@@ -8,14 +8,14 @@ use std::{
 
 use futures::FutureExt;
 use parking_lot::Mutex;
-use quinn::{Endpoint, ServerConfig, TokioRuntime};
+use quinn::{Endpoint, ServerConfig};
 use tokio::{
     runtime::Handle,
     task::JoinHandle,
     time::{Instant, sleep},
 };
 
-use crate::{error::CODE_DONE, tuning, udp::RetryingSocket};
+use crate::{error::CODE_DONE, runtime::InlineRuntime, tuning, udp::RetryingSocket};
 
 /// How long to retry an address that is in use, because recently closed connections keep it bound for a moment.
 const MAX_ADDR_WAIT: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ pub(crate) struct Socket {
 
 impl Socket {
     fn bind(at: SocketAddr, server: Option<ServerConfig>) -> io::Result<Arc<Self>> {
-        let (socket, runtime) = (Arc::new(RetryingSocket::bind(at)?), Arc::new(TokioRuntime));
+        let (socket, runtime) = (Arc::new(RetryingSocket::bind(at)?), Arc::new(InlineRuntime));
         let config = tuning::endpoint();
         let endpoint = Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
         let runtime = Handle::current();

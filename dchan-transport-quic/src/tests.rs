@@ -218,6 +218,28 @@ async fn control_and_requests_are_sent_while_data_fills_the_window() {
 }
 
 #[tokio::test]
+async fn a_small_batch_is_transmitted_before_the_sending_task_yields() {
+    let transport = QuicTransport::new();
+    let mut listener = transport.listen(&loopback()).await.unwrap();
+    let at = listener.local_addr();
+    let dialling = async {
+        let (connection, first) =
+            connect(&at, &Sockets::default(), &Security::default()).await.unwrap();
+        let quinn = connection.quinn.clone();
+        (quinn, establish(connection, "dial", Some(first), None).await.unwrap())
+    };
+    let accepting = async { listener.accept().await.unwrap().ready.await.unwrap() };
+    let ((quinn, mut ours), _theirs) = tokio::join!(dialling, accepting);
+    // Congestion control may hold back the first packets.
+    WAIT.until("a frame leaves at once", || {
+        let before = quinn.stats().frame_tx.stream;
+        ours.sink.send(&mut batch([frame(100, 16)])).now_or_never().unwrap().unwrap();
+        quinn.stats().frame_tx.stream > before
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn lanes_survive_a_change_of_the_peers_address() {
     let transport = QuicTransport::new();
     let mut listener = transport.listen(&loopback()).await.unwrap();

@@ -1,0 +1,84 @@
+//! The futures that do quinn's I/O, which a sending task can poll inline.
+//!
+//! A packet passes the drivers of the endpoint and of the connection, the reader and the application. tokio runs only
+//! four tasks in a row that wake each other, and wakes another thread for the fifth. An answer would need that fifth
+//! task, the connection's driver, so the sink polls the driver itself.
+
+use std::{
+    cell::Cell,
+    pin::Pin,
+    sync::{Arc, Weak},
+    task::{Context, Poll},
+};
+
+use dchan_core::{InlinePolled, Schedule};
+use futures::{future::BoxFuture, task::AtomicWaker};
+use tokio::runtime::Handle;
+
+thread_local! {
+    /// The driver that this thread has spawned last. quinn does not say which connection a driver belongs to.
+    static LAST_SPAWNED: Cell<Driver> = const { Cell::new(Driver(Weak::new())) };
+}
+
+/// A handle to a driver that runs as a task. It does not keep the driver alive.
+#[derive(Clone, Default)]
+pub(crate) struct Driver(Weak<Inline>);
+
+type Inline = InlinePolled<BoxFuture<'static, ()>, TaskWaker>;
+
+impl Driver {
+    /// Runs a driver as a task of the current runtime.
+    pub(crate) fn spawn(future: BoxFuture<'static, ()>) {
+        let waker = TaskWaker { task: AtomicWaker::new(), runtime: Handle::current() };
+        let inline = InlinePolled::new(future, waker);
+        LAST_SPAWNED.set(Self(Arc::downgrade(&inline)));
+        tokio::spawn(DriverTask(inline));
+    }
+
+    /// Calls `connect`, which creates a connection, and also returns the driver that it has spawned.
+    pub(crate) fn spawned_by<T>(connect: impl FnOnce() -> T) -> (T, Self) {
+        LAST_SPAWNED.take();
+        let connecting = connect();
+        (connecting, LAST_SPAWNED.take())
+    }
+
+    /// Runs `write`, and then polls the driver to transmit what was written. If another thread is polling the driver,
+    /// its task does that instead.
+    pub(crate) fn poll_after<T>(&self, write: impl FnOnce() -> T) -> T {
+        let Some(inline) = self.0.upgrade() else { return write() };
+        let _entered = inline.scheduler().runtime.enter();
+        inline.poll_after(write)
+    }
+}
+
+/// Wakes the [`DriverTask`].
+struct TaskWaker {
+    task: AtomicWaker,
+    /// The runtime of the driver's timers. A sending thread may be in another runtime, or in none.
+    runtime: Handle,
+}
+
+impl Schedule<BoxFuture<'static, ()>> for TaskWaker {
+    fn schedule(inline: &Arc<Inline>) {
+        inline.scheduler().task.wake();
+    }
+}
+
+/// Polls a driver after each event that no sending task has handled.
+struct DriverTask(Arc<Inline>);
+
+impl Future for DriverTask {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        self.0.scheduler().task.register(cx.waker());
+        self.0.poll_output()
+    }
+}
+
+impl Drop for DriverTask {
+    fn drop(&mut self) {
+        // The driver holds its waker, which holds the driver.
+        drop(self.0.take());
+    }
+}
