@@ -155,7 +155,7 @@ impl DecodedBatch {
     }
 
     /// Whether all messages were removed, so that the receiver needs the next batch.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_empty(&self) -> bool {
         match &self.items {
             Items::Records(records) => records.is_empty(),

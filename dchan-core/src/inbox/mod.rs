@@ -86,6 +86,7 @@ impl Progress {
     }
 
     /// Publishes how much of the current batch was taken. Only the receiver calls this.
+    #[inline]
     fn set(&self, volume: Volume) {
         self.bytes.store(volume.bytes, Ordering::Relaxed);
         self.messages.store(volume.messages, Ordering::Release);
@@ -313,6 +314,7 @@ impl Inbox {
 
     /// Records how far the receiver is in its batch, without a lock. The messages are settled later, for example by
     /// [`record_taken`](Self::record_taken).
+    #[inline]
     pub(crate) fn advance(&self, consumed: Volume) {
         self.progress.set(consumed);
     }

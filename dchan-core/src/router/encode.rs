@@ -41,6 +41,7 @@ thread_local! {
 }
 
 /// Whether this thread is in a user's `Serialize`. It may hold the lock of a lane then, and must not lock another one.
+#[inline]
 pub(crate) fn is_encoding() -> bool {
     PURPOSE.get() != Purpose::None
 }

@@ -114,6 +114,7 @@ pub(crate) fn withdraw_record(records: &mut [u8], nth: u64) {
 }
 
 /// Writes the header of a record to the start of `at`. `len`: the length of the body, at most [`CHUNK`].
+#[inline]
 pub(crate) fn put_record_header(at: &mut [u8], len: usize, flags: Flags) {
     debug_assert!(len <= CHUNK);
     let word = (len as u32) | (u32::from(flags.0) << LENGTH_BITS);
