@@ -14,6 +14,7 @@ use crate::{
     push::Refusal,
     queues::Queues,
     service::{Answer, BETWEEN_KEEPERS, OPERATIONS, Pushed, QUEUES, Request},
+    store::StoreError,
 };
 
 /// The maximum number of jobs in one answer.
@@ -67,16 +68,14 @@ impl Queues {
             }
             Request::Change { queue, change } => Answer::Changed(self.change(queue, change).await?),
             Request::Read { queue, job } => {
-                let read = self.find_intact(&queue)?.map_or(Ok(None), |home| home.read(job));
-                let read = read.map_err(|error| error.to_string())?;
+                let read = self.read_job(&queue, move |home| home.read(job)).await?;
                 Answer::Read(read.map(|(_, message)| (message.schema, message.value)))
             }
             Request::Excerpt { queue, job } => {
-                let text = self.find_intact(&queue)?.map_or(Ok(None), |home| home.excerpt(job));
-                Answer::Excerpt(text.map_err(|error| error.to_string())?)
+                Answer::Excerpt(self.read_job(&queue, move |home| home.excerpt(job)).await?)
             }
             Request::AllJobs { queue, after } => self.all_jobs(&queue, after)?,
-            Request::ReadWhole { queue, job } => self.read_whole(&queue, job)?,
+            Request::ReadWhole { queue, job } => self.read_whole(&queue, job).await?,
             Request::Delete { queue } => Answer::Changed(self.delete(queue).await?),
             Request::Copy(copy) => Answer::Pushed(self.kept()?.add(copy).await),
             Request::Copies { queue, home, after } => self.kept()?.list(&queue, home, after).await,
@@ -85,7 +84,7 @@ impl Queues {
                 Answer::Copy(self.kept()?.read(queue, home, job).await)
             }
             Request::Reconcile { queue, holder, copies, has_dropped_deleted } => {
-                match self.tombstone(&queue).filter(|_| !has_dropped_deleted) {
+                match self.tombstone(&queue).await.filter(|_| !has_dropped_deleted) {
                     Some(runs) => Answer::Deleted(runs),
                     None => {
                         self.reconcile(queue, holder, copies).await.map(|()| Answer::Changed(0))?
@@ -93,6 +92,16 @@ impl Queues {
                 }
             }
         })
+    }
+
+    /// Runs `read` off the runtime. Returns `None` if this node has no such queue.
+    pub(crate) async fn read_job<T: Send + 'static>(
+        &self,
+        queue: &Namespace,
+        read: impl FnOnce(&Home) -> Result<Option<T>, StoreError> + Send + 'static,
+    ) -> Result<Option<T>, String> {
+        let Some(home) = self.find_intact(queue)? else { return Ok(None) };
+        home.read_off_runtime(read).await.map_err(|error| error.to_string())
     }
 
     fn kept(&self) -> Result<&KeptCopies, String> {

@@ -90,9 +90,8 @@ impl Queues {
     }
 
     /// Answers [`Request::ReadWhole`].
-    pub(crate) fn read_whole(&self, queue: &Namespace, job: JobId) -> Result<Answer, String> {
-        let read = self.find_intact(queue)?.map_or(Ok(None), |home| home.read(job));
-        let read = read.map_err(|error| error.to_string())?;
+    pub(crate) async fn read_whole(&self, queue: &Namespace, job: JobId) -> Result<Answer, String> {
+        let read = self.read_job(queue, move |home| home.read(job)).await?;
         Ok(Answer::Whole(read.map(|(headers, message)| content::encode(&headers, &message))))
     }
 }

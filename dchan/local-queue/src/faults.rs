@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    path::Path,
     time::{Duration, SystemTime},
 };
 
@@ -36,10 +36,22 @@ pub(crate) struct Faults {
 /// A queue that failed to open.
 struct Closed {
     reason: String,
-    dir: PathBuf,
     /// The modification time of the directory. It changes when a salvage adds or removes files.
     modified: Option<SystemTime>,
     next_attempt: Instant,
+}
+
+/// What the disk shows of the directory of a queue.
+pub(crate) enum DirState {
+    Missing,
+    Modified(Option<SystemTime>),
+}
+
+impl DirState {
+    /// Blocks.
+    pub(crate) fn read(dir: &Path) -> Self {
+        if fs::exists(dir) { Self::Modified(fs::modified(dir)) } else { Self::Missing }
+    }
 }
 
 impl Faults {
@@ -48,16 +60,30 @@ impl Faults {
     pub(crate) fn on_failed(
         &mut self,
         name: Namespace,
-        dir: PathBuf,
+        dir: DirState,
         reason: String,
         took: Duration,
     ) {
         let next_attempt = Instant::now() + MIN_REOPEN_DELAY.max(took * REOPEN_FACTOR);
-        let mut closed = Closed { reason, dir, modified: None, next_attempt };
-        closed.modified = closed.modified_now();
-        if fs::exists(&closed.dir) {
-            self.closed.insert(name, closed);
+        if let DirState::Modified(modified) = dir {
+            self.closed.insert(name, Closed { reason, modified, next_attempt });
         }
+    }
+
+    /// Makes another attempt due if the directory of a queue has changed, and forgets the queue if that is gone.
+    pub(crate) fn on_checked(&mut self, name: &Namespace, dir: DirState) {
+        match (dir, self.closed.get_mut(name)) {
+            (DirState::Missing, _) => _ = self.closed.remove(name),
+            (DirState::Modified(time), Some(closed)) if closed.modified != time => {
+                closed.next_attempt = Instant::now();
+            }
+            (DirState::Modified(_), _) => {}
+        }
+    }
+
+    /// Returns the queues that failed to open.
+    pub(crate) fn closed(&self) -> Vec<Namespace> {
+        self.closed.keys().cloned().collect()
     }
 
     /// Records that a queue is open. Returns whether it had failed to open before.
@@ -75,9 +101,8 @@ impl Faults {
         self.closed.get(name).filter(|closed| !closed.is_due()).map(|closed| closed.reason.clone())
     }
 
-    /// Returns the queues for which another attempt is due. Forgets queues whose directory is gone.
-    pub(crate) fn due(&mut self) -> Vec<Namespace> {
-        self.closed.retain(|_, closed| fs::exists(&closed.dir));
+    /// Returns the queues for which another attempt is due.
+    pub(crate) fn due(&self) -> Vec<Namespace> {
         let due = self.closed.iter().filter(|(_, closed)| closed.is_due());
         due.map(|(name, _)| name.clone()).collect()
     }
@@ -124,10 +149,6 @@ impl Faults {
 
 impl Closed {
     fn is_due(&self) -> bool {
-        self.next_attempt <= Instant::now() || self.modified != self.modified_now()
-    }
-
-    fn modified_now(&self) -> Option<SystemTime> {
-        fs::modified(&self.dir)
+        self.next_attempt <= Instant::now()
     }
 }

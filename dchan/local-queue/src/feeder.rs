@@ -3,9 +3,13 @@
 //!
 //! A job is *running* only while a worker has it. The feeder starts an attempt only when it holds a
 //! worker's slot, and the router returns each job that leaves its worker.
+//!
+//! The feeder waits on the runtime, and moves to a thread that may block for each *turn*, in which it
+//! records all outcomes and delivers a batch of jobs.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -13,23 +17,31 @@ use std::{
 use dchan_core::{
     JobId, Node,
     internal::{
+        environment,
         queue::{
             JobOutcome, JobState as StateAtWorker, LentJob, QueueHost, QueueSender, QueuedJob,
         },
         retry::{Failure, Retry},
     },
 };
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use futures::future::join;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
+};
 use tracing::{error, info, warn};
 
 use crate::{
     home::{Home, split_headers},
+    offload::joined,
     store::StoreError,
     targets,
 };
 
 /// The maximum number of jobs that are delivered before the feeder records outcomes again.
 const MAX_DELIVERY_BATCH: usize = 64;
+/// How long a worker's slot is kept for a turn, so that a disk that hangs does not keep it from other nodes.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the feeder waits after a disk error.
 const DISK_ERROR_DELAY: Duration = Duration::from_secs(1);
 /// How often recovery asks the workers about the jobs that the previous process delivered.
@@ -43,6 +55,8 @@ pub(crate) struct Feeder {
     home: Arc<Home>,
     sender: Arc<QueueSender>,
     running: HashMap<JobId, Running>,
+    /// The outcomes that the next turn records.
+    outcomes: Vec<(JobId, JobOutcome)>,
     /// Whether the store may have a ready job.
     may_have_ready: bool,
     /// The end of the wait after a disk error.
@@ -60,16 +74,19 @@ struct Running {
 impl Feeder {
     pub(crate) fn new(home: Arc<Home>, sender: QueueSender) -> Self {
         let (sender, running) = (Arc::new(sender), HashMap::new());
-        Self { home, sender, running, may_have_ready: true, not_before: None }
+        Self { home, sender, running, outcomes: Vec::new(), may_have_ready: true, not_before: None }
     }
 
     /// Delivers jobs until the node stops or the queue is deleted, and then closes the store.
     pub(crate) async fn run(mut self) {
-        let (home, sender, mut outcomes) = (self.home.clone(), self.sender.clone(), Vec::new());
+        let home = self.home.clone();
+        let sender = self.sender.clone();
         let mut recalls = interval(RECALL_PERIOD);
         recalls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !home.is_deleted() {
-            self.begin_some();
+            if !self.outcomes.is_empty() || self.may_begin_now() {
+                self = self.turn(Self::begin_some).await;
+            }
             let (feeds, not_before) = (self.feeds(), self.not_before);
             let slot = async {
                 if let Some(time) = not_before {
@@ -80,10 +97,10 @@ impl Feeder {
             tokio::select! {
                 biased;
                 _ = recalls.tick(), if !self.running.is_empty() => sender.recall(),
-                () = sender.outcomes(&mut outcomes) => self.settle(&mut outcomes),
+                () = sender.outcomes(&mut self.outcomes) => {}
                 () = home.changed.notified() => sender.recall(),
                 slot = slot, if feeds => match slot {
-                    Some(_slot) if self.feeds() => self.begin_next(),
+                    Some(slot) if self.feeds() => self = self.turn_with_slot(slot).await,
                     Some(_) => {}
                     None => break,
                 },
@@ -92,23 +109,56 @@ impl Feeder {
             }
         }
         home.stop();
-        sender.take_outcomes(&mut outcomes);
-        self.settle(&mut outcomes);
+        self.turn(|_| {}).await;
         home.store.close().await;
         home.has_ended.send_replace(true);
+    }
+
+    /// Records all outcomes and then calls `deliver`, on a thread that may block.
+    async fn turn(mut self, deliver: fn(&mut Self)) -> Self {
+        let turning = environment::spawn_blocking(move || {
+            self.settle();
+            deliver(&mut self);
+            self
+        });
+        joined(turning).await
+    }
+
+    /// Takes a turn whose first job goes to a slot that is kept for it.
+    async fn turn_with_slot(self, slot: impl Send) -> Self {
+        let mut turn = pin!(self.turn(|feeder| {
+            if feeder.feeds() {
+                feeder.begin_next();
+                feeder.begin_some();
+            }
+        }));
+        let in_time = timeout(SLOT_TIMEOUT, &mut turn).await;
+        drop(slot);
+        match in_time {
+            Ok(feeder) => feeder,
+            Err(_) => turn.await,
+        }
     }
 
     /// Returns whether the state of the queue allows delivering a job.
     fn feeds(&self) -> bool {
         let home = &self.home;
-        self.may_have_ready && home.copies.may_feed() && !home.is_paused() && !home.is_stopping()
+        self.may_have_ready
+            && home.copies.may_feed()
+            && !home.is_paused()
+            && !home.is_stopping()
+            && !self.sender.is_closed()
+    }
+
+    fn may_begin_now(&self) -> bool {
+        self.feeds() && self.not_before.is_none() && self.sender.has_room_now()
     }
 
     /// Delivers jobs while workers have free slots, up to one batch, so that outcomes are not
     /// delayed for long.
     fn begin_some(&mut self) {
         for _ in 0..MAX_DELIVERY_BATCH {
-            if !self.feeds() || self.not_before.is_some() || !self.sender.has_room_now() {
+            if !self.may_begin_now() {
                 return;
             }
             self.begin_next();
@@ -148,9 +198,10 @@ impl Feeder {
     }
 
     /// Records the outcomes of jobs in the store.
-    fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {
+    fn settle(&mut self) {
+        self.sender.take_outcomes(&mut self.outcomes);
         let (mut done, now) = (Vec::new(), Instant::now());
-        for (id, outcome) in outcomes.drain(..) {
+        for (id, outcome) in self.outcomes.drain(..) {
             let is_lost = outcome == JobOutcome::Lost;
             if is_lost && (self.home.is_stopping() || self.sender.is_closed()) {
                 // The worker may still have the job. The next process of this node asks for it.
@@ -258,32 +309,54 @@ impl Home {
         while !open.is_empty() && !self.is_stopping() {
             let asked: Vec<_> = open.clone().into_iter().collect();
             let mut in_hand = BTreeSet::new();
-            let on_found = |job: JobId, state| match state {
-                // Recorded immediately, because the worker may exit before all other nodes have
-                // answered.
-                StateAtWorker::Over(JobOutcome::Done) if open.remove(&job).is_some() => {
-                    self.on_done(&[job.0]);
-                }
-                StateAtWorker::Over(JobOutcome::Done) => {}
-                StateAtWorker::Over(outcome) => _ = failed.insert(job, outcome),
-                StateAtWorker::InHand => _ = in_hand.insert(job),
-            };
-            if QueueHost(&node).find_jobs(&mut processes, Some(&self.name), &asked, on_found).await
-            {
-                open.retain(|id, _| {
-                    // A job that failed on one worker may be running on another.
-                    let (outcome, is_in_hand) = (failed.remove(id), in_hand.contains(id));
-                    let attempt = self.store.attempts(id.0).unwrap_or(1);
-                    match outcome {
-                        _ if is_in_hand => {}
-                        Some(why) => self.on_failure(*id, attempt, why),
-                        // Either no worker had started the job, or the worker's process has ended.
-                        None => self.retry_or_fail(*id, attempt, &Failure::Lost),
+            let (done, found_done) = mpsc::channel(asked.len());
+            let asking = async {
+                let on_found = |job: JobId, state| match state {
+                    StateAtWorker::Over(JobOutcome::Done) if open.remove(&job).is_some() => {
+                        done.try_send(job.0).expect("the channel has room for each job");
                     }
-                    is_in_hand
-                });
+                    StateAtWorker::Over(JobOutcome::Done) => {}
+                    StateAtWorker::Over(outcome) => _ = failed.insert(job, outcome),
+                    StateAtWorker::InHand => _ = in_hand.insert(job),
+                };
+                let have_all = QueueHost(&node)
+                    .find_jobs(&mut processes, Some(&self.name), &asked, on_found)
+                    .await;
+                drop(done);
+                have_all
+            };
+            let (have_all, ()) = join(asking, self.record_done(found_done)).await;
+            if have_all {
+                // A job that failed on one worker may be running on another.
+                let idle = open.keys().filter(|id| !in_hand.contains(id));
+                let idle: Vec<_> = idle.map(|id| (*id, failed.remove(id))).collect();
+                failed.clear();
+                open.retain(|id, _| in_hand.contains(id));
+                self.write_off_runtime(|home| home.requeue(idle)).await;
             }
             sleep(RECOVERY_PERIOD).await;
+        }
+    }
+
+    /// Removes jobs as soon as recovery finds them done, because their worker may exit before all other nodes have
+    /// answered.
+    async fn record_done(self: &Arc<Self>, mut found: mpsc::Receiver<u128>) {
+        let mut jobs = Vec::new();
+        while found.recv_many(&mut jobs, found.max_capacity()).await > 0 {
+            let batch = std::mem::take(&mut jobs);
+            self.write_off_runtime(move |home| home.on_done(&batch)).await;
+        }
+    }
+
+    /// Ends the interrupted attempts of jobs that no worker has. Blocks.
+    fn requeue(&self, jobs: Vec<(JobId, Option<JobOutcome>)>) {
+        for (id, outcome) in jobs {
+            let attempt = self.store.attempts(id.0).unwrap_or(1);
+            match outcome {
+                Some(why) => self.on_failure(id, attempt, why),
+                // Either no worker had started the job, or the worker's process has ended.
+                None => self.retry_or_fail(id, attempt, &Failure::Lost),
+            }
         }
     }
 }

@@ -48,7 +48,7 @@ const SETTINGS_FILE: &str = "settings";
 /// A queue on this node's disk. Its [feeder](super::feeder) delivers the jobs to workers.
 pub struct Home {
     pub(crate) name: Namespace,
-    pub store: Store,
+    pub store: Arc<Store>,
     settings: Mutex<Settings>,
     /// Only threads that may block take this.
     writing_settings: Mutex<()>,
@@ -123,7 +123,7 @@ impl Home {
         lasting_id: Option<NodeId>,
         news: Arc<Notify>,
     ) -> Result<Self, StoreError> {
-        let store = Store::open(&dir)?;
+        let store = Arc::new(Store::open(&dir)?);
         let pause = read_pause(&dir);
         let settings = read_settings(&dir).unwrap_or_else(|error| {
             warn!(target: targets::HOME, queue = %name, %error, "cannot read the settings of the queue: it has the default attempts, pauses and copies until they are set again");
@@ -203,7 +203,7 @@ impl Home {
     }
 
     /// Stores a job, unless the queue has one with its id or its unique key.
-    pub async fn push(&self, job: Unstored) -> Result<PushOutcome, Refusal> {
+    pub async fn push(self: &Arc<Self>, job: Unstored) -> Result<PushOutcome, Refusal> {
         let size = job.size();
         if size > self.limit {
             return Err(Refusal::TooLarge { size, limit: self.limit });
@@ -257,7 +257,25 @@ impl Home {
         self.store.list(state, after, most).into_iter().map(QueueJob::from).collect()
     }
 
-    /// Reads the headers and the message of a job.
+    /// Like [`Store::read_off_runtime`], for work that needs the whole queue.
+    pub(crate) async fn read_off_runtime<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let this = self.clone();
+        self.store.read_off_runtime(move |_| work(&this)).await
+    }
+
+    /// Like [`Store::write_off_runtime`], for work that needs the whole queue.
+    pub(crate) async fn write_off_runtime<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let this = self.clone();
+        self.store.write_off_runtime(move |_| work(&this)).await
+    }
+
+    /// Reads the headers and the message of a job. Blocks.
     pub(crate) fn read(&self, job: JobId) -> Result<Option<(Headers, StoredMessage)>, StoreError> {
         Ok(self.store.read(job.0)?.and_then(|begun| split_headers(begun.schema, begun.body)))
     }

@@ -65,8 +65,11 @@ mod answer;
 mod excerpt;
 mod faults;
 mod feeder;
+#[cfg(test)]
+mod hanging_disk_tests;
 mod info;
 mod merged;
+mod offload;
 mod open_replicated;
 mod pauses;
 mod queue;

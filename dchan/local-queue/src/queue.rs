@@ -27,6 +27,11 @@ use crate::{
 /// Cloning a `Queue` is cheap. Dropping it does not close the queue: the node keeps delivering the
 /// jobs until it shuts down.
 ///
+/// [`retry`](Self::retry), [`discard`](Self::discard), [`pause`](Self::pause), [`resume`](Self::resume) and
+/// [`read`](Self::read) block their thread while the disk works. In async code, use
+/// [`try_change`](crate::QueueAt::try_change) and [`try_read`](crate::QueueAt::try_read) of
+/// `node.queues_at(node.id())`, or move a clone of the queue into `spawn_blocking`. No other method blocks.
+///
 /// ```no_run
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct Mail { to: String }
 /// # async fn example(node: dchan::Node) -> Result<(), Box<dyn std::error::Error>> {

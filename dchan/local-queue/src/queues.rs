@@ -28,11 +28,12 @@ use tracing::{debug, error, info, warn};
 use crate::{
     answer,
     copies::{history::Runs, kept::KeptCopies},
-    faults::Faults,
+    faults::{DirState, Faults},
     feeder::Feeder,
     home::{Home, Pause},
     keepers::{FOR_ALL, Keepers, recent::RecentPushes},
     moving::ReplicatedNames,
+    offload::{Offload, joined},
     open::{Settings, dir_of, name_of},
     pauses,
     queue::Backend,
@@ -59,6 +60,8 @@ pub struct Queues {
     runtime: Handle,
     open: Mutex<BTreeMap<Namespace, Arc<Home>>>,
     faults: Mutex<Faults>,
+    /// For work on the directory of all queues.
+    offload: Offload,
     /// Held while a queue is opened or deleted, because a directory can only be opened once.
     opening: tokio::sync::Mutex<()>,
     /// The queue that is being created. It is listed already, so that a pause of all queues with
@@ -95,6 +98,7 @@ impl Queues {
             runtime: Handle::current(),
             open: Mutex::default(),
             faults: Mutex::default(),
+            offload: Offload::default(),
             opening: tokio::sync::Mutex::default(),
             creating: Mutex::default(),
             copies: data_dir.map(|dir| KeptCopies::new(dir, takeover_delay)),
@@ -165,6 +169,7 @@ impl Queues {
         name: &Namespace,
         settings: &Settings,
     ) -> Result<Arc<Home>, String> {
+        self.check_closed(name).await;
         if let Some(reason) = self.faults.lock().recent_reason(name) {
             return Err(reason);
         }
@@ -185,7 +190,7 @@ impl Queues {
         answer::offer(self)?;
         self.watch_faults();
         let began = Instant::now();
-        let opened = self.start_queue(&name, dir.clone(), settings).await;
+        let opened = self.start_queue(&name, dir, settings).await;
         let has_news = match &opened {
             Ok(home) => {
                 self.open.lock().insert(name.clone(), home.clone());
@@ -195,7 +200,9 @@ impl Queues {
             }
             Err(OpenQueueError::Node(_)) => false,
             Err(error) => {
-                self.faults.lock().on_failed(name, dir, describe(error), began.elapsed());
+                let took = began.elapsed();
+                let dir = self.dir_state(&name).await;
+                self.faults.lock().on_failed(name, dir, describe(error), took);
                 true
             }
         };
@@ -218,7 +225,7 @@ impl Queues {
         }
         let sender = QueueHost(&self.node).lender(name.as_str())?;
         let mut pause = None;
-        if !fs::exists(&dir) {
+        if !self.is_on_disk(name).await {
             *self.creating.lock() = Some(name.clone());
             pause = pauses::of_new_queue(&self.node, self.replicated.client(), name).await;
         }
@@ -263,9 +270,10 @@ impl Queues {
                 warn!(target: targets::QUEUES, %error, "cannot remove what is left of a deleted queue");
             }
         }
-        let stored = self.dir.iter().flat_map(|dir| entries(dir));
-        for name in stored.filter_map(|dir| name_of(&dir)).collect::<Vec<_>>() {
-            self.reopen(name).await;
+        if let Some(dir) = self.dir.clone() {
+            for name in list(dir).await.iter().filter_map(|dir| name_of(dir)) {
+                self.reopen(name).await;
+            }
         }
         self.publish_faults();
         self.watch_faults();
@@ -291,19 +299,38 @@ impl Queues {
         match self.find(&name) {
             Some(home) if home.settings().copies() > 0 => Ok(()),
             Some(home) => home.agree_with(holder).await.map_err(|error| error.to_string()),
-            None if self.dir_of(&name).is_ok_and(|dir| fs::exists(&dir)) => {
-                Err("the queue is not open".into())
-            }
+            None if self.is_on_disk(&name).await => Err("the queue is not open".into()),
             None => self.open_for_push(&name, &Settings::with_copies(copies)).await.map(drop),
         }
     }
 
     /// Returns the runs of a queue that was deleted here, unless the queue exists again.
-    pub(crate) fn tombstone(&self, name: &Namespace) -> Option<Runs> {
-        Runs::of_deleted(&self.dir_of(name).ok().filter(|dir| !fs::exists(dir))?)
+    pub(crate) async fn tombstone(&self, name: &Namespace) -> Option<Runs> {
+        let dir = self.dir_of(name).ok()?;
+        self.offload
+            .read(move || if fs::exists(&dir) { None } else { Runs::of_deleted(&dir) })
+            .await
+    }
+
+    /// Returns whether this node has a directory for the queue.
+    pub(crate) async fn is_on_disk(&self, name: &Namespace) -> bool {
+        !matches!(self.dir_state(name).await, DirState::Missing)
+    }
+
+    async fn dir_state(&self, name: &Namespace) -> DirState {
+        let Ok(dir) = self.dir_of(name) else { return DirState::Missing };
+        self.offload.read(move || DirState::read(&dir)).await
     }
 
     // ---- faults ----
+
+    /// If the queue has failed to open, looks whether it was salvaged or removed since.
+    async fn check_closed(&self, name: &Namespace) {
+        if self.faults.lock().reason(name).is_some() {
+            let dir = self.dir_state(name).await;
+            self.faults.lock().on_checked(name, dir);
+        }
+    }
 
     /// Starts the task that updates the fault metrics and reports suppressed log lines, unless it
     /// is running. On a keeper, the task also retries queues that failed to open.
@@ -319,8 +346,12 @@ impl Queues {
                     () = this.node.closing() => return,
                     () = sleep(FAULT_PERIOD) => {}
                 }
+                let closed = this.faults.lock().closed();
+                for name in closed {
+                    this.check_closed(&name).await;
+                }
                 let (due, has_closed_copies) = {
-                    let mut faults = this.faults.lock();
+                    let faults = this.faults.lock();
                     (faults.due(), !faults.of_copies.is_empty())
                 };
                 for name in due.into_iter().filter(|_| this.is_keeper()) {
@@ -523,8 +554,13 @@ pub(crate) fn describe(error: &OpenQueueError) -> String {
     }
 }
 
+/// Returns the [`entries`] of a directory without blocking.
+pub(crate) async fn list(dir: PathBuf) -> BTreeSet<String> {
+    joined(environment::spawn_reading(move || entries(&dir))).await
+}
+
 /// Returns the sorted names in a directory. The result is empty if the directory does not exist.
-/// Other errors are logged.
+/// Other errors are logged. Blocks.
 pub(crate) fn entries(dir: &Path) -> BTreeSet<String> {
     let names = fs::names(dir).map(BTreeSet::from_iter);
     names.unwrap_or_else(|error: io::Error| {

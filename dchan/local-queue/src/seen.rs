@@ -117,6 +117,7 @@ impl Drop for PendingPush<'_> {
 
 impl Home {
     /// Returns the queue's report for the cluster overview. Without `details`, it only has counts.
+    /// With them, it blocks.
     pub fn see(&self, details: bool) -> SeenQueue {
         let mut report = QueueReport {
             name: self.name.as_str().into(),

@@ -1,7 +1,7 @@
 //! A lock per job id and per unique key, so that a push with copies is only deduplicated against
 //! acknowledged jobs.
 
-use std::{collections::HashSet, pin::pin};
+use std::{collections::HashSet, pin::pin, sync::Arc};
 
 use dchan_core::JobId;
 use parking_lot::Mutex;
@@ -21,20 +21,20 @@ struct Taken {
 }
 
 /// A guard that blocks other pushes with the same id or key until it is dropped.
-pub(crate) struct Claim<'a> {
-    claims: &'a Claims,
+pub(crate) struct Claim {
+    claims: Arc<Claims>,
     id: JobId,
     key: Option<Box<str>>,
 }
 
 impl Claims {
     /// Waits until no other push holds the id or the key, and locks both. Cancel-safe.
-    pub(crate) async fn claim(&self, id: JobId, key: Option<Box<str>>) -> Claim<'_> {
+    pub(crate) async fn claim(self: &Arc<Self>, id: JobId, key: Option<Box<str>>) -> Claim {
         loop {
             let mut released = pin!(self.released.notified());
             released.as_mut().enable();
             if self.taken.lock().take(id, key.as_deref()) {
-                return Claim { claims: self, id, key };
+                return Claim { claims: self.clone(), id, key };
             }
             released.await;
         }
@@ -53,7 +53,7 @@ impl Taken {
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for Claim {
     fn drop(&mut self) {
         let mut taken = self.claims.taken.lock();
         taken.ids.remove(&self.id);

@@ -78,17 +78,21 @@ impl History {
         Self { dir: dir.into(), run, runs: Mutex::new(runs) }
     }
 
-    /// Persists this run, unless that has been done. Call it before sending a copy.
+    /// Persists this run, unless that has been done. Call it before sending a copy, from one thread at a
+    /// time. Blocks.
     pub(crate) fn begin_run(&self) -> io::Result<()> {
-        let mut runs = self.runs.lock();
-        if runs.runs.last().is_none_or(|(last, _)| *last != self.run) {
-            let mut more = runs.clone();
+        if !self.has_begun_run() {
+            let mut more = self.runs.lock().clone();
             more.runs.drain(..more.runs.len().saturating_sub(MAX_RUNS - 1));
             more.runs.push((self.run, None));
             more.write(&self.dir)?;
-            *runs = more;
+            *self.runs.lock() = more;
         }
         Ok(())
+    }
+
+    pub(crate) fn has_begun_run(&self) -> bool {
+        self.runs.lock().runs.last().is_some_and(|(last, _)| *last == self.run)
     }
 
     /// Returns the mark for a copy of the job with this sequence number.

@@ -23,7 +23,7 @@ use crate::{
     home::{Unstored, split_headers, with_headers},
     open::{dir_of, name_of},
     push::Refusal,
-    queues::{MAX_QUEUES, entries},
+    queues::{MAX_QUEUES, entries, list},
     service::{Answer, CopyRequest, Forget, Pushed},
     store::{self, JobInfo, NewJob, State, Store},
     targets,
@@ -85,9 +85,9 @@ impl KeptCopies {
     /// opened.
     pub(crate) async fn open_all(&self) -> BTreeMap<Namespace, String> {
         let mut faults = BTreeMap::new();
-        for home in entries(&self.dir) {
+        for home in list(self.dir.clone()).await {
             let Ok(id) = u64::from_str_radix(&home, 16) else { continue };
-            for name in entries(&self.dir.join(&home)).iter().filter_map(|dir| name_of(dir)) {
+            for name in list(self.dir.join(&home)).await.iter().filter_map(|dir| name_of(dir)) {
                 if let Err(error) = self.store(&name, NodeId(id)).await {
                     faults.insert(name, format!("cannot open copies of jobs: {error}"));
                 }
@@ -104,8 +104,17 @@ impl KeptCopies {
         let Unstored { id, headers, message, delay, unique } = job.into_unstored();
         let mut body = postcard::to_allocvec(&holders).unwrap_or_else(|_| vec![0]);
         body.extend_from_slice(&with_headers(&headers, message.value));
-        if store.info(id.0).is_some_and(|known| Label::of(&known).mark != mark) {
-            store.finish(&[id.0]);
+        let is_outdated = move |store: &Store| {
+            store.info(id.0).is_some_and(|known| Label::of(&known).mark != mark)
+        };
+        if is_outdated(&store) {
+            // Another request may replace the copy first.
+            let removing = store.write_off_runtime(move |store| {
+                if is_outdated(store) {
+                    store.finish(&[id.0]);
+                }
+            });
+            removing.await;
         }
         let unique = Label { mark, unique }.to_key(id);
         let (schema, body) = (message.schema, body.into());
@@ -144,25 +153,15 @@ impl KeptCopies {
     /// Reads a copy, so that its home can restore the job.
     pub(crate) async fn read(&self, queue: Namespace, home: NodeId, job: JobId) -> Option<Pushed> {
         let store = self.find(&queue, home).await?;
-        Some(Pushed::new(queue, &read_copy(&store, &store.info(job.0)?)?.job))
+        let copy =
+            store.read_off_runtime(move |store| read_copy(store, &store.info(job.0)?)).await?;
+        Some(Pushed::new(queue, &copy.job))
     }
 
     /// Removes the copies of finished jobs, or marks copies as taken over by another node.
     pub async fn forget(&self, forget: Forget) -> usize {
-        let Forget { queue, home, jobs, is_taken_over, as_of } = forget;
-        let Some(store) = self.find(&queue, home).await else { return 0 };
-        if is_taken_over {
-            mark_taken_over(&store, &jobs);
-            return jobs.len();
-        }
-        let is_later = |at: usize, job: &JobId| {
-            let mark = store.info(job.0).and_then(|copy| Label::of(&copy).mark);
-            mark.zip(as_of.get(at)).is_some_and(|(mark, as_of)| mark.is_after(*as_of))
-        };
-        let over = jobs.iter().enumerate().filter(|(at, job)| !is_later(*at, job));
-        let over: Vec<u128> = over.map(|(_, job)| job.0).collect();
-        store.finish(&over);
-        over.len()
+        let Some(store) = self.find(&forget.queue, forget.home).await else { return 0 };
+        store.write_off_runtime(|store| apply_forget(store, forget)).await
     }
 
     /// Deletes the stores that are empty and not in use by a request.
@@ -198,13 +197,30 @@ impl KeptCopies {
     }
 }
 
-/// Moves the copies of these jobs to the state [`TAKEN_OVER`].
+/// Does the work of [`KeptCopies::forget`]. Blocks.
+fn apply_forget(store: &Store, forget: Forget) -> usize {
+    let Forget { jobs, is_taken_over, as_of, .. } = forget;
+    if is_taken_over {
+        mark_taken_over(store, &jobs);
+        return jobs.len();
+    }
+    let is_later = |at: usize, job: &JobId| {
+        let mark = store.info(job.0).and_then(|copy| Label::of(&copy).mark);
+        mark.zip(as_of.get(at)).is_some_and(|(mark, as_of)| mark.is_after(*as_of))
+    };
+    let over = jobs.iter().enumerate().filter(|(at, job)| !is_later(*at, job));
+    let over: Vec<u128> = over.map(|(_, job)| job.0).collect();
+    store.finish(&over);
+    over.len()
+}
+
+/// Moves the copies of these jobs to the state [`TAKEN_OVER`]. Blocks.
 pub(crate) fn mark_taken_over(store: &Store, jobs: &[JobId]) {
     jobs.iter().for_each(|job| store.fail(job.0, TAKEN_OVER_REASON));
 }
 
 /// Removes the copies of jobs that were deleted with their queue. `runs` comes from the queue's
-/// tombstone.
+/// tombstone. Blocks.
 pub(crate) fn drop_deleted(store: &Store, runs: &Runs) {
     for state in [State::Delayed, State::Waiting] {
         let mut last = None;
@@ -272,7 +288,7 @@ pub(crate) struct Orphan {
     pub(crate) mark: Option<CopyMark>,
 }
 
-/// Reads a copy that the store has listed.
+/// Reads a copy that the store has listed. Blocks.
 pub(crate) fn read_copy(store: &Store, copy: &JobInfo) -> Option<Orphan> {
     let stored = store.read(copy.id);
     if let Err(error) = &stored

@@ -25,7 +25,10 @@ pub(crate) mod reconcile;
 pub(crate) mod takeover;
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -40,7 +43,7 @@ use tokio::{
 use tracing::{debug, warn};
 
 use self::{
-    claims::Claims,
+    claims::{Claim, Claims},
     history::{CopyMark, History},
 };
 use crate::{
@@ -65,7 +68,7 @@ const MAX_CONCURRENT_COPIES: u64 = 64;
 pub struct Copies {
     pub(crate) node: Node,
     pub(crate) history: History,
-    claims: Claims,
+    claims: Arc<Claims>,
     /// Whether jobs may be delivered: all keepers have reported which jobs they have taken over.
     pub(crate) may_feed: AtomicBool,
     /// Finished jobs that the holders must be notified of, each with the next mark at the time when
@@ -162,42 +165,40 @@ impl Home {
     /// Like [`push`](Self::push), but also stores the job on `count` other nodes before any worker
     /// gets it.
     pub(crate) async fn push_with_copies(
-        &self,
+        self: &Arc<Self>,
         job: Unstored,
         count: usize,
     ) -> Result<PushOutcome, Refusal> {
         // Without the lock, this push could be deduplicated against another push that then fails
         // and withdraws its job.
-        let _claim = self.copies.claims.claim(job.id, job.unique.clone()).await;
+        let claim = self.copies.claims.claim(job.id, job.unique.clone()).await;
         let outcome = self.store_job(job.awaiting_copies()).await?;
         if let PushOutcome::Known { id, .. } = outcome {
-            self.copy_again(id, &job, count).await?;
+            self.copy_again(id, &job, count, claim).await?;
             return Ok(self.known(id));
         }
         match self.copy(&job, count).await {
             Ok(()) => {
-                self.end_wait_for_copies(&job);
+                self.end_wait_for_copies(&job, claim).await;
                 Ok(outcome)
             }
             Err(refusal) => {
-                let as_of = self.copy_mark();
-                if !self.store.withdraw(job.id.0) {
+                if !self.withdraw(job.id, claim).await {
                     return Err(Refusal::Unconfirmed(format!("{refusal}; it is in the queue")));
                 }
-                self.on_removed(&[job.id.0], as_of);
                 Err(refusal)
             }
         }
     }
 
     /// Handles a retried push of a job that this node has stored, by making any outstanding copies.
-    pub(crate) async fn push_again(&self, job: Unstored) -> Result<(), Refusal> {
+    pub(crate) async fn push_again(self: &Arc<Self>, job: Unstored) -> Result<(), Refusal> {
         let count = self.settings().copies();
         if count == 0 {
             return Ok(());
         }
-        let _claim = self.copies.claims.claim(job.id, job.unique.clone()).await;
-        self.copy_again(job.id, &job, count).await
+        let claim = self.copies.claims.claim(job.id, job.unique.clone()).await;
+        self.copy_again(job.id, &job, count, claim).await
     }
 
     /// Returns the mark that the copy of the next job would get, or `None` if the queue makes no
@@ -213,11 +214,18 @@ impl Home {
     /// Copies the existing job `id`, which the push of `pushed` has found, if it may still be
     /// awaiting its copies. Its own push may have ended before the holders had it. The job stays in
     /// the queue after an error, because it may have been acknowledged.
-    async fn copy_again(&self, id: JobId, pushed: &Unstored, count: usize) -> Result<(), Refusal> {
+    async fn copy_again(
+        self: &Arc<Self>,
+        id: JobId,
+        pushed: &Unstored,
+        count: usize,
+        claim: Claim,
+    ) -> Result<(), Refusal> {
         if !self.may_be_awaiting_copies(id) {
             return Ok(());
         }
-        let (Some(info), Some((headers, message))) = (self.store.info(id.0), self.read(id)?) else {
+        let read = self.read_off_runtime(move |home| home.read(id)).await?;
+        let (Some(info), Some((headers, message))) = (self.store.info(id.0), read) else {
             return Ok(());
         };
         let is_repeat = id == pushed.id && info.due_in <= AWAITING_COPIES_DELAY;
@@ -226,17 +234,18 @@ impl Home {
         let copied = self.copy(&job, count).await;
         copied.map_err(|refusal| Refusal::Unconfirmed(format!("{refusal}; it is in the queue")))?;
         if is_repeat {
-            self.end_wait_for_copies(&job);
+            self.end_wait_for_copies(&job, claim).await;
         }
         Ok(())
     }
 
     /// Stores a job that is awaiting its copies on `count` other nodes.
-    async fn copy(&self, job: &Unstored, count: usize) -> Result<(), Refusal> {
+    async fn copy(self: &Arc<Self>, job: &Unstored, count: usize) -> Result<(), Refusal> {
         let history = &self.copies.history;
-        history
-            .begin_run()
-            .map_err(|error| Refusal::Disk(format!("cannot prepare copies: {error}")))?;
+        if !history.has_begun_run() {
+            let begun = self.write_off_runtime(|home| home.copies.history.begin_run()).await;
+            begun.map_err(|error| Refusal::Disk(format!("cannot prepare copies: {error}")))?;
+        }
         // The job was discarded in the meantime.
         let Some(number) = self.store.number(job.id.0) else { return Ok(()) };
         let copy = Pushed::new(self.name.clone(), job);
@@ -256,9 +265,29 @@ impl Home {
     }
 
     /// Ends a job's wait for its copies by giving the job its own delay.
-    fn end_wait_for_copies(&self, job: &Unstored) {
-        if job.delay < AWAITING_COPIES_DELAY {
-            self.store.set_delay(job.id.0, job.delay);
+    async fn end_wait_for_copies(&self, job: &Unstored, claim: Claim) {
+        let Unstored { id, delay, .. } = *job;
+        if delay < AWAITING_COPIES_DELAY {
+            let ending = self.store.write_off_runtime(move |store| {
+                store.set_delay(id.0, delay);
+                drop(claim);
+            });
+            ending.await;
         }
+    }
+
+    /// Removes a job that has got no copies. Returns `false` if it no longer awaits them.
+    async fn withdraw(self: &Arc<Self>, id: JobId, claim: Claim) -> bool {
+        let withdrawing = self.write_off_runtime(move |home| {
+            let as_of = home.copy_mark();
+            let is_withdrawn = home.store.withdraw(id.0);
+            if is_withdrawn {
+                home.on_removed(&[id.0], as_of);
+            }
+            // The claim lasts until here even if the push is cancelled, so that no other push relies on the job.
+            drop(claim);
+            is_withdrawn
+        });
+        withdrawing.await
     }
 }

@@ -97,7 +97,7 @@ impl Home {
 
     /// Has all keepers drop the copies of jobs that have left the store, before the queue is deleted. Otherwise these
     /// would remain until this node restarts, and would be taken over if the node is lost before that.
-    pub(crate) async fn drop_copies(&self) -> Result<(), String> {
+    pub(crate) async fn drop_copies(self: &Arc<Self>) -> Result<(), String> {
         for holder in self.copies.others().into_iter().filter(|_| self.settings().copies() > 0) {
             let agreed = self.agree_with(holder).await;
             agreed.map_err(|error| format!("node {holder} may have copies: {error}"))?;
@@ -106,7 +106,7 @@ impl Home {
     }
 
     /// Reconciles the store with all copies on one node.
-    pub(crate) async fn agree_with(&self, node: NodeId) -> Result<(), CallError> {
+    pub(crate) async fn agree_with(self: &Arc<Self>, node: NodeId) -> Result<(), CallError> {
         let (me, mut after) = (&self.copies.node, None);
         loop {
             let request = || Request::Copies { queue: self.name.clone(), home: me.id(), after };
@@ -119,8 +119,11 @@ impl Home {
                     warn!(target: targets::RECONCILE, queue = %self.name, peer = %node, jobs = taken.len(), suppressed = held.lines(), "another node has taken over jobs while this one was away");
                 }
                 let ids: Vec<u128> = taken.iter().map(|job| job.0).collect();
-                self.store.finish(&ids);
-                self.on_removed(&ids, Some(as_of));
+                let removing = self.write_off_runtime(move |home| {
+                    home.store.finish(&ids);
+                    home.on_removed(&ids, Some(as_of));
+                });
+                removing.await;
             }
             let marks = marks.into_iter().chain(std::iter::repeat(None));
             let (over, missing): (Vec<_>, Vec<_>) = (kept.into_iter().zip(marks))
@@ -138,7 +141,7 @@ impl Home {
 
     /// Restores jobs that only exist as copies on `node`. Returns the restored jobs, which now have
     /// new copies.
-    async fn fetch_all(&self, node: NodeId, jobs: Vec<JobId>) -> Vec<JobId> {
+    async fn fetch_all(self: &Arc<Self>, node: NodeId, jobs: Vec<JobId>) -> Vec<JobId> {
         let fetches = stream::iter(jobs).map(|job| self.fetch(node, job));
         let results: Vec<_> = fetches.buffered(MAX_CONCURRENT_FETCHES).collect().await;
         let back: Vec<JobId> = results.iter().flatten().flatten().copied().collect();
@@ -157,7 +160,7 @@ impl Home {
     }
 
     /// Restores one job from its copy. Returns `None` if the copy is gone.
-    async fn fetch(&self, node: NodeId, job: JobId) -> Result<Option<JobId>, String> {
+    async fn fetch(self: &Arc<Self>, node: NodeId, job: JobId) -> Result<Option<JobId>, String> {
         let me = &self.copies.node;
         let request = Request::ReadCopy { queue: self.name.clone(), home: me.id(), job };
         let copy = match ask_only(me, node, BETWEEN_KEEPERS, request, COPIES_TIMEOUTS).await {

@@ -75,7 +75,8 @@ impl Queues {
                 }
                 if away > TAKEOVER_RETENTION {
                     let taken = store.list(TAKEN_OVER, None, PAGE_SIZE);
-                    store.finish(&taken.iter().map(|job| job.id).collect::<Vec<_>>());
+                    let ids: Vec<_> = taken.iter().map(|job| job.id).collect();
+                    store.write_off_runtime(move |store| store.finish(&ids)).await;
                 }
             }
         }
@@ -83,15 +84,20 @@ impl Queues {
 
     /// Tells a home that this node has copies of its jobs, in case the home has lost the queue.
     /// Returns whether the home has confirmed it.
-    async fn remind(&self, queue: Namespace, home: NodeId, store: &Store) -> bool {
+    async fn remind(&self, queue: Namespace, home: NodeId, store: &Arc<Store>) -> bool {
         for has_dropped_deleted in [false, true] {
-            let states = [State::Waiting, State::Delayed].into_iter();
-            let mut kept = states.flat_map(|state| store.list(state, None, 1));
-            let Some(copy) = kept.find_map(|copy| read_copy(store, &copy)) else { break };
+            let reading = store.read_off_runtime(|store| {
+                let states = [State::Waiting, State::Delayed].into_iter();
+                let mut kept = states.flat_map(|state| store.list(state, None, 1));
+                kept.find_map(|copy| read_copy(store, &copy))
+            });
+            let Some(copy) = reading.await else { break };
             let (queue, holder, copies) = (queue.clone(), self.node().id(), copy.holders.len());
             let request = Request::Reconcile { queue, holder, copies, has_dropped_deleted };
             match ask_only(self.node(), home, OPERATIONS, request, COPIES_TIMEOUTS).await {
-                Ok(Answer::Deleted(runs)) => drop_deleted(store, &runs),
+                Ok(Answer::Deleted(runs)) => {
+                    store.write_off_runtime(move |store| drop_deleted(store, &runs)).await;
+                }
                 answer => return matches!(answer, Ok(Answer::Changed(_))),
             }
         }
@@ -104,25 +110,25 @@ impl Queues {
         self: &Arc<Self>,
         queue: &Namespace,
         home: NodeId,
-        store: &Store,
+        store: &Arc<Store>,
         away: Duration,
     ) -> Result<(), String> {
+        let Some(delay) = self.copies().map(|copies| copies.takeover_delay) else { return Ok(()) };
+        let me = self.node().id();
+        let is_due = move |orphan: &Orphan| {
+            let turn = orphan.holders.iter().position(|holder| *holder == me);
+            away >= delay * (turn.unwrap_or(orphan.holders.len()) as u32 + 1)
+        };
         for state in [State::Waiting, State::Delayed] {
             let mut last = None;
             loop {
                 let page = store.list(state, last, PAGE_SIZE);
                 let Some(end) = page.last() else { break };
                 last = Some(end.number);
-                let orphans: Vec<Orphan> = page
-                    .into_iter()
-                    .filter_map(|job| {
-                        let orphan = read_copy(store, &job)?;
-                        let turn =
-                            orphan.holders.iter().position(|holder| *holder == self.node().id());
-                        let turns = turn.unwrap_or(orphan.holders.len()) as u32 + 1;
-                        (away >= self.copies()?.takeover_delay * turns).then_some(orphan)
-                    })
-                    .collect();
+                let reading = store.read_off_runtime(move |store| {
+                    page.iter().filter_map(|job| read_copy(store, job)).filter(is_due).collect()
+                });
+                let orphans = reading.await;
                 self.adopt(queue, home, store, orphans).await?;
             }
         }
@@ -135,7 +141,7 @@ impl Queues {
         self: &Arc<Self>,
         queue: &Namespace,
         home: NodeId,
-        store: &Store,
+        store: &Arc<Store>,
         orphans: Vec<Orphan>,
     ) -> Result<(), String> {
         if orphans.is_empty() {
@@ -168,7 +174,8 @@ impl Queues {
         };
         let moved = adopted.len();
         over.extend(adopted);
-        mark_taken_over(store, &over);
+        let marked = over.clone();
+        store.write_off_runtime(move |store| mark_taken_over(store, &marked)).await;
         if moved > 0 {
             info!(target: targets::TAKEOVER, %queue, %home, jobs = moved, "took over jobs of a node that is gone");
         }

@@ -160,8 +160,9 @@ impl Home {
         });
         let written = writing.await.unwrap_or_else(|error| Err(error.into()));
         written.map_err(|error| format!("cannot write down which jobs move: {error}"))?;
+        let end = plan.map_or(0, |plan| plan.end);
+        self.store.write_off_runtime(move |store| store.hold(end)).await;
         *self.departure.plan.lock() = plan;
-        self.store.hold(plan.map_or(0, |plan| plan.end));
         self.changed.notify_one();
         Ok(())
     }

@@ -274,7 +274,8 @@ impl Mover {
             warn!(target: targets::MOVING_MOVER, queue = %self.home.name, %error, "cannot write down the receipts of moved jobs: after a crash, the founders would keep them");
         }
         let as_of = self.home.copy_mark();
-        let removed = self.home.store.finish_held(&arrived);
+        let removed =
+            self.home.store.write_off_runtime(move |store| store.finish_held(&arrived)).await;
         self.home.on_removed(&removed, as_of);
         self.moved += removed.len();
         result.map_err(|error| error.to_string())
@@ -302,7 +303,7 @@ impl Mover {
         let store = &self.home.store;
         self.refused.retain(|number, (id, _)| store.number(id.0) == Some(*number));
         let Some((id, reason)) = self.refused.values().next() else { return Ok(()) };
-        store.hold(0);
+        store.end_hold();
         let jobs = self.refused.len();
         Err(format!("job {id} stays until it is done or discarded ({jobs} in all): {reason}"))
     }

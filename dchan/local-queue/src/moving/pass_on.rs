@@ -41,7 +41,7 @@ impl Queues {
         if let Some(home) = self.find(&queue) {
             self.move_automatically(&home);
             home.wait_for_backlog().await;
-            if let Some(known) = home.store.find(job.id.0, job.unique.as_deref()) {
+            if let Some(known) = home.store.find(job.id.0, job.unique.as_deref()).await? {
                 return Ok(home.known(JobId(known)));
             }
         }

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use dchan_core::{
-    CallError, Namespace, Node, NodeId, OpenError,
-    internal::{Erased, fs},
-};
+use dchan_core::{CallError, Namespace, Node, NodeId, OpenError, internal::Erased};
 use dchan_jobs::{OpenQueueError, QueueError, local::inherit_pause, members::QUEUES_TAG};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -141,7 +138,7 @@ impl Queues {
             self.replicated_names.change(|names| _ = names.insert(queue.clone())).await;
         }
         self.opened().await;
-        if !self.dir_of(queue).is_ok_and(|dir| fs::exists(&dir)) {
+        if !self.is_on_disk(queue).await {
             return Ok(Moved::default());
         }
         let home = self.open_here(queue.clone(), Settings::default()).await?;

@@ -19,7 +19,7 @@ const BULK_BATCH_SIZE: usize = 1000;
 impl Store {
     /// Returns the number of started attempts of a job, or `None` if there is no such job.
     pub(crate) fn attempts(&self, id: u128) -> Option<u32> {
-        self.shared.log.lock().index.get(id).map(|job| job.attempts)
+        self.shared.catalog.lock().index.get(id).map(|job| job.attempts)
     }
 
     /// Takes the jobs that were pushed shortly before the store was opened, each with its Unix time
@@ -30,13 +30,13 @@ impl Store {
 
     /// Returns whether a job is still in its initial delay: it is delayed, and has had no attempt.
     pub(crate) fn is_in_initial_delay(&self, id: u128) -> bool {
-        self.shared.log.lock().is_in_initial_delay(id)
+        self.shared.catalog.lock().is_in_initial_delay(id)
     }
 
     /// Replaces the delay of a job that is still in its initial delay.
     pub(crate) fn set_delay(&self, id: u128, delay: Duration) {
         let mut log = self.shared.log.lock();
-        if log.is_in_initial_delay(id) {
+        if self.is_in_initial_delay(id) {
             log.retry_after(id, delay, "", true, Now::read());
         }
         drop(log);
@@ -47,7 +47,7 @@ impl Store {
     /// Removes a job that is still in its initial delay. Returns `false` if there is no such job.
     pub(crate) fn withdraw(&self, id: u128) -> bool {
         let mut log = self.shared.log.lock();
-        let is_in_initial_delay = log.is_in_initial_delay(id);
+        let is_in_initial_delay = self.is_in_initial_delay(id);
         if is_in_initial_delay {
             log.finish(&[id]);
         }
@@ -68,7 +68,8 @@ impl Store {
     /// Removes a job that is not running. Returns `false` if there is no such job.
     pub(crate) fn discard(&self, id: u128) -> bool {
         let mut log = self.shared.log.lock();
-        let is_there = log.is_in(id, &[Status::Waiting, Status::Delayed, Status::Failed]);
+        let is_there =
+            log.catalog.lock().is_in(id, &[Status::Waiting, Status::Delayed, Status::Failed]);
         if is_there {
             log.finish(&[id]);
         }
@@ -104,16 +105,18 @@ impl Store {
 
     /// Calls `change` for the jobs in a state that were pushed before this call, and releases the lock after each batch.
     fn in_batches(&self, state: State, mut change: impl FnMut(&mut Log, &[u128])) {
-        let (end, mut last) = (self.shared.log.lock().next_number, None);
+        let (end, mut last) = (self.next_number(), None);
         loop {
             let mut log = self.shared.log.lock();
-            self.promote_due(&mut log, Instant::now());
-            let jobs = log
+            let mut catalog = self.shared.catalog.lock();
+            self.promote_due(&mut catalog, Instant::now());
+            let jobs = catalog
                 .index
-                .after(state.into(), last.max(log.last_held()))
+                .after(state.into(), last.max(catalog.last_held()))
                 .take_while(|job| job.number < end);
             let jobs = jobs.take(BULK_BATCH_SIZE).inspect(|job| last = Some(job.number));
             let ids: Vec<u128> = jobs.map(|job| job.id()).collect();
+            drop(catalog);
             if ids.is_empty() {
                 return;
             }
@@ -125,29 +128,19 @@ impl Store {
 }
 
 impl Log {
-    /// Returns whether a job is in one of these states, and not held.
-    fn is_in(&self, id: u128, states: &[Status]) -> bool {
-        self.index.get(id).is_some_and(|job| states.contains(&job.status)) && !self.is_held(id)
-    }
-
-    /// Returns whether a job is delayed and has had no attempt.
-    fn is_in_initial_delay(&self, id: u128) -> bool {
-        let job = self.index.get(id);
-        job.is_some_and(|job| job.status == Status::Delayed && job.attempts == 0)
-    }
-
     /// Restarts the jobs among `ids` that are delayed or failed, and returns their number.
     fn restart(&mut self, ids: &[u128], now: Now) -> usize {
         let (delay, mut records) = (stored_delay(None, now.wall), Vec::new());
         for &id in ids {
-            if self.is_in(id, &[Status::Delayed, Status::Failed]) {
+            let mut catalog = self.catalog.lock();
+            if catalog.is_in(id, &[Status::Delayed, Status::Failed]) {
                 records.push(Record::Retry {
                     id: id.to_le_bytes(),
                     attempts: 0,
                     delay,
                     reason: "",
                 });
-                self.index.update(id, |job, details| {
+                catalog.index.update(id, |job, details| {
                     (job.status, job.attempts) = (Status::Waiting, 0);
                     job.ready_at = now.wall;
                     (details.reason, details.delay) = (None, None);

@@ -98,7 +98,7 @@ impl Log {
     /// `is_idle` means that nothing else is being written. `can_rotate` is false if the disk has no
     /// space for a new segment. The last segment may then grow beyond its normal size.
     pub(super) fn clean(&mut self, is_idle: bool, can_rotate: bool) -> Result<Next, StoreError> {
-        let oldest = self.segments.oldest().filter(|_| self.failure.is_none());
+        let oldest = self.segments.oldest().filter(|_| self.check_usable().is_ok());
         let Some((number, oldest)) = oldest else { return Ok(Next::Rest) };
         let (jobs, len) = (oldest.jobs, oldest.len);
         let is_last = number == self.tail.segment;
@@ -202,10 +202,9 @@ impl Log {
         records: &mut Vec<u8>,
     ) -> Option<(u128, RecordLocation)> {
         let id = u128::from_le_bytes(old.id);
-        let job = *self.index.get(id).filter(|_| self.is_at(id, segment, at))?;
+        let (job, details) = self.job_with_details(id).filter(|_| self.is_at(id, segment, at))?;
         let schema = self.segments.entry(segment).schemas.get(old.schema as usize).cloned()?;
         let schema = self.schema(&schema, records);
-        let details = self.index.details(id).cloned().unwrap_or_default();
         let copy = JobRecord {
             state: stored_state(&job, &details),
             attempts: job.attempts,
@@ -218,7 +217,7 @@ impl Log {
 
     /// Returns whether the current record of an unfinished job is at this position.
     fn is_at(&self, id: u128, segment: u32, at: u64) -> bool {
-        let location = self.index.get(id).map(|job| job.location);
+        let location = self.job(id).map(|job| job.location);
         location
             .is_some_and(|location| location.segment == segment && u64::from(location.offset) == at)
     }
@@ -227,7 +226,7 @@ impl Log {
     pub(super) fn relocate(&mut self, id: u128, start: u64, location: RecordLocation) {
         let start = u32::try_from(start).expect("the size of segments is limited");
         let location = RecordLocation { offset: start + location.offset, ..location };
-        if let Some(old) = self.index.relocate(id, location) {
+        if let Some(old) = self.catalog.lock().index.relocate(id, location) {
             self.segments.leave(old);
             self.segments.enter(location);
         }

@@ -108,6 +108,8 @@ impl Disk for RealDisk {
 
 impl RealFile {
     fn file(&self) -> io::Result<Arc<File>> {
+        #[cfg(test)]
+        crate::hanging_disk_tests::wait_for_disk(&self.path);
         let mut file = self.file.lock();
         match &*file {
             Some(file) => Ok(file.clone()),

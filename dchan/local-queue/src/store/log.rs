@@ -6,17 +6,18 @@
 use std::{collections::VecDeque, io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::Durations;
 use dchan_jobs::truncated;
+use parking_lot::Mutex;
 use tracing::error;
 
 use super::{
     StoreError,
+    catalog::Catalog,
     clean::{Cleaning, Sizes},
     clock::{Delay, Now},
     disk::{Disk, DiskFile},
     error::is_out_of_files,
-    index::{Index, Job, RecordLocation, Status},
+    index::{Details, Job, RecordLocation, Status},
     reader::Reader,
     record::{self, Record, StoredDelay},
     segments::{self, Segments, file_name},
@@ -33,32 +34,16 @@ pub(super) const MAX_REASON_LEN: usize = 4096;
 pub(super) struct Log {
     pub(super) dir: PathBuf,
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) index: Index,
+    /// Must not stay locked during disk work.
+    pub(super) catalog: Arc<Mutex<Catalog>>,
     pub(super) segments: Segments,
     pub(super) tail: Tail,
-    pub(super) next_number: u64,
-    /// The jobs with lower numbers are [held](super::hold).
-    pub(super) held_below: u64,
     /// The jobs that were pushed shortly before the store was opened. They may be done.
     pub(super) last_pushed: Vec<(u128, u32)>,
-    /// The error that prevents the log from accepting more jobs.
-    pub(super) failure: Option<StoreError>,
-    /// The first damage that was found after the store was opened.
-    pub(super) damage: Option<StoreError>,
     pub(super) sizes: Sizes,
     pub(super) cleaning: Cleaning,
-    pub(super) statistics: Statistics,
     /// The most recently opened segment files.
     pub(super) open_files: VecDeque<(u32, Arc<dyn DiskFile>)>,
-}
-
-/// What has happened since the store was opened.
-#[derive(Default)]
-pub(super) struct Statistics {
-    /// How long the jobs were ready before their attempts began.
-    pub(super) waits: Durations,
-    /// The number of times that a job failed permanently.
-    pub(super) failed: u64,
 }
 
 /// A started attempt, with a reader for its job.
@@ -72,10 +57,8 @@ impl Log {
     /// Starts and records the next attempt of the oldest waiting job. Returns `None` if no job is
     /// waiting.
     pub(super) fn begin_next(&mut self, now: Now) -> Result<Option<Attempt>, StoreError> {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
-        }
-        let Some(job) = self.index.after(Status::Waiting, self.last_held()).next().copied() else {
+        self.check_usable()?;
+        let Some(job) = self.catalog.lock().next_waiting() else {
             return Ok(None);
         };
         let reader = self.reader(job.location).inspect_err(|error| {
@@ -84,11 +67,11 @@ impl Log {
                 self.fail(job.id(), &error.to_string());
             }
         })?;
-        self.statistics.waits.record(now.since(job.ready_at));
+        self.catalog.lock().statistics.waits.record(now.since(job.ready_at));
         let (id, attempts) = (job.id, job.attempts.saturating_add(1));
         self.append(&[Record::Begun { id, attempts }]);
         let id = u128::from_le_bytes(id);
-        self.index.update(id, |job, _| {
+        self.catalog.lock().index.update(id, |job, _| {
             job.status = Status::Running;
             job.attempts = attempts;
         });
@@ -97,9 +80,14 @@ impl Log {
 
     /// Removes jobs that are done or discarded.
     pub(super) fn finish(&mut self, ids: &[u128]) {
-        let known: Vec<Job> = ids.iter().filter_map(|id| self.remove(*id)).collect();
-        let records: Vec<_> = known.iter().map(|job| Record::Finished { id: job.id }).collect();
+        let known = ids.iter().filter_map(|id| self.job(*id));
+        let records: Vec<_> = known.map(|job| Record::Finished { id: job.id }).collect();
+        // The write comes first, so that no crash brings back a job that was seen to be gone.
         self.append(&records);
+        let mut catalog = self.catalog.lock();
+        for job in ids.iter().filter_map(|id| catalog.index.remove(*id)) {
+            self.segments.leave(job.location);
+        }
     }
 
     /// Schedules the next attempt of a job after the delay `len`. If `counts` is false, the last
@@ -112,7 +100,7 @@ impl Log {
         counts: bool,
         now: Now,
     ) {
-        let Some(job) = self.index.get(id).filter(|job| job.status != Status::Unsynced) else {
+        let Some(job) = self.job(id).filter(|job| job.status != Status::Unsynced) else {
             return;
         };
         let (id_bytes, reason) = (job.id, truncated(reason, MAX_REASON_LEN));
@@ -121,7 +109,7 @@ impl Log {
         let delay = Delay::new(len, now);
         let stored = stored_delay(delay, now.wall);
         self.append(&[Record::Retry { id: id_bytes, attempts, delay: stored, reason }]);
-        self.index.update(id, |job, details| {
+        self.catalog.lock().index.update(id, |job, details| {
             (job.status, job.attempts) = (status_after(delay), attempts);
             job.ready_at = stored.end();
             (details.reason, details.delay) = (some_reason(reason), delay);
@@ -130,13 +118,13 @@ impl Log {
 
     /// Marks a job as permanently failed.
     pub(super) fn fail(&mut self, id: u128, reason: &str) {
-        let Some(job) = self.index.get(id).filter(|job| job.status != Status::Unsynced) else {
+        let Some(job) = self.job(id).filter(|job| job.status != Status::Unsynced) else {
             return;
         };
         let (attempts, reason) = (job.attempts, truncated(reason, MAX_REASON_LEN));
         self.append(&[Record::Failed { id: job.id, attempts, reason }]);
-        self.statistics.failed += 1;
-        self.index.update(id, |job, details| {
+        self.catalog.lock().statistics.failed += 1;
+        self.catalog.lock().index.update(id, |job, details| {
             job.status = Status::Failed;
             (details.reason, details.delay) = (some_reason(reason), None);
         });
@@ -144,9 +132,7 @@ impl Log {
 
     /// Fsyncs the last segment. After an error, the log accepts no more jobs.
     pub(super) fn sync(&mut self) -> Result<(), StoreError> {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
-        }
+        self.check_usable()?;
         self.tail.file.sync().map_err(|error| self.fail_sync(error))?;
         self.tail.note_synced(self.tail.len, self.tail.failed_writes);
         Ok(())
@@ -157,7 +143,7 @@ impl Log {
     pub(super) fn fail_sync(&mut self, error: io::Error) -> StoreError {
         error!(target: targets::STORE_LOG, %error, path = ?self.dir, "the disk failed to store jobs: the queue takes no more");
         let failure = StoreError::Failed { path: self.dir.clone(), cause: Arc::new(error) };
-        self.failure.insert(failure).clone()
+        self.catalog.lock().failure.insert(failure).clone()
     }
 
     /// Like [`fail_sync`](Self::fail_sync), for an fsync that may have to open its file first. If
@@ -173,14 +159,14 @@ impl Log {
     /// Stores the error if it is the first corruption that was found.
     pub(super) fn note_damage(&mut self, error: &StoreError) {
         if matches!(error, StoreError::Damaged { .. }) {
-            self.damage.get_or_insert_with(|| error.clone());
+            self.catalog.lock().damage.get_or_insert_with(|| error.clone());
         }
     }
 
     /// Returns the position up to which an fsync that starts now makes the log durable.
     pub(super) fn end(&self) -> Synced {
         let Tail { segment, salt, len, .. } = self.tail;
-        Synced { segment, salt, len, jobs: self.index.len() }
+        Synced { segment, salt, len, jobs: self.catalog.lock().index.len() }
     }
 
     /// Closes the files of an idle log.
@@ -190,7 +176,8 @@ impl Log {
     /// before the reader is done.
     pub(super) fn release_files(&mut self) {
         self.open_files.clear();
-        if self.index.count(Status::Running) == 0 && Arc::strong_count(&self.tail.file) == 1 {
+        let running = self.catalog.lock().index.count(Status::Running);
+        if running == 0 && Arc::strong_count(&self.tail.file) == 1 {
             self.tail.file.release();
         }
     }
@@ -219,7 +206,7 @@ impl Log {
 
     /// Stops all writes, before the directory is unlocked.
     pub(super) fn close(&mut self) {
-        self.failure = Some(StoreError::Closed { path: self.dir.clone() });
+        self.catalog.lock().failure = Some(StoreError::Closed { path: self.dir.clone() });
         self.release_files();
     }
 
@@ -253,11 +240,19 @@ impl Log {
         segments::path(&self.dir, segment)
     }
 
-    /// Removes a job from the index, and from the live data of its segment.
-    pub(super) fn remove(&mut self, id: u128) -> Option<Job> {
-        let job = self.index.remove(id)?;
-        self.segments.leave(job.location);
-        Some(job)
+    pub(super) fn job(&self, id: u128) -> Option<Job> {
+        self.catalog.lock().index.get(id).copied()
+    }
+
+    /// Returns a job and its details as of one moment, because its delay may end at any time.
+    pub(super) fn job_with_details(&self, id: u128) -> Option<(Job, Details)> {
+        let index = &self.catalog.lock().index;
+        Some((*index.get(id)?, index.details(id).cloned().unwrap_or_default()))
+    }
+
+    /// Fails if the log accepts no more jobs.
+    pub(super) fn check_usable(&self) -> Result<(), StoreError> {
+        self.catalog.lock().failure.clone().map_or(Ok(()), Err)
     }
 
     /// Returns the number of a schema in the last segment. Appends a schema record if it is new
@@ -280,7 +275,7 @@ impl Log {
 
     /// Appends records. If the write fails, they are buffered and written later.
     pub(super) fn append(&mut self, records: &[Record<'_>]) {
-        if matches!(self.failure, Some(StoreError::Closed { .. })) {
+        if matches!(self.catalog.lock().failure, Some(StoreError::Closed { .. })) {
             return;
         }
         let mut bytes = Vec::new();

@@ -12,7 +12,12 @@
 //!   the process.
 //! - An outcome is written before its call returns, and is fsynced within a second. After a power
 //!   failure in that second, the job runs again.
+//!
+//! Methods that change a job or read its content block, and so does [`Store::has_room`]. Async code
+//! calls them through [`Store::read_off_runtime`] and [`Store::write_off_runtime`]. Counts, lists and
+//! states come from the [`catalog`], which waits for no disk.
 
+mod catalog;
 mod changes;
 mod clean;
 mod clock;
@@ -44,12 +49,13 @@ use std::{path::Path, sync::Arc, time::Duration};
 use dchan_core::{LogLimit, QueueActivity};
 use tokio::time::{Instant, timeout_at};
 
-use self::{clock::Now, index::Status, log::Attempt, writer::Shared};
+use self::{catalog::Catalog, clock::Now, index::Status, log::Attempt, writer::Shared};
 pub(crate) use self::{
     disk::{sync_dir, write_file},
     error::StoreError,
     types::{Begun, Counts, Insertion, JobInfo, NewJob, Preview, State},
 };
+use crate::offload::Offload;
 
 /// The maximum size of a job in bytes, including its schema and unique key.
 const MAX_JOB_LEN: usize = 1 << 30;
@@ -60,6 +66,7 @@ const READ_ERROR_DELAY: Duration = Duration::from_secs(1);
 /// or the store is dropped.
 pub struct Store {
     shared: Arc<Shared>,
+    offload: Offload,
 }
 
 impl Store {
@@ -70,7 +77,7 @@ impl Store {
         let (log, watermark) = dir::load(dir, &lock)?;
         let shared = Arc::new(Shared::new(log, watermark, Some(lock)));
         shared.release_files();
-        Ok(Self { shared })
+        Ok(Self { shared, offload: Offload::default() })
     }
 
     /// Atomically deletes the directory of a closed store with all its jobs, even if it is damaged.
@@ -107,13 +114,31 @@ impl Store {
         async move { answer?.await.unwrap_or_else(|_| Err(shared.closed())) }
     }
 
+    /// Runs work that reads jobs on a thread that may block. See [`Offload`].
+    pub(crate) async fn read_off_runtime<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let this = self.clone();
+        self.offload.read(move || work(&this)).await
+    }
+
+    /// Runs work that changes jobs on a thread that may block. See [`Offload`].
+    pub(crate) async fn write_off_runtime<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let this = self.clone();
+        self.offload.write(move || work(&this)).await
+    }
+
     /// Starts the next attempt of the oldest ready job. Returns `None` if no job is ready. After an
     /// error, wait briefly before the next call.
     pub fn begin_next(&self) -> Result<Option<Begun>, StoreError> {
         let attempt = {
             let mut log = self.shared.log.lock();
             let now = Now::read();
-            log.index.promote_due(now.instant);
+            log.catalog.lock().index.promote_due(now.instant);
             log.begin_next(now)
         };
         let Some(attempt) = attempt.transpose() else { return Ok(None) };
@@ -158,7 +183,7 @@ impl Store {
     pub(crate) fn read(&self, id: u128) -> Result<Option<Begun>, StoreError> {
         let (attempts, reader) = {
             let mut log = self.shared.log.lock();
-            let Some(job) = log.index.get(id).copied() else { return Ok(None) };
+            let Some(job) = log.job(id) else { return Ok(None) };
             (job.attempts, log.reader(job.location)?)
         };
         Ok(Some(Begun::new(id, attempts, self.after_reading(reader.read())?)))
@@ -170,9 +195,8 @@ impl Store {
     pub(crate) fn preview(&self, id: u128, most: usize) -> Result<Option<Preview>, StoreError> {
         let (key_len, reader) = {
             let mut log = self.shared.log.lock();
-            let Some(location) = log.index.get(id).map(|job| job.location) else { return Ok(None) };
-            let key = log.index.details(id).and_then(|details| details.unique.as_deref());
-            (key.map_or(0, str::len), log.reader(location)?)
+            let Some((job, details)) = log.job_with_details(id) else { return Ok(None) };
+            (details.unique.as_deref().map_or(0, str::len), log.reader(job.location)?)
         };
         self.after_reading(reader.preview(key_len, most)).map(Some)
     }
@@ -180,19 +204,19 @@ impl Store {
     /// Returns the state of an unfinished job, or `None` if there is no such job or it is not
     /// fsynced yet.
     pub(crate) fn state(&self, id: u128) -> Option<State> {
-        let mut log = self.shared.log.lock();
-        self.promote_due(&mut log, Instant::now());
-        log.index.get(id)?.status.state()
+        let mut catalog = self.shared.catalog.lock();
+        self.promote_due(&mut catalog, Instant::now());
+        catalog.index.get(id)?.status.state()
     }
 
     /// Lists up to `most` jobs in a state, in push order. `after` is the [`JobInfo::number`] of the
     /// last job on the previous page, which may have finished since.
     pub(crate) fn list(&self, state: State, after: Option<u64>, most: usize) -> Vec<JobInfo> {
         let now = Instant::now();
-        let mut log = self.shared.log.lock();
-        self.promote_due(&mut log, now);
-        let jobs = log.index.after(state.into(), after).take(most);
-        jobs.map(|job| JobInfo::new(state, job, log.index.details(job.id()), now)).collect()
+        let mut catalog = self.shared.catalog.lock();
+        self.promote_due(&mut catalog, now);
+        let jobs = catalog.index.after(state.into(), after).take(most);
+        jobs.map(|job| JobInfo::new(state, job, catalog.index.details(job.id()), now)).collect()
     }
 
     /// Like [`list`](Self::list), for the jobs in all of `states` at one moment.
@@ -202,11 +226,13 @@ impl Store {
         after: Option<u64>,
         most: usize,
     ) -> Vec<JobInfo> {
-        let (now, mut log, mut all) = (Instant::now(), self.shared.log.lock(), Vec::new());
-        self.promote_due(&mut log, now);
+        let (now, mut catalog, mut all) = (Instant::now(), self.shared.catalog.lock(), Vec::new());
+        self.promote_due(&mut catalog, now);
         for &state in states {
-            let jobs = log.index.after(state.into(), after).take(most);
-            all.extend(jobs.map(|job| JobInfo::new(state, job, log.index.details(job.id()), now)));
+            let jobs = catalog.index.after(state.into(), after).take(most);
+            all.extend(
+                jobs.map(|job| JobInfo::new(state, job, catalog.index.details(job.id()), now)),
+            );
         }
         all.sort_by_key(|job| job.number);
         all.truncate(most);
@@ -215,23 +241,15 @@ impl Store {
 
     /// Lists up to `most` failed jobs, most recent failure first.
     pub(crate) fn last_failed(&self, most: usize) -> Vec<JobInfo> {
-        let (now, log) = (Instant::now(), self.shared.log.lock());
-        let jobs = log.index.last_failed().take(most);
+        let (now, catalog) = (Instant::now(), self.shared.catalog.lock());
+        let jobs = catalog.index.last_failed().take(most);
         jobs.map(|(job, details)| JobInfo::new(State::Failed, job, Some(details), now)).collect()
     }
 
     pub fn counts(&self) -> Counts {
-        self.counts_of(&mut self.shared.log.lock())
-    }
-
-    /// Like [`counts`](Self::counts), but returns `None` instead of waiting for a write, which may hang.
-    pub(crate) fn try_counts(&self) -> Option<Counts> {
-        self.shared.log.try_lock().map(|mut log| self.counts_of(&mut log))
-    }
-
-    fn counts_of(&self, log: &mut log::Log) -> Counts {
-        self.promote_due(log, Instant::now());
-        let count = |status| log.index.count(status);
+        let mut catalog = self.shared.catalog.lock();
+        self.promote_due(&mut catalog, Instant::now());
+        let count = |status| catalog.index.count(status);
         Counts {
             waiting: count(Status::Waiting),
             delayed: count(Status::Delayed),
@@ -242,21 +260,21 @@ impl Store {
 
     /// Returns the metrics that the store itself has: how long jobs wait, and how many have failed.
     pub(crate) fn activity(&self) -> QueueActivity {
-        let (now, mut log) = (Now::read(), self.shared.log.lock());
-        self.promote_due(&mut log, now.instant);
+        let (now, mut catalog) = (Now::read(), self.shared.catalog.lock());
+        self.promote_due(&mut catalog, now.instant);
         let mut activity = QueueActivity::default();
         activity.oldest_waiting =
-            log.index.waiting_since().map_or(Duration::ZERO, |at| now.since(at));
-        activity.waits = log.statistics.waits.clone();
-        activity.failed = log.statistics.failed;
+            catalog.index.waiting_since().map_or(Duration::ZERO, |at| now.since(at));
+        activity.waits = catalog.statistics.waits.clone();
+        activity.failed = catalog.statistics.failed;
         activity
     }
 
     /// Returns the longest wait of a job that is ready.
     pub(crate) fn longest_wait(&self) -> Option<Duration> {
-        let (now, mut log) = (Now::read(), self.shared.log.lock());
-        self.promote_due(&mut log, now.instant);
-        log.index.waiting_since().map(|at| now.since(at))
+        let (now, mut catalog) = (Now::read(), self.shared.catalog.lock());
+        self.promote_due(&mut catalog, now.instant);
+        catalog.index.waiting_since().map(|at| now.since(at))
     }
 
     /// Returns the rate limit for log lines about the files of this store.
@@ -272,17 +290,17 @@ impl Store {
     /// Returns the fault of this open store: a failed fsync, or the first corruption that was
     /// found. A fault lasts until the store is closed.
     pub(crate) fn fault(&self) -> Option<StoreError> {
-        let log = self.shared.log.lock();
+        let catalog = self.shared.catalog.lock();
         let failure =
-            log.failure.as_ref().filter(|error| !matches!(error, StoreError::Closed { .. }));
-        failure.or(log.damage.as_ref()).cloned()
+            catalog.failure.as_ref().filter(|error| !matches!(error, StoreError::Closed { .. }));
+        failure.or(catalog.damage.as_ref()).cloned()
     }
 
     /// Returns when the next delay ends. [`changed`](Self::changed) resolves at that time.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        let mut log = self.shared.log.lock();
-        self.promote_due(&mut log, Instant::now());
-        log.index.next_due()
+        let mut catalog = self.shared.catalog.lock();
+        self.promote_due(&mut catalog, Instant::now());
+        catalog.index.next_due()
     }
 
     /// Waits until a job may have become ready since the last call. Only one task may wait at a
@@ -305,7 +323,7 @@ impl Store {
     /// since. [`begin_next`](Self::begin_next) skips them until [`retry_after`](Self::retry_after)
     /// is called.
     pub(crate) fn interrupted(&self) -> Vec<u128> {
-        self.shared.log.lock().index.interrupted()
+        self.shared.catalog.lock().index.interrupted()
     }
 
     /// Writes and fsyncs all pending records, and then unlocks the directory. Later pushes fail.
@@ -325,8 +343,8 @@ impl Store {
     }
 
     /// Moves jobs whose delay has ended to the waiting state.
-    fn promote_due(&self, log: &mut log::Log, now: Instant) {
-        if log.index.promote_due(now) {
+    fn promote_due(&self, catalog: &mut Catalog, now: Instant) {
+        if catalog.index.promote_due(now) {
             self.shared.ready.notify_one();
         }
     }

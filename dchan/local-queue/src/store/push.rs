@@ -48,7 +48,7 @@ impl Log {
             }
             Err(error) => {
                 for id in new {
-                    self.index.remove(id);
+                    self.catalog.lock().index.remove(id);
                 }
                 self.forget_schemas(schemas);
                 Err(StoreError::io(&self.path(self.tail.segment))(error))
@@ -59,17 +59,15 @@ impl Log {
     /// Returns the id of an unfinished job that has the same id or unique key as `job`. Fails if
     /// the log accepts no more jobs.
     pub(super) fn known(&self, job: &NewJob) -> Result<Option<u128>, StoreError> {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
-        }
-        let holder = || job.unique.as_deref().and_then(|key| self.index.holder(key));
-        Ok(self.index.get(job.id).map(|_| job.id).or_else(holder))
+        self.check_usable()?;
+        Ok(self.catalog.lock().find(job.id, job.unique.as_deref()))
     }
 
     /// Allocates the next sequence number.
     pub(super) fn take_number(&mut self) -> u64 {
-        self.next_number += 1;
-        self.next_number - 1
+        let mut catalog = self.catalog.lock();
+        catalog.next_number += 1;
+        catalog.next_number - 1
     }
 
     /// Adds a job that [`write_large`] has written to what is now the last segment.
@@ -88,9 +86,10 @@ impl Log {
 
     /// Makes jobs available to workers after they have been fsynced.
     pub(super) fn confirm(&mut self, ids: impl IntoIterator<Item = u128>) {
+        let index = &mut self.catalog.lock().index;
         for id in ids {
-            if self.index.get(id).is_some_and(|job| job.status == Status::Unsynced) {
-                self.index.update(id, |job, details| job.status = status_after(details.delay));
+            if index.get(id).is_some_and(|job| job.status == Status::Unsynced) {
+                index.update(id, |job, details| job.status = status_after(details.delay));
             }
         }
     }
@@ -107,15 +106,15 @@ impl Log {
             status: Status::Unsynced,
         };
         let unique = job.unique.as_deref().map(Arc::from);
-        self.index.insert(new, Details { unique, delay, ..Details::default() });
+        self.catalog.lock().index.insert(new, Details { unique, delay, ..Details::default() });
     }
 
     /// Records the final location of a job, whose batch was written at the offset `start`.
     fn set_location(&mut self, id: u128, start: u64) {
-        let job = self.index.get(id).expect("it was added above");
+        let job = self.job(id).expect("it was added above");
         let start = u32::try_from(start).expect("the size of segments is limited");
         let location = RecordLocation { offset: start + job.location.offset, ..job.location };
-        self.index.relocate(id, location);
+        self.catalog.lock().index.relocate(id, location);
         self.segments.enter(location);
     }
 }

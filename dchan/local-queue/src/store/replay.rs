@@ -7,11 +7,12 @@ use tracing::warn;
 
 use super::{
     StoreError,
+    catalog::Catalog,
     clean::{Cleaning, Sizes},
     clock::{Delay, Now},
     disk::{Disk, DiskFile},
     index::{Details, Index, Job, RecordLocation, Status},
-    log::{Log, Statistics, seconds, some_reason, status_after},
+    log::{Log, seconds, some_reason, status_after},
     record::{self, JobRecord, Record, StoredDelay, StoredState},
     scan::{self, CHUNK_SIZE, Scan},
     segments::{self, Segments, file_name},
@@ -112,20 +113,16 @@ fn replay_all(
     let Replay { mut index, segments, next_number, last_done: mut last_pushed, .. } = replay;
     last_pushed.extend(index.pushed_since(since));
     index.interrupt_running();
+    let catalog = Catalog { index, next_number, ..Catalog::default() };
     let log = Log {
-        held_below: 0,
         dir: dir.into(),
         disk: disk.clone(),
-        index,
+        catalog: Arc::new(catalog.into()),
         segments,
         tail,
-        next_number,
         last_pushed,
-        failure: None,
-        damage: None,
         sizes,
         cleaning: Cleaning::default(),
-        statistics: Statistics::default(),
         open_files: VecDeque::new(),
     };
     let mark = Mark { oldest: older.first().copied().unwrap_or(last), synced: log.end() };

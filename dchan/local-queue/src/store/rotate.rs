@@ -54,7 +54,7 @@ impl Shared {
     pub(super) fn move_large(&self, id: u128) -> Result<(), StoreError> {
         let reader = {
             let mut log = self.log.lock();
-            let Some(location) = log.index.get(id).map(|job| job.location) else { return Ok(()) };
+            let Some(location) = log.job(id).map(|job| job.location) else { return Ok(()) };
             log.reader(location)?
         };
         let bytes = reader.read_record()?;
@@ -145,16 +145,15 @@ impl Log {
     /// Writes the current state of a job after its copy.
     fn write_state(&self, next: &mut Tail, id: u128) -> io::Result<()> {
         let id_bytes = id.to_le_bytes();
-        let Some(job) = self.index.get(id) else {
+        let Some((job, details)) = self.job_with_details(id) else {
             return next.append(&Record::Finished { id: id_bytes });
         };
         let (id, attempts) = (id_bytes, job.attempts);
-        let details = self.index.details(job.id());
-        let reason = details.and_then(|details| details.reason.as_deref()).unwrap_or_default();
+        let reason = details.reason.as_deref().unwrap_or_default();
         if job.status == Status::Failed {
             return next.append(&Record::Failed { id, attempts, reason });
         }
-        let delay = stored_delay(details.and_then(|details| details.delay), 0);
+        let delay = stored_delay(details.delay, 0);
         next.append(&Record::Retry { id, attempts, delay, reason })?;
         if job.status == Status::Running {
             next.append(&Record::Begun { id, attempts })?;

@@ -8,6 +8,7 @@ mod task;
 
 use std::{
     io,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -30,6 +31,7 @@ use tracing::{debug, warn};
 use self::task::WriterTask;
 use super::{
     Insertion, NewJob, StoreError,
+    catalog::Catalog,
     clean::{Next, Sizes},
     clock::Now,
     log::Log,
@@ -48,7 +50,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The state that the writer thread shares with the users of the store. `inbox` and `log` are never
 /// locked at the same time.
 pub(super) struct Shared {
+    dir: PathBuf,
+    /// Held during disk work, so only threads that may block take this.
     pub(super) log: Mutex<Log>,
+    pub(super) catalog: Arc<Mutex<Catalog>>,
     pub(super) sizes: Sizes,
     watermark: Mutex<Watermark>,
     pub(super) reserve: Reserve,
@@ -105,6 +110,8 @@ impl Shared {
     /// thread's work.
     pub(super) fn new(log: Log, watermark: Watermark, lock: Option<DirLock>) -> Self {
         Self {
+            dir: log.dir.clone(),
+            catalog: log.catalog.clone(),
             sizes: log.sizes,
             reserve: Reserve::new(log.disk.clone(), log.sizes.reserve),
             log: Mutex::new(log),
@@ -155,7 +162,7 @@ impl Shared {
 
     /// Returns the error for a push to a closed store.
     pub(super) fn closed(&self) -> StoreError {
-        StoreError::Closed { path: self.log.lock().dir.clone() }
+        StoreError::Closed { path: self.dir.clone() }
     }
 
     /// Schedules an fsync, either with the next batch of jobs or within [`MAX_SYNC_DELAY`].
@@ -399,9 +406,7 @@ impl Shared {
         self.is_unsynced.store(false, Ordering::Release);
         let (file, end, failed_writes) = {
             let mut log = self.log.lock();
-            if let Some(failure) = &log.failure {
-                return Err(failure.clone());
-            }
+            log.check_usable()?;
             if let Err(error) = log.write_owed() {
                 debug!(target: targets::STORE_WRITER, %error, "the disk still does not take all outcomes of jobs");
                 self.is_unsynced.store(true, Ordering::Release);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dchan_core::{
-    Boot, JobCounts, Node, NodeId, View,
+    Boot, Node, NodeId, View,
     internal::{environment, queue::Farewell, retry::ExponentialBackoff},
 };
 use futures::{FutureExt, future::join_all};
@@ -84,8 +84,7 @@ impl Announcer {
     pub fn farewell(self: &Arc<Self>) -> Farewell {
         let this = self.clone();
         let calls = async move {
-            let is_busy =
-                |home: &Arc<Home>| home.store.try_counts().is_none_or(|it| it.running > 0);
+            let is_busy = |home: &Arc<Home>| home.counts().running > 0;
             let mut others = witnesses::choose(this.node()).await;
             others.retain(|witness| *witness != this.node().id());
             this.deliveries.lock().values_mut().for_each(|delivery| delivery.not_before = None);
@@ -104,7 +103,7 @@ impl Announcer {
 
     /// Logs how many jobs stay on the disk. Call it after the queues are closed.
     pub fn log_remaining_jobs(&self) {
-        let stocks = self.stocks(|home| Some(home.counts()));
+        let stocks = self.stocks();
         let jobs: usize = stocks.iter().map(|stock| total(&stock.jobs)).sum();
         if let Some(largest) = stocks.iter().max_by_key(|stock| total(&stock.jobs)) {
             let (queues, largest) = (stocks.len(), &largest.queue);
@@ -191,13 +190,7 @@ impl Announcer {
             return;
         }
         let last = own.as_ref().map(|(own, _)| own);
-        // A disk that hangs must not block a thread of the runtime, so a busy queue keeps its last count.
-        let stocks = self.stocks(|home| {
-            home.store.try_counts().map(JobCounts::from).or_else(|| {
-                let mut stocks = last?.stocks.iter();
-                stocks.find(|stock| stock.store == home.seen.store).map(|stock| stock.jobs)
-            })
-        });
+        let stocks = self.stocks();
         let inventory = Inventory {
             node,
             addr: entry.addr.clone(),
@@ -213,9 +206,9 @@ impl Announcer {
         }
     }
 
-    fn stocks(&self, count: impl Fn(&Home) -> Option<JobCounts>) -> Vec<Stock> {
+    fn stocks(&self) -> Vec<Stock> {
         let stocks = self.queues.all().into_iter().filter_map(|home| {
-            let jobs = count(&home).filter(|jobs| total(jobs) > 0)?;
+            let jobs = Some(home.counts()).filter(|jobs| total(jobs) > 0)?;
             let (queue, store) = (home.name.clone(), home.seen.store);
             Some(Stock { queue, store, jobs, is_written_off: false })
         });

@@ -64,7 +64,7 @@ fn run(seed: u64) {
                 world.disk.set_failing(0, 0);
             }
         }
-        let has_failed = world.store.shared.log.lock().failure.is_some();
+        let has_failed = world.store.shared.catalog.lock().failure.is_some();
         if world.disk.has_ended() || has_failed || rng.u32(0..200) == 0 {
             world = world.restart(&mut rng);
         }
@@ -86,7 +86,7 @@ impl World {
     /// Pushes some jobs together: new ones, and some again.
     fn push(&self) {
         let jobs: Vec<NewJob> = (0..self.random(1..4)).map(|_| self.new_job()).collect();
-        let has_failed = self.store.shared.log.lock().failure.is_some();
+        let has_failed = self.store.shared.catalog.lock().failure.is_some();
         let push = |job: &NewJob| {
             self.model.lock().push(job);
             self.store.shared.push(job.clone(), Now::read()).unwrap()

@@ -114,7 +114,7 @@ async fn a_job_waits_from_when_it_is_ready_even_across_compaction_and_a_restart(
     assert_eq!(hours(&store), 0);
 
     push(job(3, "stays"), 4);
-    let segment = || store.shared.log.lock().index.get(1).unwrap().location.segment;
+    let segment = || store.shared.catalog.lock().index.get(1).unwrap().location.segment;
     let first = segment();
     for id in (100..10_000).take_while(|_| segment() == first) {
         push(job(id, vec![0; 200]), 0);

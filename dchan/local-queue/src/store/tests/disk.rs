@@ -38,7 +38,7 @@ pub(super) fn open_with(disk: &FaultyDisk, sizes: Sizes) -> Result<Store, StoreE
     let (log, mut watermark) = replay::open(dir, disk, sizes, true, Now::read())?;
     // A store opens even if this fails.
     let _flushed = watermark.flush();
-    Ok(Store { shared: Arc::new(Shared::new(log, watermark, None)) })
+    Ok(Store { shared: Arc::new(Shared::new(log, watermark, None)), offload: Default::default() })
 }
 
 /// Writes all jobs that wait, as the thread does.

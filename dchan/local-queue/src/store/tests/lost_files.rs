@@ -26,7 +26,7 @@ pub(super) fn open_small(path: &Path) -> Store {
     dir::load(path, &lock).unwrap();
     let disk = Arc::new(RealDisk { dir: path.into(), floor: 0 });
     let (log, watermark) = replay::open(path, disk, SIZES, true, Now::read()).unwrap();
-    Store { shared: Arc::new(Shared::new(log, watermark, None)) }
+    Store { shared: Arc::new(Shared::new(log, watermark, None)), offload: Default::default() }
 }
 
 pub(super) fn push_all(store: &Store, jobs: impl IntoIterator<Item = NewJob>) {
@@ -114,7 +114,7 @@ fn harm_each_file(is_stopped: bool) {
     store.discard_all(State::Waiting);
     store.shared.turn(Vec::new());
     push_all(&store, (0..70).map(|id| job(id, vec![1; 40])));
-    let place = |id| store.shared.log.lock().index.get(id).unwrap().location;
+    let place = |id| store.shared.catalog.lock().index.get(id).unwrap().location;
     let places: Vec<_> = (0..70).map(place).collect();
     assert!(places[0].segment > 1 && places[69].segment >= places[0].segment + 2, "{places:?}");
     let jobs = all_jobs(&store);

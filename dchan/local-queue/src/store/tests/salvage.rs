@@ -71,7 +71,7 @@ fn a_salvage_that_is_interrupted_is_repeated_and_no_part_of_it_opens() {
         let (disk, mut rng) = (FaultyDisk::new(seed), Rng::with_seed(seed));
         let store = disk::open(&disk).unwrap();
         fill(&store);
-        let place = store.shared.log.lock().index.get(30).unwrap().location;
+        let place = store.shared.catalog.lock().index.get(30).unwrap().location;
         let mut jobs = all_jobs(&store);
         jobs.retain(|job| job.id != 30);
         overwrite(&disk, place.segment, place.offset + place.len - 9, b"garbage");
@@ -104,7 +104,7 @@ fn no_job_runs_with_another_schema_when_its_own_is_lost() {
             ..job(id, "")
         };
         push_all(&store, (0..6).map(typed));
-        let first = store.shared.log.lock().index.get(0).unwrap().location;
+        let first = store.shared.catalog.lock().index.get(0).unwrap().location;
         overwrite(&disk, 1, 0, &vec![0; first.offset as usize]);
         let tally = rebuild(&disk, may_guess).unwrap();
         let guessed = if may_guess { 3 } else { 0 };
@@ -130,7 +130,7 @@ fn records_in_the_body_of_a_damaged_job_are_not_taken_for_records() {
     let disk = FaultyDisk::new(1);
     let store = disk::open(&disk).unwrap();
     push_all(&store, [job(1, "before"), job(2, body), job(3, "behind")]);
-    let place = store.shared.log.lock().index.get(2).unwrap().location;
+    let place = store.shared.catalog.lock().index.get(2).unwrap().location;
     overwrite(&disk, place.segment, place.offset + 4, b"oops");
     assert_eq!(rebuild(&disk, true).unwrap().lost, 1);
     let bodies: Vec<_> =

@@ -132,7 +132,7 @@ async fn a_preview_reads_only_the_beginning_of_a_job() {
     store.push(job(1, "short")).await.unwrap();
     store.push(NewJob { unique, ..job(2, body.clone()) }).await.unwrap();
     // A read of the whole job fails from now on.
-    let place = store.shared.log.lock().index.get(2).unwrap().location;
+    let place = store.shared.catalog.lock().index.get(2).unwrap().location;
     let file = store.shared.log.lock().file(1).unwrap();
     file.write_at(b"damage", u64::from(place.offset + place.len) - 6).unwrap();
     assert!(store.read(2).is_err() && store.preview(2, usize::MAX).is_err());
