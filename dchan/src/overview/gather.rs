@@ -1,8 +1,11 @@
 //! Collects the reports of all nodes (scatter-gather), and remembers nodes that have stopped responding.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use dchan_core::{CallError, Node, NodeEntry, NodeId, View, internal::overview::outages};
+use dchan_core::{CallError, Founder, Node, NodeEntry, NodeId, View, internal::overview::outages};
 use dchan_report::report::Report;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -83,6 +86,19 @@ impl Known {
         }
         self.find_running(node, &without_service);
         self.find_missed(node, view);
+    }
+
+    /// Forgets the removed nodes that another node reports as lost, so that they are shown as to a new observer. A
+    /// founder stays, because the cluster still needs it.
+    pub(super) fn forget_lost(&mut self, view: &View, founders: &[Founder]) {
+        let answering = self.nodes.values().filter(|known| !known.is_silent);
+        let losses = answering.flat_map(|known| &known.report).flat_map(|report| &report.losses);
+        let lost: BTreeSet<_> = losses.map(|loss| loss.addr.clone()).collect();
+        self.nodes.retain(|id, known| {
+            view.nodes.contains_key(id)
+                || founders.iter().any(|founder| founder.id == *id)
+                || !lost.contains(&known.addr)
+        });
     }
 
     /// Tells nodes that have failed from those that are shutting down, which also miss a question or two.

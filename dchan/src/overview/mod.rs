@@ -106,6 +106,7 @@ impl Overview {
             let unanswered = self.gather(&view).await;
             // A membership without votes has none.
             let founders = self.node.founders().await.unwrap_or_default();
+            self.known.forget_lost(&view, &founders);
             let has_no_quorum = self.node.health().reasons.contains(&NotReady::NoQuorum);
             self.replicated.update(&self.known, &view);
             let parts = Parts::new(&self.known, &view, &founders).with(&self.replicated);

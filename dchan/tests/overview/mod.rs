@@ -113,7 +113,7 @@ async fn channels_and_services_show_their_rates() {
     assert_eq!((row.queue, row.running, row.workers[0].places), (false, None, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_dies_is_silent_and_one_that_leaves_is_gone() {
     let cluster = Cluster::start(4).await;
     let names: Vec<String> = (0..4).map(|at| cluster.node(at).addr().to_string()).collect();
@@ -125,13 +125,24 @@ async fn a_node_that_dies_is_silent_and_one_that_leaves_is_gone() {
     .await;
     cluster.node(1).clone().shutdown().await.unwrap();
     cluster.kill(2).await;
-    let trouble = until(&mut overview, |seen| {
-        seen.troubles.iter().find(|trouble| trouble.kind == "silent").cloned()
+    let (trouble, left) = until(&mut overview, |seen| {
+        let silent = seen.troubles.iter().find(|trouble| trouble.kind == "silent")?;
+        Some((silent.clone(), all(seen)))
     })
     .await;
     assert_eq!(trouble.on, [format!("node/{}", names[2])]);
-    let left = all(&overview.next().await);
     assert_eq!(left, [0, 2, 3].map(|at| names[at].clone()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_node_is_lost_once_it_is_removed() {
+    let cluster = Cluster::start(3).await;
+    let mut overview = cluster.node(0).overview();
+    overview.next().await;
+    cluster.kill(2).await;
+    trouble(&mut overview, "silent").await;
+    assert_eq!(trouble(&mut overview, "lost").await.on, ["node/node-2:7001"]);
+    assert_eq!(overview.next().await.nodes.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,7 +12,7 @@ pub(in crate::overview) fn is_undecided(node: &NodeRow) -> bool {
     node.silent > 0.0 && node.silent < SILENT_SECONDS
 }
 
-/// Reports the nodes that were lost before the first snapshot. Those that were lost later have a row, and are silent.
+/// Reports the nodes that fell silent and were removed, unless they still have a row or are founders.
 pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     let losses = parts.nodes.iter().flat_map(|(_, report)| &report.losses);
     let mut ages: BTreeMap<&str, f64> = losses.map(|loss| (&*loss.addr, loss.age)).collect();
