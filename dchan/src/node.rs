@@ -211,7 +211,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns [`QueueError::Refused`], and resumes nothing, if the restore is unfinished.
+    /// Returns [`QueueError::Refused`], and resumes nothing, if the restore is unfinished. After
+    /// [`QueueError::Unconfirmed`], some queues may be resumed, and another call resumes the rest.
     #[cfg(feature = "queue")]
     pub async fn resume_restored(&self) -> Result<usize, QueueError> {
         dchan_jobs::resume_restored(self.queues.replicated().client()).await

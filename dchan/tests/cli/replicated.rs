@@ -426,3 +426,16 @@ fn one_job_is_shown_with_its_error_as_lines() {
     assert_eq!(run(&cluster, &format!("jobs q {:032}", 1), "").code, 1);
     assert_eq!(run(&cluster, &format!("jobs q {id} --delete"), "").code, 2);
 }
+
+#[test]
+fn an_interrupted_export_says_that_it_is_incomplete() {
+    let (cluster, _node) = one();
+    // The second job does not fit into the pipe.
+    ok(&cluster, "push q --replicated", &format!("a\n{}\n", "b".repeat(2_000_000)));
+    let mut export = cluster.run(&["jobs", "q", "--export"], Stdio::null(), Stdio::piped());
+    let mut stdout = export.child.stdout.take().unwrap();
+    std::io::Read::read_exact(&mut stdout, &mut [0]).unwrap();
+    export.signal("-TERM");
+    export.ends_with(130);
+    assert!(export.stderr().contains("the export is incomplete"), "{}", export.stderr());
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dchan_core::{JobCounts, Namespace, internal::Erased};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 
 use super::{
     Backup, BackupError, BackupSummary,
@@ -56,12 +56,27 @@ pub fn resume_restored(client: &Client) -> Erased<'_, Result<usize, QueueError>>
                 "has only a part of its backup: repeat the restore first",
             ));
         }
-        try_join_all(
-            restored.iter().map(|it| submit(client, it.name.clone(), Action::ResumeRestored)),
-        )
-        .await?;
-        Ok(restored.len())
+        let resume =
+            |queue: &QueueStatus| submit(client, queue.name.clone(), Action::ResumeRestored);
+        count_resumed(&join_all(restored.iter().map(resume)).await)
     })
+}
+
+/// Sums up the results for all queues. Its error says that nothing has changed only if that holds for each of them.
+fn count_resumed(results: &[Result<(), QueueError>]) -> Result<usize, QueueError> {
+    let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    let resumed = results.len() - errors.len();
+    let unconfirmed = errors.iter().find(|error| matches!(error, QueueError::Unconfirmed(_)));
+    let reason = match unconfirmed.or(errors.first()).copied() {
+        None => return Ok(resumed),
+        Some(error) if resumed == 0 => return Err(error.clone()),
+        Some(QueueError::Unconfirmed(reason)) => reason.clone(),
+        Some(error) => error.to_string(),
+    };
+    let all = results.len();
+    Err(QueueError::Unconfirmed(format!(
+        "resumed {resumed} of {all} queues, so repeat this for the rest: {reason}"
+    )))
 }
 
 /// Reads the whole file. Blocks.
@@ -142,4 +157,20 @@ async fn queues(client: &Client) -> Result<Vec<QueueStatus>, ClientError> {
 
 fn refusal(queue: &Namespace, why: &str) -> QueueError {
     QueueError::Refused(format!("the queue {:?} {why}", queue.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resume_is_refused_only_if_no_queue_can_have_changed() {
+        let refused = || QueueError::Refused("no".into());
+        let unconfirmed = || QueueError::Unconfirmed("late".into());
+        assert_eq!(count_resumed(&[Ok(()), Ok(())]), Ok(2));
+        assert_eq!(count_resumed(&[Err(refused()), Err(refused())]), Err(refused()));
+        assert_eq!(count_resumed(&[Err(refused()), Err(unconfirmed())]), Err(unconfirmed()));
+        let partly = count_resumed(&[Err(refused()), Ok(())]);
+        assert!(matches!(partly, Err(QueueError::Unconfirmed(text)) if text.contains("1 of 2")));
+    }
 }

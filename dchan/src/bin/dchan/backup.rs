@@ -11,6 +11,7 @@ use crate::{
     exit::{Exit, Failure},
     node::{shut_down, start_viewer},
     output::write_to_stdout,
+    plural::count,
     progress::Progress,
     schedule::{change_failure, rfc_3339},
     stop::Stop,
@@ -22,7 +23,7 @@ const NEXT_STEP: &str = "Jobs that were done since then will run again.\n\
 /// Runs `dchan backup`.
 pub(crate) async fn run(args: BackupArgs, stop: Stop) -> Result<Exit, Failure> {
     refuse_dash(&args.file)?;
-    with_node(&args.node, &stop, "no backup is written", async |node| {
+    with_node(&args.node, &stop, "stopped: no backup is written", async |node| {
         Ok(format!("backed up {}\n", transfer(node.backup(&args.file), &args.file).await?))
     })
     .await
@@ -31,14 +32,18 @@ pub(crate) async fn run(args: BackupArgs, stop: Stop) -> Result<Exit, Failure> {
 /// Runs `dchan restore`.
 pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failure> {
     args.file.as_deref().map(refuse_dash).transpose()?;
-    with_node(&args.node, &stop, "repeat the command to finish it", async |node| match &args.file {
-        Some(file) => {
-            Ok(format!("restored {}\n{NEXT_STEP}\n", transfer(node.restore(file), file).await?))
+    with_node(&args.node, &stop, "stopped: repeat the command to finish it", async |node| {
+        match &args.file {
+            Some(file) => {
+                Ok(format!("restored {}\n{NEXT_STEP}\n", transfer(node.restore(file), file).await?))
+            }
+            None => match node.resume_restored().await.map_err(change_failure)? {
+                0 => {
+                    Err(Failure::new(Exit::NotAllTaken, anyhow!("no restore waits to be resumed")))
+                }
+                queues => Ok(format!("resumed the restore of {}\n", count(queues as u64, "queue"))),
+            },
         }
-        None => match node.resume_restored().await.map_err(change_failure)? {
-            0 => Err(Failure::new(Exit::NotAllTaken, anyhow!("no restore waits to be resumed"))),
-            queues => Ok(format!("resumed the restore of {}\n", count(queues as u64, "queue"))),
-        },
     })
     .await
 }
@@ -57,16 +62,13 @@ fn refuse_dash(file: &Path) -> Result<(), Failure> {
 async fn with_node(
     args: &NodeArgs,
     stop: &Stop,
-    if_stopped: &str,
+    if_stopped: &'static str,
     work: impl AsyncFnOnce(&Node) -> Result<String, Failure>,
 ) -> Result<Exit, Failure> {
     let node = start_viewer(args, stop).await?;
-    let text = tokio::select! {
-        text = work(&node) => text,
-        () = stop.requested() => Err(Failure::new(Exit::Interrupted, anyhow!("stopped: {if_stopped}"))),
-    };
+    let text = stop.interrupt(work(&node), if_stopped).await;
     shut_down(node).await;
-    write_to_stdout(text?, stop).await?;
+    write_to_stdout(text??, stop).await?;
     Ok(Exit::Done)
 }
 
@@ -91,8 +93,4 @@ async fn transfer(backup: Backup, file: &Path) -> Result<String, Failure> {
         count(summary.remembered, "remembered id"),
         rfc_3339(summary.taken_at).unwrap_or("a time after the year 9999".into()),
     ))
-}
-
-fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

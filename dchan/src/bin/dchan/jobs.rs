@@ -21,6 +21,8 @@ use crate::{
     log::TARGET,
     node::{NO_LEADER, has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
+    plural,
+    schedule::change_failure,
     stop::Stop,
     table::table,
     wait_report::report_while_waiting,
@@ -30,16 +32,20 @@ use crate::{
 pub(crate) async fn run(args: JobsArgs, stop: Stop) -> Result<Exit, Failure> {
     args.check().map_err(|reason| Failure::new(Exit::Usage, anyhow!(reason)))?;
     Text::set_style(Style::TextForms);
+    let if_stopped = match args.export {
+        true => "stopped: the export is incomplete",
+        false => "stopped before it was done",
+    };
     if let (Some(dir), Some(queue)) = (&args.from, &args.queue) {
         let exporter = Exporter::new(args.state.map(Into::into), &stop);
-        return stop.unless_requested(exporter.export_files(dir, queue)).await?;
+        return stop.interrupt(exporter.export_files(dir, queue), if_stopped).await?;
     }
     let node = start_viewer(&args.node, &stop).await?;
     if !has_quorum(&node) {
         warn!(target: TARGET, "{NO_LEADER}");
     }
     let mut asking = QueueQuery::new(&node);
-    let shown = stop.unless_requested(asking.show(&args, &stop)).await;
+    let shown = stop.interrupt(asking.show(&args, &stop), if_stopped).await;
     let failure = asking.failure();
     shut_down(node).await;
     let shown = shown?;
@@ -181,7 +187,7 @@ impl<'a> QueueQuery<'a> {
         }
         if let Some(change) = change(args) {
             let changed = match is_replicated {
-                true => self.change_found(&found, &change).await,
+                true => self.change_found(&found, &change).await?,
                 false => self.change_everywhere(queue, &change).await,
             };
             return self.describe_change(&change, changed);
@@ -332,16 +338,27 @@ impl<'a> QueueQuery<'a> {
         Some(changed)
     }
 
-    /// Changes the queues that were found. Returns `None` if none has confirmed the change.
-    async fn change_found(&mut self, found: &[Found], change: &QueueChange) -> Option<usize> {
+    /// Changes the queues that were found. Returns `None` if none has confirmed the change. Fails if a restore
+    /// refuses it before any has.
+    async fn change_found(
+        &mut self,
+        found: &[Found],
+        change: &QueueChange,
+    ) -> Result<Option<usize>, Failure> {
         let mut changed = None;
         for at in found {
             let made = at.queues(self.node).try_change(&at.status.name, change.clone()).await;
+            if let Err(refusal @ QueueError::Refused(_)) = &made
+                && at.status.restore.is_some()
+                && changed.is_none()
+            {
+                return Err(change_failure(refusal.clone()));
+            }
             if let Some(jobs) = self.note_of(at, made) {
                 *changed.get_or_insert(0) += jobs;
             }
         }
-        changed
+        Ok(changed)
     }
 
     fn describe_change(
@@ -639,7 +656,7 @@ fn change(args: &JobsArgs) -> Option<QueueChange> {
 
 /// The number of jobs in words.
 pub(crate) fn count_jobs(count: usize) -> String {
-    if count == 1 { "1 job".into() } else { format!("{count} jobs") }
+    plural::count(count as u64, "job")
 }
 
 pub(crate) fn json(value: &impl Serialize) -> String {

@@ -31,6 +31,7 @@ mod open_files;
 mod output;
 mod payload;
 mod pipe;
+mod plural;
 mod progress;
 mod push;
 mod received;

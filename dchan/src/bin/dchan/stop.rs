@@ -92,11 +92,18 @@ impl Stop {
         &self,
         starting: impl IntoFuture<Output = T>,
     ) -> Result<T, Failure> {
+        self.interrupt(starting, "stopped before it was ready").await
+    }
+
+    /// Waits for `work`. Returns a failure with this message if a stop is requested before.
+    pub(crate) async fn interrupt<T>(
+        &self,
+        work: impl IntoFuture<Output = T>,
+        message: &'static str,
+    ) -> Result<T, Failure> {
         tokio::select! {
-            started = starting.into_future() => Ok(started),
-            () = self.requested() => {
-                Err(Failure::new(Exit::Interrupted, anyhow!("stopped before it was ready")))
-            }
+            done = work.into_future() => Ok(done),
+            () = self.requested() => Err(Failure::new(Exit::Interrupted, anyhow!(message))),
         }
     }
 }

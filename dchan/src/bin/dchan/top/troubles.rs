@@ -72,11 +72,11 @@ pub(super) fn is_found(trouble: &Trouble, filter: &str) -> bool {
 pub(super) fn summary(troubles: &[Trouble]) -> String {
     let critical = troubles.iter().filter(|trouble| trouble.level > 1).count();
     let warnings = troubles.len() - critical;
-    let plural = if warnings == 1 { "" } else { "s" };
+    let counted = crate::plural::count(warnings as u64, "warning");
     match (critical, warnings) {
         (0, 0) => "no problems".into(),
         (_, 0) => format!("{critical} critical"),
-        (0, _) => format!("{warnings} warning{plural}"),
-        _ => format!("{critical} critical, {warnings} warning{plural}"),
+        (0, _) => counted,
+        _ => format!("{critical} critical, {counted}"),
     }
 }
