@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the `dchan` command with replicated queues, on loopback. `benches/README.md` describes the figures."""
+"""Measures the `dchan` command with replicated queues, on loopback."""
 
 import argparse
 import contextlib

@@ -12,6 +12,7 @@ mod rabbitmq;
 mod redis;
 #[cfg(feature = "channels")]
 mod remoc;
+#[cfg_attr(not(feature = "queues"), allow(dead_code, reason = "`durable` uses the rest"))]
 mod server;
 #[cfg(feature = "calls")]
 mod tarpc;

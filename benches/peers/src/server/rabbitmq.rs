@@ -61,6 +61,7 @@ impl RabbitMqServer {
             .env("RABBITMQ_ALLOW_INPUT", "1")
             // The nodes share the cookie in this directory.
             .env("HOME", self.dir.path())
+            .env("ERL_EPMD_ADDRESS", "127.0.0.1")
             .env("ERL_EPMD_PORT", self.names_port.to_string())
             .env("RABBITMQ_NODENAME", format!("{name}@localhost"))
             .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")

@@ -1,96 +1,95 @@
-use std::sync::Arc;
+//! Local queues of dchan, and the worker that they share with replicated ones.
 
-use anyhow::Context;
+use std::{convert::Infallible, sync::Arc};
+
 use async_trait::async_trait;
-use dchan::{Node, Queue};
-use serde::{Deserialize, Serialize};
+use dchan::{Job, JobCounts, JobState, Node, Queue};
 use tempfile::TempDir;
 
-use crate::system::{self, SIZE, WORKER_PREFETCH};
+use crate::{
+    job::Mail,
+    system::{self, Policy},
+    tally::Tally,
+};
 
-/// A job as a program would have one.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Mail {
-    number: u64,
-    to: String,
-    text: String,
-}
-
-impl Mail {
-    pub(crate) fn new(number: u64) -> Self {
-        let to = "ann@example.org".to_owned();
-        let text = "x".repeat(SIZE - size_of::<u64>() - to.len());
-        Self { number, to, text }
-    }
-}
-
-/// A node that keeps queues on its disk, in the process that pushes.
+/// A node that pushes and keeps queues on its disk, and one that works.
 pub(crate) struct Home {
-    node: Node,
+    pushing: Node,
+    working: Node,
     _dir: TempDir,
 }
 
 impl Home {
     pub(crate) async fn start() -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let node = Node::builder("127.0.0.1:0").data_dir(dir.path()).start().await?;
-        Ok(Self { node, _dir: dir })
+        let pushing = Node::builder("127.0.0.1:0").data_dir(dir.path()).start().await?;
+        let working = join(&pushing).await?;
+        Ok(Self { pushing, working, _dir: dir })
     }
 }
 
 #[async_trait]
 impl system::System for Home {
-    fn address(&self) -> String {
-        self.node.addr().to_string()
-    }
-
-    async fn queue(&self, name: &str) -> anyhow::Result<Arc<dyn system::Queue>> {
-        Ok(Arc::new(Mails(self.node.queue(name).await?)))
+    async fn queue(&self, name: &str, _: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
+        let queue = self.pushing.queue(name).await?;
+        Ok(Arc::new(Mails { name: name.into(), queue, working: self.working.clone() }))
     }
 
     async fn stop(self: Box<Self>) -> anyhow::Result<()> {
-        Ok(self.node.shutdown().await?)
+        self.working.shutdown().await?;
+        Ok(self.pushing.shutdown().await?)
     }
 }
 
-struct Mails(Queue<Mail>);
+struct Mails {
+    name: String,
+    queue: Queue<Mail>,
+    working: Node,
+}
 
 #[async_trait]
 impl system::Queue for Mails {
-    async fn push(&self, number: u64) -> anyhow::Result<()> {
-        self.0.push(Mail::new(number)).await?;
+    async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
+        self.queue.push(Mail::new(number, size)).await?;
         Ok(())
     }
 
     async fn len(&self) -> anyhow::Result<u64> {
-        let jobs = self.0.counts();
-        Ok((jobs.waiting + jobs.delayed + jobs.running + jobs.failed) as u64)
+        Ok(unfinished(&self.queue.counts()))
+    }
+
+    async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()> {
+        let worker = run_worker(&self.working, &self.name, slots, tally.clone());
+        system::run_until_empty(worker, self, &tally).await
+    }
+
+    async fn clear(&self) -> anyhow::Result<()> {
+        for job in self.queue.jobs(JobState::Waiting, None, self.queue.counts().waiting) {
+            anyhow::ensure!(self.queue.discard(job.id), "a waiting job was not discarded");
+        }
+        Ok(())
     }
 }
 
-pub(crate) struct Worker {
-    node: Node,
-    mails: dchan::Worker<Mail>,
+/// Starts a node in the cluster of a sole founder.
+pub(crate) async fn join(founder: &Node) -> anyhow::Result<Node> {
+    let founders = [founder.addr().to_string()];
+    Ok(Node::builder("127.0.0.1:0").founders(&founders).join().start().await?)
 }
 
-impl Worker {
-    pub(crate) async fn open(at: &str, queue: &str) -> anyhow::Result<Self> {
-        let node = Node::builder("127.0.0.1:0").founders(at.split(',')).join().start().await?;
-        let mails = node.worker(queue).at_once(WORKER_PREFETCH.into()).await?;
-        Ok(Self { node, mails })
-    }
+pub(crate) async fn run_worker(
+    node: &Node,
+    queue: &str,
+    slots: u16,
+    tally: Tally,
+) -> anyhow::Result<()> {
+    let handler = move |mail: Job<Mail>| async move {
+        tally.record(mail.number);
+        Ok::<_, Infallible>(())
+    };
+    Ok(node.worker::<Mail>(queue).at_once(slots.into()).run(handler).await?)
 }
 
-#[async_trait]
-impl system::Worker for Worker {
-    async fn work(&mut self) -> anyhow::Result<Vec<u64>> {
-        let mail = self.mails.recv().await?.context("the node has stopped")?;
-        let number = mail.number;
-        mail.done();
-        Ok(vec![number])
-    }
-
-    async fn end(self: Box<Self>) -> anyhow::Result<()> {
-        Ok(self.node.shutdown().await?)
-    }
+pub(crate) fn unfinished(jobs: &JobCounts) -> u64 {
+    (jobs.waiting + jobs.delayed + jobs.running + jobs.failed) as u64
 }

@@ -1,38 +1,36 @@
 //! Replicated queues of dchan.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{sync::Arc, time::Duration};
 
+use anyhow::Context;
 use async_trait::async_trait;
-use dchan::{Node, ReplicatedQueue};
+use dchan::{JobEnd, Node, QueueChange, ReplicatedQueue};
 use tempfile::TempDir;
-use tokio::process::Child;
+use tokio::time::{Instant, sleep};
 
-use crate::{dchan::Mail, http, server, system};
+use crate::{
+    cluster::Cluster,
+    dchan::{join, run_worker, unfinished},
+    http,
+    job::{Mail, SMALL},
+    system::{self, Policy},
+    tally::Tally,
+};
 
-/// What the process of a founder was started for.
-#[derive(clap::Args)]
-pub(crate) struct Found {
-    listen: String,
-    dir: PathBuf,
-    founders: Vec<String>,
-}
+/// How long a job runs whose outcome is awaited, so that the wait begins before the job ends.
+const JOB_TIME: Duration = Duration::from_millis(30);
 
-impl Found {
-    /// Runs a founder until the process is killed.
-    pub(crate) async fn run(self) -> anyhow::Result<()> {
-        let builder = Node::builder(self.listen).founders(self.founders);
-        let _node = builder.data_dir(self.dir).start().await?;
-        std::future::pending().await
-    }
-}
-
-/// A node that pushes, and the founders that keep its queues.
+/// A node that pushes, one that works, and the founders that keep their queues.
 pub(crate) struct Founders {
-    node: Node,
-    /// The address of a founder.
-    at: String,
-    processes: Vec<Child>,
-    _dir: TempDir,
+    pushing: Node,
+    working: Node,
+    storage: Storage,
+}
+
+enum Storage {
+    /// The node that pushes is the only founder.
+    Here(TempDir),
+    Apart(Cluster),
 }
 
 impl Founders {
@@ -43,58 +41,105 @@ impl Founders {
         if let Some(token) = token {
             builder = builder.http("127.0.0.1:0").http_token(token);
         }
-        let node = builder.start().await?;
-        Ok(Self { at: node.addr().to_string(), node, processes: Vec::new(), _dir: dir })
+        let pushing = builder.start().await?;
+        let working = join(&pushing).await?;
+        Ok(Self { pushing, working, storage: Storage::Here(dir) })
     }
 
-    /// Starts three founders in processes of their own. The node that pushes has no disk.
+    /// Starts three founders in processes of their own.
     pub(crate) async fn three() -> anyhow::Result<Self> {
-        let (dir, mut processes) = (tempfile::tempdir()?, Vec::new());
-        let founders = server::free_ports::<3>()?.map(|port| format!("127.0.0.1:{port}"));
-        for (number, listen) in founders.iter().enumerate() {
-            let mut command = server::command(std::env::current_exe()?);
-            command.args(["found", listen]).arg(dir.path().join(number.to_string()));
-            processes.push(command.args(&founders).spawn()?);
-        }
-        let node = Node::builder("127.0.0.1:0").founders(&founders).join().start().await?;
-        Ok(Self { node, at: founders.join(","), processes, _dir: dir })
+        let cluster = Cluster::start()?;
+        let pushing = cluster.join().await?;
+        let working = cluster.join().await?;
+        Ok(Self { pushing, working, storage: Storage::Apart(cluster) })
     }
 }
 
 #[async_trait]
 impl system::System for Founders {
-    fn address(&self) -> String {
-        self.at.clone()
-    }
-
-    async fn queue(&self, name: &str) -> anyhow::Result<Arc<dyn system::Queue>> {
-        let queue = Arc::new(Mails(self.node.jobs(name).await?));
-        Ok(match self.node.http_addr() {
-            Some(at) => Arc::new(http::Pusher::new(at, name, queue)),
-            None => queue,
+    async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
+        let open = self.pushing.jobs(name);
+        let queue = match policy {
+            Policy::Plain => open.await?,
+            Policy::OneAttempt => open.attempts(1).await?,
+            Policy::Ordered => open.at_once_per_group(1).await?,
+        };
+        let working = self.working.clone();
+        let mails = Arc::new(Mails { name: name.into(), queue, policy, working });
+        Ok(match self.pushing.http_addr() {
+            Some(at) => Arc::new(http::Pusher::new(at, name, mails)),
+            None => mails,
         })
     }
 
-    async fn stop(mut self: Box<Self>) -> anyhow::Result<()> {
-        self.node.shutdown().await?;
-        for process in &mut self.processes {
-            process.kill().await?;
+    async fn stop(self: Box<Self>) -> anyhow::Result<()> {
+        self.working.shutdown().await?;
+        self.pushing.shutdown().await?;
+        match self.storage {
+            Storage::Here(dir) => Ok(dir.close()?),
+            Storage::Apart(mut cluster) => cluster.kill().await,
         }
-        Ok(())
     }
 }
 
-struct Mails(ReplicatedQueue<Mail>);
+struct Mails {
+    name: String,
+    queue: ReplicatedQueue<Mail>,
+    policy: Policy,
+    working: Node,
+}
 
 #[async_trait]
 impl system::Queue for Mails {
-    async fn push(&self, number: u64) -> anyhow::Result<()> {
-        self.0.push(Mail::new(number)).await?;
+    async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
+        self.queue.push(Mail::new(number, size)).await?;
         Ok(())
     }
 
+    async fn push_all(&self, jobs: u64) -> anyhow::Result<()> {
+        let mut push = self.queue.push_all((0..jobs).map(|number| Mail::new(number, SMALL)));
+        if self.policy == Policy::Ordered {
+            push = push.group("one");
+        }
+        push.await?;
+        Ok(())
+    }
+
+    /// The leader counts a job until its outcome is committed.
     async fn len(&self) -> anyhow::Result<u64> {
-        let jobs = self.0.counts().await?;
-        Ok((jobs.waiting + jobs.delayed + jobs.running + jobs.failed) as u64)
+        Ok(unfinished(&self.queue.counts().await?))
+    }
+
+    async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()> {
+        let worker = run_worker(&self.working, &self.name, slots, tally.clone());
+        system::run_until_empty(worker, self, &tally).await
+    }
+
+    async fn outcome_delays(&self, jobs: u64) -> anyhow::Result<Vec<Duration>> {
+        let mut worker = self.working.worker::<Mail>(&self.name).await?;
+        let mut delays = Vec::new();
+        for number in 0..jobs {
+            let id = self.queue.push(Mail::new(number, SMALL)).await?.id();
+            let wait = async {
+                let end = self.queue.outcome(id).await?;
+                anyhow::ensure!(end == JobEnd::Done, "a job has ended as {end:?}");
+                Ok(Instant::now())
+            };
+            let run = async {
+                let job = worker.recv().await?.context("the node has stopped")?;
+                sleep(JOB_TIME).await;
+                let ended = Instant::now();
+                job.done();
+                anyhow::Ok(ended)
+            };
+            let (known, ended) = tokio::try_join!(wait, run)?;
+            delays.push(known - ended);
+        }
+        Ok(delays)
+    }
+
+    async fn clear(&self) -> anyhow::Result<()> {
+        self.queue.change(QueueChange::DiscardAll(None)).await?;
+        Ok(())
     }
 }

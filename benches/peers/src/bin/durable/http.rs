@@ -11,7 +11,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::{dchan::Mail, system::Queue};
+use crate::{job::Mail, system::Queue, tally::Tally};
 
 pub(crate) const TOKEN: &str = "0123456789abcdef";
 
@@ -20,7 +20,7 @@ pub(crate) struct Pusher {
     /// The head of a request, without its length.
     head: String,
     idle: Mutex<Vec<TcpStream>>,
-    /// The same queue through the library, which counts its jobs.
+    /// The same queue through the library, which does all but push.
     queue: Arc<dyn Queue>,
 }
 
@@ -40,13 +40,13 @@ impl Pusher {
 
 #[async_trait]
 impl Queue for Pusher {
-    async fn push(&self, number: u64) -> anyhow::Result<()> {
+    async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
         let idle = self.idle().pop();
         let mut connection = match idle {
             Some(connection) => connection,
             None => TcpStream::connect(self.at).await?,
         };
-        let body = serde_json::to_string(&Mail::new(number))?;
+        let body = serde_json::to_string(&Mail::new(number, size))?;
         let request = format!("{}\r\ncontent-length: {}\r\n\r\n{body}", self.head, body.len());
         connection.write_all(request.as_bytes()).await?;
         let mut answer = Vec::with_capacity(1024);
@@ -60,5 +60,13 @@ impl Queue for Pusher {
 
     async fn len(&self) -> anyhow::Result<u64> {
         self.queue.len().await
+    }
+
+    async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()> {
+        self.queue.work(slots, tally).await
+    }
+
+    async fn clear(&self) -> anyhow::Result<()> {
+        self.queue.clear().await
     }
 }

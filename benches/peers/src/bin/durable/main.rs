@@ -1,80 +1,108 @@
-//! Queues on disk beside each other: how many jobs a second are stored, and how many are stored, worked on and done.
+//! Queues on disk beside each other, and beside what the disk and the socket allow.
 //!
-//! It starts each server with its data in `TMPDIR`, which has to be on a disk. Workers run in processes of their own.
+//! It starts each server with its data in `TMPDIR`, which has to be on a disk. The tasks that push and the workers run
+//! in this process, and share no connection.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
+mod apalis;
+mod backlog;
+mod cluster;
 mod dchan;
-mod disk;
+mod floor;
 mod founders;
 mod http;
+mod job;
 mod measure;
 mod nats;
+mod postgres;
 mod rabbitmq;
 mod redis;
 mod report;
 #[path = "../../server/mod.rs"]
 mod server;
 mod system;
-mod work;
+mod tally;
+mod workload;
 
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, ValueEnum};
+use tokio::time::{Instant, sleep};
 
-use self::{founders::Found, measure::Running, report::Report, system::Name, work::Work};
+use self::{
+    backlog::Backlog, cluster::Found, measure::Running, report::Report, system::Name,
+    workload::Workload,
+};
+
+/// How long a system may clean up before the next one is measured.
+const CLEAN_UP: Duration = Duration::from_millis(300);
 
 /// Measures queues on disk.
 #[derive(Parser)]
 struct Args {
     /// The systems; the first one is compared with the others
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Name::ALL)]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Name::DEFAULT)]
     contenders: Vec<Name>,
+    /// What is measured of each system that has a counterpart of it
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Workload::value_variants().to_vec())]
+    workloads: Vec<Workload>,
     /// How many times all are measured, one after the other
-    #[arg(long, default_value_t = 7)]
+    #[arg(long, default_value_t = 5, global = true)]
     reps: usize,
-    /// How long jobs are pushed each time
+    /// About how long a workload takes each time
     #[arg(long, default_value_t = 1.0)]
     secs: f64,
+    /// Print all repetitions as JSON instead of a table
+    #[arg(long, global = true)]
+    json: bool,
     #[command(subcommand)]
-    role: Option<Role>,
+    command: Option<Command>,
 }
 
-/// What the program starts itself for.
 #[derive(Subcommand)]
-enum Role {
-    #[command(hide = true)]
-    Work(Work),
+enum Command {
+    /// Measures the memory and the restart of three founders with many waiting jobs
+    Backlog(Backlog),
     #[command(hide = true)]
     Found(Found),
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let Args { contenders, reps, secs, role } = Args::parse();
-    match role {
-        Some(Role::Work(work)) => return work.run().await,
-        Some(Role::Found(found)) => return found.run().await,
-        None => {}
+    let args = Args::parse();
+    let report = match args.command {
+        Some(Command::Found(found)) => return found.run().await,
+        Some(Command::Backlog(backlog)) => backlog.measure(args.reps).await?,
+        None => compare(&args).await?,
+    };
+    match args.json {
+        true => println!("{}", serde_json::to_string(&report)?),
+        false => print!("{report}"),
     }
-    let time = Duration::try_from_secs_f64(secs)?;
+    Ok(())
+}
+
+async fn compare(args: &Args) -> anyhow::Result<Report> {
+    let time = Duration::try_from_secs_f64(args.secs)?;
     let mut running = Vec::new();
-    for name in contenders {
+    for &name in &args.contenders {
         match name.lacks() {
             Some(why) => eprintln!("without {name}: {why}"),
-            None => running.push(Running::start(name).await?),
+            None => running.push(Running::start(name, time).await?),
         }
     }
     let mut report = Report::default();
-    for rep in 0..reps {
-        report.add("fdatasync", "disk", disk::syncs_a_second(time)?);
-        for system in &running {
-            system.measure(rep, time, &mut report).await?;
+    for rep in 1..=args.reps {
+        floor::measure(&mut report)?;
+        for system in &mut running {
+            let start = Instant::now();
+            system.measure(&args.workloads, &mut report).await?;
+            eprintln!("{rep} of {}: {} took {:.1?}", args.reps, system.name(), start.elapsed());
+            sleep(CLEAN_UP).await;
         }
-        eprintln!("{} of {reps}", rep + 1);
     }
     for system in running {
         system.stop().await?;
     }
-    print!("{report}");
-    Ok(())
+    Ok(report)
 }

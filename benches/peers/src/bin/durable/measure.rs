@@ -1,111 +1,85 @@
-//! What is measured of each system.
+//! Runs the workloads on one system, each with as many jobs as fit in the time.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use anyhow::Context;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::timeout;
 
 use crate::{
     report::Report,
-    system::{Name, Queue, System},
-    work::Working,
+    system::{Name, System},
+    workload::{Run, Workload},
 };
 
-/// How long jobs may take to be done. Then some are lost.
-const JOBS_TIMEOUT: Duration = Duration::from_secs(120);
+/// How much longer than planned a run may take. Then jobs are lost.
+const OVERTIME: Duration = Duration::from_secs(60);
 
 /// A system that was started.
 pub(crate) struct Running {
     name: Name,
     system: Box<dyn System>,
+    /// How long a run should take.
+    time: Duration,
+    /// How many jobs fit in that time, going by the last run.
+    jobs: HashMap<Workload, u64>,
+    queues_made: usize,
 }
 
 impl Running {
-    pub(crate) async fn start(name: Name) -> anyhow::Result<Self> {
+    pub(crate) async fn start(name: Name, time: Duration) -> anyhow::Result<Self> {
         let system = name.start().await.with_context(|| format!("{name} does not start"))?;
-        Ok(Self { name, system })
+        Ok(Self { name, system, time, jobs: HashMap::new(), queues_made: 0 })
+    }
+
+    pub(crate) fn name(&self) -> Name {
+        self.name
+    }
+
+    /// Adds one figure for each workload that the system has.
+    pub(crate) async fn measure(
+        &mut self,
+        workloads: &[Workload],
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let name = self.name;
+        for &workload in workloads.iter().filter(|workload| name.has(**workload)) {
+            let figure = self.figure(workload).await;
+            let figure = figure.with_context(|| format!("{workload} has failed on {name}"))?;
+            report.add(&workload.to_string(), workload.unit(), &name.to_string(), figure);
+        }
+        Ok(())
     }
 
     pub(crate) async fn stop(self) -> anyhow::Result<()> {
         self.system.stop().await
     }
 
-    /// Measures it once.
-    pub(crate) async fn measure(
-        &self,
-        rep: usize,
-        time: Duration,
-        report: &mut Report,
-    ) -> anyhow::Result<()> {
-        let name = self.name.to_string();
-        let mut most = 0;
-        for (tasks, what) in [(1, "push, 1 task"), (64, "push, 64 tasks")] {
-            let queue = self.system.queue(&format!("push-{tasks}-{rep}")).await?;
-            let start = Instant::now();
-            most = push(&queue, tasks, u64::MAX, start + time).await?;
-            report.add(what, &name, most as f64 / start.elapsed().as_secs_f64());
-            let stored = queue.len().await?;
-            anyhow::ensure!(stored == most, "{name} has {stored} of {most} jobs");
-        }
-        let queue = format!("through-{rep}");
-        let rate = timeout(JOBS_TIMEOUT, self.through(&queue, most)).await;
-        let rate = rate.with_context(|| format!("{name} has lost jobs"))?;
-        report.add("push, worker, done", &name, rate?);
-        Ok(())
-    }
-
-    /// How many jobs a second are pushed here and done in another process.
-    async fn through(&self, name: &str, jobs: u64) -> anyhow::Result<f64> {
-        let queue = self.system.queue(name).await?;
-        let mut worker = Working::start(self.name, &self.system.address(), name, jobs).await?;
-        let start = Instant::now();
-        let pushed = push(&queue, 64, jobs, start + JOBS_TIMEOUT);
-        tokio::try_join!(pushed, worker.next_line())?;
-        while queue.len().await? > 0 {
-            sleep(Duration::from_millis(1)).await;
-        }
-        let rate = jobs as f64 / start.elapsed().as_secs_f64();
-        worker.end().await?;
-        Ok(rate)
-    }
-}
-
-/// Pushes up to `most` jobs from so many tasks, each of which waits for its last one. Returns how many.
-async fn push(
-    queue: &Arc<dyn Queue>,
-    tasks: usize,
-    most: u64,
-    end: Instant,
-) -> anyhow::Result<u64> {
-    let next = Arc::new(AtomicU64::new(0));
-    let mut pushing = JoinSet::new();
-    for _ in 0..tasks {
-        let (queue, next) = (queue.clone(), next.clone());
-        pushing.spawn(async move {
-            let mut pushed = 0;
-            while Instant::now() < end {
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                if number >= most {
-                    break;
-                }
-                queue.push(number).await?;
-                pushed += 1;
+    /// The first time, runs that are too short warm the system up, and are repeated with more jobs.
+    async fn figure(&mut self, workload: Workload) -> anyhow::Result<f64> {
+        let is_warm = self.jobs.contains_key(&workload);
+        loop {
+            let jobs = self.jobs.get(&workload).copied().unwrap_or(workload.fewest_jobs());
+            let run = self.run(workload, jobs).await?;
+            let fitting = (jobs as f64 * self.time.div_duration_f64(run.took)) as u64;
+            self.jobs.insert(workload, fitting.max(workload.fewest_jobs()));
+            if is_warm || run.took >= self.time / 2 {
+                return Ok(run.figure);
             }
-            anyhow::Ok(pushed)
+        }
+    }
+
+    async fn run(&mut self, workload: Workload, jobs: u64) -> anyhow::Result<Run> {
+        self.queues_made += 1;
+        let name = format!("{workload}-{}", self.queues_made);
+        let queue = self.system.queue(&name, workload.policy()).await?;
+        let limit = self.time + OVERTIME;
+        // The main thread is none of the runtime's, so each wake-up there would cost a context switch.
+        let task = tokio::spawn(async move {
+            let run = workload.run(&queue, jobs).await?;
+            queue.clear().await?;
+            Ok(run)
         });
+        let ended = timeout(limit, task).await;
+        ended.with_context(|| format!("{jobs} jobs took more than {limit:?}"))??
     }
-    let mut pushed = 0;
-    while let Some(task) = pushing.join_next().await {
-        pushed += task??;
-    }
-    Ok(pushed)
 }

@@ -1,4 +1,4 @@
-use std::{process::Stdio, sync::Arc};
+use std::{process::Stdio, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use async_nats::{
@@ -10,21 +10,24 @@ use async_nats::{
     },
 };
 use async_trait::async_trait;
-use futures::{StreamExt, stream::ReadyChunks};
+use futures::StreamExt;
 use tempfile::TempDir;
 use tokio::{io::AsyncWriteExt, process::Child};
 
 use crate::{
+    job::{number_of, to_bytes},
     server,
-    system::{self, WORKER_PREFETCH, number_of, to_bytes},
+    system::{self, Policy},
+    tally::Tally,
 };
 
 pub(crate) const SERVER: &str = "nats-server";
+/// With slow fsyncs, the last of many pushes waits longer than the client would by default.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Server {
     servers: Vec<Child>,
     _dir: TempDir,
-    at: String,
     client: Client,
 }
 
@@ -39,7 +42,7 @@ impl Server {
         for (port, route) in for_clients.iter().zip(for_routes) {
             let store = dir.path().join(port.to_string());
             let mut config = format!(
-                "server_name: s{port}\nhost: 127.0.0.1\nport: {port}\n\
+                "server_name: \"{port}\"\nhost: 127.0.0.1\nport: {port}\n\
                  jetstream {{ store_dir: {store:?}, sync_interval: always }}\n"
             );
             if count > 1 {
@@ -54,17 +57,13 @@ impl Server {
         }
         let at = format!("127.0.0.1:{}", ports[0]);
         let client = server::connect(|| async_nats::connect(&at)).await?;
-        Ok(Self { servers, _dir: dir, at, client })
+        Ok(Self { servers, _dir: dir, client })
     }
 }
 
 #[async_trait]
 impl system::System for Server {
-    fn address(&self) -> String {
-        self.at.clone()
-    }
-
-    async fn queue(&self, name: &str) -> anyhow::Result<Arc<dyn system::Queue>> {
+    async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
         let context = jetstream::new(self.client.clone());
         let (storage, retention) = (StorageType::File, RetentionPolicy::WorkQueue);
         let subjects = vec![name.into()];
@@ -79,7 +78,12 @@ impl system::System for Server {
         };
         // A new cluster elects a leader first.
         let stream = server::connect(|| context.create_stream(config.clone())).await?;
-        Ok(Arc::new(Queue { context, stream, name: name.into() }))
+        // The clients save a hop at the stream's leader. A server's name is its port.
+        let leader = stream.cached_info().cluster.clone().and_then(|cluster| cluster.leader);
+        let port = leader.unwrap_or_else(|| self.client.server_info().server_name);
+        let context = connect(&port).await?;
+        let stream = connect(&port).await?.get_stream(name).await?;
+        Ok(Arc::new(Queue { context, stream, name: name.into(), policy }))
     }
 
     async fn stop(mut self: Box<Self>) -> anyhow::Result<()> {
@@ -90,54 +94,59 @@ impl system::System for Server {
     }
 }
 
+async fn connect(port: &str) -> anyhow::Result<jetstream::Context> {
+    let mut context = jetstream::new(async_nats::connect(format!("127.0.0.1:{port}")).await?);
+    context.set_timeout(REQUEST_TIMEOUT);
+    Ok(context)
+}
+
 struct Queue {
     context: jetstream::Context,
+    /// On the worker's connection.
     stream: Stream,
     name: String,
+    policy: Policy,
+}
+
+impl Queue {
+    async fn run_worker(&self, slots: u16, tally: &Tally) -> anyhow::Result<()> {
+        let durable_name = Some("workers".to_owned());
+        let mut config = pull::Config { durable_name, ..pull::Config::default() };
+        match self.policy {
+            Policy::Plain => {}
+            Policy::OneAttempt => config.max_deliver = 1,
+            Policy::Ordered => config.max_ack_pending = 1,
+        }
+        let consumer = self.stream.create_consumer(config).await?;
+        let mut jobs = consumer.stream().max_messages_per_batch(slots.into()).messages().await?;
+        while let Some(job) = jobs.next().await {
+            let job = job?;
+            tally.record(number_of(&job.payload)?);
+            job.ack().await.map_err(anyhow::Error::from_boxed)?;
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
 impl system::Queue for Queue {
-    async fn push(&self, number: u64) -> anyhow::Result<()> {
-        self.context.publish(self.name.clone(), to_bytes(number).into()).await?.await?;
+    async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
+        self.context.publish(self.name.clone(), to_bytes(number, size).into()).await?.await?;
         Ok(())
     }
 
+    /// A work queue removes a message once its acknowledgement is committed.
     async fn len(&self) -> anyhow::Result<u64> {
         Ok(self.stream.get_info().await?.state.messages)
     }
-}
 
-pub(crate) struct Worker {
-    client: Client,
-    incoming: ReadyChunks<pull::Stream>,
-}
-
-impl Worker {
-    pub(crate) async fn open(at: &str, queue: &str) -> anyhow::Result<Self> {
-        let client = server::connect(|| async_nats::connect(at)).await?;
-        let stream = jetstream::new(client.clone()).get_stream(queue).await?;
-        let durable_name = Some("workers".to_owned());
-        let max_ack_pending = WORKER_PREFETCH.into();
-        let config = pull::Config { durable_name, max_ack_pending, ..pull::Config::default() };
-        let jobs = stream.create_consumer(config).await?.messages().await?;
-        Ok(Self { client, incoming: jobs.ready_chunks(WORKER_PREFETCH.into()) })
-    }
-}
-
-#[async_trait]
-impl system::Worker for Worker {
-    async fn work(&mut self) -> anyhow::Result<Vec<u64>> {
-        let mut numbers = Vec::new();
-        for job in self.incoming.next().await.context("the server has gone")? {
-            let job = job?;
-            job.ack().await.map_err(anyhow::Error::from_boxed)?;
-            numbers.push(number_of(&job.payload)?);
-        }
-        Ok(numbers)
+    async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()> {
+        system::run_until_empty(self.run_worker(slots, &tally), self, &tally).await
     }
 
-    async fn end(self: Box<Self>) -> anyhow::Result<()> {
-        Ok(self.client.flush().await?)
+    async fn clear(&self) -> anyhow::Result<()> {
+        let status = self.context.delete_stream(&self.name).await?;
+        anyhow::ensure!(status.success, "the stream was not deleted");
+        Ok(())
     }
 }

@@ -2,19 +2,21 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use async_trait::async_trait;
-use futures::{StreamExt, stream::ReadyChunks};
+use futures::StreamExt;
 use lapin::{
-    BasicProperties, Channel, Connection, ConnectionProperties, Consumer,
+    BasicProperties, Channel, Connection, ConnectionProperties,
     options::{
         BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
-        ConfirmSelectOptions, QueueDeclareOptions,
+        ConfirmSelectOptions, QueueDeclareOptions, QueueDeleteOptions,
     },
     types::{AMQPValue, FieldTable},
 };
 
 use crate::{
+    job::{SMALL, number_of, to_bytes},
     server::{self, rabbitmq::RabbitMqServer},
-    system::{self, WORKER_PREFETCH, number_of, to_bytes},
+    system::{self, Policy},
+    tally::Tally,
 };
 
 /// The delivery mode of messages that are stored.
@@ -22,8 +24,8 @@ const PERSISTENT: u8 = 2;
 
 pub(crate) struct Broker {
     server: RabbitMqServer,
-    at: String,
-    connection: Connection,
+    pushing: Connection,
+    working: Connection,
     /// The type of its queues.
     kind: &'static str,
 }
@@ -32,12 +34,13 @@ impl Broker {
     /// Starts so many servers as one cluster. The clients use the first, which also leads their queues.
     pub(crate) async fn start(kind: &'static str, members: usize) -> anyhow::Result<Self> {
         let (mut server, at) = RabbitMqServer::start()?;
-        let connection = connect(&at).await?;
+        let pushing = connect(&at).await?;
+        let working = connect(&at).await?;
         for _ in 1..members {
             // A server takes connections once it has joined.
             connect(&server.add_node()?).await?.close(200, "joined".into()).await?;
         }
-        Ok(Self { server, at, connection, kind })
+        Ok(Self { server, pushing, working, kind })
     }
 }
 
@@ -45,20 +48,25 @@ async fn connect(at: &str) -> lapin::Result<Connection> {
     server::connect(|| Connection::connect(at, ConnectionProperties::default())).await
 }
 
+async fn confirming_channel(connection: &Connection) -> lapin::Result<Channel> {
+    let channel = connection.create_channel().await?;
+    channel.confirm_select(ConfirmSelectOptions::default()).await?;
+    Ok(channel)
+}
+
 #[async_trait]
 impl system::System for Broker {
-    fn address(&self) -> String {
-        self.at.clone()
-    }
-
-    async fn queue(&self, name: &str) -> anyhow::Result<Arc<dyn system::Queue>> {
-        let channel = self.connection.create_channel().await?;
+    async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
+        let pushing = confirming_channel(&self.pushing).await?;
+        let working = confirming_channel(&self.working).await?;
         let options = QueueDeclareOptions { durable: true, ..Default::default() };
         let mut arguments = FieldTable::default();
         arguments.insert("x-queue-type".into(), AMQPValue::LongString(self.kind.into()));
-        channel.queue_declare(name.into(), options, arguments).await?;
-        channel.confirm_select(ConfirmSelectOptions::default()).await?;
-        Ok(Arc::new(Queue { channel, name: name.into() }))
+        if policy == Policy::OneAttempt {
+            arguments.insert("x-delivery-limit".into(), AMQPValue::LongInt(0));
+        }
+        pushing.queue_declare(name.into(), options, arguments).await?;
+        Ok(Arc::new(Queue { pushing, working, name: name.into(), policy }))
     }
 
     async fn stop(self: Box<Self>) -> anyhow::Result<()> {
@@ -67,59 +75,61 @@ impl system::System for Broker {
 }
 
 struct Queue {
-    channel: Channel,
+    pushing: Channel,
+    working: Channel,
     name: String,
+    policy: Policy,
+}
+
+impl Queue {
+    async fn publish(&self, channel: &Channel, job: &[u8]) -> anyhow::Result<()> {
+        let options = BasicPublishOptions::default();
+        let how = BasicProperties::default().with_delivery_mode(PERSISTENT);
+        let name = self.name.as_str().into();
+        let confirm = channel.basic_publish("".into(), name, options, job, how).await?.await?;
+        anyhow::ensure!(confirm.is_ack(), "the server did not store a message");
+        Ok(())
+    }
 }
 
 #[async_trait]
 impl system::Queue for Queue {
-    async fn push(&self, number: u64) -> anyhow::Result<()> {
-        let (options, job) = (BasicPublishOptions::default(), to_bytes(number));
-        let how = BasicProperties::default().with_delivery_mode(PERSISTENT);
-        let name = self.name.as_str().into();
-        let confirm =
-            self.channel.basic_publish("".into(), name, options, &job, how).await?.await?;
-        anyhow::ensure!(confirm.is_ack(), "the server did not store a message");
-        Ok(())
+    async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
+        self.publish(&self.pushing, &to_bytes(number, size)).await
     }
 
     /// Without the jobs that workers have in hand.
     async fn len(&self) -> anyhow::Result<u64> {
         let options = QueueDeclareOptions { passive: true, ..Default::default() };
         let name = self.name.as_str().into();
-        let queue = self.channel.queue_declare(name, options, FieldTable::default()).await?;
+        let queue = self.pushing.queue_declare(name, options, FieldTable::default()).await?;
         Ok(queue.message_count().into())
     }
-}
 
-pub(crate) struct Worker {
-    connection: Connection,
-    incoming: ReadyChunks<Consumer>,
-}
-
-impl Worker {
-    pub(crate) async fn open(at: &str, queue: &str) -> anyhow::Result<Self> {
-        let connection = connect(at).await?;
-        let channel = connection.create_channel().await?;
-        channel.basic_qos(WORKER_PREFETCH, BasicQosOptions::default()).await?;
+    async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()> {
+        let prefetch = if self.policy == Policy::Ordered { 1 } else { slots };
+        self.working.basic_qos(prefetch, BasicQosOptions::default()).await?;
+        let name = self.name.as_str().into();
         let options = BasicConsumeOptions::default();
-        let jobs = channel.basic_consume(queue.into(), "".into(), options, FieldTable::default());
-        Ok(Self { connection, incoming: jobs.await?.ready_chunks(WORKER_PREFETCH.into()) })
-    }
-}
-
-#[async_trait]
-impl system::Worker for Worker {
-    async fn work(&mut self) -> anyhow::Result<Vec<u64>> {
-        let jobs = self.incoming.next().await.context("the server has gone")?;
-        let jobs = jobs.into_iter().collect::<Result<Vec<_>, _>>()?;
-        if let Some(last) = jobs.last() {
-            last.acker.ack(BasicAckOptions { multiple: true }).await?;
+        let consumer = self.working.basic_consume(name, "".into(), options, FieldTable::default());
+        let mut incoming = consumer.await?.ready_chunks(prefetch.into());
+        while !tally.is_complete() {
+            let jobs = incoming.next().await.context("the server has gone")?;
+            let jobs = jobs.into_iter().collect::<Result<Vec<_>, _>>()?;
+            for job in &jobs {
+                tally.record(number_of(&job.data)?);
+            }
+            if let Some(last) = jobs.last() {
+                last.acker.ack(BasicAckOptions { multiple: true }).await?;
+            }
         }
-        jobs.iter().map(|job| number_of(&job.data)).collect()
+        // AMQP confirms no acknowledgement. It confirms this message, which follows them in the queue's log.
+        self.publish(&self.working, &[0; SMALL]).await
     }
 
-    async fn end(self: Box<Self>) -> anyhow::Result<()> {
-        Ok(self.connection.close(200, "done".into()).await?)
+    async fn clear(&self) -> anyhow::Result<()> {
+        self.pushing.queue_delete(self.name.as_str().into(), QueueDeleteOptions::default()).await?;
+        self.working.close(200, "done".into()).await?;
+        Ok(self.pushing.close(200, "done".into()).await?)
     }
 }

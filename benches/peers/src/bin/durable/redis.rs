@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use anyhow::Context;
 use async_trait::async_trait;
 use redis::{
     AsyncConnectionConfig, Client, aio::MultiplexedConnection, cmd, pipe, streams::StreamReadReply,
@@ -8,8 +9,10 @@ use tempfile::TempDir;
 use tokio::process::Child;
 
 use crate::{
+    job::{number_of, to_bytes},
     server,
-    system::{self, WORKER_PREFETCH, number_of, to_bytes},
+    system::{self, Policy},
+    tally::Tally,
 };
 
 pub(crate) const SERVER: &str = "redis-server";
@@ -50,16 +53,12 @@ async fn connect(at: &str) -> anyhow::Result<MultiplexedConnection> {
 
 #[async_trait]
 impl system::System for Server {
-    fn address(&self) -> String {
-        self.at.clone()
-    }
-
-    async fn queue(&self, name: &str) -> anyhow::Result<Arc<dyn system::Queue>> {
+    async fn queue(&self, name: &str, _: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
         let mut connection = self.connection.clone();
         let mut create = cmd("XGROUP");
         create.arg("CREATE").arg(name).arg(GROUP).arg(0).arg("MKSTREAM");
         create.exec_async(&mut connection).await?;
-        Ok(Arc::new(Queue { connection, name: name.into() }))
+        Ok(Arc::new(Queue { at: self.at.clone(), connection, name: name.into() }))
     }
 
     async fn stop(mut self: Box<Self>) -> anyhow::Result<()> {
@@ -68,58 +67,45 @@ impl system::System for Server {
 }
 
 struct Queue {
+    at: String,
     connection: MultiplexedConnection,
     name: String,
 }
 
 #[async_trait]
 impl system::Queue for Queue {
-    async fn push(&self, number: u64) -> anyhow::Result<()> {
+    async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
         let mut add = cmd("XADD");
-        add.arg(&self.name).arg("*").arg(JOB).arg(to_bytes(number));
+        add.arg(&self.name).arg("*").arg(JOB).arg(to_bytes(number, size));
         Ok(add.exec_async(&mut self.connection.clone()).await?)
     }
 
     async fn len(&self) -> anyhow::Result<u64> {
         Ok(cmd("XLEN").arg(&self.name).query_async(&mut self.connection.clone()).await?)
     }
-}
 
-pub(crate) struct Worker {
-    connection: MultiplexedConnection,
-    queue: String,
-}
-
-impl Worker {
-    pub(crate) async fn open(at: &str, queue: &str) -> anyhow::Result<Self> {
-        Ok(Self { connection: connect(at).await?, queue: queue.into() })
-    }
-}
-
-#[async_trait]
-impl system::Worker for Worker {
-    async fn work(&mut self) -> anyhow::Result<Vec<u64>> {
+    async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()> {
+        let mut connection = connect(&self.at).await?;
         let mut read = cmd("XREADGROUP");
-        read.arg("GROUP")
-            .arg(GROUP)
-            .arg("worker")
-            .arg("COUNT")
-            .arg(WORKER_PREFETCH)
-            .arg("BLOCK")
-            .arg(0);
-        read.arg("STREAMS").arg(&self.queue).arg(">");
-        let reply: StreamReadReply = read.query_async(&mut self.connection).await?;
-        let entries: Vec<_> = reply.keys.into_iter().flat_map(|stream| stream.ids).collect();
-        let ids: Vec<&str> = entries.iter().map(|entry| entry.id.as_str()).collect();
-        let mut done = pipe();
-        done.cmd("XACK").arg(&self.queue).arg(GROUP).arg(&ids);
-        done.cmd("XDEL").arg(&self.queue).arg(&ids);
-        done.exec_async(&mut self.connection).await?;
-        let jobs = entries.iter().map(|entry| entry.get::<Vec<u8>>(JOB).unwrap_or_default());
-        jobs.map(|job| number_of(&job)).collect()
+        read.arg("GROUP").arg(GROUP).arg("worker").arg("COUNT").arg(slots).arg("BLOCK").arg(0);
+        read.arg("STREAMS").arg(&self.name).arg(">");
+        while !tally.is_complete() {
+            let reply: StreamReadReply = read.query_async(&mut connection).await?;
+            let mut ids = Vec::new();
+            for entry in reply.keys.into_iter().flat_map(|stream| stream.ids) {
+                let job: Vec<u8> = entry.get(JOB).context("an entry has no job")?;
+                tally.record(number_of(&job)?);
+                ids.push(entry.id);
+            }
+            let mut done = pipe();
+            done.cmd("XACK").arg(&self.name).arg(GROUP).arg(&ids);
+            done.cmd("XDEL").arg(&self.name).arg(&ids);
+            done.exec_async(&mut connection).await?;
+        }
+        Ok(())
     }
 
-    async fn end(self: Box<Self>) -> anyhow::Result<()> {
-        Ok(())
+    async fn clear(&self) -> anyhow::Result<()> {
+        Ok(cmd("DEL").arg(&self.name).exec_async(&mut self.connection.clone()).await?)
     }
 }

@@ -1,25 +1,34 @@
 //! Medians and quartiles.
 
-use std::fmt;
+use std::{fmt, time::Duration};
+
+use serde::Serialize;
 
 /// All figures of a run.
-#[derive(Default)]
+#[derive(Default, Serialize)]
 pub(crate) struct Report(Vec<Series>);
 
 /// What was measured of one system, repetition by repetition.
+#[derive(Serialize)]
 struct Series {
-    what: &'static str,
+    what: String,
+    unit: &'static str,
     system: String,
-    rates: Vec<f64>,
+    values: Vec<f64>,
 }
 
 impl Report {
-    pub(crate) fn add(&mut self, what: &'static str, system: &str, rate: f64) {
+    pub(crate) fn add(&mut self, what: &str, unit: &'static str, system: &str, value: f64) {
         let Self(all) = self;
         let known = all.iter_mut().find(|series| series.what == what && series.system == system);
         match known {
-            Some(series) => series.rates.push(rate),
-            None => all.push(Series { what, system: system.into(), rates: vec![rate] }),
+            Some(series) => series.values.push(value),
+            None => all.push(Series {
+                what: what.into(),
+                unit,
+                system: system.into(),
+                values: vec![value],
+            }),
         }
     }
 }
@@ -27,22 +36,31 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(all) = self;
-        writeln!(
-            f,
-            "| what | system | a second | the first system / this one |\n|---|---|---|---|"
-        )?;
-        for Series { what, system, rates } in all {
+        writeln!(f, "| what | system | figure | the first system / this one |\n|---|---|---|---|")?;
+        for Series { what, unit, system, values } in all {
             let first =
-                all.iter().find(|first| first.what == *what).map_or(rates, |all| &all.rates);
-            let ratios = first.iter().zip(rates).map(|(first, rate)| first / rate).collect();
-            let (rates, ratios) = (quartiles(rates.clone()), quartiles(ratios));
-            let [low, median, high] = rates.map(|rate| format!("{rate:.0}"));
-            write!(f, "| {what} | {system} | {median} [{low}-{high}] ")?;
-            let [low, median, high] = ratios.map(|ratio| format!("{ratio:.2}"));
-            writeln!(f, "| {median} [{low}-{high}] |")?;
+                all.iter().find(|first| first.what == *what).map_or(values, |first| &first.values);
+            let ratios = first.iter().zip(values).map(|(first, value)| first / value).collect();
+            writeln!(
+                f,
+                "| {what} | {system} | {} {unit} | {} |",
+                spread(values.clone()),
+                spread(ratios)
+            )?;
         }
         Ok(())
     }
+}
+
+pub(crate) fn median_millis(times: &[Duration]) -> f64 {
+    let [_, median, _] = quartiles(times.iter().map(Duration::as_secs_f64).collect());
+    median * 1e3
+}
+
+fn spread(figures: Vec<f64>) -> String {
+    let [low, median, high] = quartiles(figures);
+    let digits = if median < 100.0 { 2 } else { 0 };
+    format!("{median:.digits$} [{low:.digits$}-{high:.digits$}]")
 }
 
 /// The lower quartile, the median and the upper one.

@@ -1,50 +1,92 @@
 //! What all systems have in common.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use clap::ValueEnum;
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::sleep;
 
 use crate::{
-    dchan,
+    apalis, dchan,
     founders::Founders,
-    http, nats, rabbitmq, redis,
+    http,
+    job::SMALL,
+    nats, postgres, rabbitmq, redis,
     server::{is_on_path, rabbitmq::RabbitMqServer},
+    tally::Tally,
+    workload::Workload,
 };
 
-/// The bytes of a job.
-pub(crate) const SIZE: usize = 100;
-/// How many jobs a worker has in hand at most.
-pub(crate) const WORKER_PREFETCH: u16 = 1000;
+/// How many pushes are unconfirmed at most, where a system has no call for many jobs.
+const PIPELINE: usize = 4096;
 
 /// A server that runs, or a node with a disk.
 #[async_trait]
 pub(crate) trait System: Send + Sync {
-    /// Where workers reach it.
-    fn address(&self) -> String;
-
-    /// Makes a queue.
-    async fn queue(&self, name: &str) -> anyhow::Result<Arc<dyn Queue>>;
+    /// Makes a queue. The previous one has been cleared, and the policy is that of a workload which the system
+    /// [has](Name::has).
+    async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn Queue>>;
 
     async fn stop(self: Box<Self>) -> anyhow::Result<()>;
+}
+
+/// How the jobs of a backlog are run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Policy {
+    Plain,
+    /// No job is tried again.
+    OneAttempt,
+    /// A job begins once the previous one is done.
+    Ordered,
 }
 
 #[async_trait]
 pub(crate) trait Queue: Send + Sync {
     /// Returns once the job is stored.
-    async fn push(&self, number: u64) -> anyhow::Result<()>;
+    async fn push(&self, number: u64, size: usize) -> anyhow::Result<()>;
+
+    /// Stores small jobs with the numbers from 0 on, as fast as the system can.
+    async fn push_all(&self, jobs: u64) -> anyhow::Result<()> {
+        let pushes = stream::iter(0..jobs).map(|number| self.push(number, SMALL));
+        pushes.buffer_unordered(PIPELINE).try_collect().await
+    }
 
     /// How many jobs are not done.
     async fn len(&self) -> anyhow::Result<u64>;
+
+    /// Runs a worker until the tally is complete and the last outcome is committed.
+    async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()>;
+
+    /// Runs jobs in turn, and returns how long after each one's end its pusher was told.
+    async fn outcome_delays(&self, _jobs: u64) -> anyhow::Result<Vec<Duration>> {
+        anyhow::bail!("the system does not tell of outcomes")
+    }
+
+    /// Removes the jobs, so that they do not burden later runs. The queue is not used again.
+    async fn clear(&self) -> anyhow::Result<()>;
 }
 
-#[async_trait]
-pub(crate) trait Worker: Send {
-    /// Waits for jobs, says that they are done, and returns their numbers.
-    async fn work(&mut self) -> anyhow::Result<Vec<u64>>;
-
-    /// Returns once the system knows which jobs are done.
-    async fn end(self: Box<Self>) -> anyhow::Result<()>;
+/// Runs an endless worker until it has had all jobs and the queue has none left.
+pub(crate) async fn run_until_empty(
+    worker: impl Future<Output = anyhow::Result<()>>,
+    queue: &dyn Queue,
+    tally: &Tally,
+) -> anyhow::Result<()> {
+    let emptied = async {
+        tally.completed().await?;
+        while queue.len().await? > 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        result = emptied => result,
+        result = worker => {
+            result?;
+            anyhow::bail!("the worker has ended early")
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -73,12 +115,34 @@ pub(crate) enum Name {
     /// A work queue stream with three replicas, `sync_interval: always`
     #[value(name = "nats-3")]
     Nats3,
+    /// apalis on one PostgreSQL server
+    Apalis,
 }
 
 impl Name {
-    /// The systems with one disk.
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Dchan, Self::Rabbitmq, Self::RabbitmqQuorum, Self::Nats, Self::Redis];
+    pub(crate) const DEFAULT: [Self; 4] =
+        [Self::Dchan3, Self::Rabbitmq3, Self::Nats3, Self::Apalis];
+
+    /// Whether it has a counterpart of a workload.
+    pub(crate) fn has(self, workload: Workload) -> bool {
+        match self {
+            Self::Dchan1 | Self::Dchan3 => true,
+            _ if workload == Workload::Outcome => false,
+            Self::RabbitmqQuorum | Self::Rabbitmq3 | Self::Nats | Self::Nats3 => true,
+            Self::Rabbitmq => workload.policy() != Policy::OneAttempt,
+            Self::Apalis => workload.policy() != Policy::Ordered,
+            Self::Dchan | Self::Redis => workload.policy() == Policy::Plain,
+            // Each push needs a connection of its own.
+            Self::DchanHttp => matches!(
+                workload,
+                Workload::Push1
+                    | Workload::Begin
+                    | Workload::Through
+                    | Workload::Push64
+                    | Workload::PushLarge
+            ),
+        }
+    }
 
     /// Why it cannot run here, if it cannot.
     pub(crate) fn lacks(self) -> Option<String> {
@@ -89,6 +153,7 @@ impl Name {
             Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => RabbitMqServer::lacks(),
             Self::Nats | Self::Nats3 => missing(nats::SERVER),
             Self::Redis => missing(redis::SERVER),
+            Self::Apalis => missing(postgres::SERVER).or_else(|| missing(postgres::INIT)),
         }
     }
 
@@ -104,20 +169,7 @@ impl Name {
             Self::DchanHttp => Box::new(Founders::one(Some(http::TOKEN)).await?),
             Self::Dchan3 => Box::new(Founders::three().await?),
             Self::Redis => Box::new(redis::Server::start().await?),
-        })
-    }
-
-    /// Opens a worker of a queue.
-    pub(crate) async fn worker(self, at: &str, queue: &str) -> anyhow::Result<Box<dyn Worker>> {
-        Ok(match self {
-            Self::Dchan | Self::Dchan1 | Self::DchanHttp | Self::Dchan3 => {
-                Box::new(dchan::Worker::open(at, queue).await?)
-            }
-            Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => {
-                Box::new(rabbitmq::Worker::open(at, queue).await?)
-            }
-            Self::Nats | Self::Nats3 => Box::new(nats::Worker::open(at, queue).await?),
-            Self::Redis => Box::new(redis::Worker::open(at, queue).await?),
+            Self::Apalis => Box::new(apalis::Database::start().await?),
         })
     }
 }
@@ -127,16 +179,4 @@ impl fmt::Display for Name {
         let value = self.to_possible_value().ok_or(fmt::Error)?;
         f.write_str(value.get_name())
     }
-}
-
-/// The job with this number, for systems that take bytes.
-pub(crate) fn to_bytes(number: u64) -> Vec<u8> {
-    let mut job = number.to_le_bytes().to_vec();
-    job.resize(SIZE, b'x');
-    job
-}
-
-pub(crate) fn number_of(job: &[u8]) -> anyhow::Result<u64> {
-    anyhow::ensure!(job.len() == SIZE, "a job has {} bytes, not {SIZE}", job.len());
-    Ok(u64::from_le_bytes(job[..8].try_into()?))
 }

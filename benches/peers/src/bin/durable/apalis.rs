@@ -1,0 +1,136 @@
+//! apalis, with its jobs in one PostgreSQL server.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use apalis::prelude::{
+    BackendExt, BoxDynError, Data, TaskBuilder, TaskSink, WorkerBuilder, WorkerBuilderExt,
+};
+use apalis_postgres::{Config, PostgresStorage};
+use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt, stream};
+use sqlx::{PgPool, postgres::PgPoolOptions};
+
+use crate::{
+    job::{Mail, SMALL},
+    postgres::Postgres,
+    server,
+    system::{self, Policy},
+    tally::Tally,
+};
+
+/// More would not help: each push sends a `NOTIFY`, and such transactions commit one at a time.
+const PUSHING_CONNECTIONS: u32 = 8;
+const WORKING_CONNECTIONS: u32 = 4;
+/// The jobs in one `INSERT` of a bulk push.
+const BATCH: u64 = 1000;
+const BATCHES_AT_ONCE: usize = 4;
+/// `NOTIFY` wakes the worker. It also polls, as it can miss a notification while it fetches.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) struct Database {
+    server: Postgres,
+    pushing: PgPool,
+    working: PgPool,
+}
+
+impl Database {
+    pub(crate) async fn start() -> anyhow::Result<Self> {
+        let server = Postgres::start().await?;
+        let pushing = connect(&server.url(), PUSHING_CONNECTIONS).await?;
+        PostgresStorage::setup(&pushing).await?;
+        let working = connect(&server.url(), WORKING_CONNECTIONS).await?;
+        Ok(Self { server, pushing, working })
+    }
+}
+
+async fn connect(url: &str, connections: u32) -> sqlx::Result<PgPool> {
+    let options = PgPoolOptions::new().min_connections(connections).max_connections(connections);
+    // The test would add a round trip to each push.
+    let options = options.test_before_acquire(false);
+    server::connect(|| options.clone().connect(url)).await
+}
+
+#[async_trait]
+impl system::System for Database {
+    async fn queue(&self, name: &str, policy: Policy) -> anyhow::Result<Arc<dyn system::Queue>> {
+        let pushing = self.pushing.clone();
+        let working = self.working.clone();
+        Ok(Arc::new(Queue { worker_name: name.into(), policy, pushing, working }))
+    }
+
+    async fn stop(self: Box<Self>) -> anyhow::Result<()> {
+        self.server.stop().await
+    }
+}
+
+/// Each queue has the table to itself, under the same name, so that the planner's statistics stay valid.
+struct Queue {
+    worker_name: String,
+    policy: Policy,
+    pushing: PgPool,
+    working: PgPool,
+}
+
+impl Queue {
+    fn storage(&self) -> PostgresStorage<Mail> {
+        PostgresStorage::new(&self.pushing).with_config(Config::default())
+    }
+
+    async fn push_batch(&self, numbers: Range<u64>) -> anyhow::Result<()> {
+        let mut tasks = Vec::new();
+        for number in numbers {
+            let mut task = TaskBuilder::new(Mail::new(number, SMALL));
+            if self.policy == Policy::OneAttempt {
+                task = task.max_attempts(1);
+            }
+            tasks.push(task.build());
+        }
+        Ok(self.storage().push_all(stream::iter(tasks)).await?)
+    }
+}
+
+#[async_trait]
+impl system::Queue for Queue {
+    async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
+        Ok(self.storage().push(Mail::new(number, size)).await?)
+    }
+
+    async fn push_all(&self, jobs: u64) -> anyhow::Result<()> {
+        let firsts = stream::iter((0..jobs).step_by(BATCH as usize));
+        let batches = firsts.map(|first| self.push_batch(first..jobs.min(first + BATCH)));
+        batches.buffer_unordered(BATCHES_AT_ONCE).try_collect().await
+    }
+
+    async fn len(&self) -> anyhow::Result<u64> {
+        let query = sqlx::query_scalar("SELECT count(*) FROM apalis.jobs WHERE status <> 'Done'");
+        let count: i64 = query.fetch_one(&self.pushing).await?;
+        Ok(count.try_into()?)
+    }
+
+    async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()> {
+        // Autovacuum would have analysed a backlog that had grown more slowly.
+        if self.len().await? > 1 {
+            sqlx::query("ANALYZE apalis.jobs").execute(&self.working).await?;
+        }
+        let backend = PostgresStorage::<Mail>::new(&self.working)
+            .with_config(Config::default().batch_size(slots.into()))
+            .with_pubsub()
+            .poll_with_interval(POLL_INTERVAL);
+        let worker = WorkerBuilder::new(self.worker_name.as_str())
+            .backend(backend)
+            .concurrency(slots.into())
+            .data(tally.clone())
+            .build(handle);
+        system::run_until_empty(async { Ok(worker.run().await?) }, self, &tally).await
+    }
+
+    async fn clear(&self) -> anyhow::Result<()> {
+        sqlx::query("TRUNCATE apalis.jobs").execute(&self.pushing).await?;
+        Ok(())
+    }
+}
+
+async fn handle(mail: Mail, tally: Data<Tally>) -> Result<(), BoxDynError> {
+    tally.record(mail.number);
+    Ok(())
+}

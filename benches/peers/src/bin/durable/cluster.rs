@@ -1,0 +1,81 @@
+//! Three founders in processes of their own.
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+use dchan::Node;
+use tempfile::TempDir;
+use tokio::process::Child;
+
+use crate::server;
+
+/// What `dchan node` sets for itself, and the manual recommends for other founders.
+const MALLOC_SETTINGS: [(&str, &str); 2] =
+    [("MALLOC_MMAP_THRESHOLD_", "131072"), ("MALLOC_TOP_PAD_", "16777216")];
+
+pub(crate) struct Cluster {
+    addresses: [String; 3],
+    processes: Vec<Child>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    pub(crate) fn start() -> anyhow::Result<Self> {
+        let addresses = server::free_ports()?.map(|port| format!("127.0.0.1:{port}"));
+        let mut cluster = Self { addresses, processes: Vec::new(), dir: tempfile::tempdir()? };
+        cluster.spawn()?;
+        Ok(cluster)
+    }
+
+    /// Starts the processes, with the data that they have.
+    pub(crate) fn spawn(&mut self) -> anyhow::Result<()> {
+        for (number, listen) in self.addresses.iter().enumerate() {
+            let mut command = server::command(std::env::current_exe()?);
+            command.args(["found", listen]).arg(self.dir.path().join(number.to_string()));
+            self.processes.push(command.args(&self.addresses).envs(MALLOC_SETTINGS).spawn()?);
+        }
+        Ok(())
+    }
+
+    /// Starts a node without a disk in this process.
+    pub(crate) async fn join(&self) -> anyhow::Result<Node> {
+        Ok(Node::builder("127.0.0.1:0").founders(&self.addresses).join().start().await?)
+    }
+
+    /// The resident memory of each founder.
+    pub(crate) fn megabytes(&self) -> anyhow::Result<Vec<f64>> {
+        self.processes.iter().map(resident_megabytes).collect()
+    }
+
+    pub(crate) async fn kill(&mut self) -> anyhow::Result<()> {
+        for mut process in self.processes.drain(..) {
+            process.kill().await?;
+        }
+        Ok(())
+    }
+}
+
+fn resident_megabytes(process: &Child) -> anyhow::Result<f64> {
+    let id = process.id().context("a founder has ended")?;
+    let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
+    let field = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+    let kib: f64 = field.context("a founder has ended")?.trim().parse()?;
+    Ok(kib * 1024.0 / 1e6)
+}
+
+/// What the process of a founder was started for.
+#[derive(clap::Args)]
+pub(crate) struct Found {
+    listen: String,
+    dir: PathBuf,
+    founders: Vec<String>,
+}
+
+impl Found {
+    /// Runs a founder until the process is killed.
+    pub(crate) async fn run(self) -> anyhow::Result<()> {
+        let builder = Node::builder(self.listen).founders(self.founders);
+        let _node = builder.data_dir(self.dir).start().await?;
+        std::future::pending().await
+    }
+}

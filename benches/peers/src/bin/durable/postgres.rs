@@ -1,0 +1,65 @@
+//! A PostgreSQL server for one run. Each commit waits for its `fdatasync`, as it does by default.
+
+use std::{os::unix::fs::chown, path::Path, process::Stdio};
+
+use anyhow::Context;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::{Pid, Uid, User},
+};
+use tempfile::TempDir;
+use tokio::process::{Child, Command};
+
+use crate::server;
+
+pub(crate) const SERVER: &str = "postgres";
+pub(crate) const INIT: &str = "initdb";
+
+pub(crate) struct Postgres {
+    process: Child,
+    port: u16,
+    _dir: TempDir,
+}
+
+impl Postgres {
+    /// It may not listen yet when this returns.
+    pub(crate) async fn start() -> anyhow::Result<Self> {
+        let dir = tempfile::tempdir()?;
+        let mut init = command(INIT, dir.path())?;
+        init.args(["--username=bench", "--auth=trust", "--no-locale", "--encoding=UTF8"]);
+        let status = init.arg("--no-sync").stderr(Stdio::inherit()).status().await?;
+        anyhow::ensure!(status.success(), "{INIT} has ended with {status}");
+
+        let port = server::free_port()?;
+        let mut server = command(SERVER, dir.path())?;
+        server.args(["-h", "127.0.0.1", "-p", &port.to_string()]);
+        server.args(["--unix_socket_directories=", "--shared_buffers=512MB"]);
+        // Otherwise it would write checkpoints while others are measured.
+        server.args(["--checkpoint_timeout=1h", "--max_wal_size=8GB"]);
+        Ok(Self { process: server.spawn()?, port, _dir: dir })
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("postgres://bench@127.0.0.1:{}/postgres?sslmode=disable", self.port)
+    }
+
+    /// Asks for an immediate shutdown. A kill would leave its shared memory behind.
+    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+        let id = self.process.id().context("PostgreSQL has ended")?;
+        kill(Pid::from_raw(id.try_into()?), Signal::SIGQUIT)?;
+        self.process.wait().await?;
+        Ok(())
+    }
+}
+
+/// PostgreSQL does not run as root, so root hands the directory and the process to `nobody`.
+fn command(program: &str, dir: &Path) -> anyhow::Result<Command> {
+    let mut command = server::command(program);
+    command.current_dir(dir).arg("-D").arg(dir);
+    if Uid::effective().is_root() {
+        let user = User::from_name("nobody")?.context("there is no user `nobody`")?;
+        chown(dir, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
+        command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
+    }
+    Ok(command)
+}

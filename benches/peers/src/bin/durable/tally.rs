@@ -1,0 +1,76 @@
+//! Which jobs have reached a handler. Handlers wake those who wait only at the counts that they wait for.
+
+use anyhow::Context;
+use tokio::{sync::watch, time::Instant};
+
+#[derive(Clone)]
+pub(crate) struct Tally {
+    jobs: u64,
+    state: watch::Sender<State>,
+}
+
+/// When handlers were called.
+#[derive(Clone, Copy)]
+pub(crate) struct Handled {
+    pub(crate) first: Instant,
+    pub(crate) latest: Instant,
+}
+
+#[derive(Default)]
+struct State {
+    is_seen: Vec<bool>,
+    count: u64,
+    awaited_count: u64,
+    handled: Option<Handled>,
+    /// A job that came twice, or was never pushed.
+    unexpected: Option<u64>,
+}
+
+impl Tally {
+    /// Expects so many jobs, with the numbers from 0 on.
+    pub(crate) fn new(jobs: u64) -> Self {
+        let state = State { is_seen: vec![false; jobs as usize], ..State::default() };
+        Self { jobs, state: watch::Sender::new(state) }
+    }
+
+    /// All that a handler does.
+    pub(crate) fn record(&self, number: u64) {
+        let now = Instant::now();
+        self.state.send_if_modified(|state| {
+            match state.is_seen.get_mut(number as usize) {
+                Some(is_seen) if !*is_seen => *is_seen = true,
+                _ => state.unexpected = Some(number),
+            }
+            state.count += 1;
+            state.handled.get_or_insert(Handled { first: now, latest: now }).latest = now;
+            state.count == state.awaited_count || state.count == self.jobs
+        });
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.state.borrow().count >= self.jobs
+    }
+
+    /// Waits for so many jobs. Only one task at a time may call it.
+    pub(crate) async fn reached(&self, count: u64) -> anyhow::Result<Handled> {
+        self.state.send_if_modified(|state| {
+            state.awaited_count = count;
+            false
+        });
+        self.wait(count).await
+    }
+
+    /// Waits for all jobs.
+    pub(crate) async fn completed(&self) -> anyhow::Result<Handled> {
+        self.wait(self.jobs).await
+    }
+
+    async fn wait(&self, count: u64) -> anyhow::Result<Handled> {
+        let mut changes = self.state.subscribe();
+        let state = changes.wait_for(|state| state.count >= count).await?;
+        if let Some(number) = state.unexpected {
+            anyhow::bail!("job {number} came twice, or was never pushed");
+        }
+        state.handled.context("no job was expected")
+    }
+}

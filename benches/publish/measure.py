@@ -1,0 +1,85 @@
+"""The parts of a run. Each returns the values of all repetitions, by figure and then by contender."""
+
+import json
+import sys
+from dataclasses import dataclass
+
+from programs import CHANNELS, DURABLE, SLOW_FSYNC, run
+
+FSYNC_DELAY_MS = 2
+
+
+@dataclass(frozen=True)
+class Effort:
+    reps: int
+    secs: float
+    waiting_jobs: int
+
+    def options(self):
+        return ["--json", "--reps", self.reps, "--secs", self.secs]
+
+
+FULL = Effort(reps=5, secs=0.5, waiting_jobs=1_000_000)
+QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000)
+
+
+def queues(effort):
+    return durable_figures(run(DURABLE, *effort.options()))
+
+
+def slow_queues(effort):
+    figures = durable_figures(run(SLOW_FSYNC, FSYNC_DELAY_MS * 1000, DURABLE, *effort.options()))
+    for system, millis in figures["push-1"].items():
+        if min(millis) < FSYNC_DELAY_MS:
+            sys.exit(f"{system} confirms a push after {min(millis):.2f} ms, so it does not wait for a delayed fsync")
+    return figures
+
+
+def backlog(effort):
+    return durable_figures(run(DURABLE, *effort.options(), "backlog", "--jobs", effort.waiting_jobs))
+
+
+def throughput(effort):
+    contenders = "grpc,bare,quic,quinn,tonic-item,tonic-batch,zmq,nats"
+    return channel_figures(effort, "throughput", contenders, "--sizes", "16,1024,65536")
+
+
+def round_trips(effort):
+    return channel_figures(effort, "ping", "grpc,bare,quic,quinn,tonic-item,zmq,nats")
+
+
+def calls(effort):
+    return channel_figures(effort, "calls", "grpc,tonic-unary,tarpc,nats")
+
+
+def nodes(effort):
+    return channel_figures(effort, "times,memory", "grpc,quic")
+
+
+def durable_figures(output):
+    figures = {}
+    for series in json.loads(output):
+        figures.setdefault(series["what"], {})[series["system"]] = series["values"]
+    return figures
+
+
+def channel_figures(effort, workloads, contenders, *options):
+    """The name of a figure is followed by its size and its case, if it has them: `p50_us 16 64`."""
+    output = run(CHANNELS, *effort.options(), "--workloads", workloads, "--contenders", contenders, *options)
+    figures = {}
+    for row in json.loads(output)["rows"]:
+        for name, figure in row["figures"].items():
+            key = " ".join(str(word) for word in [name, row["bytes"], row["case"]] if word)
+            figures.setdefault(key, {})[row["contender"]] = figure["values"]
+    return figures
+
+
+PARTS = {
+    "throughput": throughput,
+    "round-trips": round_trips,
+    "calls": calls,
+    "nodes": nodes,
+    "backlog": backlog,
+    "queues": queues,
+    "slow-queues": slow_queues,
+}

@@ -1,0 +1,31 @@
+"""Builds and runs the programs that measure."""
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PEERS = ROOT / "benches/peers"
+TARGET = PEERS / "target"
+DURABLE = TARGET / "release/durable"
+CHANNELS = TARGET / "release/dchan-peers"
+SLOW_FSYNC = TARGET / "slow_fsync"
+# Where the servers keep their data. /tmp is often in memory.
+DATA = os.environ.get("TMPDIR", "/var/tmp")
+
+
+def build():
+    features = ["--no-default-features", "--features", "broadcast,calls,durable"]
+    run("cargo", "build", "--release", "--locked", "--target-dir", TARGET, *features)
+    run("cc", "-O2", "-Wall", "-Wextra", "-o", SLOW_FSYNC, Path(__file__).with_name("slow_fsync.c"))
+
+
+def run(*command):
+    """Returns what the command prints."""
+    words = [str(word) for word in command]
+    done = subprocess.run(words, cwd=PEERS, env=os.environ | {"TMPDIR": DATA}, stdout=subprocess.PIPE, text=True)
+    if done.returncode != 0:
+        sys.exit(f"{shlex.join(words)} has ended with status {done.returncode}")
+    return done.stdout.strip()

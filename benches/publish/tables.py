@@ -1,0 +1,116 @@
+"""The results as Markdown."""
+
+import textwrap
+from statistics import median
+
+from figures import CHANNEL_PEERS, DCHAN, HEADLINES, NAMES, QUEUE_PEERS, SIZES, WORKLOADS, middle, ratio, spread
+
+IDLE_COSTS = {
+    "kib_per_link": "A link between two nodes, with its first channel",
+    "kib_per_namespace": "Each further channel",
+    "kib_per_lane": "Each further receiver of a channel",
+    "kib_per_call": "A pending call",
+}
+MEMBERSHIP_TIMES = {
+    "elected_ms": "From the start of three founders until all know their leader",
+    "failover_ms": "From killing the leader until a new receiver has been opened",
+    "first_message_ms": "From the start of a sender's process to its first message",
+}
+
+
+def headline(results):
+    rows = []
+    for name in HEADLINES:
+        title, unit = WORKLOADS[name]
+        rows.append([title, *(f"{middle(results[disk][name][DCHAN])} {unit}" for disk in ["queues", "slow-queues"])])
+    syncs = [median(results[disk]["fdatasync"]["machine"]) for disk in ["queues", "slow-queues"]]
+    return table(["Workload", *(f"With fsyncs of {millis:.2g} ms" for millis in syncs)], rows)
+
+
+def setup(facts):
+    versions = ", ".join(f"{name} {version}" for name, version in facts["versions"].items())
+    effort = facts["effort"]
+    lines = [
+        f"- Machine: {facts['machine']}",
+        f"- Commit: `{facts['commit']}`",
+        f"- Versions: {versions}",
+        f"- Repetitions: {effort['reps']}, of about {effort['secs']} s for each rate and latency",
+    ]
+    return "\n".join(textwrap.fill(line, 120, subsequent_indent="  ") for line in lines)
+
+
+def queues(figures):
+    floor = figures["floor"]["machine"]
+    rows = []
+    for name, (title, unit) in WORKLOADS.items():
+        values = figures[name]
+        peers = [compared(values[DCHAN], values[peer]) if peer in values else "" for peer in QUEUE_PEERS]
+        rows.append([f"{title}, {unit}", spread(values[DCHAN]), beside_floor(values[DCHAN], unit, floor), *peers])
+    sync = middle(figures["fdatasync"]["machine"])
+    round_trip = middle(figures["round-trip"]["machine"])
+    lead = f"The floor is {spread(floor)} ms: an `fdatasync` takes {sync} ms, and a round trip {round_trip} ms."
+    return lead + "\n\n" + table(["Workload", "dchan", "Beside the floor", *(NAMES[peer] for peer in QUEUE_PEERS)], rows)
+
+
+def beside_floor(values, unit, floor):
+    if unit == "ms":
+        return f"{ratio(values, floor)} floors"
+    if unit == "MB/s":
+        values = [megabytes * 1e6 / 16384 for megabytes in values]
+    return f"{ratio(values, [1000 / millis for millis in floor])} jobs"
+
+
+def backlog(figures, jobs):
+    titles = {
+        "memory-empty": "Resident memory of a founder without jobs, MB",
+        "memory-filled": f"With {jobs:,} waiting jobs, right after the pushes, MB",
+        "memory-restarted": "The same after a restart, MB",
+        "restart": "From the restart until a new node has pushed, s",
+    }
+    return table(["Measurement", "Result"], [[title, spread(figures[name][DCHAN])] for name, title in titles.items()])
+
+
+def throughput(figures):
+    rows = []
+    for size, title in SIZES.items():
+        rates = figures[f"messages_per_s {size}"]
+        fastest = max((peer for peer in CHANNEL_PEERS if peer in rates), key=lambda peer: median(rates[peer]))
+        for transport, name in [("grpc", "gRPC"), ("quic", "QUIC")]:
+            own = rates[transport]
+            quinn = compared(own, rates["quinn"]) if transport == "quic" else ""
+            peer = f"{NAMES[fastest]}: {compared(own, rates[fastest])}"
+            rows.append([f"{title} over {name}", spread(own), compared(own, rates["bare"]), quinn, peer])
+    return table(["Messages per second", "dchan", "Bare TCP", "quinn", "The fastest peer"], rows)
+
+
+def round_trips(figures):
+    rows = {"p50, µs": figures["p50_us 16"], "p99, µs": figures["p99_us 16"]}
+    grpc = beside_others("Round trip", rows, "grpc", ["bare", "tonic-item", "zmq", "nats"])
+    return grpc + "\n\n" + beside_others("Round trip", rows, "quic", ["quinn"])
+
+
+def calls(figures):
+    rows = {"One at a time, p50, µs": figures["p50_us 16 1"], "64 at once, calls/s": figures["messages_per_s 16 64"]}
+    return beside_others("Calls", rows, "grpc", ["tonic-unary", "tarpc", "nats"])
+
+
+def by_transport(unit, titles, figures):
+    rows = [[title, spread(figures[name]["grpc"]), spread(figures[name]["quic"])] for name, title in titles.items()]
+    return table(["Measurement", f"gRPC, {unit}", f"QUIC, {unit}"], rows)
+
+
+def beside_others(heading, values_by_title, own, others):
+    rows = []
+    for title, values in values_by_title.items():
+        rows.append([title, spread(values[own]), *(compared(values[own], values[other]) for other in others)])
+    return table([heading, *(NAMES[name] for name in [own, *others])], rows)
+
+
+def compared(own, other):
+    return f"{middle(other)}<br>× {ratio(own, other)}"
+
+
+def table(head, rows):
+    lines = [f"| {' | '.join(cells)} |" for cells in [head, *rows]]
+    lines.insert(1, "|---|" + "--:|" * (len(head) - 1))
+    return "\n".join(lines)
