@@ -22,9 +22,6 @@ use crate::group::{
 
 const NAME: &str = "checkpoint";
 
-/// The most bytes of a replaced checkpoint that are freed at once.
-const FREE_STEP: u64 = 16 << 20;
-
 /// The length of a blob's number and place in the file.
 pub(crate) const PLACE_LEN: usize = 24;
 
@@ -90,18 +87,6 @@ impl Checkpoint {
         let mut reader = BlockReader::new(self.disk.clone(), self.handle.clone());
         read_header(&mut reader).map_err(in_file(NAME))?;
         Ok(reader)
-    }
-
-    /// Frees the space of a replaced checkpoint in steps, unless it still has a reader. On ext4, freeing hundreds of
-    /// megabytes at once stalls the fsyncs of the log. Blocks.
-    pub(crate) fn free(self) -> io::Result<()> {
-        let Some(file) = Arc::into_inner(self.handle) else { return Ok(()) };
-        for steps in (1..=self.size / FREE_STEP).rev() {
-            self.disk.check()?;
-            file.set_len(steps * FREE_STEP)?;
-            self.disk.fsync.file(&file)?;
-        }
-        Ok(())
     }
 
     /// Puts a finished checkpoint file into effect. An error stops the copy, as it leaves open which one is in effect.

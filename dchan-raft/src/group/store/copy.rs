@@ -279,10 +279,7 @@ impl Store {
         applied.backlog.growth -= backlog.growth;
         self.disk.set_checkpoint_size(checkpoint.size + applied.backlog.growth);
         drop(applied);
-        let previous = self.checkpoint.lock().replace(checkpoint.clone());
-        if let Some(previous) = previous.and_then(Arc::into_inner) {
-            previous.free().inspect_err(|error| self.disk.fail(error))?;
-        }
+        let _previous = self.checkpoint.lock().replace(checkpoint.clone());
         Ok(checkpoint)
     }
 
