@@ -272,7 +272,9 @@ mod tests {
             let all = [&key, certificates[0].trim_end(), &key, certificates[1]].join(joint);
             let loaded = Authority::from_pem(&all, &key).unwrap();
             let given = loaded.certificate_pem();
-            assert!(!given.contains("KEY") && !given.contains('#'), "{given}");
+            // The header and the first line of data are too long to occur in a certificate by chance.
+            assert!(key.lines().take(2).all(|line| !given.contains(line)), "{given}");
+            assert!(!given.contains('#'), "{given}");
             let count = given.matches("BEGIN CERTIFICATE").count();
             let issued = loaded.issue(["a"]).unwrap();
             Tls::from_pem(given, issued.certificate_pem(), issued.key_pem()).unwrap();
