@@ -14,8 +14,9 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use tokio::{net::UdpSocket, time::timeout};
 
 use crate::{
-    QuicTransport, dial::connect, establish::establish, security::Security, socket::Sockets,
-    stream::MAX_FRAMES, tuning, tuning::MAX_STREAMS, unit, unit::Decoder,
+    QuicTransport, connection::QuicConnection, dial::connect, establish::establish,
+    security::Security, socket::Sockets, stream::MAX_FRAMES, tuning, tuning::MAX_STREAMS, unit,
+    unit::Decoder,
 };
 
 /// How long a test waits for something that must happen.
@@ -217,19 +218,25 @@ async fn control_and_requests_are_sent_while_data_fills_the_window() {
     assert!(control >= 1000, "{control} frames of control, behind requests");
 }
 
-#[tokio::test]
-async fn a_small_batch_is_transmitted_before_the_sending_task_yields() {
-    let transport = QuicTransport::new();
-    let mut listener = transport.listen(&loopback()).await.unwrap();
+/// Returns what `pick` takes from the dialled connection, both ends, and the listener.
+async fn pair_with<T>(
+    pick: impl FnOnce(&QuicConnection) -> T,
+) -> (T, Connection, Connection, Box<dyn Listener>) {
+    let mut listener = QuicTransport::new().listen(&loopback()).await.unwrap();
     let at = listener.local_addr();
     let dialling = async {
         let (connection, first) =
             connect(&at, &Sockets::default(), &Security::default()).await.unwrap();
-        let quinn = connection.quinn.clone();
-        (quinn, establish(connection, "dial", Some(first), None).await.unwrap())
+        (pick(&connection), establish(connection, "dial", Some(first), None).await.unwrap())
     };
     let accepting = async { listener.accept().await.unwrap().ready.await.unwrap() };
-    let ((quinn, mut ours), _theirs) = tokio::join!(dialling, accepting);
+    let ((picked, ours), theirs) = tokio::join!(dialling, accepting);
+    (picked, ours, theirs, listener)
+}
+
+#[tokio::test]
+async fn a_small_batch_is_transmitted_before_the_sending_task_yields() {
+    let (quinn, mut ours, _theirs, _listener) = pair_with(|it| it.quinn.clone()).await;
     // Congestion control may hold back the first packets.
     WAIT.until("a frame leaves at once", || {
         let before = quinn.stats().frame_tx.stream;
@@ -241,17 +248,8 @@ async fn a_small_batch_is_transmitted_before_the_sending_task_yields() {
 
 #[tokio::test]
 async fn lanes_survive_a_change_of_the_peers_address() {
-    let transport = QuicTransport::new();
-    let mut listener = transport.listen(&loopback()).await.unwrap();
-    let at = listener.local_addr();
-    let dialling = async {
-        let (connection, first) =
-            connect(&at, &Sockets::default(), &Security::default()).await.unwrap();
-        let endpoint = connection.socket.endpoint.clone();
-        (endpoint, establish(connection, "dial", Some(first), None).await.unwrap())
-    };
-    let accepting = async { listener.accept().await.unwrap().ready.await.unwrap() };
-    let ((endpoint, mut ours), mut theirs) = tokio::join!(dialling, accepting);
+    let (endpoint, mut ours, mut theirs, _listener) =
+        pair_with(|it| it.socket.endpoint.clone()).await;
     let total = 2000;
     let sending = async {
         for nth in 0..total {

@@ -11,7 +11,7 @@ pub struct Deposed;
 /// The reason why no group was founded. The texts name the node concerned, and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FoundError {
-    /// A founder cannot keep the group: it runs an earlier release, or has no data directory.
+    /// A founder cannot keep the group: it has no data directory.
     #[error("{0}")]
     Unable(String),
     /// A node that must answer has not. A later attempt may succeed.

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use dchan_core::{ClusterId, MembershipError, View, internal::environment};
+use openraft::RaftLogReader;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -12,6 +13,7 @@ use crate::{
     state::Shared,
     storage::{Raft, StateMachine, StoredCluster, storage_error},
     telemetry::targets,
+    types::{Vote, comeback},
     views,
 };
 
@@ -39,10 +41,11 @@ pub(super) async fn start_raft(
     };
     let (view, telemetry) = (shared.peers.view.clone(), shared.telemetry().clone());
     let machine = StateMachine::new(&shared.store, cluster, view, telemetry, Some(tracker.token()));
-    let (id, store) = (shared.me.id.0, shared.store.clone());
+    let (id, mut store) = (shared.me.id.0, shared.store.clone());
     if let Some(initial) = &stored.initial {
         store.write_initial_entry(initial).await.map_err(storage_error)?;
     }
+    let vote = store.read_vote().await.map_err(storage_error)?;
     let raft = Raft::new(id, Arc::new(config), network, store, machine).await;
     let raft = raft.map_err(storage_error)?;
     let (running, stopping) = (raft.clone(), shared.clone());
@@ -56,10 +59,16 @@ pub(super) async fn start_raft(
     tracker.spawn(environment::task(shared.scope(shutdown)));
     // It cannot be set already, as a membership starts once.
     let _ = shared.raft.set(raft);
+    shared.spawn(Box::pin(stand_again(shared.clone(), vote)));
     if let Some(initial) = stored.initial {
         shared.spawn(Box::pin(elect_first_leader(shared.clone(), initial)));
     }
     Ok(())
+}
+
+async fn stand_again(shared: Arc<Shared>, stored: Option<Vote>) {
+    let raft = shared.raft.wait().await;
+    comeback::run(raft, shared.me.id.0, stored, || !shared.peers.is_fenced()).await;
 }
 
 /// Begins to watch the view of the cluster that this node belongs to.

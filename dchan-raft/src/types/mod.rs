@@ -1,5 +1,6 @@
 //! The types that openraft is configured with, and the content of the log.
 
+pub(crate) mod comeback;
 mod command;
 pub(crate) mod election_hold;
 mod epoch;

@@ -77,8 +77,7 @@ pub enum PushError<T> {
         /// The cause of the error, and its remedy.
         reason: String,
     },
-    /// No keeper has confirmed the job, or a copy of it, before the
-    /// timeout.
+    /// No keeper has confirmed the job, or a copy of it, before the timeout, or its fsync has failed.
     ///
     /// The job may have been added anyway, so retry the push [with the same id](crate::ReplicatedPush::id).
     /// `Push::with_outcome` reports that case as [`Unconfirmed`](Self::Unconfirmed) instead.
@@ -89,7 +88,7 @@ pub enum PushError<T> {
         /// A description of the last failure.
         reason: String,
     },
-    /// The job may or may not have been added, because a node that received it has not answered.
+    /// The job may or may not have been added, because a node that received it has not answered, or could not fsync it.
     ///
     /// Replicated queues and `Push::with_outcome` return this variant. Awaiting a `Push` directly
     /// returns [`NoKeeper`](Self::NoKeeper) instead.

@@ -224,10 +224,12 @@ impl Home {
         let _pending = self.seen.begin_push();
         let pushed = self.store.push(new).await;
         self.seen.on_pushed(len, &pushed);
-        Ok(match pushed.inspect_err(|_| self.counters.lock().pushes_failed += 1)? {
-            Insertion::New => PushOutcome::Added(id),
-            Insertion::Known(known) => self.known(JobId(known)),
-        })
+        match pushed.inspect_err(|_| self.counters.lock().pushes_failed += 1) {
+            Ok(Insertion::New) => Ok(PushOutcome::Added(id)),
+            Ok(Insertion::Known(known)) => Ok(self.known(JobId(known))),
+            Err(error @ StoreError::Unconfirmed(_)) => Err(Refusal::Unconfirmed(error.to_string())),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns the outcome of a push that was deduplicated against this job.

@@ -187,7 +187,6 @@ fn judge(
     let unanswered = |reason: &str| {
         format!("{name} must answer before the first replicated queue is created, but {reason}")
     };
-    let unable = |reason| Err(Setback::Lasting(FoundError::Unable(format!("{name} {reason}"))));
     match answer {
         Ok(report) => match report.standing {
             Standing::Free { epoch: of, .. }
@@ -203,14 +202,19 @@ fn judge(
         Err(AskError::NoService) if !party.is_listed => {
             Err(Setback::Lasting(FoundError::Unanswered(unanswered("it is down"))))
         }
-        Err(AskError::NoService) if !party.has_directory => unable(
-            "cannot keep replicated queues: start it with a data directory, and with this version of dchan",
-        ),
+        Err(AskError::NoService) if !party.has_directory => {
+            Err(Setback::Lasting(FoundError::Unable(format!(
+                "{name} cannot keep replicated queues: start it with a data directory, and with this version of dchan"
+            ))))
+        }
         Err(AskError::NoService) if is_patient => {
             Err(Setback::Passing(unanswered("it is not ready")))
         }
+        // Nothing tells these causes apart, and two of them pass, so this is no final refusal.
         Err(AskError::NoService) if party.is_founder => {
-            unable("runs an earlier version of dchan, which has no replicated queues: upgrade it")
+            Err(Setback::Lasting(FoundError::Unanswered(unanswered(
+                "it is starting or stopping, or runs an earlier version of dchan and needs an upgrade",
+            ))))
         }
         Err(AskError::NoService) => Ok(None),
         Err(error) => Err(Setback::Lasting(FoundError::Unanswered(unanswered(&error.to_string())))),

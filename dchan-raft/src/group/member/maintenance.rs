@@ -28,12 +28,12 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
     let mut compactor = Compactor { running, timers, last: Instant::now(), has_failed: false };
     let Err(error) = tokio::select! {
-            biased;
-            failed = watch_disk(running, timers) => failed,
-            failed = compactor.run() => failed,
-            failed = scrub(running, timers) => failed,
-    never = report_disk(&running.store.disk, timers) => match never {},
-        };
+        biased;
+        failed = watch_disk(running, timers) => failed,
+        failed = compactor.run() => failed,
+        failed = scrub(running, timers) => failed,
+        never = report_disk(&running.store.disk, timers) => match never {},
+    };
     running.store.disk.fail(&error);
     std::future::pending().await
 }

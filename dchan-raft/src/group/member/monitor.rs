@@ -10,9 +10,12 @@ use tokio::{sync::watch, time::timeout};
 use tracing::info;
 
 use super::{duties, engine::Engine, leadership::Leadership, maintenance, running::Running};
-use crate::group::{
-    disk::failure::Failure,
-    types::{TARGET, Vote},
+use crate::{
+    group::{
+        disk::failure::Failure,
+        types::{TARGET, Vote},
+    },
+    types::comeback,
 };
 
 /// For how many election timeouts a follower names a leader that is silent.
@@ -79,6 +82,8 @@ async fn follow_raft(
 async fn allow_elections(engine: &Engine, running: &Running) -> Infallible {
     engine.timers.sleep_until(running.quiet_until).await;
     running.allow_elections(!engine.is_leaving());
+    let store = &running.store;
+    comeback::run(&running.raft, store.member, store.log.vote(), || !engine.is_leaving()).await;
     std::future::pending().await
 }
 

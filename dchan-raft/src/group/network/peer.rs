@@ -335,16 +335,15 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let SnapshotData::Stored(checkpoint) = snapshot.snapshot else {
             return Err(ReplicationClosed::new("the snapshot is not in effect").into());
         };
-        tokio::select! {
-                    biased;
-                    closed = cancel => Err(closed.into()),
-                    sent = self.send_snapshot(vote, checkpoint) => {
-                        if sent.is_err() {
-        self.network.followers.on_snapshot_failed(self.member);
+        let sent = tokio::select! {
+            biased;
+            closed = cancel => return Err(closed.into()),
+            sent = self.send_snapshot(vote, checkpoint) => sent,
+        };
+        if sent.is_err() {
+            self.network.followers.on_snapshot_failed(self.member);
         }
         Ok(SnapshotResponse::new(sent.map_err(|error| self.on_error(error))?))
-                    }
-                }
     }
 
     async fn transfer_leader(

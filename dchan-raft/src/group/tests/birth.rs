@@ -51,7 +51,10 @@ async fn the_error_names_the_founder_that_cannot_keep_a_copy() {
         let error = cluster.found(1).await.unwrap_err();
         assert!(matches!(&error, FoundError::Unanswered(text) if text.contains("n2:1")), "{error}");
         let _other = cluster.start_node(2, has_dir).await;
-        let Err(FoundError::Unable(reason)) = cluster.found(1).await else { panic!("it is able") };
+        let error = cluster.found(1).await.unwrap_err();
+        // With a directory, it looks just like a founder that is being restarted.
+        assert_eq!(matches!(error, FoundError::Unanswered(_)), has_dir, "{error}");
+        let reason = error.to_string();
         assert!(reason.contains("n2:1") && reason.contains(text), "{reason}");
         assert!(!cluster.machines[&1].has("/replicated"));
     }

@@ -33,6 +33,23 @@ async fn a_killed_leader_has_a_successor_after_about_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn after_a_restart_of_all_members_one_leads_as_soon_as_the_lease_has_ended() {
+    let mut cluster = Cluster::running(3).await;
+    for round in 0..10 {
+        cluster.add(10 + round..11 + round, 100).await;
+        cluster.check().await;
+        for member in 1..=3 {
+            cluster.kill(member).await;
+        }
+        cluster.start_all(1..=3).await;
+        let started = Instant::now();
+        cluster.leader().await;
+        let time = started.elapsed();
+        assert!((600..850).contains(&time.as_millis()), "{time:?} in round {round}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_names_its_leader_only_while_it_hears_from_it() {
     let cluster = Cluster::running(3).await;
     let ((leader, _), follower) = (cluster.leader().await, cluster.followers().await[0]);

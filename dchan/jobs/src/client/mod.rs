@@ -388,11 +388,13 @@ impl Client {
         queue: &Namespace,
         action: Action,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
+        // A restore has checked its whole file, and a check here would decode all records once more.
+        let checked = if matches!(action, Action::Restore(..)) { Ok(()) } else { action.check() };
         let submitted =
-            action.check().map(|()| self.session.submit(Command { queue: queue.clone(), action }));
+            checked.map(|()| self.session.submit(Command { queue: queue.clone(), action }));
         async move {
             match submitted.map_err(ClientError::Refused)?.await? {
-Outcome::TooManySchedules => Err(ClientError::Refused(format!(
+                Outcome::TooManySchedules => Err(ClientError::Refused(format!(
                     "the cluster has {MAX_SCHEDULES} schedules already: use delayed jobs for single items"
                 ))),
                 Outcome::UnknownTiming => Err(ClientError::Refused(

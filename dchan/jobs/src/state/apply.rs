@@ -617,9 +617,8 @@ impl Applier<'_> {
 
     /// Removes the next dead jobs.
     fn sweep(&mut self) {
-        for number in Vec::from_iter(self.state.jobs.dead().take(MAX_SWEPT)) {
-            self.finish(number, End::Cancelled);
-        }
+        let dead = Vec::from_iter(self.state.jobs.dead().take(MAX_SWEPT));
+        self.finish_all(&dead, End::Cancelled);
     }
 
     /// Removes the dead jobs that are in the way of a new one with this id and key.

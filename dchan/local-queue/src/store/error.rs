@@ -48,6 +48,9 @@ pub enum StoreError {
          it is healthy, then restart this process"
     )]
     Failed { path: PathBuf, cause: Arc<io::Error> },
+    /// A job was written, but not fsynced. The next process may find it.
+    #[error("{0}. The job may be in the queue after a restart")]
+    Unconfirmed(Box<Self>),
     /// The writer thread could not be started.
     #[error("cannot start a thread that writes the queue: {cause}")]
     NoThread { cause: Arc<io::Error> },
@@ -76,6 +79,11 @@ impl StoreError {
         let reason =
             format!("the last {mib:.1} MiB are reserved, so that workers can drain the queue");
         Self::io(dir)(io::Error::new(io::ErrorKind::StorageFull, reason))
+    }
+
+    /// Marks an error that has come after a job was written.
+    pub(super) fn unconfirmed(self) -> Self {
+        Self::Unconfirmed(Box::new(self))
     }
 
     /// Returns the error for a corrupted or missing file. `reason` describes the damage.

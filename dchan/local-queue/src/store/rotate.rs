@@ -45,7 +45,7 @@ impl Shared {
         };
         let location = self.rotate(First::NewJob, write)?;
         self.log.lock().add_large(job, now, number, location);
-        self.sync()?;
+        self.sync().map_err(StoreError::unconfirmed)?;
         Ok(Insertion::New)
     }
 

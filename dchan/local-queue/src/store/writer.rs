@@ -396,7 +396,7 @@ impl Shared {
             self.rotate(First::Nothing, |_| Ok(()))?;
         }
         let answers = self.log.lock().write_jobs(jobs)?;
-        self.sync()?;
+        self.sync().map_err(StoreError::unconfirmed)?;
         Ok(answers)
     }
 

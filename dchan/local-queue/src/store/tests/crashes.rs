@@ -102,7 +102,10 @@ impl World {
                     model.answer(job, answer);
                 }
                 Err(
-                    StoreError::Full { .. } | StoreError::Io { .. } | StoreError::Failed { .. },
+                    StoreError::Full { .. }
+                    | StoreError::Io { .. }
+                    | StoreError::Failed { .. }
+                    | StoreError::Unconfirmed(_),
                 ) => {
                     model.refuse(job.id);
                 }

@@ -75,10 +75,11 @@ fn a_failed_sync_closes_the_store() {
     let store = disk::open(&disk).unwrap();
     push(&store, job(1, "")).unwrap();
     disk.set_failing(0, 1000);
-    assert!(matches!(push(&store, job(2, "")), Err(StoreError::Failed { .. })));
+    assert!(matches!(push(&store, job(2, "")), Err(StoreError::Unconfirmed(_))));
     disk.set_failing(0, 0);
-    let error = push(&store, job(3, "")).unwrap_err().to_string();
-    assert!(error.contains("restart this process"), "{error}");
+    let error = push(&store, job(3, "")).unwrap_err();
+    assert!(matches!(error, StoreError::Failed { .. }), "{error}");
+    assert!(error.to_string().contains("restart this process"), "{error}");
     assert!(matches!(store.begin_next(), Err(StoreError::Failed { .. })));
     drop(store);
     let store = disk::open(&disk).unwrap();
