@@ -110,6 +110,19 @@ async fn a_restarted_cluster_is_the_same_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restarted_founders_are_back_soon_after_the_lease_has_ended() {
+    let cluster = Cluster::new(config(3));
+    let mut nodes = cluster.start_founders().await;
+    for round in 0..10 {
+        nodes.into_iter().for_each(net::Node::kill);
+        let start = Instant::now();
+        nodes = cluster.start_founders().await;
+        let took = start.elapsed();
+        assert!(took < Duration::from_secs(1), "{took:?} in round {round}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn other_nodes_join_through_any_founder_and_do_not_vote() {
     let cluster = Cluster::new(config(3));
     let mut nodes = cluster.start_founders().await;

@@ -77,7 +77,7 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
         tokio::select! {
             biased;
             () = shared.tasks.stop.cancelled() => return Err(MembershipError::Stopped),
-            () = shared.pause_until_new_leader(backoff.next_wait()) => {}
+            _ = shared.pause_until_new_leader(backoff.next_wait()) => {}
         }
     }
 }

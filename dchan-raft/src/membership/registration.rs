@@ -101,8 +101,9 @@ async fn keep_registered(shared: &Shared) {
                 warn_if_due(shared, &mut no_vote);
             }
             wait_for_renewal(shared).await;
-        } else {
-            shared.pause_until_new_leader(backoff.next_wait()).await;
+        } else if shared.pause_until_new_leader(backoff.next_wait()).await {
+            // The new leader may need a moment more for its quorum.
+            backoff = new_backoff();
         }
     }
 }

@@ -404,13 +404,29 @@ impl Shared {
         Backoff::new(INITIAL_BACKOFF, max, self.state.rng.lock().fork())
     }
 
-    /// Waits for `pause`, or until the view names another leader.
-    pub(crate) async fn pause_until_new_leader(&self, pause: Duration) {
+    /// Waits for `pause`, or until an election has ended. Returns whether one has.
+    pub(crate) async fn pause_until_new_leader(&self, pause: Duration) -> bool {
         let before = self.view().leader;
         let mut view = self.peers.view.subscribe();
-        let new = view.wait_for(|view| view.leader.is_some() && view.leader != before);
-        // After either, the caller makes another attempt.
-        let _ = tokio::time::timeout(pause, new).await;
+        tokio::select! {
+            biased;
+            _ = view.wait_for(|view| view.leader.is_some() && view.leader != before) => true,
+            () = self.next_term() => true,
+            () = tokio::time::sleep(pause) => false,
+        }
+    }
+
+    /// Waits until openraft reports a leader's new term. The view does not show that if the same node leads again.
+    async fn next_term(&self) {
+        let mut metrics = self.raft.wait().await.server_metrics();
+        let before = metrics.borrow_watched().vote;
+        while metrics.changed().await.is_ok() {
+            let vote = metrics.borrow_watched().vote;
+            if vote.committed && vote != before {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Returns the rate limiter for one operation's [`log_waiting`](Self::log_waiting) calls. A normal election

@@ -38,12 +38,14 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Starts openraft. Call this in a [scope](super::engine::Engine::scope).
+    /// Starts openraft. Call this in a [scope](super::engine::Engine::scope). The copy must have answered no
+    /// leader after `silent_since`.
     pub(super) async fn start(
         node: Node,
         timing: Timing,
         clock: Arc<Clock>,
         store: Arc<Store>,
+        silent_since: Instant,
     ) -> io::Result<Arc<Self>> {
         let (group, me) = (store.group, store.member);
         let followers = Arc::new(Followers::new(me, store.disk.clone(), timing.election_max * 2));
@@ -66,7 +68,11 @@ impl Running {
         };
         // The disk may not know that the candidate has won.
         let followed = store.log.vote().filter(|vote| vote.leader_id.voted_for != me);
-        let quiet_until = Instant::now() + timing.election_max * u32::from(followed.is_some());
+        let quiet_until = silent_since + timing.election_max * u32::from(followed.is_some());
+        if followed.is_some() {
+            // Otherwise openraft would wait for a whole lease from now, however long the copy took to load.
+            store.log.unconfirm_vote();
+        }
         let storage = RaftStorage(store.clone());
         let raft = Raft::new(me, config, network, storage.clone(), storage).await;
         Ok(Arc::new(Self {

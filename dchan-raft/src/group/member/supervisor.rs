@@ -223,8 +223,16 @@ impl Supervisor {
         let (engine, disk) = (self.engine.clone(), self.home.disk());
         let opening = async {
             let (of, state_type, clock) = (disk.clone(), engine.state_type, engine.clock.clone());
+            let silent_since = Instant::now();
             let store = disk.run(move || Store::open(&of, state_type, clock)).await?;
-            Running::start(engine.node.clone(), engine.timing, engine.clock.clone(), store).await
+            Running::start(
+                engine.node.clone(),
+                engine.timing,
+                engine.clock.clone(),
+                store,
+                silent_since,
+            )
+            .await
         };
         let opened = tokio::select! {
             biased;

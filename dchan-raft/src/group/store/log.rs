@@ -73,6 +73,13 @@ impl Log {
         self.index.lock().vote
     }
 
+    /// Forgets in memory that the candidate of the vote has won. That is [safe](only_confirms).
+    pub(crate) fn unconfirm_vote(&self) {
+        if let Some(vote) = &mut self.index.lock().vote {
+            vote.committed = false;
+        }
+    }
+
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.index.lock().purged
     }
