@@ -21,7 +21,13 @@ const MAX_LANES: usize = 12;
 const ENTRY_BYTES: usize = 1 << 20;
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
+    // Senders have lanes to a consumer once it is registered. On a slow disk, its own node learns of that much later.
+    let mut opening = BTreeMap::<_, usize>::new();
     for Entry { at, process, event } in run.history {
+        if let Some(process) = process {
+            let count = opening.entry(*process).or_default();
+            *count = count.saturating_add_signed(change_of_opening(event));
+        }
         let Event::Measured(seen) = event else { continue };
         let is_new = |end: &&OpenEnd| {
             // The lanes to a process that has ended in a churn keep their messages until they are given up.
@@ -30,7 +36,11 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             let last_seen = if is_awaited { ended } else { *at };
             matches!(end.kind, End::Receiver(_)) && end.opened.at.abs_diff(last_seen) < TRANSIT
         };
-        let lanes = run.facts.ends.values().filter(is_new).count().max(MAX_LANES);
+        opening.retain(|process, _| {
+            at.saturating_sub(run.timeline.end_of(*process)) <= run.plan.lane()
+        });
+        let opened = run.facts.ends.values().filter(is_new).count();
+        let lanes = (opened + opening.values().sum::<usize>()).max(MAX_LANES);
         let may_lead = run.plan.channels.iter().any(|channel| channel.has_replicated)
             && process.is_some_and(|process| run.plan.machines[process.machine].has_disk);
         let entries = if may_lead { run.plan.founders.saturating_sub(1) * ENTRY_BYTES } else { 0 };
@@ -53,6 +63,16 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     let mut by_sender = BTreeMap::<_, Vec<_>>::new();
     run.facts.sent().for_each(|message| by_sender.entry(message.origin).or_default().push(message));
     by_sender.values().try_for_each(|messages| of_sender(run, messages))
+}
+
+/// Returns how an event changes the number of consumers that its process is opening.
+fn change_of_opening(event: &Event) -> isize {
+    match event {
+        Event::ConsumerOpening(_) => 1,
+        Event::Opened(_, _, End::Receiver(options)) if !options.is_tap => -1,
+        Event::Opened(_, _, End::Worker { .. }) => -1,
+        _ => 0,
+    }
 }
 
 /// Checks the messages of one sender that were accepted and that no consumer had seen yet.
