@@ -182,9 +182,13 @@ impl Queues {
 }
 
 /// Builds the answer to a push. `is_current` means that the pushing node is newer than release 0.3.
-fn answer_push(pushed: Result<PushOutcome, Refusal>, is_current: bool) -> Answer {
+pub(crate) fn answer_push(pushed: Result<PushOutcome, Refusal>, is_current: bool) -> Answer {
     match pushed {
         Ok(outcome) if is_current => Answer::Stored(outcome),
+        // Only this refusal makes a node of any release try the next keeper.
+        Err(Refusal::Unconfirmed(reason)) if StoreError::is_unconfirmed(&reason) => {
+            Answer::Pushed(Err(Refusal::Disk(reason)))
+        }
         Err(Refusal::Unconfirmed(reason)) if !is_current => {
             Answer::Pushed(Err(Refusal::NoKeeper(reason)))
         }

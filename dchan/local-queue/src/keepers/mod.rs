@@ -34,6 +34,7 @@ use crate::{
     open::Settings,
     push::Refusal,
     service::{Answer, Pushed, QUEUES, Request},
+    store::StoreError,
     targets,
 };
 
@@ -218,6 +219,9 @@ impl Failover {
     fn on_refused(&mut self, keeper: NodeId, reason: &str) {
         self.refusing.push(keeper);
         self.last_error = Some(Refusal::Disk(format!("node {keeper}: {reason}")));
+        if StoreError::is_unconfirmed(reason) {
+            self.unanswered.get_or_insert((keeper, Instant::now()));
+        }
     }
 
     fn on_failed(&mut self, keeper: NodeId, may_have_it: bool, reason: String) {
@@ -250,5 +254,27 @@ impl<'a> UnderWay<'a> {
 impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(self.1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io, sync::Arc};
+
+    use super::*;
+    use crate::answer::answer_push;
+
+    #[test]
+    fn after_a_failed_fsync_the_next_keeper_is_asked_and_its_refusal_leaves_the_push_unconfirmed() {
+        let failed =
+            StoreError::Failed { path: "q".into(), cause: Arc::new(io::Error::other("EIO")) };
+        let refusal = Refusal::Unconfirmed(StoreError::Unconfirmed(Box::new(failed)).to_string());
+        let Answer::Pushed(Err(Refusal::Disk(reason))) = answer_push(Err(refusal), true) else {
+            panic!("no other keeper would be asked");
+        };
+        let mut failover = Failover::default();
+        failover.on_refused(NodeId(1), &reason);
+        assert_eq!(failover.next(&[NodeId(1), NodeId(2)]), Some(NodeId(2)));
+        assert!(matches!(failover.end(Refusal::Disk("full".into())), Refusal::Unconfirmed(_)));
     }
 }

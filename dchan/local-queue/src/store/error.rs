@@ -4,6 +4,9 @@ use std::{
     sync::Arc,
 };
 
+/// Other nodes recognise this text, so it must not change.
+const UNCONFIRMED: &str = "The job may be in the queue after a restart";
+
 /// An error of the store. It is `Clone` because one error can be the result of all pushes in a
 /// group commit.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -49,7 +52,7 @@ pub enum StoreError {
     )]
     Failed { path: PathBuf, cause: Arc<io::Error> },
     /// A job was written, but not fsynced. The next process may find it.
-    #[error("{0}. The job may be in the queue after a restart")]
+    #[error("{0}. {UNCONFIRMED}")]
     Unconfirmed(Box<Self>),
     /// The writer thread could not be started.
     #[error("cannot start a thread that writes the queue: {cause}")]
@@ -79,6 +82,12 @@ impl StoreError {
         let reason =
             format!("the last {mib:.1} MiB are reserved, so that workers can drain the queue");
         Self::io(dir)(io::Error::new(io::ErrorKind::StorageFull, reason))
+    }
+
+    /// Returns whether this is the text of [`StoreError::Unconfirmed`]. Only the text can tell that to another node,
+    /// because earlier releases decode no new refusal.
+    pub(crate) fn is_unconfirmed(text: &str) -> bool {
+        text.ends_with(UNCONFIRMED)
     }
 
     /// Marks an error that has come after a job was written.

@@ -144,8 +144,8 @@ If a push fails, stderr lists the input lines that were not enqueued, and the li
 ",
     1: "some jobs were not enqueued",
     3: "the queue could not be opened",
-    4: "the queue could not store a job",
-    higher: [7: "some jobs were not confirmed and may be stored, or the --timeout has passed"]
+    4: "the queue could not store a job, or a local one has not confirmed it",
+    higher: [7: "a replicated queue has not confirmed some jobs and may have them, or the --timeout has passed"]
 );
 
 pub(super) const SCHEDULE: &str = with_exit_codes!(
