@@ -395,6 +395,23 @@ fn whoever_reads_may_be_behind_by_what_the_inbox_and_a_frame_hold() {
 }
 
 #[test]
+fn an_idle_worker_lends_a_free_quarter_of_its_slots() {
+    for (jobs, unused) in [(24, 76), (25, 100), (49, 100)] {
+        let mut window = window(100, 1 << 20).lends_places();
+        let id = lanes(&mut window, 1)[0];
+        window.balance();
+        window.on_received(id, Volume::new(jobs, jobs)).unwrap();
+        for _ in 0..jobs {
+            assert_eq!(window.balance(), Grants::default());
+            window.on_taken(id, Volume::new(1, 1));
+        }
+        window.balance();
+        assert_eq!(window.unused(id), unused, "after {jobs} jobs");
+        assert!(!window.has_credit_waiters());
+    }
+}
+
+#[test]
 fn an_odd_slot_does_not_move_between_two_local_lanes_without_end() {
     let mut window = window(3, 1 << 20).lends_places();
     let ids = lanes(&mut window, 2);

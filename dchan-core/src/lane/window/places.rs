@@ -66,7 +66,10 @@ impl Window {
     pub(super) fn enqueue_if_short_of_places(&mut self, id: SlotId) {
         let Some(slot) = self.slots.get(&id) else { return };
         let unused = slot.unused();
-        let is_short = unused.messages * 2 <= self.fair_places() || unused.bytes == 0;
+        // A lane whose jobs are all settled gets more slots sooner, because its unused ones may be promised to jobs
+        // that wait for a commit.
+        let quarters = if slot.is_drained() { 3 } else { 2 };
+        let is_short = unused.messages * 4 <= self.fair_places() * quarters || unused.bytes == 0;
         let may_have_more = !slot.has_one_place || slot.used().messages == 0;
         if (is_short && may_have_more) || slot.is_short_of_bytes() {
             self.enqueue(id);

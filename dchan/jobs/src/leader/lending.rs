@@ -146,15 +146,17 @@ impl Lending {
         }))
     }
 
-    /// Returns how many jobs could begin right after the next commit, if that is known.
+    /// Returns how many jobs besides the held ones could begin right after the next commit, if that is known.
     fn usable_slots(&self, has_slow_groups: bool) -> usize {
         let is_paced =
             self.limits.rate.is_some() || (self.groups.rate().is_some() && !has_slow_groups);
-        if is_paced || !self.loans.held().is_empty() {
+        if is_paced {
             return 0;
         }
         let most = self.limits.at_once.map_or(usize::MAX, |most| most as usize);
-        self.idle_slots.min(most.saturating_sub(self.loans.running_count()))
+        let slots = self.idle_slots.min(most.saturating_sub(self.loans.running_count()));
+        let held = self.loans.held().ahead(Priority::Low);
+        slots.saturating_sub(held)
     }
 
     /// Returns whether a new job can be lent in the entry of its push. One that is lent alone cannot, nor any behind it.
@@ -428,5 +430,23 @@ impl Window {
 impl Default for Window {
     fn default() -> Self {
         Self { size: MIN_WINDOW, taken: 0, since: Instant::now() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_held_job_takes_one_of_the_free_slots() {
+        let mut lending = Lending::default();
+        for (job, priority) in (0..).zip(Priority::ALL) {
+            lending.loans.hold(job, &Options { priority, ..Options::default() });
+        }
+        for (free, at_once, usable) in [(10, None, 7), (2, None, 0), (10, Some(5), 2)] {
+            lending.limits.at_once = at_once;
+            lending.on_starved(free);
+            assert_eq!(lending.usable_slots(false), usable, "{free} slots, limit {at_once:?}");
+        }
     }
 }

@@ -34,13 +34,18 @@ async fn last_attempts_share_their_commits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_leader_fails_no_more_last_attempts_than_workers_have_slots() {
-    for wait in 0..4 {
+    for wait in 0..8 {
         let (cluster, queue) = start().await;
         queue.push_all(0..300).attempts(1).await.unwrap();
         let leader = leader(&cluster, &queue).await;
         slow_down(&cluster);
         let worker = cluster.node(WORKER).worker::<u32>("q").at_once(5);
-        cluster.spawn(WORKER, worker.run(async |_| Ok::<_, String>(())));
+        // The slots become free at different times, also during commits.
+        let run = worker.run(async |job| {
+            sleep(ROUND_TRIP / 2 * (*job % 3)).await;
+            Ok::<_, String>(())
+        });
+        cluster.spawn(WORKER, run);
         sleep(SECOND + ROUND_TRIP / 2 * wait).await;
         cluster.kill(leader).await;
         let failed = cluster.drain().await.unwrap().len();
