@@ -388,10 +388,8 @@ impl Client {
         queue: &Namespace,
         action: Action,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
-        // A restore has checked its whole file, and a check here would decode all records once more.
-        let checked = if matches!(action, Action::Restore(..)) { Ok(()) } else { action.check() };
         let submitted =
-            checked.map(|()| self.session.submit(Command { queue: queue.clone(), action }));
+            action.check().map(|()| self.session.submit(Command { queue: queue.clone(), action }));
         async move {
             match submitted.map_err(ClientError::Refused)?.await? {
                 Outcome::TooManySchedules => Err(ClientError::Refused(format!(

@@ -272,6 +272,8 @@ mod tests {
         let Answer::Pushed(Err(Refusal::Disk(reason))) = answer_push(Err(refusal), true) else {
             panic!("no other keeper would be asked");
         };
+        // Nodes of other versions recognise this text.
+        assert!(reason.ends_with("The job may be in the queue after a restart"), "{reason}");
         let mut failover = Failover::default();
         failover.on_refused(NodeId(1), &reason);
         assert_eq!(failover.next(&[NodeId(1), NodeId(2)]), Some(NodeId(2)));
