@@ -45,7 +45,9 @@ def throughput(effort):
 
 
 def round_trips(effort):
-    return channel_figures(effort, "ping", "grpc,bare,quic,quinn,tonic-item,zmq,nats")
+    contenders = "grpc,bare,quic,quinn,tonic-item,zmq,nats"
+    one_thread = channel_figures(effort, "ping", contenders, TOKIO_WORKER_THREADS="1")
+    return channel_figures(effort, "ping", contenders) | {"p50_us 16 one-thread": one_thread["p50_us 16"]}
 
 
 def calls(effort):
@@ -63,9 +65,10 @@ def durable_figures(output):
     return figures
 
 
-def channel_figures(effort, workloads, contenders, *options):
+def channel_figures(effort, workloads, contenders, *options, **variables):
     """The name of a figure is followed by its size and its case, if it has them: `p50_us 16 64`."""
-    output = run(CHANNELS, *effort.options(), "--workloads", workloads, "--contenders", contenders, *options)
+    selection = ["--workloads", workloads, "--contenders", contenders]
+    output = run(CHANNELS, *effort.options(), *selection, *options, **variables)
     figures = {}
     for row in json.loads(output)["rows"]:
         for name, figure in row["figures"].items():

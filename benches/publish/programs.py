@@ -22,10 +22,11 @@ def build():
     run("cc", "-O2", "-Wall", "-Wextra", "-o", SLOW_FSYNC, Path(__file__).with_name("slow_fsync.c"))
 
 
-def run(*command):
-    """Returns what the command prints."""
+def run(*command, **variables):
+    """Returns what the command prints with these environment variables."""
     words = [str(word) for word in command]
-    done = subprocess.run(words, cwd=PEERS, env=os.environ | {"TMPDIR": DATA}, stdout=subprocess.PIPE, text=True)
+    env = os.environ | {"TMPDIR": DATA} | variables
+    done = subprocess.run(words, cwd=PEERS, env=env, stdout=subprocess.PIPE, text=True)
     if done.returncode != 0:
         sys.exit(f"{shlex.join(words)} has ended with status {done.returncode}")
     return done.stdout.strip()

@@ -84,7 +84,11 @@ def throughput(figures):
 
 
 def round_trips(figures):
-    rows = {"p50, µs": figures["p50_us 16"], "p99, µs": figures["p99_us 16"]}
+    rows = {
+        "p50, µs": figures["p50_us 16"],
+        "p99, µs": figures["p99_us 16"],
+        "p50 with one worker thread, µs": figures["p50_us 16 one-thread"],
+    }
     grpc = beside_others("Round trip", rows, "grpc", ["bare", "tonic-item", "zmq", "nats"])
     return grpc + "\n\n" + beside_others("Round trip", rows, "quic", ["quinn"])
 
