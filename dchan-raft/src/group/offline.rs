@@ -110,7 +110,7 @@ impl Replayed {
         let (first, mut applied) = (header.applied.next_index(), Applied::new(header, state));
         for slot in scan.slots.iter().filter(|slot| slot.id.index >= first) {
             applied.apply(
-                &slot.read(&disk)?,
+                &slot.decode(&slot.read(&disk)?)?,
                 Some(slot),
                 &mut blobs,
                 &mut RecentBlobs::default(),

@@ -94,9 +94,13 @@ pub(crate) fn claimed_len(bytes: &[u8]) -> u64 {
 }
 
 impl Slot {
-    pub(crate) fn read(&self, disk: &Disk) -> io::Result<Entry> {
-        let bytes = disk.read(&self.file, self.at.into(), self.len as usize)?;
-        let body = verify(&bytes, self.file.number, self.at).ok_or_else(|| {
+    pub(crate) fn read(&self, disk: &Disk) -> io::Result<Vec<u8>> {
+        disk.read(&self.file, self.at.into(), self.len as usize)
+    }
+
+    /// Verifies the record that was [read](Self::read), and returns its entry.
+    pub(crate) fn decode(&self, record: &[u8]) -> io::Result<Entry> {
+        let body = verify(record, self.file.number, self.at).ok_or_else(|| {
             damaged(format!("{}: the checksum at {} does not match", self.file.name(), self.at))
         })?;
         match decode::<Record<Entry>>(body) {

@@ -121,12 +121,26 @@ impl Log {
         if slots.is_empty() {
             return Ok(recent);
         }
-        let disk = self.disk.clone();
-        let read =
-            move || slots.iter().map(|slot| slot.read(&disk)).collect::<io::Result<Vec<_>>>();
         let mut entries =
-            self.disk.run_reads(read).await.inspect_err(|error| self.disk.fail(error))?;
+            self.read_slots(&slots).await.inspect_err(|error| self.disk.fail(error))?;
         entries.extend(recent);
+        Ok(entries)
+    }
+
+    /// Reads entries in parts, and decodes them on the calling task. At its start, openraft asks for 64 entries at a
+    /// time. If the threads that read held all of them, the heap of each would keep that memory for good.
+    async fn read_slots(&self, slots: &[Slot]) -> io::Result<Vec<Entry>> {
+        const PART_LEN: u32 = 1 << 20;
+        let part_of = |slot: &Slot| (slot.file.number, slot.at / PART_LEN);
+        let mut entries = Vec::with_capacity(slots.len());
+        for part in slots.chunk_by(|one, next| part_of(one) == part_of(next)) {
+            let (disk, owned) = (self.disk.clone(), part.to_vec());
+            let read = move || owned.iter().map(|slot| slot.read(&disk)).collect();
+            let records: Vec<_> = self.disk.run_reads(read).await?;
+            for (slot, record) in part.iter().zip(records) {
+                entries.push(slot.decode(&record)?);
+            }
+        }
         Ok(entries)
     }
 
