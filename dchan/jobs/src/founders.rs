@@ -12,7 +12,7 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a new founder that is starting may take to answer.
+/// How long a founder that is starting may take to answer, or to report the present copies.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the move of the queues is waited for while no copy catches up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,13 +54,25 @@ async fn check(node: &Node, client: &Client, change: &FounderChange) -> Result<(
             sleep(POLL_INTERVAL).await;
         }
     }
-    let copies = client.copies().await.map_err(|error| error.to_string())?.all;
+    // Just after a recovery, the leader can still report the lost voters.
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let copies = client.copies().await.map_err(|error| error.to_string())?.all;
+        if has_majority(&copies) {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let stall = describe_stall(&copies);
+            return Err(format!("the replicated queues have stopped, and cannot move: {stall}"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn has_majority(copies: &[Replica]) -> bool {
     let voters = copies.iter().filter(|copy| copy.votes);
     let working = voters.clone().filter(|copy| !matches!(copy.state, ReplicaState::Missing(_)));
-    if working.count() > voters.count() / 2 {
-        return Ok(());
-    }
-    Err(format!("the replicated queues have stopped, and cannot move: {}", describe_stall(&copies)))
+    working.count() > voters.count() / 2
 }
 
 /// The reason why a node cannot keep a copy.
