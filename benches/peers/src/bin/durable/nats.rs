@@ -12,7 +12,7 @@ use async_nats::{
 use async_trait::async_trait;
 use futures::StreamExt;
 use tempfile::TempDir;
-use tokio::{io::AsyncWriteExt, process::Child};
+use tokio::{io::AsyncWriteExt, process::Child, time::Instant};
 
 use crate::{
     job::{number_of, to_bytes},
@@ -118,8 +118,20 @@ impl Queue {
             Policy::Ordered => config.max_ack_pending = 1,
         }
         let consumer = self.stream.create_consumer(config).await?;
-        let mut jobs = consumer.stream().max_messages_per_batch(slots.into()).messages().await?;
+        let pull = || consumer.stream().max_messages_per_batch(slots.into()).messages();
+        let mut jobs = pull().await?;
+        let began = Instant::now();
         while let Some(job) = jobs.next().await {
+            // This server may not know the leader of a new consumer yet.
+            if job
+                .as_ref()
+                .is_err_and(|error| error.kind() == pull::MessagesErrorKind::NoResponders)
+                && began.elapsed() < REQUEST_TIMEOUT
+            {
+                eprintln!("NATS has no responder for a pull, which is repeated");
+                jobs = pull().await?;
+                continue;
+            }
             let job = job?;
             tally.record(number_of(&job.payload)?);
             job.ack().await.map_err(anyhow::Error::from_boxed)?;
