@@ -10,9 +10,9 @@ use async_nats::{
     },
 };
 use async_trait::async_trait;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use tempfile::TempDir;
-use tokio::{io::AsyncWriteExt, process::Child, time::Instant};
+use tokio::{io::AsyncWriteExt, process::Child};
 
 use crate::{
     job::{number_of, to_bytes},
@@ -118,21 +118,15 @@ impl Queue {
             Policy::Ordered => config.max_ack_pending = 1,
         }
         let consumer = self.stream.create_consumer(config).await?;
-        let pull = || consumer.stream().max_messages_per_batch(slots.into()).messages();
-        let mut jobs = pull().await?;
-        let began = Instant::now();
-        while let Some(job) = jobs.next().await {
-            // This server may not know the leader of a new consumer yet.
-            if job
-                .as_ref()
-                .is_err_and(|error| error.kind() == pull::MessagesErrorKind::NoResponders)
-                && began.elapsed() < REQUEST_TIMEOUT
-            {
-                eprintln!("NATS has no responder for a pull, which is repeated");
-                jobs = pull().await?;
-                continue;
-            }
-            let job = job?;
+        // The first pull fails until this server knows the leader of the new consumer.
+        let pull = || async {
+            let mut jobs =
+                consumer.stream().max_messages_per_batch(slots.into()).messages().await?;
+            let first = jobs.try_next().await?;
+            anyhow::Ok(futures::stream::iter(first.map(Ok)).chain(jobs))
+        };
+        let mut jobs = server::connect(pull).await?;
+        while let Some(job) = jobs.try_next().await? {
             tally.record(number_of(&job.payload)?);
             job.ack().await.map_err(anyhow::Error::from_boxed)?;
         }
