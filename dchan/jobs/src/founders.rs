@@ -54,10 +54,17 @@ async fn check(node: &Node, client: &Client, change: &FounderChange) -> Result<(
             sleep(POLL_INTERVAL).await;
         }
     }
-    // Just after a recovery, the leader can still report the lost voters.
+    wait_for_majority(|| async { Ok(client.copies().await?.all) }).await
+}
+
+/// Asks for the copies until most voters work. Just after a recovery, the leader can still report the lost ones.
+async fn wait_for_majority<F>(mut ask: impl FnMut() -> F) -> Result<(), String>
+where
+    F: Future<Output = Result<Vec<Replica>, ClientError>>,
+{
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let copies = client.copies().await.map_err(|error| error.to_string())?.all;
+        let copies = ask().await.map_err(|error| error.to_string())?;
         if has_majority(&copies) {
             return Ok(());
         }
@@ -148,4 +155,38 @@ fn describe_stall(copies: &[Replica]) -> String {
             }
         });
     missing.unwrap_or_else(|| format!("their voters have not changed for {STALL_TIMEOUT:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    /// Describes one voter that works, and so many that are down.
+    fn survivor_and(lost: u64) -> Vec<Replica> {
+        let voter = |number| Replica {
+            node: NodeId(number),
+            addr: format!("grpc://n{number}:7000").parse().ok(),
+            is_founder: true,
+            votes: true,
+            state: match number {
+                0 => ReplicaState::InStep,
+                _ => ReplicaState::Missing("it is down".into()),
+            },
+        };
+        (0..=lost).map(voter).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_from_before_a_recovery_refuses_no_change() {
+        let mut reports = [2, 2, 0].map(survivor_and).into_iter();
+        assert_eq!(wait_for_majority(|| ready(Ok(reports.next().unwrap()))).await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_is_refused_while_half_of_the_voters_stay_down() {
+        let refusal = wait_for_majority(|| ready(Ok(survivor_and(1)))).await.unwrap_err();
+        assert!(refusal.ends_with("n1:7000 is missing (it is down)"), "{refusal}");
+    }
 }
