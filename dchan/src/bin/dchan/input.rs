@@ -243,6 +243,12 @@ pub(crate) fn largest_message() -> u64 {
     limit - u64::from((u64::BITS - limit.leading_zeros()).div_ceil(7))
 }
 
+/// Says that a line of `size` bytes is too long for a job.
+pub(crate) fn describe_excess(size: u64) -> String {
+    let limit = dchan::Config::default().limits.message >> 20;
+    format!("has {size} bytes: expected a job of less than {limit} MiB")
+}
+
 /// Whether a path stands for stdin or stdout.
 pub(crate) fn is_standard(path: &Path) -> bool {
     path == Path::new("-")

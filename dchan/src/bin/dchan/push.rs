@@ -23,7 +23,7 @@ use crate::{
     args::PushArgs,
     escape::Escaped,
     exit::{Exit, Failure},
-    input::{Format, Input, Source, largest_message},
+    input::{Format, Input, Source, describe_excess, largest_message},
     input_counts::InputCounts,
     job_line,
     jobs::count_jobs,
@@ -303,7 +303,7 @@ impl Pushing {
                     Err(why) => format!("{}; it is not pushed", Escaped(&why)),
                 }
             }
-            Line::TooLong(size) => format!("has {size} bytes: it is too large, and not pushed"),
+            Line::TooLong(size) => format!("{}; it is not pushed", describe_excess(size)),
         };
         error!(target: TARGET, "{} {why}", self.source.name(self.number));
         self.left_out.push(self.number);

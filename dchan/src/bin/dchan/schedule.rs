@@ -15,7 +15,7 @@ use crate::{
     args::ScheduleArgs,
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
-    input::{Format, Source, largest_message},
+    input::{Format, Source, describe_excess, largest_message},
     job_control::{broken, replicated_queues},
     jobs::json,
     lines::Line,
@@ -92,7 +92,7 @@ async fn read_job(args: &ScheduleArgs) -> Result<Payload, Failure> {
     }
     match job {
         Some(Line::Whole(job)) => Payload::read(job, args.json, None).map_err(|why| usage(&why)),
-        Some(Line::TooLong(size)) => Err(usage(&format!("has {size} bytes, which is too large"))),
+        Some(Line::TooLong(size)) => Err(usage(&describe_excess(size))),
         None => Err(usage("is missing: expected one line, as from `echo report |`")),
     }
 }
