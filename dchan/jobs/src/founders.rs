@@ -167,7 +167,7 @@ mod tests {
     fn survivor_and(lost: u64) -> Vec<Replica> {
         let voter = |number| Replica {
             node: NodeId(number),
-            addr: format!("grpc://n{number}:7000").parse().ok(),
+            addr: Some(format!("n{number}:7000").parse().unwrap()),
             is_founder: true,
             votes: true,
             state: match number {
