@@ -9,7 +9,10 @@ use dchan_core::{
     Addr, Config, Incarnation, Membership, NodeId, NodeOptions, Transport, internal::Erased,
 };
 #[cfg(feature = "queue")]
-use dchan_jobs::members::QUEUES_TAG;
+use dchan_jobs::{
+    budget::{MEMORY_TAG, MaxMemory},
+    members::QUEUES_TAG,
+};
 #[cfg(feature = "queue")]
 use dchan_local_queue::keepers::{FOR_ALL, OWN};
 
@@ -49,6 +52,8 @@ pub struct Builder {
     tags: Vec<(String, String)>,
     #[cfg(feature = "queue")]
     keeps_queues: bool,
+    #[cfg(feature = "queue")]
+    max_memory: MaxMemory,
     #[cfg(feature = "queue")]
     replica_segment: Option<u64>,
     #[cfg(feature = "queue")]
@@ -116,6 +121,8 @@ impl Builder {
             tags: Vec::new(),
             #[cfg(feature = "queue")]
             keeps_queues: false,
+            #[cfg(feature = "queue")]
+            max_memory: MaxMemory::Detected,
             #[cfg(feature = "queue")]
             replica_segment: None,
             #[cfg(feature = "queue")]
@@ -200,6 +207,19 @@ impl Builder {
     #[cfg(feature = "queue")]
     pub fn keep_queues(mut self) -> Self {
         self.keeps_queues = true;
+        self
+    }
+
+    /// Sets the memory that this process may use as a founder, in bytes. `None` lifts the limit.
+    ///
+    /// The founders refuse pushes with [`PushError::Disk`](crate::PushError::Disk) before the one with the smallest limit
+    /// would exceed it, and those to the large queues first. The jobs get somewhat more than half of it.
+    ///
+    /// On Linux, the default is the limit of the process's container, or else the memory of the machine. Other systems
+    /// have no default. If your program needs much memory itself, subtract that and set the rest here.
+    #[cfg(feature = "queue")]
+    pub fn max_memory(mut self, bytes: impl Into<Option<u64>>) -> Self {
+        self.max_memory = bytes.into().map_or(MaxMemory::Unlimited, MaxMemory::Bytes);
         self
     }
 
@@ -380,6 +400,12 @@ impl Builder {
                 (None, false) => {}
                 (Some(_), true) => self.tags.push((QUEUES_TAG.into(), FOR_ALL.into())),
                 (Some(_), false) => self.tags.push((QUEUES_TAG.into(), OWN.into())),
+            }
+            #[cfg(feature = "queue")]
+            if self.data_dir.is_some()
+                && let Some(limit) = self.max_memory.tag()
+            {
+                self.tags.push((MEMORY_TAG.into(), limit));
             }
             #[cfg(feature = "http")]
             let http = self.http_server()?;

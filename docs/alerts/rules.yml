@@ -113,6 +113,21 @@ groups:
           summary: "The replicated queues that {{ $labels.instance }} leads refuse pushes for lack of disk space."
           description: "Workers go on, and make room. dchan top names the founders whose disks are too full."
 
+      - alert: DchanRoomShort
+        expr: dchan_replicas_used_bytes / dchan_replicas_capacity_bytes > 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The queues that {{ $labels.instance }} leads take more than half of the {{ $labels.resource }} that they may."
+          description: "From seven eighths on, the large queues refuse pushes. dchan top names them."
+
+      - alert: DchanPushesRefused
+        expr: increase(dchan_pushes_failed_total{replicated="true"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The queue {{ or $labels.exported_namespace $labels.namespace }} refuses pushes."
+          description: "It is at its bound, or the founders lack memory or disk space. dchan top names the cause."
+
       - alert: DchanJobsWaiting
         expr: dchan_oldest_waiting_job_seconds > 600 and dchan_paused_queues == 0
         for: 5m

@@ -18,7 +18,7 @@ pub struct QueueActivity {
     pub paused: bool,
     /// The number of jobs that were added. Duplicates are not counted.
     pub pushed: u64,
-    /// The number of pushes that the queue could not store, for example because its disk was full.
+    /// The number of pushes that the queue could not store, for example because it or its disk was full.
     pub pushes_failed: u64,
     /// The number of completed jobs.
     pub done: u64,
@@ -37,12 +37,18 @@ pub struct QueueActivity {
     pub expired: u64,
     /// The number of ticks of schedules that have added a job.
     pub ticks: u64,
-    /// The number of ticks that were skipped, because the job of the previous one was not over.
+    /// The number of ticks that were skipped, because the job of the previous one was not over or the queue was full.
     pub ticks_skipped: u64,
     /// The number of waiting jobs, if a limit of the queue is all that keeps them from beginning. Otherwise 0.
     pub held_back: u64,
     /// Like `oldest_waiting`, for the priorities high, normal and low.
     pub oldest_by_priority: [Duration; 3],
+    /// The memory that the queue takes on each founder, in bytes.
+    pub memory: u64,
+    /// The size of its jobs on the disk of each founder, in bytes.
+    pub disk: u64,
+    /// The number of unfinished jobs at which it refuses pushes, if it has such a bound.
+    pub at_most: Option<u64>,
 }
 
 /// The metrics of a node that has a copy of the replicated queues.
@@ -71,8 +77,16 @@ pub struct QueueLeaderMetrics {
     pub catching_up: usize,
     /// The number of founders that do not answer, or cannot keep a copy.
     pub missing: usize,
-    /// Whether pushes are refused, because the disks of the founders are too full.
+    /// Whether any pushes are refused, because the disks of the founders are too full.
     pub full: bool,
+    /// The memory that all queues take on each founder, in bytes.
+    pub memory: u64,
+    /// The memory that they may take, in bytes. `None` if no founder has a limit.
+    pub memory_capacity: Option<u64>,
+    /// The size of all jobs on the disk of each founder, in bytes.
+    pub disk: u64,
+    /// The size that a majority of the disks has room for, in bytes. `None` if the system does not tell.
+    pub disk_capacity: Option<u64>,
     /// The job counts of every replicated queue.
     pub queues: BTreeMap<Namespace, JobCounts>,
     /// The throughput and the latencies of every replicated queue.

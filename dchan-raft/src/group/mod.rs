@@ -22,7 +22,7 @@ mod types;
 use std::{any::Any, io, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::Node;
+use dchan_core::{Node, NodeId};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -93,6 +93,16 @@ impl<S: StateMachine> Group<S> {
     /// Confirms that the programs of all members and founders understand this version of the state now.
     pub async fn confirm_version(&self, version: u32) -> Result<(), VersionError> {
         confirm_version(&self.0, version).await
+    }
+
+    /// Returns whether the program of one node understands this version of the state. An error says why it has not
+    /// answered.
+    pub fn is_understood_by(
+        &self,
+        node: NodeId,
+        version: u32,
+    ) -> BoxFuture<'_, Result<bool, String>> {
+        is_understood_by(&self.0, node, version)
     }
 
     /// Reads a blob and verifies its checksum. Returns `None` if it has been released. Blocks.
@@ -194,6 +204,12 @@ impl<S: StateMachine> Term<S> {
         self.0.lack_of_room()
     }
 
+    /// Returns how many more bytes a majority of the disks can take before they [lack room](Self::lack_of_room), if the
+    /// system tells. It is cheap.
+    pub fn spare_room(&self) -> Option<u64> {
+        self.0.spare_room()
+    }
+
     /// Waits until the term has ended for this member, for whatever reason.
     pub async fn ended(&self) {
         self.0.ended.cancelled().await
@@ -216,6 +232,14 @@ fn found(engine: &Arc<Engine>) -> BoxFuture<'_, Result<(), FoundError>> {
 
 fn confirm_version(engine: &Engine, version: u32) -> BoxFuture<'_, Result<(), VersionError>> {
     Box::pin(versions::confirm(engine, version))
+}
+
+fn is_understood_by(
+    engine: &Engine,
+    node: NodeId,
+    version: u32,
+) -> BoxFuture<'_, Result<bool, String>> {
+    Box::pin(versions::is_understood_by(engine, node, version))
 }
 
 fn step_down(engine: &Engine, within: Duration) -> BoxFuture<'_, ()> {

@@ -7,6 +7,9 @@ use std::{
 
 const CHUNK_LEN: usize = 256;
 
+/// The memory that a chunk takes besides its entries, in bytes.
+const CHUNK_OVERHEAD: usize = 160;
+
 /// A map from mostly consecutive numbers to values.
 ///
 /// It costs little more memory than its values. A clone shares all chunks of 256 numbers until one side changes them,
@@ -33,6 +36,15 @@ impl<T: Clone> SeqMap<T> {
     /// Returns whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// Returns an upper bound for the bytes that the map takes besides its entries. That is little unless its keys have
+    /// gaps.
+    pub fn overhead(&self) -> usize {
+        let gaps = self.chunks.len() * CHUNK_LEN - self.len;
+        // A chunk shrinks once three quarters of it are unused.
+        let unused = gaps.min(3 * self.len);
+        self.chunks.len() * CHUNK_OVERHEAD + unused * (1 + size_of::<T>())
     }
 
     /// Returns the value of a key.

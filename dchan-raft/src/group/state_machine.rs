@@ -41,6 +41,19 @@ pub trait StateMachine: Default + Send + 'static {
     ///
     /// Fails if they cannot be read or are not valid.
     fn load(from: &mut dyn io::Read) -> io::Result<Self>;
+
+    /// Reads the same bytes as [`load`](Self::load), and fails in the same cases. A member checks a snapshot while it
+    /// still has its own state, so a large state should keep nothing of what it reads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they cannot be read or are not valid.
+    fn check(from: &mut dyn io::Read) -> io::Result<()> {
+        Self::load(from).map(drop)
+    }
+
+    /// Tells a state that was just loaded the [sizes](Blobs::size) of its blobs.
+    fn on_loaded(&mut self, _size_of: &dyn Fn(u64) -> u64) {}
 }
 
 /// Writes a copy of the state. It runs on a thread that may block.
@@ -54,6 +67,12 @@ pub trait Blobs {
 
     /// Releases a blob, so that compaction frees its space. Unknown numbers are ignored.
     fn release(&mut self, blob: u64);
+
+    /// Returns the space that a blob takes on the disk, in bytes, or 0 if it is unknown. It serves for statistics, so
+    /// what a checkpoint contains must not depend on it.
+    fn size(&self, _blob: u64) -> u64 {
+        0
+    }
 }
 
 /// A [`StateMachine`] of any type, so that the engine is compiled once.
@@ -68,6 +87,8 @@ pub(crate) trait AnyState: Any + Send {
     fn freeze_any(&self) -> Frozen;
 
     fn version_any(&self) -> u32;
+
+    fn on_loaded_any(&mut self, size_of: &dyn Fn(u64) -> u64);
 }
 
 impl<S: StateMachine> AnyState for S {
@@ -86,6 +107,10 @@ impl<S: StateMachine> AnyState for S {
 
     fn version_any(&self) -> u32 {
         self.version()
+    }
+
+    fn on_loaded_any(&mut self, size_of: &dyn Fn(u64) -> u64) {
+        self.on_loaded(size_of);
     }
 }
 
@@ -106,6 +131,8 @@ pub(crate) struct StateType {
     pub(crate) version: u32,
     pub(crate) new: fn() -> Box<dyn AnyState>,
     pub(crate) load: fn(&mut dyn io::Read) -> io::Result<Box<dyn AnyState>>,
+    /// Like `load`, but returns an empty state.
+    check: fn(&mut dyn io::Read) -> io::Result<Box<dyn AnyState>>,
 }
 
 impl StateType {
@@ -114,6 +141,15 @@ impl StateType {
             version: S::VERSION,
             new: || Box::new(S::default()),
             load: |from| Ok(Box::new(S::load(from)?)),
+            check: |from| {
+                S::check(from)?;
+                Ok(Box::new(S::default()))
+            },
         }
+    }
+
+    /// Returns the same type, except that loading only [checks](StateMachine::check) a state.
+    pub(crate) fn only_checked(self) -> Self {
+        Self { load: self.check, ..self }
     }
 }

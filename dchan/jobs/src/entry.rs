@@ -1,7 +1,7 @@
 //! The entries of the replicated log. They hold the leader's decisions, so applying one involves no choice.
 //!
 //! Entries and checkpoints are encoded by position. No type here may change, and a new variant belongs to a new
-//! format. The queues have format 1 until their first entry of format 2, which the leader commits when a request needs it.
+//! format. The queues begin in format 1. The leader commits the first entry of a later one when a request needs it.
 
 pub(crate) mod backup;
 
@@ -27,10 +27,15 @@ pub(crate) enum Format {
     /// Adds retry options for single jobs, more than 15 attempts, operations on groups and schedules, singletons,
     /// and restores.
     Two = 2,
+    /// Adds the bounds of queues.
+    Three = 3,
 }
 
 /// How long the outcome of a job can be asked for, unless the queue has another setting.
 const DEFAULT_KEEP_OUTCOMES: Duration = Duration::from_secs(3600);
+
+/// Stands for the payload of a push or a tick that must add no job. The step can still find a duplicate.
+pub(crate) const NO_PAYLOAD: u32 = u32::MAX;
 
 /// Identifies a job within the group, in push order. It is also the number of the blob with the job's content.
 pub(crate) type JobNumber = u64;
@@ -220,6 +225,10 @@ pub(crate) enum Step {
     Restored(Namespace, RestorePosition),
     /// Gives a restored queue the pauses of its backup.
     ResumeRestored(Namespace),
+
+    // Format 3.
+    /// Creates a queue unless it exists, and sets or removes the number of unfinished jobs at which it refuses pushes.
+    SetBound(Namespace, Option<u64>),
 }
 
 /// A place among the records that a backup has for one queue.
@@ -370,7 +379,7 @@ pub enum Outcome {
     },
     /// The parts of a large job have expired before its push.
     PartsMissing,
-    /// The disks of the founders are too full.
+    /// The disks or the memory of the founders are too full.
     Full,
     /// The state of a job after it was to be cancelled.
     Status(JobStatus),
@@ -380,6 +389,9 @@ pub enum Outcome {
     // Format 2.
     /// A restore is in the way. Clients get `Full` instead, which all releases can decode.
     Restoring,
+    // Format 3.
+    /// The queue has as many jobs as its bound allows. Clients get `Full` for this too.
+    AtBound,
 }
 
 impl Entry {
@@ -400,22 +412,27 @@ impl Entry {
 impl Op {
     /// Returns the first format that has this operation.
     fn format(&self) -> Format {
-        let is_new = |step: &Step| {
-            matches!(
-                step,
-                Step::PushWithRetries { .. }
-                    | Step::CancelGroup { .. }
-                    | Step::LimitWithGroupRate(..)
-                    | Step::SetSchedulePaused(..)
-                    | Step::RunSchedule { .. }
-                    | Step::Restore { .. }
-                    | Step::Restored(..)
-                    | Step::ResumeRestored(_)
-            )
-        };
         match self {
             Self::Grant { .. } | Self::Revoke { .. } | Self::RestoreToken(_) => Format::Two,
-            Self::Batch(_, steps) if steps.iter().any(is_new) => Format::Two,
+            Self::Batch(_, steps) => steps.iter().map(Step::format).max().unwrap_or_default(),
+            _ => Format::One,
+        }
+    }
+}
+
+impl Step {
+    /// Returns the first format that has this step.
+    fn format(&self) -> Format {
+        match self {
+            Self::SetBound(..) => Format::Three,
+            Self::PushWithRetries { .. }
+            | Self::CancelGroup { .. }
+            | Self::LimitWithGroupRate(..)
+            | Self::SetSchedulePaused(..)
+            | Self::RunSchedule { .. }
+            | Self::Restore { .. }
+            | Self::Restored(..)
+            | Self::ResumeRestored(_) => Format::Two,
             _ => Format::One,
         }
     }
@@ -464,17 +481,27 @@ impl Outcome {
 }
 
 impl Format {
-    pub(crate) const LATEST: Self = Self::Two;
+    pub(crate) const LATEST: Self = Self::Three;
+
+    /// Returns the first release that understands this format.
+    pub(crate) fn release(self) -> &'static str {
+        match self {
+            Self::One => "0.4",
+            Self::Two => "0.5",
+            Self::Three => "0.6",
+        }
+    }
 
     /// Fails unless this program can read entries and checkpoints of this format.
     pub(crate) fn from_number(format: u32) -> io::Result<Self> {
         match format {
             1 => Ok(Self::One),
             2 => Ok(Self::Two),
+            3 => Ok(Self::Three),
             _ => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
                 format!(
-                    "the replicated queues have format {format}: expected 1 or 2. Upgrade dchan"
+                    "the replicated queues have format {format}: expected 1 to 3. Upgrade dchan"
                 ),
             )),
         }

@@ -68,8 +68,8 @@ pub enum PushError<T> {
         /// The maximum size, in bytes.
         limit: u64,
     },
-    /// The job could not be written to disk, for example because the disk is full, or the queue is
-    /// damaged or being restored.
+    /// The job could not be stored, for example because the disks or the memory of the founders are too full, or the
+    /// queue is damaged or being restored.
     #[error("{reason}")]
     Disk {
         /// The job that was pushed.
@@ -115,6 +115,15 @@ pub enum PushError<T> {
         /// The job that was pushed.
         job: T,
         /// The cause of the error.
+        reason: String,
+    },
+    /// The job was not added, because its queue has as many unfinished jobs as [`at_most`](crate::OpenJobs::at_most)
+    /// allows. It is safe to push it again.
+    #[error("{reason}")]
+    Full {
+        /// The job that was pushed.
+        job: T,
+        /// The queue, its bound, and the remedy.
         reason: String,
     },
 }

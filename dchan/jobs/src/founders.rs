@@ -45,16 +45,36 @@ pub fn change_founders<'a>(
 
 /// Returns why the queues could not follow the change.
 async fn check(node: &Node, client: &Client, change: &FounderChange) -> Result<(), String> {
+    let mut added = None;
     if let Some(addr) = &change.added {
-        let deadline = Instant::now() + START_TIMEOUT;
-        while let Err(unfit) = check_new(node, client, addr).await {
-            if unfit.is_final || Instant::now() >= deadline {
-                return Err(format!("{addr} cannot keep the replicated queues: {}", unfit.reason));
-            }
-            sleep(POLL_INTERVAL).await;
+        let id = find_new(node, client, addr).await.map_err(|reason| cannot_keep(addr, &reason))?;
+        added = Some((addr, id));
+    }
+
+    wait_for_majority(|| async { Ok(client.copies().await?.all) }).await?;
+
+    if let Some((addr, id)) = added
+        && let Some(reason) = client.why_unfit(id).await.map_err(|error| error.to_string())?
+    {
+        return Err(cannot_keep(addr, &reason));
+    }
+    Ok(())
+}
+
+fn cannot_keep(addr: &Addr, reason: &str) -> String {
+    format!("{addr} cannot keep the replicated queues: {reason}")
+}
+
+/// Returns the id of the node at this address once it is ready to keep a copy, or else the reason why it is not.
+async fn find_new(node: &Node, client: &Client, addr: &Addr) -> Result<NodeId, String> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match check_new(node, client, addr).await {
+            Ok(id) => return Ok(id),
+            Err(unfit) if unfit.is_final || Instant::now() >= deadline => return Err(unfit.reason),
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
-    wait_for_majority(|| async { Ok(client.copies().await?.all) }).await
 }
 
 /// Asks for the copies until most voters work. Just after a recovery, the leader can still report the lost ones.
@@ -89,7 +109,7 @@ struct Unfit {
     is_final: bool,
 }
 
-async fn check_new(node: &Node, client: &Client, addr: &Addr) -> Result<(), Unfit> {
+async fn check_new(node: &Node, client: &Client, addr: &Addr) -> Result<NodeId, Unfit> {
     let view = node.view().borrow().clone();
     let mut unfit =
         Unfit { reason: "no node of the cluster has this address".into(), is_final: false };
@@ -97,7 +117,7 @@ async fn check_new(node: &Node, client: &Client, addr: &Addr) -> Result<(), Unfi
     let listed: Vec<_> = view.nodes.iter().filter(|(_, entry)| entry.addr == *addr).collect();
     for (id, entry) in &listed {
         let (reason, is_final) = match client.status_of(**id).await.map(|status| status.fault) {
-            Ok(None) => return Ok(()),
+            Ok(None) => return Ok(**id),
             Ok(Some(fault)) => (fault, true),
             Err(CallError::NoServer { .. }) if !entry.tags.contains_key(QUEUES_TAG) => {
                 ("it has no data directory, or its program has no queues".into(), true)

@@ -158,6 +158,15 @@ pub struct QueueStatus {
     #[serde(default)]
     #[doc(hidden)]
     pub restore: Option<RestoreStatus>,
+    /// The [bound](crate::OpenJobs::at_most) of a replicated queue.
+    #[serde(default)]
+    pub at_most: Option<u64>,
+    /// The memory that a replicated queue takes on each founder, in bytes. It is 0 if the leader runs 0.5 or earlier.
+    #[serde(default)]
+    pub memory: u64,
+    /// The same for the size of its jobs on the disk.
+    #[serde(default)]
+    pub disk: u64,
 }
 
 /// The restore of a queue, until it is resumed.
@@ -185,6 +194,9 @@ impl QueueStatus {
             limits: String::new(),
             schedules: 0,
             restore: None,
+            at_most: None,
+            memory: 0,
+            disk: 0,
             is_paused_everywhere: false,
         }
     }

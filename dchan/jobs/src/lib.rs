@@ -33,6 +33,9 @@
 //! `leader/group_pacers` enforces the rate of each group, and `state/tombstones` cancels one. A `singleton` runs under a
 //! lease from `leader/leases`. `backup` writes the frames that `leader/backups` reads from a snapshot of the state, and
 //! sends their records back to `state/restore`.
+//!
+//! `state/usage` counts the memory and the disk that each queue takes. `leader/capacity` compares that with the founders'
+//! `budget`, and refuses the pushes that do not fit.
 
 mod backup;
 mod error;
@@ -52,6 +55,8 @@ mod targets;
 mod timing;
 
 // For the other dchan crates.
+#[doc(hidden)]
+pub mod budget;
 #[doc(hidden)]
 pub mod client;
 #[doc(hidden)]

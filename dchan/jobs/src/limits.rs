@@ -52,6 +52,14 @@ impl Rate {
     }
 }
 
+/// Returns why the bound of a queue is invalid.
+pub(crate) fn check_bound(jobs: Option<u64>) -> Result<(), String> {
+    match jobs {
+        Some(0) => Err("`at_most` allows 0 jobs: expected at least 1, or none for no bound".into()),
+        _ => Ok(()),
+    }
+}
+
 fn check_jobs(name: &str, jobs: Option<u32>) -> Result<(), String> {
     match jobs {
         Some(0) => Err(format!("`{name}` allows 0 jobs: expected at least 1, or pause the queue")),

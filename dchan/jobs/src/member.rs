@@ -16,6 +16,7 @@ use dchan_raft::internal::{FoundError, Group, GroupConfig, Replica, ReplicaState
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
+    budget::{self, Budget},
     leader::Leader,
     protocol::{Answer, Request, SERVICES, STATUS, WALL_CLOCK},
     state::State,
@@ -32,6 +33,8 @@ pub(crate) struct Member {
     pub(crate) node: Node,
     group: Group<State>,
     wall_clock: WallClock,
+    /// The smallest budget of the founders.
+    budget: watch::Receiver<Option<Budget>>,
     /// Set while this node leads.
     leader: watch::Sender<Option<Arc<Leader>>>,
     /// The node is shutting down, so it hands out no jobs even if it is elected.
@@ -46,10 +49,14 @@ impl Member {
         wall_clock: WallClock,
     ) -> Result<Arc<Self>, OpenError> {
         let (group, (leader, is_stopping)) = (Group::start(node, config), Default::default());
+        let (smallest, budget) = watch::channel(None);
+        tokio::spawn(environment::task(budget::follow(node.that_lets_stop(), smallest)));
+
         let member = Arc::new(Self {
             node: node.that_lets_stop(),
             group,
             wall_clock: wall_clock.clone(),
+            budget,
             leader,
             is_stopping,
         });
@@ -98,8 +105,13 @@ impl Member {
     /// Leads in each term for which this node is elected, until it closes.
     async fn lead(self: Arc<Self>) {
         while let Some(term) = self.group.lead().await {
-            let leader =
-                Leader::new(self.node.clone(), self.group.clone(), term, self.wall_clock.clone());
+            let leader = Leader::new(
+                self.node.clone(),
+                self.group.clone(),
+                term,
+                self.wall_clock.clone(),
+                self.budget.clone(),
+            );
             self.leader.send_replace(Some(leader.clone()));
             if self.is_stopping.load(SeqCst) {
                 leader.stop_feeding();

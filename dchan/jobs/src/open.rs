@@ -9,7 +9,7 @@ use crate::{
     OpenQueueError, ReplicatedQueue,
     client::ClientError,
     entry::{Format, Settings},
-    limits::{Limits, Rate},
+    limits::{Limits, Rate, check_bound},
     local::{LocalQueues, inherit_pause},
     replicated::Replicated,
     retry::Retries,
@@ -35,6 +35,14 @@ struct Opening {
     limits: Limits,
     group_rate: Option<Rate>,
     clears_limits: bool,
+    bound: BoundChange,
+}
+
+#[derive(Clone, Copy)]
+enum BoundChange {
+    Keep,
+    /// `None` removes the bound.
+    Set(Option<u64>),
 }
 
 impl<T> OpenJobs<T> {
@@ -54,6 +62,7 @@ impl<T> OpenJobs<T> {
             limits: Limits::default(),
             group_rate: None,
             clears_limits: false,
+            bound: BoundChange::Keep,
         };
         Self { opening, message: PhantomData }
     }
@@ -87,7 +96,8 @@ impl<T> OpenJobs<T> {
     /// Sets how long [`state`](ReplicatedQueue::state) knows that a job is done or cancelled. Default 1 hour.
     ///
     /// All replicated queues together keep at most 131,072 outcomes. Beyond that, they forget those that would expire
-    /// first. [`remember`](super::ReplicatedPush::remember) has no such limit.
+    /// first, but spare 16,384 of the queues that have few. [`remember`](super::ReplicatedPush::remember) has no such
+    /// limit.
     pub fn keep_outcomes(mut self, time: Duration) -> Self {
         self.opening.settings.keep_outcomes = Some(time);
         self
@@ -127,7 +137,18 @@ impl<T> OpenJobs<T> {
         self
     }
 
-    /// Removes the queue's limits, other than those that this builder sets.
+    /// Bounds the number of unfinished jobs, and `None` removes the bound. By default, a queue has none.
+    ///
+    /// A push beyond it fails with [`PushError::Full`](crate::PushError::Full), unless it is a duplicate or replaces a
+    /// job, and a schedule skips its tick. Delayed, running and failed jobs count too, so a bound does not suit a queue
+    /// whose jobs push to the same queue. No job is removed if the queue has more already.
+    #[doc(alias = "capacity", alias = "max_length")]
+    pub fn at_most(mut self, jobs: impl Into<Option<u64>>) -> Self {
+        self.opening.bound = BoundChange::Set(jobs.into());
+        self
+    }
+
+    /// Removes the queue's limits, other than those that this builder sets. It leaves the [bound](Self::at_most) alone.
     pub fn clear_limits(mut self) -> Self {
         self.opening.clears_limits = true;
         self
@@ -161,6 +182,9 @@ impl Opening {
             let client = self.replicated.client();
             inherit_pause(client, &*self.local, &name).await?;
             // What an older founder may refuse comes first, so that a refusal changes nothing.
+            if let BoundChange::Set(bound) = self.bound {
+                client.set_bound(&name, bound).await?;
+            }
             let opens_first = self.settings.format() > Format::One;
             if opens_first {
                 client.open(&name, self.settings.clone()).await?;
@@ -180,6 +204,9 @@ impl Opening {
     fn check(&self) -> Result<(), String> {
         Retries::new(self.settings.attempts, self.settings.backoff).check()?;
         self.group_rate.iter().try_for_each(|rate| rate.check("rate_per_group"))?;
+        if let BoundChange::Set(bound) = self.bound {
+            check_bound(bound)?;
+        }
         self.limits.check()
     }
 }

@@ -1,7 +1,7 @@
 //! The requests of clients to the leader of the replicated queues. Fields and variants may be added.
 //!
-//! A leader ignores a field that it does not know, and fails on such a variant. So what needs format 2 travels in
-//! variants of `Request` that release 0.4 lacks.
+//! A leader ignores a field that it does not know, and fails on such a variant. So what needs a later format
+//! travels in variants that the releases before that format lack.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -20,7 +20,7 @@ use crate::{
         millis,
     },
     info::JobPage,
-    limits::{Limits, Rate},
+    limits::{Limits, Rate, check_bound},
     listed::{FoundJob, JobList, Selection},
     retry::Retries,
     status::{JobEnd, JobStatus},
@@ -63,7 +63,7 @@ pub(crate) enum Request {
     /// The last outcomes of the workers of a process that is about to exit. The answer follows their commit.
     Outcomes(Vec<FencedOutcome>),
     Query(Query),
-    /// A batch with a command that needs format 2.
+    /// A batch with a command that needs format 2 or a later one.
     Batch2(BatchId, Vec<Command>),
     Lease(LeaseRequest),
     Backup(BackupRequest),
@@ -152,6 +152,8 @@ pub(crate) enum Action {
     Restore(RestorePosition, Bytes),
     Restored(RestorePosition),
     ResumeRestored,
+    /// Creates the queue unless it exists, and sets or removes its bound.
+    SetBound(Option<u64>),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -220,15 +222,20 @@ pub(crate) enum Query {
         after: Option<JobNumber>,
         most: usize,
     },
+    /// Why this node could not keep a copy of the queues as they are now. Release 0.5 cannot decode it.
+    WhyUnfit(NodeId),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// The outcome of each command. `seen` is for the next [`BatchId`], and `full` explains [`Outcome::Full`].
+    /// The outcome of each command. `seen` is for the next [`BatchId`]. `refusals` explains each [`Outcome::Full`], and
+    /// `full` sums them up for the clients of release 0.5 and before.
     Applied {
         outcomes: Vec<Outcome>,
         seen: u64,
         full: Option<String>,
+        #[serde(default)]
+        refusals: Vec<Refusal>,
     },
     /// Nothing was applied now, but the group cannot tell whether an earlier copy of the batch was.
     Forgotten {
@@ -271,6 +278,17 @@ pub(crate) enum Answer {
     BackupFrame(Option<Bytes>),
     /// The request needs a format that cannot begin now, for this reason. It has changed nothing.
     NotYet(String),
+    WhyUnfit(Option<String>),
+}
+
+/// Why some commands of a batch have the outcome [`Outcome::Full`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Refusal {
+    /// The positions of the commands in their batch.
+    pub(crate) commands: Vec<usize>,
+    pub(crate) reason: String,
+    /// The cause is the queue's own bound, and not the founders.
+    pub(crate) is_at_bound: bool,
 }
 
 /// Why a worker should stop a job whose lane it has lost.
@@ -301,7 +319,7 @@ impl Request {
     pub(crate) fn batch(id: BatchId, commands: Vec<Command>) -> Self {
         match format_of(&commands) {
             Format::One => Self::Batch(id, commands),
-            Format::Two => Self::Batch2(id, commands),
+            Format::Two | Format::Three => Self::Batch2(id, commands),
         }
     }
 
@@ -309,7 +327,8 @@ impl Request {
     pub(crate) fn format(&self) -> Format {
         match self {
             Self::Batch(_, commands) => format_of(commands),
-            Self::Batch2(..) | Self::Lease(_) | Self::RestoreToken(_) => Format::Two,
+            Self::Batch2(_, commands) => format_of(commands).max(Format::Two),
+            Self::Lease(_) | Self::RestoreToken(_) => Format::Two,
             Self::Part { .. } | Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) => Format::One,
         }
     }
@@ -378,6 +397,7 @@ impl Request {
                     | Action::Limit(..)
                     | Action::LimitWithGroupRate(..)
                     | Action::Schedule(..)
+                    | Action::SetBound(_)
             )
         };
         match self {
@@ -402,6 +422,7 @@ impl Action {
             | Self::Restore(..)
             | Self::Restored(_)
             | Self::ResumeRestored => Format::Two,
+            Self::SetBound(_) => Format::Three,
             _ => Format::One,
         }
     }
@@ -418,6 +439,7 @@ impl Action {
             }
             Self::CancelGroup(name) | Self::RetryGroup(name, _) => check_name("group", name),
             Self::Limit(limits, _) => limits.check(),
+            Self::SetBound(bound) => check_bound(*bound),
             Self::Unschedule(name)
             | Self::SetSchedulePaused(name, _)
             | Self::RunSchedule(name, _) => check_name("schedule", name),
@@ -490,9 +512,9 @@ fn format_of(commands: &[Command]) -> Format {
     commands.iter().map(|command| command.action.format()).max().unwrap_or_default()
 }
 
-/// Says why a request is refused that needs a later release than the founders with these addresses run.
-pub(crate) fn needs_upgrade(founders: &str) -> String {
-    format!("this needs dchan 0.5 or later on all founders: upgrade {founders}")
+/// Says why a request is refused that needs a later format than the founders with these addresses understand.
+pub(crate) fn needs_upgrade(format: Format, founders: &str) -> String {
+    format!("this needs dchan {} or later on all founders: upgrade {founders}", format.release())
 }
 
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
@@ -535,6 +557,7 @@ impl Command {
             | Action::Cancel(_)
             | Action::Limit(..)
             | Action::LimitWithGroupRate(..)
+            | Action::SetBound(_)
             | Action::Restored(_)
             | Action::ResumeRestored => 0,
         };

@@ -24,6 +24,8 @@ impl Replicated {
             copies: copy_rows(self.node.id(), &status.copies),
             lack_of_room: leader.lack_of_room(),
             singletons: leader.singletons(),
+            memory: leader.memory_shortage(),
+            disk: leader.disk_shortage(),
         });
         let lack_of_majority = wait_for_copies(&status.copies).filter(|_| leader.is_none());
         let without_majority = member.leader().filter(|_| leader.is_none());

@@ -25,6 +25,12 @@ pub struct Dispatch {
     pub running: Vec<JobRow>,
     /// Set from the start of a restore until its resume. It is `true` once the queue has all of its backup.
     pub restored: Option<bool>,
+    /// The number of unfinished jobs at which the queue refuses pushes, if it has such a bound.
+    pub at_most: Option<u64>,
+    /// The memory that the queue takes on each founder, in bytes.
+    pub memory: u64,
+    /// The size of its jobs on the disk of each founder, in bytes.
+    pub disk: u64,
 }
 
 /// The waiting jobs with one priority.

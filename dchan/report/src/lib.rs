@@ -4,6 +4,8 @@
 //! `dchan::overview`. What this page does not list is shared with the other dchan crates only, and can change in any
 //! release.
 
+#[doc(hidden)]
+pub mod bytes;
 mod copies;
 mod dispatch;
 mod job_row;

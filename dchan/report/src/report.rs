@@ -69,6 +69,24 @@ pub struct LeaderReport {
     /// Why pushes are refused.
     pub lack_of_room: Option<String>,
     pub singletons: Vec<crate::SingletonRow>,
+    /// Set if the queues take more than half of the memory that they may.
+    pub memory: Option<ShortageReport>,
+    /// The same for the disks.
+    pub disk: Option<ShortageReport>,
+}
+
+/// The founders' memory or disks, when they get short.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ShortageReport {
+    /// Whether some pushes are refused already.
+    pub is_refusing: bool,
+    /// How much is used, and by which queues, in words.
+    pub usage: String,
+    /// What an operator can do about it.
+    pub remedy: String,
+    /// The names of the queues that take the most, the largest first.
+    pub queues: Vec<String>,
 }
 
 /// A process that the node refuses, because a node of the view has the same identity.

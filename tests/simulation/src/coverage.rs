@@ -7,8 +7,8 @@ use dchan::{CallError, JobStatus, ReceiptError};
 
 use crate::{
     history::{
-        Answer, CallMode, Change, Disposal, Effect, End, Ending, Entry, Event, Offer, Outcome,
-        PushResult, ReceiverOptions, SenderOptions, SingletonEvent, StreamEnd, TaskEnding,
+        Admitted, Answer, CallMode, Change, Disposal, Effect, End, Ending, Entry, Event, Offer,
+        Outcome, PushResult, ReceiverOptions, SenderOptions, SingletonEvent, StreamEnd, TaskEnding,
         TaskEvent, Tick,
     },
     plan::FaultKind,
@@ -90,6 +90,8 @@ goals! {
     "replicated: copy of a former founder deleted": Event::CopyGivenUp(Disposal::Deleted),
     "replicated: files lost once all copies are in step": Event::Operated("in step", _),
     "replicated: goes on with slow disks": Event::Operated("went on", _),
+    "overload: no memory": Event::OverloadPushed(_, _, Admitted::NoMemory),
+    "overload: at the bound": Event::OverloadPushed(_, _, Admitted::AtBound),
     "task: snoozed": Event::Task(TaskEvent::Ended(_, TaskEnding::Snoozed)),
     "task: stopped": Event::Task(TaskEvent::Ended(_, TaskEnding::Stopped)),
     "task: cancelled while running": Event::Task(TaskEvent::Cancelled(_, JobStatus::Running)),

@@ -148,6 +148,19 @@ pub(crate) struct Plan {
     pub(crate) machines: Vec<MachinePlan>,
     pub(crate) channels: Vec<ChannelPlan>,
     pub(crate) tasks: Option<TaskPlan>,
+    /// The founders have little memory, which a runaway producer fills. Another queue has a bound.
+    pub(crate) has_overload: bool,
+}
+
+/// The queues and the limits of a plan with overload.
+pub(crate) mod overload {
+    pub(crate) const RUNAWAY: &str = "runaway";
+    pub(crate) const BOUNDED: &str = "bounded";
+    pub(crate) const BOUND: usize = 4;
+    /// This leaves 1 MB for the queues.
+    pub(crate) const MAX_MEMORY: u64 = 8_000_000;
+    /// The length of the unique key of each job of the runaway producer. The founders hold it twice.
+    pub(crate) const KEY_LEN: usize = 4000;
 }
 
 /// The limits of the queue of *tasks*, which has handlers, priorities, groups and schedules.
@@ -329,6 +342,7 @@ impl Plan {
             machines: machines.collect(),
             channels: channels.map(|names| ChannelPlan::draw(*names, &features)).collect(),
             tasks: None,
+            has_overload: false,
             features,
         };
         match (clock, fastrand::u8(..100)) {
@@ -492,6 +506,7 @@ impl Plan {
         } else {
             chance(0.5).then(TaskPlan::draw)
         };
+        self.has_overload = chance(0.3) && !self.has_old_founder();
     }
 
     /// Lets the first channel begin with queues on the nodes' own disks and on keepers.

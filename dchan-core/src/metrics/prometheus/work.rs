@@ -25,7 +25,7 @@ impl Text {
         self.values(&all, ("dchan_paused_queues", Gauge, help), |q| u8::from(q.paused));
         let help = "Jobs added to the queue, excluding duplicates.";
         self.values(&all, ("dchan_jobs_pushed_total", Counter, help), |q| q.pushed);
-        let help = "Pushes that the disk of this node could not store.";
+        let help = "Pushes that were refused because the queue, the memory or the disk was full.";
         self.values(&all, ("dchan_pushes_failed_total", Counter, help), |q| q.pushes_failed);
         let help = "Jobs that a worker completed.";
         self.values(&all, ("dchan_jobs_done_total", Counter, help), |q| q.done);
@@ -52,12 +52,26 @@ impl Text {
         self.values(&all, ("dchan_jobs_expired_total", Counter, help), |q| q.expired);
         let help = "Ticks of schedules that added a job.";
         self.values(&all, ("dchan_schedule_ticks_total", Counter, help), |q| q.ticks);
-        let help = "Ticks that were skipped because the job of the previous one was not over.";
+        let help =
+            "Ticks that were skipped because the previous job was not over or the queue was full.";
         self.values(&all, ("dchan_schedule_ticks_skipped_total", Counter, help), |q| {
             q.ticks_skipped
         });
         let help = "Waiting jobs that only a limit of the queue keeps from beginning.";
         self.values(&all, ("dchan_held_back_jobs", Gauge, help), |q| q.held_back);
+
+        let help = "Memory that the queue takes on each founder.";
+        self.values(&all, ("dchan_queue_memory_bytes", Gauge, help), |q| q.memory);
+        let help = "Size of the queue's jobs on the disk of each founder.";
+        self.values(&all, ("dchan_queue_disk_bytes", Gauge, help), |q| q.disk);
+        let name = "dchan_queue_max_jobs";
+        self.family(name, Gauge, "Unfinished jobs at which a queue with a bound refuses pushes.");
+        for (labels, queue) in &all {
+            if let Some(bound) = queue.at_most {
+                self.sample(name, labels, bound);
+            }
+        }
+
         let name = "dchan_oldest_waiting_job_by_priority_seconds";
         self.family(
             name,
@@ -94,6 +108,7 @@ impl Text {
         let led = Vec::from_iter(leader.map(|led| (Vec::new(), led)));
         let help = "1 if the replicated queues refuse pushes for lack of disk space, otherwise 0.";
         self.values(&led, ("dchan_replicas_full", Gauge, help), |led| u8::from(led.full));
+        self.capacities(leader);
         let help = "Copies of the replicated queues on the founders, by state.";
         self.family("dchan_replicas", Gauge, help);
         let Some(QueueLeaderMetrics { in_step, catching_up, missing, .. }) = leader else { return };
@@ -101,6 +116,25 @@ impl Text {
             [("in_step", in_step), ("catching_up", catching_up), ("missing", missing)]
         {
             self.sample("dchan_replicas", &[label("state", &state)], copies);
+        }
+    }
+
+    /// Writes how much memory and disk the replicated queues take, and how much they may take.
+    fn capacities(&mut self, leader: Option<&QueueLeaderMetrics>) {
+        let name = "dchan_replicas_used_bytes";
+        self.family(name, Gauge, "Memory or disk that all replicated queues take on each founder.");
+        if let Some(leader) = leader {
+            self.sample(name, &[label("resource", &"memory")], leader.memory);
+            self.sample(name, &[label("resource", &"disk")], leader.disk);
+        }
+
+        let name = "dchan_replicas_capacity_bytes";
+        self.family(name, Gauge, "Memory or disk that all replicated queues may take.");
+        if let Some(capacity) = leader.and_then(|leader| leader.memory_capacity) {
+            self.sample(name, &[label("resource", &"memory")], capacity);
+        }
+        if let Some(capacity) = leader.and_then(|leader| leader.disk_capacity) {
+            self.sample(name, &[label("resource", &"disk")], capacity);
         }
     }
 

@@ -52,6 +52,11 @@ impl BlobIndex {
         self.usage.values().map(|usage| usage.bytes).sum()
     }
 
+    /// Returns the size of a blob in bytes, or 0 if it is not alive.
+    pub(crate) fn size(&self, blob: u64) -> u64 {
+        self.places.get(blob).map_or(0, |place| place.len.into())
+    }
+
     /// Sets the place of a blob.
     pub(crate) fn insert(&mut self, blob: u64, place: Place) {
         let usage = self.usage.entry(place.file).or_default();

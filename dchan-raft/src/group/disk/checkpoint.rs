@@ -82,6 +82,11 @@ impl Checkpoint {
         }
     }
 
+    /// Loads the state and the places of the blobs.
+    pub(crate) fn load(&self, of: StateType) -> io::Result<Contents> {
+        Contents::read(&self.disk, &self.handle, of)
+    }
+
     /// Returns a reader at the beginning of the state.
     pub(crate) fn reader(&self) -> io::Result<BlockReader> {
         let mut reader = BlockReader::new(self.disk.clone(), self.handle.clone());
@@ -107,12 +112,13 @@ impl Contents {
         let mut reader = BlockReader::new(disk.clone(), file.clone());
         let mut read = || -> io::Result<Self> {
             let header = read_header(&mut reader)?;
-            let state = read_state(&mut reader, of)?;
+            let mut state = read_state(&mut reader, of)?;
             let mut blobs = BlobIndex::default();
             blobs.next = header.next_blob;
             while let Some((blob, place)) = read_place(&mut reader)? {
                 blobs.insert(blob, place);
             }
+            state.on_loaded_any(&|blob| blobs.size(blob));
             Ok(Self { header, state, blobs })
         };
         read().map_err(in_file(NAME))

@@ -137,6 +137,10 @@ impl Leadership {
         self.followers.lack_of_room().or_else(own)
     }
 
+    pub(crate) fn spare_room(&self) -> Option<u64> {
+        self.followers.spare_room()
+    }
+
     /// Returns the voter that is best suited to lead next, among those that `may_lead`.
     pub(super) fn successor(&self, may_lead: impl Fn(MemberId) -> bool) -> Option<MemberId> {
         let metrics = self.raft.metrics();

@@ -89,7 +89,7 @@ impl Receiver {
         self.store.disk.run(add).await
     }
 
-    /// Loads a snapshot that has this number of parts, and returns it with the vote of its sender.
+    /// Checks a snapshot that has this number of parts, and returns it with the vote of its sender.
     pub(super) async fn finish(&self, id: u64, parts: u64) -> io::Result<(Vote, Box<Received>)> {
         let (slot, state_type) = (self.transfer.clone(), self.store.state_type);
         let finish = move || {

@@ -1,6 +1,9 @@
 //! A copy together with its instance of openraft.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use dchan_core::Node;
 use openraft::{EntryPayload, RaftMetrics, async_runtime::watch::WatchReceiver};
@@ -74,7 +77,9 @@ impl Running {
             store.log.unconfirm_vote();
         }
         let storage = RaftStorage(store.clone());
+        store.is_starting.store(true, Relaxed);
         let raft = Raft::new(me, config, network, storage.clone(), storage).await;
+        store.is_starting.store(false, Relaxed);
         Ok(Arc::new(Self {
             raft: raft.map_err(io::Error::other)?,
             receiver: Receiver::new(store.clone()),

@@ -36,6 +36,16 @@ pub(crate) async fn confirm(engine: &Engine, version: u32) -> Result<(), Version
     }
 }
 
+/// Asks one node, which need not be a founder yet.
+pub(crate) async fn is_understood_by(
+    engine: &Engine,
+    node: NodeId,
+    version: u32,
+) -> Result<bool, String> {
+    let found = version_of(engine, node).await.map_err(|error| error.to_string())?;
+    Ok(found >= version)
+}
+
 /// Returns the addresses of the nodes that have a replica, or are about to get one.
 async fn nodes(engine: &Engine) -> Result<BTreeMap<NodeId, String>, String> {
     let founders = engine.node.founders().await.map_err(|error| error.to_string())?;

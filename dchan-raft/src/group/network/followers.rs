@@ -213,6 +213,28 @@ impl Followers {
         described.reduce(|all, next| format!("{all}; {next}"))
     }
 
+    /// Returns how many bytes a majority of the voters has free beyond its reserve, or all that answer if they are fewer.
+    /// Returns `None` if the system does not tell.
+    pub(crate) fn spare_room(&self) -> Option<u64> {
+        let state = self.state.lock();
+        let mut spare = Vec::new();
+        let mut voters = 0;
+        for voter in state.members.voter_ids() {
+            voters += 1;
+            if voter == self.me {
+                spare.push(self.disk.free().saturating_sub(self.disk.reserve()));
+            } else if let Some(follower) = state.followers.get(&voter).filter(|it| self.answers(it))
+            {
+                spare.push(follower.spare_room());
+            }
+        }
+
+        spare.sort_unstable_by(|a, b| b.cmp(a));
+        let of_majority = *spare.get(voters / 2).or(spare.last())?;
+        // A disk whose free space is unknown counts down from the largest number.
+        (of_majority < u64::MAX / 2).then_some(of_majority)
+    }
+
     /// Describes the disk of this member, which has the address `addr`, if it lacks the reserve.
     pub(crate) fn own_lack_of_room(&self, addr: &str) -> Option<String> {
         let (free, needed) = (self.disk.free(), self.disk.reserve());
@@ -269,6 +291,10 @@ impl Follower {
     /// Returns whether it can take payloads. Its reserve is of no use while it has no room for what it has missed.
     fn has_room(&self) -> bool {
         !self.is_full() && self.condition.free >= self.condition.reserve
+    }
+
+    fn spare_room(&self) -> u64 {
+        if self.is_full() { 0 } else { self.condition.free.saturating_sub(self.condition.reserve) }
     }
 
     /// Describes the disk of a follower without room, whose node is called `name`.

@@ -125,4 +125,8 @@ impl Blobs for EntryBlobs<'_> {
     fn release(&mut self, blob: u64) {
         self.index.remove(blob);
     }
+
+    fn size(&self, blob: u64) -> u64 {
+        self.index.size(blob)
+    }
 }

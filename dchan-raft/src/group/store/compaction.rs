@@ -8,6 +8,9 @@ use crate::group::disk::{DataFile, Kind};
 /// The number of small files from which on they are merged, even if all their blobs are alive.
 const MAX_SMALL_FILES: usize = 16;
 
+/// A checkpoint moves so many blobs, or an eighth of all if that is more. Each takes 80 bytes of memory meanwhile.
+const MAX_MOVED_BLOBS: u64 = 1 << 16;
+
 /// The files that a checkpoint should empty.
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
@@ -16,11 +19,12 @@ pub(crate) struct Compaction {
     pub(crate) gain: u64,
 }
 
-/// A file, with its size and the size of its live blobs.
+/// A file, with its size, and the size and number of its live blobs.
 struct Candidate {
     number: u32,
     size: u64,
     live: u64,
+    blobs: u64,
 }
 
 impl Compaction {
@@ -37,10 +41,13 @@ impl Compaction {
         let room = disk.free().saturating_sub(disk.checkpoint_size() + 2 * disk.last_reserve());
         let mut budget = room.min((4 * disk.segment).max(2 * checkpoint.size));
         let lacks_room = disk.lacks_room();
+        let most_blobs = MAX_MOVED_BLOBS.max(store.blobs.lock().places().len() as u64 / 8);
+        let mut moved_blobs = 0;
         for file in candidates {
             let is_due = file.is_sparse(lacks_room) || (merges && is_small(&file));
-            if is_due && file.live <= budget {
+            if is_due && file.live <= budget && moved_blobs < most_blobs {
                 budget -= file.live;
+                moved_blobs += file.blobs;
                 plan.gain += file.size.saturating_sub(file.live);
                 plan.files.insert(file.number);
             }
@@ -66,11 +73,15 @@ impl Candidate {
 
 fn measure<'a>(store: &Store, files: impl Iterator<Item = &'a Arc<DataFile>>) -> Vec<Candidate> {
     let blobs = store.blobs.lock();
-    let live = |number| blobs.usage().get(&number).map_or(0, |usage| usage.bytes);
-    let of = |file: &Arc<DataFile>| Candidate {
-        number: file.number,
-        size: file.size(),
-        live: live(file.number),
-    };
-    files.map(of).collect()
+    let mut candidates = Vec::new();
+    for file in files {
+        let usage = blobs.usage().get(&file.number).copied().unwrap_or_default();
+        candidates.push(Candidate {
+            number: file.number,
+            size: file.size(),
+            live: usage.bytes,
+            blobs: usage.blobs,
+        });
+    }
+    candidates
 }

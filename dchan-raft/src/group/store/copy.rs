@@ -3,7 +3,12 @@
 //! The locks are taken in this order: `writing`, `applied`, `blobs`, `recent`, `checkpoint`. Each file that holds a live
 //! blob is referred to by the log or by the checkpoint, so a file that is looked up under the lock `blobs` exists.
 
-use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use dchan_core::internal::{
@@ -106,6 +111,8 @@ pub(crate) struct Store {
     /// The last entry that the copy knew as committed when it was opened.
     pub(crate) committed: Option<LogId>,
     checkpoint: Mutex<Option<Arc<Checkpoint>>>,
+    /// Set while openraft starts. It then reads entries only for their ids and memberships.
+    pub(crate) is_starting: AtomicBool,
 }
 
 impl Store {
@@ -138,6 +145,7 @@ impl Store {
             recent: Mutex::new(RecentBlobs::new(disk.segment as usize / 4)),
             committed,
             checkpoint: Mutex::new(checkpoint),
+            is_starting: AtomicBool::new(false),
         };
         disk.collect()?;
         observe(|| Step::Opened {
@@ -315,9 +323,17 @@ impl Store {
     /// Replaces the checkpoint and the state by those of a snapshot. Blocks.
     pub(crate) fn install(&self, received: Received) -> io::Result<()> {
         let _writing = self.writing.lock();
-        let Received { temporary, checkpoint, contents: Contents { header, state, blobs } } =
-            received;
+        let Received { temporary, checkpoint } = received;
         Checkpoint::publish(&self.disk, &temporary)?;
+
+        // The memory may not suffice for two states. No entry is applied and no checkpoint is taken before the new one
+        // is in place, and an error stops the copy.
+        let outdated = std::mem::replace(&mut self.applied.lock().state, (self.state_type.new)());
+        drop(outdated);
+        let loaded = checkpoint.load(self.state_type);
+        let Contents { header, state, blobs } =
+            loaded.inspect_err(|error| self.disk.fail(error))?;
+
         self.clock.raise(header.time);
         let mut applied = self.applied.lock();
         self.disk.set_checkpoint_size(checkpoint.size);
@@ -326,7 +342,7 @@ impl Store {
             std::mem::replace(&mut *self.blobs.lock(), blobs),
             self.checkpoint.lock().replace(Arc::new(checkpoint)),
         );
-        // Freeing a large state takes long.
+        // Freeing a large index takes long.
         drop(applied);
         drop(previous);
         Ok(())

@@ -127,8 +127,8 @@ impl Log {
         Ok(entries)
     }
 
-    /// Reads entries in parts, and decodes them on the calling task. At its start, openraft asks for 64 entries at a
-    /// time. If the threads that read held all of them, the heap of each would keep that memory for good.
+    /// Reads entries in parts, and decodes them on the calling task. If the threads that read held all of them, the heap
+    /// of each would keep that memory for good.
     async fn read_slots(&self, slots: &[Slot]) -> io::Result<Vec<Entry>> {
         const PART_LEN: u32 = 1 << 20;
         let part_of = |slot: &Slot| (slot.file.number, slot.at / PART_LEN);

@@ -5,13 +5,14 @@ use std::{
     fmt::Debug,
     io,
     ops::{Bound, Range, RangeBounds},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use dchan_core::internal::environment::{Step, observe};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::{
-    LogIdOptionExt, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder, alias,
+    EntryPayload, LogIdOptionExt, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder,
+    alias,
     storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine},
 };
 
@@ -44,7 +45,13 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
         &mut self,
         range: R,
     ) -> io::Result<Vec<Entry>> {
-        self.0.log.read(half_open(&range), usize::MAX).await
+        if !self.0.is_starting.load(Relaxed) {
+            return self.0.log.read(half_open(&range), usize::MAX).await;
+        }
+
+        // openraft looks for memberships in 64 entries at a time, whose batches could take 100 MB. It applies none of
+        // these entries, because the commit index is not stored.
+        self.entries_stream(range).await.map_ok(without_batch).try_collect().await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -178,6 +185,13 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let disk = store.disk.clone();
         disk.run(move || store.write_checkpoint(&BTreeSet::new())).await.map(snapshot_of)
     }
+}
+
+fn without_batch(mut entry: Entry) -> Entry {
+    if batch_of(&entry).is_some() {
+        entry.payload = EntryPayload::Blank;
+    }
+    entry
 }
 
 fn snapshot_of(checkpoint: Arc<Checkpoint>) -> Snapshot {

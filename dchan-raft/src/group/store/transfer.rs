@@ -81,11 +81,10 @@ pub(crate) struct Incoming {
     left: u64,
 }
 
-/// A snapshot that is on the disk and loaded, but not in effect.
+/// A snapshot that is on the disk and checked, but not in effect.
 pub(crate) struct Received {
     pub(super) temporary: Arc<DataFile>,
     pub(crate) checkpoint: Checkpoint,
-    pub(super) contents: Contents,
 }
 
 impl Incoming {
@@ -110,13 +109,13 @@ impl Incoming {
         }
     }
 
-    /// Fsyncs the snapshot, and loads it.
+    /// Fsyncs the snapshot, and checks that it can be loaded.
     pub(crate) fn finish(self, state_type: StateType) -> io::Result<Received> {
         let _blob_files = self.blobs.finish()?;
         let (temporary, handle) = self.checkpoint.finish()?;
-        let contents = Contents::read(&self.disk, &handle, state_type)?;
+        let contents = Contents::read(&self.disk, &handle, state_type.only_checked())?;
         let checkpoint = Checkpoint::new(&self.disk, handle, self.header, &contents.blobs)?;
-        Ok(Received { temporary, checkpoint, contents })
+        Ok(Received { temporary, checkpoint })
     }
 
     fn add_blob(&mut self, blob: u64, checksum: u32, bytes: &[u8]) -> io::Result<()> {

@@ -119,6 +119,17 @@ impl Client {
         Erased::new(async move { self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await })
     }
 
+    /// Returns why a node could not keep a copy of the queues as they are now.
+    pub(crate) async fn why_unfit(&self, node: NodeId) -> Result<Option<String>, ClientError> {
+        match self.query(Query::WhyUnfit(node)).await {
+            Ok(Answer::WhyUnfit(reason)) => Ok(reason),
+            Ok(_) => Err(ClientError::unexpected()),
+            // A leader of release 0.5 or before does not know the question.
+            Err(ClientError::Refused(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     pub async fn copies(&self) -> Result<Copies, ClientError> {
         match self.query(Query::Copies).await? {
             Answer::Copies(copies) => Ok(copies),

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::ClientError;
 use crate::{
     client::time_limit,
+    entry::Format,
     members::{QUEUES_TAG, has_members, members},
     protocol::{Answer, Query, Request, needs_upgrade},
 };
@@ -111,7 +112,7 @@ impl LeaderSearch {
                 }
             };
             let answer = match answer {
-                Err(CallError::WrongRequest) => Box::pin(self.ask_older(at)).await,
+                Err(CallError::WrongRequest) => Box::pin(self.ask_older(at, request)).await,
                 answer => answer,
             };
             let reason = match answer {
@@ -168,12 +169,17 @@ impl LeaderSearch {
     }
 
     /// Returns the answer for a node that cannot decode a request: a refusal if it leads, and else where to ask.
-    async fn ask_older(&self, at: NodeId) -> Result<Answer, CallError> {
+    async fn ask_older(&self, at: NodeId, request: &Request) -> Result<Answer, CallError> {
         Ok(match self.ask_if_leader(at).await? {
             Answer::Generation(_) => {
                 let addr =
                     self.node.view().borrow().nodes.get(&at).map(|entry| entry.addr.to_string());
-                Answer::Refused(needs_upgrade(&addr.unwrap_or_else(|| format!("node {at}"))))
+                // A query needs no format, but release 0.4 lacks some of them.
+                let format = request.format().max(Format::Two);
+                Answer::Refused(needs_upgrade(
+                    format,
+                    &addr.unwrap_or_else(|| format!("node {at}")),
+                ))
             }
             Answer::NotLeader { leader, reason } => Answer::NotLeader {
                 leader,

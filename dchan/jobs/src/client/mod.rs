@@ -65,8 +65,12 @@ pub enum ClientError {
     /// The founders cannot keep replicated queues.
     #[error("{0}")]
     Unable(String),
+    /// The founders lack memory or disk space.
     #[error("{0}")]
     Full(String),
+    /// The queue has as many jobs as its bound allows.
+    #[error("{0}")]
+    AtBound(String),
     #[error("the job has {size} bytes: expected at most {limit}")]
     TooLarge { size: u64, limit: u64 },
     #[error("{0}")]
@@ -109,6 +113,22 @@ impl Client {
             None => Action::Limit(limits, clears),
         };
         self.submit(queue, action).await.map(drop)
+    }
+
+    /// Sets or removes the number of unfinished jobs at which a queue refuses pushes.
+    pub(crate) async fn set_bound(
+        &self,
+        queue: &Namespace,
+        bound: Option<u64>,
+    ) -> Result<(), ClientError> {
+        // Removing a bound that is not there must not begin the format that bounds need.
+        if bound.is_none() {
+            let status = if self.is_in_use().await? { self.status(queue).await? } else { None };
+            if status.is_none_or(|status| status.at_most.is_none()) {
+                return Ok(());
+            }
+        }
+        self.submit(queue, Action::SetBound(bound)).await.map(drop)
     }
 
     /// Adds a job without options.

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     entry::{BatchId, Format, Outcome},
-    protocol::{Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Request},
+    protocol::{Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Refusal, Request},
 };
 
 /// How often the task yields without getting a command, before it gives up on the callers of its last batch.
@@ -34,6 +34,13 @@ struct Waiting {
     /// The format that the queues are known to have. Commands that need a later one get batches of their own, because a
     /// batch is refused as a whole.
     format: Format,
+}
+
+impl Waiting {
+    /// Returns the format that the queues have at least, once this command is applied.
+    fn format_for(&self, command: &Command) -> Format {
+        command.action.format().max(self.format)
+    }
 }
 
 impl Session {
@@ -113,9 +120,9 @@ impl Session {
                 continue;
             }
             weight += command.weight();
-            let is_known = |command: &Command| command.action.format() <= waiting.format;
             if commands.first().is_some_and(|first| {
-                weight > MAX_BATCH_WEIGHT || is_known(first) != is_known(&command)
+                weight > MAX_BATCH_WEIGHT
+                    || waiting.format_for(first) != waiting.format_for(&command)
             }) {
                 waiting.commands.push_front((command, reply, since));
                 break;
@@ -139,18 +146,11 @@ impl Session {
         let mut request = Request::batch(*id, commands);
         loop {
             match self.search.ask(&request, attempts).await? {
-                Answer::Applied { outcomes, seen, full } if outcomes.len() == count => {
+                Answer::Applied { outcomes, seen, full, refusals } if outcomes.len() == count => {
                     id.seen = seen;
-                    if let Request::Batch2(..) = request {
-                        self.waiting.lock().format = Format::Two;
-                    }
-                    let full =
-                        full.unwrap_or_else(|| "the disks of the founders were too full".into());
-                    let result = |outcome| match outcome {
-                        Outcome::Full => Err(ClientError::Full(full.clone())),
-                        outcome => Ok(outcome),
-                    };
-                    return Ok(outcomes.into_iter().map(result).collect());
+                    let mut waiting = self.waiting.lock();
+                    waiting.format = waiting.format.max(request.format());
+                    return Ok(results(outcomes, full, refusals));
                 }
                 Answer::Full(reason) => return Err(ClientError::Full(reason)),
                 Answer::Forgotten { seen } => {
@@ -172,4 +172,31 @@ impl Session {
             }
         }
     }
+}
+
+/// Turns the outcomes that are refusals into errors. A leader of release 0.5 or before gives only the one reason `full`.
+fn results(
+    outcomes: Vec<Outcome>,
+    full: Option<String>,
+    refusals: Vec<Refusal>,
+) -> Vec<Result<Outcome, ClientError>> {
+    let full = full.as_deref().unwrap_or("the disks of the founders were too full");
+    let mut results = Vec::with_capacity(outcomes.len());
+    for outcome in outcomes {
+        results.push(match outcome {
+            Outcome::Full => Err(ClientError::Full(full.into())),
+            outcome => Ok(outcome),
+        });
+    }
+
+    for Refusal { commands, reason, is_at_bound } in refusals {
+        let refusal =
+            if is_at_bound { ClientError::AtBound(reason) } else { ClientError::Full(reason) };
+        for command in commands {
+            if let Some(Err(error)) = results.get_mut(command) {
+                *error = refusal.clone();
+            }
+        }
+    }
+    results
 }

@@ -208,6 +208,7 @@ impl ClientError {
                 PushError::Unconfirmed { job, reason: format!("{reason}; the job may be stored") }
             }
             Self::Full(reason) => PushError::Disk { job, reason },
+            Self::AtBound(reason) => PushError::Full { job, reason },
             Self::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
             Self::Unable(reason) | Self::Refused(reason) => PushError::Refused { job, reason },
         }
@@ -220,6 +221,7 @@ fn kind_of(error: &ClientError) -> &'static str {
         ClientError::NoQuorum(_) => "NoQuorum",
         ClientError::Unconfirmed(_) => "Unconfirmed",
         ClientError::Full(_) => "Disk",
+        ClientError::AtBound(_) => "Full",
         ClientError::TooLarge { .. } => "TooLarge",
         ClientError::Unable(_) | ClientError::Refused(_) => "Refused",
     }

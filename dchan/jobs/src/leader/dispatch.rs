@@ -96,6 +96,9 @@ impl Leader {
         schedules.sort_by_key(|(key, _)| *key);
         let mut dispatch = Dispatch::default();
         dispatch.limits = state.describe_limits(queue);
+        dispatch.at_most = state.bound(queue);
+        dispatch.memory = state.usage(queue).memory;
+        dispatch.disk = state.usage(queue).disk;
         dispatch.restored = state.restore(queue).map(|restore| restore.is_whole);
         if let Some(HeldBack { jobs, limit }) = lending.held_back(state, queue, now) {
             dispatch.held_back = jobs;

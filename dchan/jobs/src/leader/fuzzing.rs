@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{
     agenda::Agenda,
+    capacity::Resources,
     proposal::{Conditions, Proposal},
 };
 use crate::{protocol::Request, state::State};
@@ -34,6 +35,7 @@ pub(crate) fn propose(
     let conditions = Conditions {
         message: MAX_MESSAGE,
         full: is_full.then(|| "no room".into()),
+        resources: Resources::default(),
         now,
         wall: 1 << 40,
         epoch: 0,

@@ -16,10 +16,12 @@
 //!
 //! The agenda's lock is taken before that of the state.
 
+mod admission;
 mod agenda;
 mod backups;
 mod browse;
 mod canceller;
+mod capacity;
 mod clocks;
 mod dispatch;
 mod drain;
@@ -36,6 +38,7 @@ mod proposal;
 mod proposer;
 mod queries;
 mod read_ahead;
+mod refusals;
 mod report;
 mod search;
 mod timetable;
@@ -50,13 +53,14 @@ use dchan_core::{LogLimit, Node, internal::queue::FencedOutcome};
 use dchan_raft::internal::{Group, Term, VersionError};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Notify, oneshot, watch},
     task::JoinSet,
     time::{Instant, sleep},
 };
 
-use self::agenda::Agenda;
+use self::{agenda::Agenda, capacity::Resources};
 use crate::{
+    budget::Budget,
     entry::Format,
     protocol::{Answer, Request, needs_upgrade},
     state::{State, group_time},
@@ -86,7 +90,11 @@ pub struct Leader {
     has_schedules: Notify,
     has_cancellations: Notify,
     wall_clock: WallClock,
+    budget: watch::Receiver<Option<Budget>>,
     log: LogLimit,
+    /// When the leader has last looked whether to warn of the memory or the disks.
+    shortages_checked_at: Mutex<Instant>,
+    shortage_log: LogLimit,
 }
 
 impl Leader {
@@ -95,6 +103,7 @@ impl Leader {
         group: Group<State>,
         term: Term<State>,
         wall_clock: WallClock,
+        budget: watch::Receiver<Option<Budget>>,
     ) -> Arc<Self> {
         let agenda = Mutex::new(group.read(|state| Agenda::new(state, group.now())));
         Arc::new(Self {
@@ -108,7 +117,10 @@ impl Leader {
             has_schedules: Notify::new(),
             has_cancellations: Notify::new(),
             wall_clock,
+            budget,
             log: LogLimit::default(),
+            shortages_checked_at: Mutex::new(Instant::now()),
+            shortage_log: LogLimit::new(1, Duration::from_secs(60)),
         })
     }
 
@@ -181,11 +193,16 @@ impl Leader {
             return None;
         }
         Some(match self.group.confirm_version(format as u32).await.err()? {
-            VersionError::Older(founders) => Answer::Refused(needs_upgrade(&founders)),
+            VersionError::Older(founders) => Answer::Refused(needs_upgrade(format, &founders)),
             VersionError::Unknown(reasons) => Answer::NotYet(format!(
-                "all founders must be up when a cluster first uses a feature of dchan 0.5 ({reasons})"
+                "all founders must be up when a cluster first uses a feature of dchan {} ({reasons})",
+                format.release()
             )),
         })
+    }
+
+    fn resources(&self) -> Resources {
+        Resources { budget: self.budget.borrow().clone(), spare_disk: self.term.spare_room() }
     }
 
     /// Returns the number of recoveries of the cluster.

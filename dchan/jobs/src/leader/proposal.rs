@@ -11,15 +11,17 @@ use dchan_report::reasons::matches;
 use tokio::sync::oneshot;
 
 use super::{
+    admission::{Admission, Decision, Reasons},
     agenda::Agenda,
+    capacity::Resources,
     lending::{Room, successor},
-    timetable::with_tick,
+    timetable::{NO_JOB, with_tick},
 };
 use crate::{
     JobState, Priority, QueueChange,
     entry::{
-        Cursor, Entry, Holder, JobNumber, Millis, NewJob, Op, Outcome, PushOptions, Recurring,
-        RestorePosition, Step, Tick, backup::Record,
+        Cursor, Entry, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome, PushOptions,
+        Recurring, RestorePosition, Return, Step, Tick, backup::Record,
     },
     protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request},
     retry::Retries,
@@ -44,12 +46,13 @@ pub(super) struct Proposal {
     /// The queues whose jobs must not begin until then.
     pub(super) suspended: Vec<QueueNumber>,
     pub(super) waiters: Vec<(Waiter, oneshot::Sender<Answer>)>,
+    pub(super) reasons: Reasons,
 }
 
 /// What the answer to a request is made of.
 pub(super) enum Waiter {
-    /// The verdict on a batch. The queue of each command helps to tell which known jobs are running.
-    Batch(Vec<Option<QueueNumber>>),
+    /// The verdict on a batch. The queue of each command helps to explain its outcome.
+    Batch(Vec<Namespace>),
     Fixed(Answer),
 }
 
@@ -59,6 +62,7 @@ pub(super) struct Conditions {
     pub(super) message: u64,
     /// Why no job is accepted, if the disks are too full.
     pub(super) full: Option<String>,
+    pub(super) resources: Resources,
     /// The time of the group.
     pub(super) now: Duration,
     /// The time on the leader's wall clock, in milliseconds since 1970.
@@ -73,6 +77,7 @@ struct Builder<'a> {
     agenda: &'a mut Agenda,
     state: &'a State,
     conditions: &'a Conditions,
+    admission: Admission<'a>,
     proposal: Proposal,
     /// The loans of jobs that were waiting before this entry.
     loans: Vec<Op>,
@@ -92,6 +97,7 @@ impl Proposal {
             agenda,
             state,
             conditions,
+            admission: Admission::new(state, conditions),
             proposal: Self::default(),
             loans: Vec::new(),
             room: BTreeMap::new(),
@@ -109,7 +115,8 @@ impl Proposal {
         {
             builder.lend(queue);
         }
-        let Builder { mut proposal, loans, .. } = builder;
+        let Builder { mut proposal, loans, admission, .. } = builder;
+        proposal.reasons = admission.reasons;
         proposal.entry.ops.extend(loans);
         proposal.entry.wall = u32::try_from(conditions.wall / 1000).unwrap_or(u32::MAX);
         proposal
@@ -124,8 +131,12 @@ impl Builder<'_> {
     fn add_outcomes(&mut self) {
         let mut bytes = 0;
         while bytes < MAX_OUTCOME_BYTES
-            && let Some(outcome) = self.agenda.outcomes.pop_front()
+            && let Some(mut outcome) = self.agenda.outcomes.pop_front()
         {
+            if let Some(Return::Retry { reason, .. } | Return::Fail { reason }) = &mut outcome.back
+            {
+                self.admission.fit_reason(outcome.job, reason);
+            }
             bytes += outcome.weight();
             self.proposal.settled.push((outcome.queue, outcome.job));
             if outcome.back.is_none()
@@ -147,8 +158,26 @@ impl Builder<'_> {
             && let Some((tick, content)) =
                 self.agenda.timetable.take_due(self.state, now, self.conditions.wall, payload)
         {
-            self.add_tick(tick, Some(content));
+            if self.admission.admits(Some(tick.queue)) {
+                self.add_tick(tick, Some(content));
+            } else {
+                self.skip_tick(tick);
+            }
         }
+    }
+
+    /// Lets a schedule pass a tick without a job, because there is no room for its queue.
+    fn skip_tick(&mut self, tick: Tick) {
+        let key = ScheduleKey { queue: tick.queue, name: tick.name.clone() };
+        let last_job =
+            self.state.schedules().get(&key).and_then(|schedule| schedule.job).unwrap_or(NO_JOB);
+
+        // Applying the tick counts it as skipped only if its last job is still there.
+        if self.state.jobs().by_id(tick.queue, last_job).is_none() {
+            self.agenda.queues.entry(tick.queue).or_default().activity.ticks_skipped += 1;
+        }
+        self.tick_bytes += 128 + tick.name.len();
+        self.add_tick(Tick { id: last_job, payload: NO_PAYLOAD, ..tick }, None);
     }
 
     /// Adds a tick, whose content must be the next payload.
@@ -183,8 +212,7 @@ impl Builder<'_> {
         self.proposal.entry.format = self.proposal.entry.format.max(request.format());
         let (op, waiter) = match request {
             Request::Batch(batch, commands) | Request::Batch2(batch, commands) => {
-                let queues =
-                    commands.iter().map(|command| self.state.number_of(&command.queue)).collect();
+                let queues = commands.iter().map(|command| command.queue.clone()).collect();
                 let commands = if self.state.is_new(batch) { commands } else { Vec::new() };
                 let steps = commands.into_iter().map(|command| self.resolve(command)).collect();
                 (Op::Batch(batch, steps), Waiter::Batch(queues))
@@ -243,17 +271,16 @@ impl Builder<'_> {
             (Action::SetSchedulePaused(schedule, is_paused), _) => {
                 Step::SetSchedulePaused(name, schedule, is_paused)
             }
-            (Action::RunSchedule(..) | Action::Restore(..), _)
-                if self.conditions.full.is_some() =>
-            {
-                Step::Answer(Outcome::Full)
-            }
+            (Action::RunSchedule(..), queue) if !self.admission.admits(queue) => self.refuse(&name),
+            // A restore has compared its size with the memory before it began.
+            (Action::Restore(..), _) if self.conditions.full.is_some() => self.refuse(&name),
             (Action::RunSchedule(schedule, id), Some(queue)) => {
                 self.run_schedule(name, ScheduleKey { queue, name: schedule }, id)
             }
             (Action::Restore(at, records), _) => self.restore(name, at, &records),
             (Action::Restored(end), _) => Step::Restored(name, end),
             (Action::ResumeRestored, _) => Step::ResumeRestored(name),
+            (Action::SetBound(bound), _) => Step::SetBound(name, bound),
             (Action::Delete, _) => Step::Delete(name),
             (Action::Adopt(settings, pause), _) => Step::Adopt(name, settings, pause),
             (Action::Release(jobs, keep), _) => Step::Release(jobs, keep),
@@ -290,19 +317,31 @@ impl Builder<'_> {
         content: Bytes,
     ) -> Step {
         let queue = self.state.number_of(&name);
-        let refusal = match self.conditions.message {
-            limit if size > limit => Some(Outcome::TooLarge { limit }),
-            _ => self.conditions.full.as_ref().map(|_| Outcome::Full),
-        };
-        if let Some(refusal) = refusal {
-            if let Some(lending) = queue.and_then(|queue| self.agenda.queues.get_mut(&queue)) {
-                lending.activity.pushes_failed += u64::from(refusal == Outcome::Full);
-            }
-            if let Some(upload) = job.upload {
-                self.proposal.entry.ops.push(Op::Abandon { upload: upload.id });
-            }
-            return Step::Answer(refusal);
+        if size > self.conditions.message {
+            self.abandon_parts(&job);
+            return Step::Answer(Outcome::TooLarge { limit: self.conditions.message });
         }
+
+        let lending = queue.and_then(|queue| self.agenda.queues.get(&queue));
+        let decision = self.admission.push(&name, &job, &options, |holder| {
+            lending.is_some_and(|lending| !lending.loans.is_running(holder))
+        });
+        if decision != Decision::Accept {
+            self.abandon_parts(&job);
+            if decision == Decision::Refuse {
+                return Step::Answer(Outcome::Full);
+            }
+            let job = NewJob { upload: None, ..job };
+            return Step::PushWith {
+                queue: name,
+                job,
+                options,
+                payload: NO_PAYLOAD,
+                lend: false,
+                held: None,
+            };
+        }
+
         let is_ready = job.delay == 0 && job.past.is_none();
         let lend = queue.is_some_and(|queue| {
             self.enter_group(queue, options.group.as_deref())
@@ -327,6 +366,17 @@ impl Builder<'_> {
             lend,
             held,
         }
+    }
+
+    fn abandon_parts(&mut self, job: &NewJob) {
+        if let Some(upload) = job.upload {
+            self.proposal.entry.ops.push(Op::Abandon { upload: upload.id });
+        }
+    }
+
+    fn refuse(&mut self, queue: &Namespace) -> Step {
+        self.admission.refuse(queue);
+        Step::Answer(Outcome::Full)
     }
 
     /// Notes that a group gets a job. Returns whether its limit surely allows that job to be lent.
@@ -369,8 +419,16 @@ impl Builder<'_> {
         if recurring.timing.check().is_err() {
             return Step::Answer(Outcome::UnknownTiming);
         }
-        if let Some(number) = self.state.number_of(&queue) {
-            let key = ScheduleKey { queue: number, name: name.clone() };
+
+        // A program declares its schedules at each start, which must not fail for those that exist.
+        let number = self.state.number_of(&queue);
+        let key = number.map(|queue| ScheduleKey { queue, name: name.clone() });
+        let exists = key.as_ref().is_some_and(|key| self.state.schedules().contains_key(key));
+        if !exists && !self.admission.admits_schedule(number) {
+            return self.refuse(&queue);
+        }
+
+        if let Some(key) = key {
             let now = group_time(self.conditions.now);
             let payload = self.proposal.payloads.len() as u32;
             let tick = self.agenda.timetable.before_change(

@@ -5,7 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::internal::{environment, queue::QueueHost};
+use dchan_core::{
+    Namespace,
+    internal::{environment, queue::QueueHost},
+};
 use tokio::{
     sync::Notify,
     task::JoinSet,
@@ -17,6 +20,7 @@ use super::{
     agenda::Agenda,
     feeder,
     proposal::{Conditions, Proposal, Waiter},
+    refusals,
 };
 use crate::{
     entry::{Millis, Outcome},
@@ -28,9 +32,6 @@ use crate::{
 const TICK_CHECK_PERIOD: Millis = 100;
 /// The longest wait for a delayed job, after which the group's clock is read again.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
-
-const RESTORING: &str = "the queue is being restored from a backup: finish that with `dchan restore FILE`, and then \
-    `dchan restore --resume`";
 
 /// What the proposer does next.
 enum Next {
@@ -52,6 +53,7 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
         let conditions = Conditions {
             message: QueueHost(&leader.node).max_message(),
             full: leader.term.lack_of_room(),
+            resources: leader.resources(),
             now: leader.group.now(),
             wall: leader.wall_clock.now(),
             epoch: leader.epoch(),
@@ -84,7 +86,8 @@ pub(super) async fn run(leader: &Arc<Leader>, feeders: &mut JoinSet<()>) {
             for queue in applied.changed.keys().chain(&proposal.suspended) {
                 on_changed(leader, agenda, state, *queue, feeders);
             }
-            answer(agenda, state, proposal, applied, &conditions);
+            answer(agenda, state, proposal, applied);
+            leader.warn_of_shortages(state, &conditions.resources);
         });
         while feeders.try_join_next().is_some() {}
     }
@@ -184,13 +187,7 @@ fn on_changed(
     }
 }
 
-fn answer(
-    agenda: &Agenda,
-    state: &State,
-    proposal: Proposal,
-    applied: Applied,
-    conditions: &Conditions,
-) {
+fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Applied) {
     let mut verdicts = applied.verdicts.into_iter();
     let seen = applied.entries;
     for (waiter, client) in proposal.waiters {
@@ -198,15 +195,20 @@ fn answer(
             Waiter::Fixed(answer) => answer,
             Waiter::Batch(queues) => match verdicts.next() {
                 Some(Verdict::Applied(mut outcomes)) => {
-                    let mut full = conditions.full.clone();
-                    for (outcome, queue) in outcomes.iter_mut().zip(queues) {
-                        if *outcome == Outcome::Restoring {
-                            *outcome = Outcome::Full;
-                            full.get_or_insert_with(|| RESTORING.into());
+                    let refusals =
+                        refusals::explain(state, &proposal.reasons, &queues, &mut outcomes);
+                    for (outcome, queue) in outcomes.iter_mut().zip(&queues) {
+                        if *outcome == Outcome::Full {
+                            count_refusal(agenda, state, queue);
                         }
                         refine(agenda, state, queue, outcome);
                     }
-                    Answer::Applied { outcomes, seen, full }
+                    Answer::Applied {
+                        outcomes,
+                        seen,
+                        full: refusals::summarize(&refusals),
+                        refusals,
+                    }
                 }
                 Some(Verdict::Forgotten) | None => Answer::Forgotten { seen },
             },
@@ -216,10 +218,16 @@ fn answer(
     }
 }
 
+fn count_refusal(agenda: &mut Agenda, state: &State, queue: &Namespace) {
+    if let Some(queue) = state.number_of(queue) {
+        agenda.queues.entry(queue).or_default().activity.pushes_failed += 1;
+    }
+}
+
 /// Corrects the state of a known job, as the log does not say whether it is running.
-fn refine(agenda: &Agenda, state: &State, queue: Option<QueueNumber>, outcome: &mut Outcome) {
+fn refine(agenda: &Agenda, state: &State, queue: &Namespace, outcome: &mut Outcome) {
     if let Outcome::Known { id, state: Some(shown) } = outcome
-        && let Some(queue) = queue
+        && let Some(queue) = state.number_of(queue)
         && let Some((number, job)) = state.jobs().by_id(queue, *id)
         && let Some(lending) = agenda.queues.get(&queue)
     {

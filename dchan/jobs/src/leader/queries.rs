@@ -5,11 +5,13 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use dchan_core::{JobCounts, JobId, Namespace, internal::environment};
+use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::environment};
+use dchan_report::bytes::ByteSize;
 
 use super::{Leader, agenda::Agenda, browse};
 use crate::{
     JobState, QueueJob, QueueStatus,
+    budget::Budget,
     entry::{JobNumber, Millis},
     info::JobPage,
     protocol::{Answer, ContentPart, Copies, Query, Void},
@@ -82,10 +84,37 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
                 .map(|(queue, job, stamp)| why_void(agenda, state, queue, *job, *stamp, now))
                 .collect()
         })),
+        Query::WhyUnfit(node) => Answer::WhyUnfit(why_unfit(leader, node).await),
         Query::Copies => {
             let all = leader.group.status().borrow().copies.clone();
             Answer::Copies(Copies { leader: leader.node.id(), all })
         }
+    })
+}
+
+/// Returns why a node could not keep a copy of the queues as they are now.
+async fn why_unfit(leader: &Leader, node: NodeId) -> Option<String> {
+    let format = leader.group.read(State::format);
+    match leader.group.is_understood_by(node, format as u32).await {
+        Ok(true) => {}
+        Ok(false) => {
+            return Some(format!(
+                "they use features of dchan {}, so upgrade it first",
+                format.release()
+            ));
+        }
+        Err(error) => return Some(format!("it does not answer their leader ({error})")),
+    }
+
+    let budget = Budget::of(leader.node.view().borrow().nodes.get(&node)?)?;
+    let used = leader.group.read(State::total_usage).memory;
+    (used > budget.capacity()).then(|| {
+        format!(
+            "they take {} of memory, and its limit of {} leaves {} for them",
+            ByteSize(used),
+            ByteSize(budget.limit),
+            ByteSize(budget.capacity())
+        )
     })
 }
 
@@ -172,6 +201,9 @@ pub(super) fn queue_status(
         limits: state.describe_limits(number),
         schedules: state.schedules_of(number).count(),
         restore: state.restore(number),
+        at_most: state.bound(number),
+        memory: state.usage(number).memory,
+        disk: state.usage(number).disk,
     })
 }
 

@@ -1,14 +1,19 @@
 //! What the leader tells the overview and the metrics about each queue.
 
-use std::{cmp::Reverse, collections::BTreeMap, io};
+use std::{cmp::Reverse, collections::BTreeMap, io, time::Duration};
 
 use dchan_core::QueueLeaderMetrics;
 use dchan_report::{
     SingletonRow,
-    report::{QueueReport, SeenQueue},
+    report::{QueueReport, SeenQueue, ShortageReport},
 };
+use tokio::time::Instant;
+use tracing::warn;
 
-use super::{Leader, agenda::Agenda, dispatch::running_rows, lending::Lending, queries::describe};
+use super::{
+    Leader, agenda::Agenda, capacity::Resources, dispatch::running_rows, lending::Lending,
+    queries::describe,
+};
 use crate::{
     JobState, Priority,
     content::{self, PART_LEN},
@@ -16,7 +21,11 @@ use crate::{
     excerpt::{excerpt, padded},
     listed::{Listed, MAX_SCANNED_JOBS, MAX_SHOWN_RUNNING},
     state::{Phase, QueueNumber, State, group_time},
+    targets,
 };
+
+/// How often a leader that commits entries looks whether to warn of the memory or the disks.
+const SHORTAGE_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 impl Leader {
     /// Returns whether a majority follows this leader. Otherwise another one may report the queues already.
@@ -27,6 +36,38 @@ impl Leader {
     /// Returns why pushes are refused, if the disks are too full.
     pub(crate) fn lack_of_room(&self) -> Option<String> {
         self.term.lack_of_room()
+    }
+
+    pub(crate) fn memory_shortage(&self) -> Option<ShortageReport> {
+        let resources = self.resources();
+        self.group.read(|state| resources.memory(state)?.shortage())
+    }
+
+    pub(crate) fn disk_shortage(&self) -> Option<ShortageReport> {
+        let resources = self.resources();
+        self.group.read(|state| resources.disk(state)?.shortage())
+    }
+
+    /// Logs that the memory or the disks get short, at most once a minute.
+    pub(super) fn warn_of_shortages(&self, state: &State, resources: &Resources) {
+        let mut checked_at = self.shortages_checked_at.lock();
+        if checked_at.elapsed() < SHORTAGE_CHECK_PERIOD {
+            return;
+        }
+        *checked_at = Instant::now();
+
+        let capacities = resources.memory(state).into_iter().chain(resources.disk(state));
+        for ShortageReport { is_refusing, usage, remedy, .. } in
+            capacities.filter_map(|it| it.shortage())
+        {
+            let line = match is_refusing {
+                true => "the founders refuse pushes for lack of room",
+                false => "the founders are getting short of room",
+            };
+            if self.shortage_log.pass(line).is_some() {
+                warn!(target: targets::REPLICATED, "{line}: {usage}. {remedy}");
+            }
+        }
     }
 
     pub(crate) fn singletons(&self) -> Vec<SingletonRow> {
@@ -52,12 +93,23 @@ impl Leader {
         let mut metrics = QueueLeaderMetrics::default();
         let now = group_time(self.group.now());
         metrics.full = self.lack_of_room().is_some();
+        let resources = self.resources();
         self.with(|agenda, state| {
+            let disk = resources.disk(state);
+            metrics.full |= disk.as_ref().is_some_and(|disk| disk.is_refusing());
+            metrics.disk = state.total_usage().disk;
+            metrics.disk_capacity = disk.map(|disk| disk.size);
+            metrics.memory = state.total_usage().memory;
+            metrics.memory_capacity = resources.memory(state).map(|memory| memory.size);
+
             for number in state.queues_after(None) {
                 let Some(queue) = state.queue(number) else { continue };
                 let lending = agenda.queues.entry(number).or_default();
                 let mut activity = lending.activity.clone();
                 activity.paused = queue.is_paused;
+                activity.memory = state.usage(number).memory;
+                activity.disk = state.usage(number).disk;
+                activity.at_most = state.bound(number);
                 activity.oldest_by_priority =
                     Priority::ALL.map(|it| lending.backlog(state, number, it, now).oldest);
                 activity.oldest_waiting =

@@ -14,7 +14,7 @@ use dchan_core::{JobId, Namespace};
 use crate::{
     Timing, content,
     content::TICK_HEADER,
-    entry::{LastTick, Millis, Tick},
+    entry::{LastTick, Millis, NO_PAYLOAD, Tick},
     state::{Schedule, ScheduleKey, State},
     timing::Rule,
 };
@@ -133,7 +133,7 @@ impl Timetable {
         let ScheduleKey { queue, name } = key;
         let id = job.unwrap_or(NO_JOB);
         let skipped = LastTick { time: now, wall: None };
-        Some((Tick { queue, name, after: *last, last: skipped, id, payload: u32::MAX }, None))
+        Some((Tick { queue, name, after: *last, last: skipped, id, payload: NO_PAYLOAD }, None))
     }
 
     fn tick(

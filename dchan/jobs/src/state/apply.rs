@@ -7,7 +7,7 @@ use dchan_raft::internal::Blobs;
 
 use super::{
     End, Job, MAX_SCHEDULES, Options, Phase, Queue, QueueNumber, Schedule, ScheduleKey, State,
-    Verdict, history::Ended, jobs::Details, restore,
+    Usage, Verdict, details::Details, history::Ended, restore, usage,
 };
 use crate::{
     JobStatus,
@@ -193,6 +193,7 @@ impl Applier<'_> {
             }
             Step::Restored(queue, end) => restore::complete(self, &queue, end),
             Step::ResumeRestored(queue) => restore::resume(self, &queue),
+            Step::SetBound(name, bound) => self.set_bound(name, bound),
             Step::Unschedule(queue, name) => match self.state.number_of(&queue) {
                 Some(queue) => {
                     let is_found = self.unschedule(ScheduleKey { queue, name });
@@ -292,6 +293,16 @@ impl Applier<'_> {
         Outcome::OK
     }
 
+    fn set_bound(&mut self, name: Namespace, bound: Option<u64>) -> Outcome {
+        let Some(queue) = self.open(name) else { return Outcome::TooManyQueues };
+        match bound {
+            Some(jobs) => self.state.bounds.insert(queue, jobs),
+            None => self.state.bounds.remove(&queue),
+        };
+        self.mark_changed(queue);
+        Outcome::OK
+    }
+
     fn delete(&mut self, name: &Namespace) -> Outcome {
         let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
         if self.state.jobs.total(number) > 0 || self.state.jobs.tombstones().has_queue(number) {
@@ -304,6 +315,8 @@ impl Applier<'_> {
         self.state.queues.remove(&number);
         self.state.jobs.forget_queue(number);
         self.state.throttles.remove(&number);
+        self.state.bounds.remove(&number);
+        self.state.remembered_sweep.begin_if_due(&self.state.remembered, &self.state.queues);
         restore::remove_mark(self, number);
         self.state.group_rates.rates.remove(&number);
         let schedules: Vec<_> =
@@ -325,23 +338,31 @@ impl Applier<'_> {
     ) -> Outcome {
         let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
         let key = ScheduleKey { queue, name };
-        let State { schedules, now, .. } = &mut *self.state;
+        let memory = usage::of_schedule(&key.name, &recurring);
+        let State { schedules, jobs, now, .. } = &mut *self.state;
         if let Some(known) = schedules.get_mut(&key) {
+            let freed = usage::of_schedule(&key.name, &known.recurring);
+            jobs.usages.subtract(queue, Usage::memory(freed));
             known.recurring = recurring;
         } else if schedules.len() < MAX_SCHEDULES {
             schedules.insert(key.clone(), Schedule::new(recurring, *now));
         } else {
             return Outcome::TooManySchedules;
         }
+        jobs.usages.add(queue, Usage::memory(memory));
         self.applied.schedules.push(key);
         Outcome::OK
     }
 
     fn unschedule(&mut self, key: ScheduleKey) -> bool {
         self.set_last_job(&key, None);
-        let is_found = self.state.schedules.remove(&key).is_some();
+        let removed = self.state.schedules.remove(&key);
+        if let Some(schedule) = &removed {
+            let freed = usage::of_schedule(&key.name, &schedule.recurring);
+            self.state.jobs.usages.subtract(key.queue, Usage::memory(freed));
+        }
         self.applied.schedules.push(key);
-        is_found
+        removed.is_some()
     }
 
     fn pause_schedule(&mut self, queue: &Namespace, name: Box<str>, is_paused: bool) -> Outcome {
@@ -391,13 +412,14 @@ impl Applier<'_> {
         schedule.skipped = schedule.skipped.saturating_add(1);
         match self.add_scheduled(&key, id, payload) {
             Outcome::Added => self.tally(queue).ticks += 1,
-            Outcome::Known { .. } => self.tally(queue).ticks_skipped += 1,
+            Outcome::Known { .. } | Outcome::AtBound => self.tally(queue).ticks_skipped += 1,
             _ => {}
         }
     }
 
     /// Adds the job of a schedule, unless an earlier one is in its way. A failed job is in nobody's way.
     fn add_scheduled(&mut self, key: &ScheduleKey, id: JobId, payload: u32) -> Outcome {
+        let is_at_bound = self.state.is_at_bound(key.queue);
         let State { schedules, jobs, .. } = &mut *self.state;
         let Some(schedule) = schedules.get_mut(key) else { return Outcome::OK };
         let Recurring { priority, ref group, may_overlap, .. } = *schedule.recurring;
@@ -406,6 +428,10 @@ impl Applier<'_> {
         if let Some((_, job)) = busy.or_else(|| jobs.by_id(key.queue, id)) {
             return Outcome::Known { id: job.id(), state: Some(job.phase.idle_state()) };
         }
+        if is_at_bound {
+            return Outcome::AtBound;
+        }
+
         schedule.skipped = 0;
         let options = PushOptions { priority, group: group.clone(), ..PushOptions::default() };
         self.set_last_job(key, Some(id));
@@ -448,6 +474,10 @@ impl Applier<'_> {
         {
             return outcome;
         }
+        if self.state.is_at_bound(queue) && !self.would_replace(queue, &new, held) {
+            return Outcome::AtBound;
+        }
+
         let Some(number) = self.add(queue, new, options, payload, held) else {
             return Outcome::PartsMissing;
         };
@@ -484,7 +514,7 @@ impl Applier<'_> {
                 }
                 // As on a keeper's disk, the id of a discarded job is free at once.
                 let is_done = state.jobs.by_id(queue, origin.id).is_none()
-                    && state.end_of(queue, origin.id, state.now) != Some(End::Cancelled);
+                    && state.agreed_end_of(queue, origin.id, state.now) != Some(End::Cancelled);
                 is_done.then_some(Outcome::Known { id: origin.id, state: None })
             }
         }
@@ -535,7 +565,7 @@ impl Applier<'_> {
             misses: 0,
             is_counted: false,
             loans: 0,
-            details: (details != Details::default()).then(|| Box::new(details)),
+            details: details.unless_empty(),
         };
         schedule(&mut job, self.state.now, delay);
         if let Some(past) = past {
@@ -551,20 +581,40 @@ impl Applier<'_> {
         let expires = expires_in.map_or(Options::NEVER, |time| self.state.now.saturating_add(time));
         let is_started = group.is_some() && job.attempts > 0 && job.phase != Phase::Failed;
         let options = Options { priority, group, expires, is_started, is_cancelled: false };
-        self.state.jobs.insert(number, job, options);
+        self.insert(number, job, options);
         self.tally(queue).pushed += 1;
         Some(number)
+    }
+
+    /// Puts a job into the tables, and counts its content.
+    pub(super) fn insert(&mut self, number: JobNumber, job: Job, options: Options) {
+        let content = self.content_of(number, &job);
+        self.state.jobs.usages.add(job.queue, content);
+        self.state.jobs.insert(number, job, options);
+    }
+
+    fn content_of(&self, number: JobNumber, job: &Job) -> Usage {
+        Usage::disk(job.blobs(number).map(|blob| self.blobs.size(blob)).sum())
+    }
+
+    /// Returns whether adding a job removes the one that has its key.
+    fn would_replace(&self, queue: QueueNumber, new: &NewJob, held: Option<JobNumber>) -> bool {
+        let holder = new.unique.as_deref().and_then(|key| self.state.jobs.by_key(queue, key));
+        holder.is_some_and(|(number, job)| self.is_replaceable(number, job, held))
+    }
+
+    fn is_replaceable(&self, number: JobNumber, job: &Job, held: Option<JobNumber>) -> bool {
+        match job.phase {
+            Phase::Waiting | Phase::Delayed => true,
+            Phase::Lent => held == Some(number) || self.applied.lent.contains(&(job.queue, number)),
+            Phase::Failed => false,
+        }
     }
 
     /// Removes the job that has this key. If a worker may have it, or if it has failed, it only loses the key.
     fn free_key(&mut self, queue: QueueNumber, key: &str, held: Option<JobNumber>) {
         let Some((number, job)) = self.state.jobs.by_key(queue, key) else { return };
-        let is_idle = match job.phase {
-            Phase::Waiting | Phase::Delayed => true,
-            Phase::Lent => held == Some(number) || self.applied.lent.contains(&(queue, number)),
-            Phase::Failed => false,
-        };
-        if is_idle {
+        if self.is_replaceable(number, job, held) {
             self.finish(number, End::Cancelled);
         } else {
             self.state.jobs.drop_key(number);
@@ -582,9 +632,10 @@ impl Applier<'_> {
                 self.finish(number, End::Cancelled);
                 JobStatus::Cancelled
             }
-            None => {
-                self.state.end_of(queue, id, self.state.now).map_or(JobStatus::Unknown, Into::into)
-            }
+            None => self
+                .state
+                .agreed_end_of(queue, id, self.state.now)
+                .map_or(JobStatus::Unknown, Into::into),
         }
     }
 
@@ -752,8 +803,10 @@ impl Applier<'_> {
         self.charge_group(number);
         let is_dead = self.state.jobs.is_dead(number);
         let end = if is_dead { End::Cancelled } else { end };
+        let Some(job) = self.state.jobs.remove(number) else { return false };
+        let content = self.content_of(number, &job);
         let state = &mut *self.state;
-        let Some(job) = state.jobs.remove(number) else { return false };
+        state.jobs.usages.subtract(job.queue, content);
         self.applied.ended.push(number);
         job.blobs(number).for_each(|blob| self.blobs.release(blob));
         if let Some(last_end) = state.last_jobs.get_mut(&(job.queue, job.id())) {
@@ -762,6 +815,7 @@ impl Applier<'_> {
         let keep = state.queues.get(&job.queue).map_or(0, |queue| queue.settings.keep_outcomes());
         let key = (job.queue, job.id);
         let until = state.now.saturating_add(keep);
+        state.spared.remove(key);
         if is_dead {
             state.outcomes.remove(key);
             state.swept.insert(key, end, until);
@@ -815,8 +869,10 @@ impl Applier<'_> {
         {
             self.state.uploads.abandon(upload, self.blobs);
         }
-        self.state.outcomes.prune(now, MAX_EXPIRIES, MAX_OUTCOMES);
+        let forgotten = self.state.outcomes.prune(now, MAX_EXPIRIES, MAX_OUTCOMES);
+        self.state.spared.take(&forgotten, &self.state.outcomes, now);
         self.state.remembered.prune(now, MAX_EXPIRIES, usize::MAX);
+        self.state.remembered_sweep.step(&mut self.state.remembered, &self.state.queues);
         self.state.swept.prune(now, MAX_EXPIRIES, MAX_SWEPT_OUTCOMES);
         self.state.group_rates.prune(now, MAX_EXPIRIES);
         self.state.receipts.prune(now, MAX_EXPIRIES);

@@ -6,14 +6,17 @@
 //! If there are limits, schedules or jobs with options, the first frame is [`EXTENDED`] instead. Lists of the limits and
 //! of the schedules then precede that of the jobs, in which each job is followed by its options, if it has any.
 //!
-//! Format 2 always has those parts, and ends with what [`freeze_additions`] writes.
+//! Format 2 always has those parts, and ends with what [`freeze_additions`] writes. Format 3 goes on with what
+//! [`freeze_format_3`] writes.
 
 use std::io::{self, Read, Write};
 
 use dchan_raft::internal::Frozen;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Job, Options, Queue, QueueNumber, State, Throttle};
+use super::{
+    Job, Options, Queue, QueueNumber, Schedule, ScheduleKey, State, Throttle, Usage, usage,
+};
 use crate::entry::{Format, Millis};
 
 /// Marks a checkpoint of format 1 that has the optional parts.
@@ -31,6 +34,14 @@ struct Head {
     evicted_until: u64,
 }
 
+/// What is kept of a checkpoint that is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keep {
+    All,
+    /// Only what it takes to check the checkpoint. The tables that grow with the jobs stay empty.
+    SmallTables,
+}
+
 /// Takes a copy of the state. The large collections are copy-on-write, so that is quick.
 pub(super) fn freeze(state: &State) -> Frozen {
     let State { now, entries, next_queue, .. } = *state;
@@ -46,6 +57,7 @@ pub(super) fn freeze(state: &State) -> Frozen {
     let schedules = state.schedules.clone();
     let options = state.jobs.all_options().clone();
     let additions = (state.format >= Format::Two).then(|| freeze_additions(state));
+    let format_3 = (state.format >= Format::Three).then(|| freeze_format_3(state));
     let is_extended = additions.is_some()
         || !(throttles.is_empty() && schedules.is_empty() && options.is_empty());
     let mark =
@@ -66,7 +78,7 @@ pub(super) fn freeze(state: &State) -> Frozen {
         write_list(to, sessions.iter())?;
         write_list(to, uploads.by_id.iter())?;
         write_list(to, receipts.iter())?;
-        additions.map_or(Ok(()), |write| write(to))
+        additions.into_iter().chain(format_3).try_for_each(|write| write(to))
     })
 }
 
@@ -99,7 +111,16 @@ fn freeze_additions(state: &State) -> Frozen {
     })
 }
 
-pub(super) fn load(from: &mut dyn Read) -> io::Result<State> {
+fn freeze_format_3(state: &State) -> Frozen {
+    let bounds = state.bounds.clone();
+    let spared = state.spared.all();
+    Box::new(move |to| {
+        write_list(to, bounds.iter())?;
+        write_list(to, spared.iter().flatten())
+    })
+}
+
+pub(super) fn load(from: &mut dyn Read, keep: Keep) -> io::Result<State> {
     let mark = read_frame(from)?;
     let format = if mark == EXTENDED { Format::One } else { Format::from_number(mark)? };
     let is_extended = mark != Format::One as u32;
@@ -115,14 +136,20 @@ pub(super) fn load(from: &mut dyn Read) -> io::Result<State> {
             state.jobs.set_group_limit(queue, throttle.limits.per_group);
             state.throttles.insert(queue, throttle);
         })?;
-        read_list(from, |(key, schedule)| _ = state.schedules.insert(key, schedule))?;
+        read_list(from, |(key, schedule): (ScheduleKey, Schedule)| {
+            let memory = usage::of_schedule(&key.name, &schedule.recurring);
+            state.jobs.usages.add(key.queue, Usage::memory(memory));
+            state.schedules.insert(key, schedule);
+        })?;
         let last_jobs = state.schedules.iter().filter_map(|(key, it)| Some((key.queue, it.job?)));
         state.last_jobs = last_jobs.map(|job| (job, None)).collect();
     }
     let mut is_consistent = state.throttles.values().all(|it| it.limits.check().is_ok());
+    let mut next_job = 0;
     let mut add = |(number, job, options): (u64, Job, Option<Options>)| {
-        is_consistent &= number >= state.jobs.end() && state.queues.contains_key(&job.queue);
-        if is_consistent {
+        is_consistent &= number >= next_job && state.queues.contains_key(&job.queue);
+        next_job = number.saturating_add(1);
+        if is_consistent && keep == Keep::All {
             state.jobs.insert(number, job, options.unwrap_or_default());
         }
     };
@@ -130,23 +157,29 @@ pub(super) fn load(from: &mut dyn Read) -> io::Result<State> {
         true => read_list(from, add)?,
         false => read_list(from, |(number, job)| add((number, job, None)))?,
     }
-    read_list(from, |((until, key), end)| state.outcomes.insert(key, end, until))?;
-    read_list(from, |((until, key), end)| state.remembered.insert(key, end, until))?;
+    keep.read_list(from, |((until, key), end)| state.outcomes.insert(key, end, until))?;
+    keep.read_list(from, |((until, key), end)| state.remembered.insert(key, end, until))?;
     read_list(from, |(id, session)| state.sessions.insert(id, session))?;
     read_list(from, |(id, parts)| _ = state.uploads.by_id.insert(id, parts))?;
-    read_list(from, |(job, receipt)| state.receipts.insert(job, receipt))?;
+    keep.read_list(from, |(job, receipt)| state.receipts.insert(job, receipt))?;
     if format >= Format::Two {
-        load_additions(&mut state, from)?;
+        load_additions(&mut state, from, keep)?;
     }
+    if format >= Format::Three {
+        read_list(from, |(queue, bound)| _ = state.bounds.insert(queue, bound))?;
+        keep.read_list(from, |ended| state.spared.insert(ended))?;
+    }
+
+    state.remembered_sweep.begin_if_due(&state.remembered, &state.queues);
     is_consistent.then_some(state).ok_or_else(malformed)
 }
 
-fn load_additions(state: &mut State, from: &mut dyn Read) -> io::Result<()> {
-    read_list(from, |(job, retries)| state.jobs.update_retries(job, |it| *it = retries))?;
+fn load_additions(state: &mut State, from: &mut dyn Read, keep: Keep) -> io::Result<()> {
+    keep.read_list(from, |(job, retries)| state.jobs.update_retries(job, |it| *it = retries))?;
     read_list(from, |(queue, group, end): (_, String, _)| state.jobs.bury(queue, &group, end))?;
     read_list(from, |((until, key), end)| state.swept.insert(key, end, until))?;
     read_list(from, |(queue, rate)| _ = state.group_rates.rates.insert(queue, rate))?;
-    read_list(from, |(key, last)| state.group_rates.insert(key, last))?;
+    keep.read_list(from, |(key, last)| state.group_rates.insert(key, last))?;
     state.singletons = read_frame(from)?;
     let schedules: Vec<_> = read_frame(from)?;
     for (schedule, (is_paused, elapsed)) in state.schedules.values_mut().zip(schedules) {
@@ -161,6 +194,20 @@ fn load_additions(state: &mut State, from: &mut dyn Read) -> io::Result<()> {
         .values()
         .try_for_each(|rate| rate.check("rate_per_group"))
         .map_err(io::Error::other)
+}
+
+impl Keep {
+    /// Reads a list that can be long.
+    fn read_list<T: DeserializeOwned>(
+        self,
+        from: &mut dyn Read,
+        add: impl FnMut(T),
+    ) -> io::Result<()> {
+        match self {
+            Self::All => read_list(from, add),
+            Self::SmallTables => read_list::<T>(from, drop),
+        }
+    }
 }
 
 fn write_list<T: Serialize>(

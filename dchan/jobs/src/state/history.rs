@@ -1,6 +1,9 @@
 //! Remembers for some time how jobs have ended.
 
-use std::collections::HashMap;
+use std::{
+    collections::{BTreeMap, HashMap, btree_map::Entry},
+    hash::{BuildHasher, Hash},
+};
 
 use dchan_core::JobId;
 use foldhash::fast::RandomState;
@@ -13,7 +16,7 @@ use crate::{
 };
 
 /// A job's queue and its id.
-type Key = (QueueNumber, [u8; 16]);
+pub(super) type Key = (QueueNumber, [u8; 16]);
 
 /// The ends of jobs, ordered by the time at which they are forgotten. A clone costs nothing.
 pub(super) type Ends = OrdMap<(Millis, Key), End>;
@@ -35,6 +38,8 @@ impl From<End> for JobStatus {
 pub(super) struct History {
     ends: Ends,
     expiries: HashMap<Key, Millis, RandomState>,
+    /// The number of ends of each queue that has any.
+    counts: BTreeMap<QueueNumber, usize>,
 }
 
 impl History {
@@ -52,8 +57,9 @@ impl History {
     /// Does the same for jobs with different keys. Each table has a loop of its own, in which the cache misses overlap.
     pub(super) fn insert_all(&mut self, all: &[Ended]) {
         for &((until, key), _) in all {
-            if let Some(earlier) = self.expiries.insert(key, until) {
-                self.ends.remove(&(earlier, key));
+            match self.expiries.insert(key, until) {
+                Some(earlier) => _ = self.ends.remove(&(earlier, key)),
+                None => *self.counts.entry(key.0).or_default() += 1,
             }
         }
         self.ends.extend(all.iter().copied());
@@ -61,29 +67,62 @@ impl History {
 
     pub(super) fn remove(&mut self, key: Key) {
         if !self.expiries.is_empty()
-            && let Some(until) = self.expiries.remove(&key)
+            && let Some(until) = self.remove_expiry(key)
         {
             self.ends.remove(&(until, key));
         }
     }
 
     /// Forgets the ends that have expired, but at most `effort` of them. Then forgets those that would expire first,
-    /// until at most `most` are left.
-    pub(super) fn prune(&mut self, now: Millis, mut effort: usize, most: usize) {
+    /// until at most `most` are left. Returns all that it has forgotten.
+    pub(super) fn prune(&mut self, now: Millis, mut effort: usize, most: usize) -> Vec<Ended> {
         let mut forgotten = Vec::new();
-        while let Some(&((until, key), _)) = self.ends.get_min()
+        while let Some(&((until, key), end)) = self.ends.get_min()
             && (self.ends.len() > most || (until <= now && effort > 0))
         {
             effort = effort.saturating_sub(1);
             self.ends.remove(&(until, key));
-            forgotten.push(key);
+            forgotten.push(((until, key), end));
         }
-        for key in forgotten {
-            self.expiries.remove(&key);
+        for ((_, key), _) in &forgotten {
+            self.remove_expiry(*key);
         }
+        forgotten
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(super) fn count(&self, queue: QueueNumber) -> usize {
+        self.counts.get(&queue).copied().unwrap_or(0)
+    }
+
+    /// Iterates over the queues that have any ends, each with their number.
+    pub(super) fn counts(&self) -> impl Iterator<Item = (QueueNumber, usize)> {
+        self.counts.iter().map(|(queue, count)| (*queue, *count))
     }
 
     pub(super) fn ends(&self) -> &Ends {
         &self.ends
+    }
+
+    fn remove_expiry(&mut self, key: Key) -> Option<Millis> {
+        let until = self.expiries.remove(&key)?;
+        shrink_if_sparse(&mut self.expiries);
+        if let Entry::Occupied(mut count) = self.counts.entry(key.0) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+        Some(until)
+    }
+}
+
+/// Frees the memory of a large table that has lost most of its entries.
+pub(super) fn shrink_if_sparse<K: Eq + Hash, V>(table: &mut HashMap<K, V, impl BuildHasher>) {
+    if table.capacity() > 4096 && table.len() < table.capacity() / 8 {
+        table.shrink_to_fit();
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     iter::successors,
+    sync::Arc,
 };
 
 use dchan_core::JobId;
@@ -11,10 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     QueueNumber,
+    details::{Details, SharedDetails},
+    history::shrink_if_sparse,
     id_index::IdIndex,
     number_set::NumberSet,
     ready::{GroupKey, Ready, Standing, group_key},
     tombstones::{Tombstone, Tombstones},
+    usage::{self, Usage, Usages},
     waits::Waits,
 };
 use crate::{
@@ -43,7 +47,7 @@ pub(crate) struct Job {
     pub(crate) is_counted: bool,
     /// How often the job has been lent.
     pub(super) loans: u32,
-    pub(super) details: Option<Box<Details>>,
+    pub(super) details: Option<Arc<Details>>,
 }
 
 /// The state of a job in the log. Only the leader knows which of the lent jobs are running.
@@ -53,17 +57,6 @@ pub(crate) enum Phase {
     Delayed,
     Lent,
     Failed,
-}
-
-/// What most jobs do not have.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Details {
-    pub(super) unique: Option<Box<str>>,
-    /// Why the last attempt failed.
-    pub(super) reason: Option<Box<str>>,
-    /// The blobs that precede the job's own.
-    pub(super) parts: Vec<u64>,
-    pub(super) remember: Millis,
 }
 
 /// When a job may begin. Most jobs have the default, which takes no memory.
@@ -107,6 +100,9 @@ pub(crate) struct Jobs {
     /// The keys that groups with different names have shared. For all others, no job's name needs to be read.
     collisions: BTreeSet<(QueueNumber, GroupKey)>,
     waits: Waits,
+    shared: SharedDetails,
+    /// The methods of this type count the memory of the jobs. Their contents and the schedules are counted from outside.
+    pub(super) usages: Usages,
 }
 
 /// All that the indexes which change know of a job.
@@ -123,6 +119,10 @@ impl Options {
 
     pub(crate) fn group_key(&self) -> GroupKey {
         group_key(self.group.as_deref())
+    }
+
+    pub(super) fn is_default(&self) -> bool {
+        *self == NO_OPTIONS
     }
 }
 
@@ -194,7 +194,7 @@ impl Job {
 
     pub(super) fn set_reason(&mut self, reason: Option<Box<str>>) {
         if reason.is_some() || self.details.is_some() {
-            self.details.get_or_insert_default().reason = reason;
+            Arc::make_mut(self.details.get_or_insert_default()).reason = reason;
         }
     }
 }
@@ -369,7 +369,7 @@ impl Jobs {
             .saturating_sub(self.tombstones.dead(queue, phase))
     }
 
-    pub(super) fn total(&self, queue: QueueNumber) -> usize {
+    pub(crate) fn total(&self, queue: QueueNumber) -> usize {
         Phase::ALL.into_iter().map(|phase| self.count(queue, phase)).sum()
     }
 
@@ -396,6 +396,21 @@ impl Jobs {
         self.expiries.first().copied()
     }
 
+    /// Returns whether a job would gain no memory with this reason, because others have it already.
+    pub(crate) fn shares_reason(&self, job: &Job, reason: &str) -> bool {
+        let mut details = job.details.as_deref().cloned().unwrap_or_default();
+        details.reason = Some(reason.into());
+        job.reason() == Some(reason) || self.shared.has(job.queue, details)
+    }
+
+    /// Returns the memory that is counted for no queue.
+    pub(super) fn overhead(&self) -> u64 {
+        // The group's index of blobs has the same gaps as the table, and a third of its size.
+        let gaps =
+            self.table.overhead() / 3 * 4 + self.options.overhead() + self.retries.overhead();
+        gaps as u64 + self.retries.len() as u64 * usage::RETRIES
+    }
+
     pub(super) fn all_options(&self) -> &SeqMap<Options> {
         &self.options
     }
@@ -409,7 +424,11 @@ impl Jobs {
     }
 
     /// Adds a job, whose number, id and key must be free.
-    pub(super) fn insert(&mut self, number: JobNumber, job: Job, options: Options) {
+    pub(super) fn insert(&mut self, number: JobNumber, mut job: Job, options: Options) {
+        let memory =
+            usage::of_job(&job, &options) + self.shared.acquire(job.queue, &mut job.details);
+        self.usages.add(job.queue, Usage::memory(memory));
+
         let after = Indexed::of(&job, &options);
         let group = options.group_key();
         if options.group.as_deref().is_some_and(|name| self.collides(job.queue, group, name)) {
@@ -421,13 +440,13 @@ impl Jobs {
         }
         self.ids.insert((job.queue, job.id), number);
         self.table.insert(number, job);
-        if options != NO_OPTIONS {
+        if !options.is_default() {
             self.options.insert(number, options);
         }
         self.end = self.end.max(number.saturating_add(1));
     }
 
-    /// Changes a job, but not its queue, its id, its key or its group.
+    /// Changes a job, but not its queue, its id or its group. Only [`drop_key`](Self::drop_key) may change its key.
     pub(super) fn update(
         &mut self,
         number: JobNumber,
@@ -439,9 +458,26 @@ impl Jobs {
         let queue = job.queue;
         let group = options.group_key();
         let before = Indexed::of(job, options);
+        let old_details = job.details.clone();
+        let mut freed = usage::of_job(job, options);
+
         change(job, options);
+
+        let mut taken = usage::of_job(job, options);
+        if job.details != old_details {
+            freed += self.shared.release(queue, &old_details);
+            taken += self.shared.acquire(queue, &mut job.details);
+        } else {
+            // Setting the same reason again has made a copy.
+            job.details = old_details;
+        }
+        if taken != freed {
+            self.usages.add(queue, Usage::memory(taken));
+            self.usages.subtract(queue, Usage::memory(freed));
+        }
+
         let after = Indexed::of(job, options);
-        if default != NO_OPTIONS {
+        if !default.is_default() {
             self.options.insert(number, default);
         }
         self.reindex(queue, group, number, Some(before), Some(after));
@@ -465,19 +501,28 @@ impl Jobs {
 
     /// Frees the unique key of a job, which stays in its queue.
     pub(super) fn drop_key(&mut self, number: JobNumber) {
-        let Some(job) = self.table.get_mut(number) else { return };
-        if let Some(key) = job.details.as_mut().and_then(|details| details.unique.take()) {
-            self.keys.remove(&(job.queue, key));
-        }
+        let Some(job) = self.table.get(number) else { return };
+        let Some(key) = job.unique() else { return };
+        self.keys.remove(&(job.queue, key.into()));
+
+        self.update(number, |job, _| {
+            if let Some(details) = &mut job.details {
+                Arc::make_mut(details).unique = None;
+            }
+        });
     }
 
     pub(super) fn remove(&mut self, number: JobNumber) -> Option<Job> {
         let job = self.table.remove(number)?;
         let options = self.options.remove(number).unwrap_or_default();
+        let memory = usage::of_job(&job, &options) + self.shared.release(job.queue, &job.details);
+        self.usages.subtract(job.queue, Usage::memory(memory));
+
         let before = Indexed::of(&job, &options);
         self.reindex(job.queue, options.group_key(), number, Some(before), None);
         if let Some(key) = job.unique() {
             self.keys.remove(&(job.queue, key.into()));
+            shrink_if_sparse(&mut self.keys);
         }
         self.ids.remove((job.queue, job.id), number);
         self.retries.remove(number);

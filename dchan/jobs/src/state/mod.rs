@@ -6,8 +6,11 @@
 mod apply;
 mod backup;
 mod checkpoint;
+mod details;
 #[cfg(test)]
 mod format_2_tests;
+#[cfg(test)]
+mod format_3_tests;
 mod group_rates;
 mod history;
 mod id_index;
@@ -19,14 +22,19 @@ mod receipts;
 mod recorded_log_tests;
 #[cfg(test)]
 mod recorded_tests;
+mod remembered_sweep;
 mod restore;
 mod schedules;
 mod sessions;
 mod singletons;
+mod spared;
 #[cfg(test)]
 mod tests;
 mod tombstones;
 mod uploads;
+pub(crate) mod usage;
+#[cfg(test)]
+mod usage_tests;
 mod waits;
 
 use std::{collections::BTreeMap, io, ops::Bound, time::Duration};
@@ -36,8 +44,8 @@ use dchan_raft::internal::{Blobs, Frozen, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use self::{
-    group_rates::GroupRates, history::History, receipts::Receipts, sessions::Sessions,
-    uploads::Uploads,
+    checkpoint::Keep, group_rates::GroupRates, history::History, receipts::Receipts,
+    remembered_sweep::RememberedSweep, sessions::Sessions, spared::Spared, uploads::Uploads,
 };
 use crate::{
     entry::{BatchId, Entry, Format, JobNumber, Millis, Settings},
@@ -55,6 +63,7 @@ pub(crate) use self::{
     schedules::{MAX_SCHEDULES, Schedule, ScheduleKey, Schedules},
     sessions::Verdict,
     singletons::{MAX_SINGLETONS, Singletons},
+    usage::Usage,
 };
 
 pub(crate) use crate::entry::End;
@@ -77,6 +86,8 @@ pub(crate) struct State {
     outcomes: History,
     /// How the jobs have ended whose ids stay taken. Like jobs, they are never evicted.
     remembered: History,
+    remembered_sweep: RememberedSweep,
+    spared: Spared,
     /// The last jobs that were cancelled with their groups. They must not evict other outcomes.
     swept: History,
     sessions: Sessions,
@@ -91,6 +102,8 @@ pub(crate) struct State {
     last_jobs: BTreeMap<(QueueNumber, JobId), Option<End>>,
     /// The queues that a restore has marked.
     restores: BTreeMap<QueueNumber, restore::Mark>,
+    /// The number of unfinished jobs at which a queue refuses pushes, for those that have one.
+    bounds: BTreeMap<QueueNumber, u64>,
 }
 
 /// The limits of a queue.
@@ -129,14 +142,40 @@ impl State {
         &self.group_rates
     }
 
-    /// Returns the limits of a queue in words.
+    pub(crate) fn bound(&self, queue: QueueNumber) -> Option<u64> {
+        self.bounds.get(&queue).copied()
+    }
+
+    fn is_at_bound(&self, queue: QueueNumber) -> bool {
+        self.bound(queue).is_some_and(|bound| self.jobs.total(queue) as u64 >= bound)
+    }
+
+    /// Returns the limits and the bound of a queue in words.
     pub(crate) fn describe_limits(&self, queue: QueueNumber) -> String {
-        let others = self.throttle(queue).limits.to_string();
-        match self.group_rates.get(queue) {
-            None => others,
-            Some(rate) if others.is_empty() => format!("{rate} per group"),
-            Some(rate) => format!("{others}, {rate} per group"),
-        }
+        let mut all = vec![self.throttle(queue).limits.to_string()];
+        all.extend(self.group_rates.get(queue).map(|rate| format!("{rate} per group")));
+        all.extend(self.bound(queue).map(|jobs| format!("at most {jobs} unfinished")));
+        all.retain(|limit| !limit.is_empty());
+        all.join(", ")
+    }
+
+    /// Returns what the jobs, schedules and remembered ids of a queue take.
+    pub(crate) fn usage(&self, queue: QueueNumber) -> Usage {
+        let remembered = self.remembered.count(queue) as u64 * usage::REMEMBERED_ID;
+        self.jobs.usages.of(queue) + Usage::memory(remembered)
+    }
+
+    /// Returns what all queues take. It leaves out the outcomes and the sessions, whose size is limited.
+    pub(crate) fn total_usage(&self) -> Usage {
+        let others = self.jobs.overhead()
+            + self.remembered.len() as u64 * usage::REMEMBERED_ID
+            + self.receipts.all().len() as u64 * usage::RECEIPT
+            + self.group_rates.recent().len() as u64 * usage::RECENT_GROUP;
+        self.jobs.usages.total() + Usage::memory(others)
+    }
+
+    pub(crate) fn is_remembered(&self, queue: QueueNumber, id: JobId) -> bool {
+        self.remembered.get(queue, id, self.now).is_some()
     }
 
     /// Lets the leader pass over a group because of its rate, and returns whether that is a change. Neither entries nor
@@ -228,6 +267,11 @@ impl State {
 
     /// Returns how the last job with this id has ended, if that is still known at the time `now`.
     pub(crate) fn end_of(&self, queue: QueueNumber, id: JobId, now: Millis) -> Option<End> {
+        self.agreed_end_of(queue, id, now).or_else(|| self.spared.get(queue, id, now))
+    }
+
+    /// Like [`end_of`](Self::end_of), but the same on all members, so that applying an entry may depend on it.
+    fn agreed_end_of(&self, queue: QueueNumber, id: JobId, now: Millis) -> Option<End> {
         if !self.jobs.dead_with(queue, id, None).is_empty() {
             return Some(End::Cancelled);
         }
@@ -238,7 +282,7 @@ impl State {
 
     /// Returns the time from which an entry would change the state, even an empty one.
     pub(crate) fn next_due(&self) -> Option<Millis> {
-        if !self.jobs.tombstones().is_empty() {
+        if !self.jobs.tombstones().is_empty() || self.remembered_sweep.is_under_way() {
             return Some(self.now);
         }
         let all = [self.jobs.first_due(), self.jobs.first_expiry(), self.uploads.first_due()];
@@ -274,7 +318,19 @@ impl StateMachine for State {
     }
 
     fn load(from: &mut dyn io::Read) -> io::Result<Self> {
-        checkpoint::load(from)
+        checkpoint::load(from, Keep::All)
+    }
+
+    fn check(from: &mut dyn io::Read) -> io::Result<()> {
+        checkpoint::load(from, Keep::SmallTables).map(drop)
+    }
+
+    fn on_loaded(&mut self, size_of: &dyn Fn(u64) -> u64) {
+        let mut usages = std::mem::take(&mut self.jobs.usages);
+        for (number, job) in self.jobs.table().iter() {
+            usages.add(job.queue, Usage::disk(job.blobs(number).map(size_of).sum()));
+        }
+        self.jobs.usages = usages;
     }
 }
 

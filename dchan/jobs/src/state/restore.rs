@@ -7,7 +7,7 @@
 use dchan_core::Namespace;
 use serde::{Deserialize, Serialize};
 
-use super::{Job, Options, Phase, QueueNumber, ScheduleKey, apply::Applier, jobs::Details};
+use super::{Job, Options, Phase, QueueNumber, ScheduleKey, apply::Applier, details::Details};
 use crate::{
     JobState,
     entry::{
@@ -213,18 +213,20 @@ impl Filler<'_, '_> {
             misses: 0,
             is_counted: false,
             loans: saved.attempts,
-            details: (details != Details::default()).then(|| Box::new(details)),
+            details: details.unless_empty(),
         };
         let expires = saved.expires.map_or(Options::NEVER, |time| self.group_time(time));
         let is_started = saved.is_started && group.is_some() && phase != Phase::Failed;
         let overflow = saved.attempts.saturating_sub(u8::MAX.into());
-        let jobs = &mut self.applier.state.jobs;
-        jobs.insert(
+        self.applier.insert(
             number,
             job,
             Options { priority, group, expires, is_started, is_cancelled: false },
         );
-        jobs.update_retries(number, |it| *it = Retries { overflow, ..saved.retries });
+        self.applier
+            .state
+            .jobs
+            .update_retries(number, |it| *it = Retries { overflow, ..saved.retries });
         Ok(())
     }
 

@@ -47,6 +47,11 @@ impl Replica {
         self.state.apply(&entry, Duration::from_millis(self.now), &mut self.blobs).unwrap()
     }
 
+    pub(super) fn steps(&mut self, steps: Vec<Step>) {
+        self.sequence += 1;
+        self.batch(BatchId { session: 99, sequence: self.sequence, seen: u64::MAX }, steps);
+    }
+
     fn batch(&mut self, batch: BatchId, steps: Vec<Step>) -> Verdict {
         self.apply(vec![Op::Batch(batch, steps)]).verdicts.pop().unwrap()
     }
@@ -296,10 +301,12 @@ fn a_member_that_restarts_from_checkpoints_agrees_with_one_that_never_does() {
             }
         }
         assert_eq!(steady.checkpoint(), restarted.checkpoint(), "seed {seed}");
+        assert_eq!(steady.state.total_usage(), restarted.state.total_usage(), "seed {seed}");
         steady.now = Millis::MAX;
         steady.step(Step::Answer(Outcome::OK));
         steady.apply((0..=steady.blobs.next).map(Op::Done).collect());
         assert_eq!(steady.blobs.live, BTreeSet::new(), "seed {seed}: blobs have leaked");
+        assert_eq!(steady.state.jobs.usages.total(), Usage::default(), "seed {seed}");
     }
 }
 
@@ -313,8 +320,10 @@ fn a_damaged_checkpoint_causes_no_panic() {
     let intact = replica.checkpoint();
     for cut in 0..intact.len() {
         assert!(State::load(&mut &intact[..cut]).is_err());
+        assert!(State::check(&mut &intact[..cut]).is_err());
         let mut flipped = intact.clone();
         flipped[cut] ^= 1 << rng.u8(..8);
+        assert_eq!(State::check(&mut &flipped[..]).is_ok(), State::load(&mut &flipped[..]).is_ok());
         let Ok(mut state) = State::load(&mut &flipped[..]) else { continue };
         let entry = Entry {
             format: super::Format::One,

@@ -119,7 +119,9 @@ impl From<ClientError> for Refusal {
         let context = "the queue is replicated, and";
         match error {
             ClientError::TooLarge { size, limit } => Self::TooLarge { size, limit },
-            ClientError::Full(reason) | ClientError::Refused(reason) => Self::Disk(reason),
+            ClientError::Full(reason)
+            | ClientError::AtBound(reason)
+            | ClientError::Refused(reason) => Self::Disk(reason),
             ClientError::NoQuorum(reason) | ClientError::Unable(reason) => {
                 Self::NoKeeper(format!("{context} {reason}"))
             }

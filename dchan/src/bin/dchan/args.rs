@@ -7,6 +7,7 @@ mod capacity;
 mod forms;
 mod founders;
 mod help;
+mod limit;
 mod node;
 mod path;
 mod queue;

@@ -106,6 +106,7 @@ async fn limit(node: &Node, queue: &Namespace, limits: &LimitArgs) -> Result<Str
         .rate_per_group
         .into_iter()
         .fold(opening, |it, (jobs, per)| it.rate_per_group(jobs, per));
+    let opening = limits.at_most.into_iter().fold(opening, |it, bound| it.at_most(bound.0));
     opening.await.map_err(|error| match error {
         OpenQueueError::Limit(_) => Failure::new(Exit::Usage, error),
         error => Failure::new(Exit::Broken, error),

@@ -93,6 +93,13 @@ struct QueueRow {
     /// In words, such as `4 at once`.
     #[serde(skip_serializing_if = "String::is_empty")]
     limits: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at_most: Option<u64>,
+    /// What a replicated queue takes on each founder, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    memory: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk: Option<u64>,
     #[serde(flatten)]
     jobs: JobCounts,
 }
@@ -530,6 +537,9 @@ impl From<&Found> for QueueRow {
             out_of_reach: false,
             replicated: found.status.is_replicated,
             limits: found.status.limits.clone(),
+            at_most: found.status.at_most,
+            memory: found.status.is_replicated.then_some(found.status.memory),
+            disk: found.status.is_replicated.then_some(found.status.disk),
             jobs: found.status.jobs,
         }
     }
@@ -546,6 +556,9 @@ impl From<&StrandedJobs> for QueueRow {
             out_of_reach: true,
             replicated: false,
             limits: String::new(),
+            at_most: None,
+            memory: None,
+            disk: None,
             jobs: stranded.jobs,
         }
     }

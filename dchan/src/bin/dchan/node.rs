@@ -34,10 +34,13 @@ pub(crate) const HTTP_TOKEN: &str = "DCHAN_HTTP_TOKEN";
 
 /// Runs `dchan node`.
 pub(crate) async fn run(args: PlainNodeArgs, stop: Stop) -> Result<Exit, Failure> {
-    let PlainNodeArgs { http, proxy, node: args } = args;
+    let PlainNodeArgs { http, max_memory, proxy, node: args } = args;
     let dir = state_dir::default_dir(&args.cluster);
     let args = with_defaults(args, dir);
-    let builder = args.plain_node_builder()?;
+    let mut builder = args.plain_node_builder()?;
+    if let Some(limit) = max_memory {
+        builder = builder.max_memory(limit.0);
+    }
     let builder = if args.data.is_some() { builder.keep_queues() } else { builder };
     let node = start_serving(builder, http.as_ref(), proxy, &args, &stop).await?;
     match &args.data {

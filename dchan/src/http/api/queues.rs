@@ -254,9 +254,10 @@ impl From<PushError<JsonBody>> for Problem {
     fn from(error: PushError<JsonBody>) -> Self {
         match error {
             PushError::Unconfirmed { .. } => Self::unconfirmed(error),
-            PushError::NoQuorum { .. } | PushError::NoKeeper { .. } | PushError::Disk { .. } => {
-                Self::unavailable(error)
-            }
+            PushError::NoQuorum { .. }
+            | PushError::NoKeeper { .. }
+            | PushError::Disk { .. }
+            | PushError::Full { .. } => Self::unavailable(error),
             PushError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error),
             _ => Self::refused(error),
         }
@@ -267,7 +268,9 @@ impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::Unconfirmed(_) => Self::unconfirmed(error),
-            ClientError::NoQuorum(_) | ClientError::Full(_) => Self::unavailable(error),
+            ClientError::NoQuorum(_) | ClientError::Full(_) | ClientError::AtBound(_) => {
+                Self::unavailable(error)
+            }
             ClientError::Unable(_) | ClientError::TooLarge { .. } | ClientError::Refused(_) => {
                 Self::refused(error)
             }

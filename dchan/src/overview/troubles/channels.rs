@@ -17,7 +17,8 @@ const STUCK_FACTOR: f64 = 10.0;
 const MIN_SKIPPED: u64 = 3;
 
 pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
-    let mut troubles = vec![refused(row, parts), paused(row), no_workers(row), skips(row)];
+    let mut troubles =
+        vec![refused(row, parts), near_bound(row, parts), paused(row), no_workers(row), skips(row)];
     let unreadable = unreadable(row, parts);
     let failing = failures::find(row, parts, unreadable.is_some());
     troubles.push(unreadable);
@@ -38,6 +39,33 @@ fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
             .why(quoted(refusal))
             .todo("Free disk space or fix the reported error. Do not delete queue files."),
     )
+}
+
+/// Warns from four fifths of a queue's bound on.
+fn near_bound(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
+    let bound = row.dispatch.at_most?;
+    let (_, queue) = parts?.queues.iter().find(|(_, queue)| queue.is_replicated)?;
+    let counts = queue.counts;
+    let jobs = [counts.waiting, counts.delayed, counts.running, counts.failed];
+    let jobs = jobs.into_iter().fold(0, usize::saturating_add) as u64;
+    if jobs < bound - bound / 5 {
+        return None;
+    }
+
+    let trouble = match jobs >= bound {
+        true => Trouble::new(
+            CRITICAL,
+            "queue-full",
+            format!("{} is full, and is rejecting new jobs", row.name),
+        ),
+        false => Trouble::new(WARNING, "queue-full", format!("{} is nearly full", row.name)),
+    };
+    let why = format!(
+        "Its bound is {bound} unfinished jobs. It has {jobs}, of which {} have failed.",
+        counts.failed
+    );
+    let todo = "Run more workers, retry or discard its failed jobs, or raise the bound with `dchan jobs NAME --at-most N`.";
+    Some(trouble.on("channel", &row.name).why(why).todo(todo))
 }
 
 fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {

@@ -1,6 +1,6 @@
 //! Detects problems of the replicated queues and their copies, and queues that could be replicated.
 
-use dchan_report::report::Report;
+use dchan_report::report::{LeaderReport, Report, ShortageReport};
 
 use super::{CRITICAL, HINT, Trouble, WARNING, cluster::SILENT_SECONDS, list};
 use crate::overview::{
@@ -28,7 +28,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         troubles.extend(no_leader(snapshot, replicated));
         return troubles;
     };
-    troubles.extend(leader.lack_of_room.as_deref().map(|reason| full(reason, &leader.copies)));
+    troubles.extend(lack_of_room(leader));
     let is_explained =
         |copy: &CopyRow| match parts.nodes.iter().find(|(node, _)| *node == copy.node) {
             Some((_, said)) => said.uptime < START_SECONDS || fault_of(said).is_some(),
@@ -159,6 +159,37 @@ fn diverged(node: &str, path: &str) -> Trouble {
         .cells(&["copy"])
         .why(why)
         .todo("Export and import every queue of that directory. Only then remove it.")
+}
+
+fn lack_of_room(leader: &LeaderReport) -> impl Iterator<Item = Trouble> {
+    let disk = match &leader.lack_of_room {
+        Some(reason) => Some(full(reason, &leader.copies)),
+        None => leader.disk.as_ref().map(|report| shortage("disk", "disk space", report)),
+    };
+    let memory = leader.memory.as_ref().map(|report| shortage("memory", "memory", report));
+    disk.into_iter().chain(memory)
+}
+
+/// `kind` begins the kind of the problem, and `resource` names the same thing in a sentence.
+fn shortage(kind: &str, resource: &str, report: &ShortageReport) -> Trouble {
+    let mut what = match report.is_refusing {
+        true => format!("the founders are rejecting new jobs for lack of {resource}"),
+        false => format!("the founders are getting short of {resource}"),
+    };
+    if let Some(largest) = report.queues.first() {
+        what += &format!(", and {largest} holds the most");
+    }
+
+    let mut trouble = match report.is_refusing {
+        true => Trouble::new(CRITICAL, &format!("{kind}-full"), what),
+        false => Trouble::new(WARNING, &format!("{kind}-low"), what),
+    };
+    if let Some(largest) = report.queues.first() {
+        trouble = trouble.on("channel", largest);
+    }
+    trouble
+        .why(format!("Large queues are refused from seven eighths on, and {}.", report.usage))
+        .todo(&report.remedy)
 }
 
 fn full(reason: &str, all: &[CopyRow]) -> Trouble {

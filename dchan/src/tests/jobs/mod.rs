@@ -7,6 +7,7 @@ mod failover;
 mod groups;
 mod operators;
 mod orphans;
+mod overload;
 mod retries;
 mod round_trips;
 mod schedules;

@@ -107,6 +107,12 @@ pub(crate) enum Event {
     Commanded(Duration, Seats, Effect),
     Task(TaskEvent),
     Singleton(SingletonEvent),
+    /// A push of this job to one of the queues of overload begins.
+    OverloadOffered(&'static str, JobId),
+    OverloadPushed(&'static str, JobId, Admitted),
+    /// A request to discard this job of the bounded queue begins.
+    OverloadDiscarding(JobId),
+    OverloadDiscarded(JobId),
 
     // Calls and private channels.
     Answered(MessageId, Result<Content, CallError>),
@@ -359,9 +365,20 @@ pub(crate) enum PushResult {
     Known(JobId),
     Unconfirmed,
     TooLarge,
-    /// The disks of the founders are too full for a replicated job.
+    /// The disks or the memory of the founders are too full for a replicated job.
     Full(String),
     Refused(String),
+}
+
+/// What a queue of overload has said to a push.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admitted {
+    Yes,
+    Perhaps,
+    AtBound,
+    NoMemory,
+    /// For another reason, such as a missing leader.
+    No,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

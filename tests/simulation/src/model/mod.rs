@@ -11,6 +11,7 @@ mod facts;
 mod health;
 mod memory;
 mod order;
+mod overload;
 mod queues;
 mod repeats;
 mod replicated;
@@ -49,6 +50,7 @@ const PROMISES: &[Promise] = &[
     ("replicated queues", replicated::check),
     ("handlers, limits and schedules", tasks::check),
     ("one holder of a singleton", singleton::check),
+    ("no queue sinks the cluster", overload::check),
     ("calls", calls::check),
     ("memory within its limits", memory::check),
     ("failover in time", delays::check),

@@ -7,6 +7,7 @@ mod calls;
 mod conversions;
 mod message;
 mod monitor;
+mod overload;
 mod queue_admin;
 mod queues;
 mod receivers;
@@ -28,7 +29,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 pub(crate) use self::{monitor::measure, troubles::check as check_overview};
 use crate::{
     history::{End, EndId, Event, MessageId},
-    plan::{ChannelPlan, Feature, Pauses, Plan, TaskPlan},
+    plan::{
+        ChannelPlan, Feature, Pauses, Plan, TaskPlan,
+        overload::{BOUNDED, RUNAWAY},
+    },
     random::chance,
     world::{Process, World},
 };
@@ -53,6 +57,7 @@ pub(crate) fn start(app: &App) {
     conversions::start(app);
     tasks::start(app);
     singleton::start(app);
+    overload::start(app);
 }
 
 fn start_queue(channel: Channel) {
@@ -79,7 +84,8 @@ pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
     }
     // The last inspection waits for the jobs of a replicated queue, as it may have to resume it.
     let is_replicated = |name: &str| {
-        name == TaskPlan::QUEUE || plan.channel(name).is_some_and(|it| it.has_replicated)
+        [TaskPlan::QUEUE, RUNAWAY, BOUNDED].contains(&name)
+            || plan.channel(name).is_some_and(|it| it.has_replicated)
     };
     let queues = node.metrics().queues.into_iter();
     let mut queues = queues.filter(|(name, _)| !is_replicated(name.as_str()));
@@ -92,6 +98,7 @@ pub(crate) fn conclude(app: App) {
     monitor::conclude(&app);
     tasks::conclude(&app);
     singleton::conclude(&app);
+    overload::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
         if !channel.own().is_moving {

@@ -79,10 +79,14 @@ async fn expect_none(app: &App) {
 
 /// Enlarges the disks if a problem says that one is full, as an operator does. The model demands a cause for that.
 pub(super) fn make_room(app: &App, problem: &str) {
-    if problem.contains("bytes free") {
+    if is_about_disks(problem) {
         app.world.enlarge_disks();
         app.record(Event::DisksEnlarged);
     }
+}
+
+fn is_about_disks(text: &str) -> bool {
+    text.contains("bytes free") || text.contains("the disks of the founders have room")
 }
 
 /// Repeats a request for a few seconds while it is refused for lack of room. Members with full disks take longer to catch
@@ -92,7 +96,7 @@ pub(super) async fn despite_full_disks<T, E: ToString, F: Future<Output = Result
 ) -> Result<T, E> {
     for _ in 0..5 {
         match request().await {
-            Err(error) if error.to_string().contains("bytes free") => {}
+            Err(error) if is_about_disks(&error.to_string()) => {}
             result => return result,
         }
         tokio::time::sleep(Duration::from_secs(1)).await;

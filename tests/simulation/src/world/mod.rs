@@ -26,7 +26,7 @@ pub(crate) use self::{
 };
 use crate::{
     history::{Event, History, ProcessId},
-    plan::Plan,
+    plan::{Plan, overload},
     random::pick,
 };
 
@@ -173,12 +173,16 @@ impl World {
     /// Records for each disk when it begins and ends to be so full that the replicated queues may refuse jobs.
     pub(crate) async fn watch_space(self: Arc<Self>) {
         // The reserve also has two checkpoints, which are much smaller than this.
-        let reserve = 3 * self.plan.segment + (512 << 10);
+        let checkpoints = if self.plan.has_overload { 2 << 20 } else { 512 << 10 };
+        let reserve = 3 * self.plan.segment + checkpoints;
         let mut are_low = vec![false; self.machines.len()];
         loop {
             tokio::time::sleep(Duration::from_millis(250)).await;
+
+            // Large queues are refused once the room beyond the reserve is a seventh of all jobs.
+            let jobs = Machine::DISK_BYTES.min(self.replicated_bytes.load(Relaxed) as u64);
             for (machine, was_low) in self.machines.iter().zip(&mut are_low) {
-                let is_low = machine.disk.take_least_free() < reserve;
+                let is_low = machine.disk.take_least_free() < reserve + jobs / 7;
                 if std::mem::replace(was_low, is_low) != is_low {
                     self.history.record(None, Event::LowOnSpace(machine.number, is_low));
                 }
@@ -197,6 +201,7 @@ impl World {
             .transport(self.network.transport(&machine.addr))
             .founders(self.founders.lock().clone())
             .replica_segment(plan.segment)
+            .max_memory(plan.has_overload.then_some(overload::MAX_MEMORY))
             .join_unless_founder()
             .config(|config| plan.configure(machine.number, config))
             .raft(|config| plan.configure_raft(config));

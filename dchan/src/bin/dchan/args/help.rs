@@ -177,6 +177,7 @@ Examples:
   dchan jobs pictures --cancel \"$id\"
   dchan jobs pictures --group acme --cancel all
   dchan jobs pictures --at-once 8 --at-once-per-group 2 --rate 10/s
+  dchan jobs pictures --at-most 1000000
   dchan jobs pictures --export > pictures.jsonl
   dchan jobs pictures --replicate
       moves the jobs from the disks of single nodes into one replicated queue

@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use dchan::parse::{backoff, delay, duration, job_id, positive, rate, timestamp};
 
-use super::{HttpArgs, NodeArgs, addr::trimmed, header, path::path, timeout::TimeoutArgs};
+use super::{
+    HttpArgs, NodeArgs, addr::trimmed, header, limit::Limit, path::path, timeout::TimeoutArgs,
+};
 
 #[derive(Debug, clap::Args)]
 #[command(group(ArgGroup::new("replicating").multiple(true)))]
@@ -220,8 +222,11 @@ pub(crate) struct LimitArgs {
     /// Like --rate, for each group by itself
     #[arg(long, value_name = "N/TIME", value_parser = rate)]
     pub(crate) rate_per_group: Option<(u32, Duration)>,
+    /// Refuse pushes while the queue has N unfinished jobs, failed ones included; `none` removes this bound
+    #[arg(long, value_name = "N", value_parser = Limit::jobs)]
+    pub(crate) at_most: Option<Limit>,
 
-    /// Remove the limits of the queue, other than those that this command sets
+    /// Remove the limits of the queue, other than --at-most and those that this command sets
     #[arg(long)]
     pub(crate) clear_limits: bool,
 }
@@ -230,6 +235,7 @@ impl LimitArgs {
     pub(crate) fn is_set(&self) -> bool {
         self.at_once.or(self.at_once_per_group).is_some()
             || self.rate.or(self.rate_per_group).is_some()
+            || self.at_most.is_some()
             || self.clear_limits
     }
 }

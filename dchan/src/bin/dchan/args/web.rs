@@ -2,7 +2,7 @@
 
 use dchan::Addr;
 
-use super::NodeArgs;
+use super::{NodeArgs, limit::Limit};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PlainNodeArgs {
@@ -12,6 +12,13 @@ pub(crate) struct PlainNodeArgs {
     /// With DCHAN_HTTP_TOKEN in the environment, it also serves the API that /openapi.json describes.
     #[arg(long, env = "DCHAN_HTTP", value_name = "HOST:PORT", value_parser = super::addr::trimmed)]
     pub(crate) http: Option<Addr>,
+    /// The memory that this founder may use, such as 2GiB or 500MB, or `none` [default: the limit of its container or
+    /// machine]
+    ///
+    /// The founders refuse pushes before the one with the smallest limit would exceed it, and those to the large queues
+    /// first.
+    #[arg(long, env = "DCHAN_MAX_MEMORY", value_name = "SIZE", value_parser = Limit::memory)]
+    pub(crate) max_memory: Option<Limit>,
     #[command(flatten)]
     pub(crate) proxy: ProxyArgs,
     #[command(flatten)]

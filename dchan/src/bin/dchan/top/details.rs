@@ -127,7 +127,14 @@ fn facts_of_channel(channel: &ChannelRow, look: Capabilities) -> Vec<(&'static s
         ("later", count(channel.later)),
         ("limits", escaped(&dispatch.limits, look)),
         ("held back", held_back.unwrap_or_default()),
+        ("memory", size(dispatch.memory)),
+        ("disk", size(dispatch.disk)),
     ]
+}
+
+/// Returns an empty text for 0, which hides the fact.
+fn size(bytes: u64) -> String {
+    if bytes == 0 { String::new() } else { dchan_report::bytes::ByteSize(bytes).to_string() }
 }
 
 fn facts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<(&'static str, String)> {

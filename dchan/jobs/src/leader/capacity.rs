@@ -1,0 +1,193 @@
+//! Decides which queues may grow when the founders' memory or disks get short (admission control).
+//!
+//! From seven eighths of the capacity on, the *large* queues are refused, which hold more than a sixteenth of it. The last
+//! eighth is for the small ones, so that a runaway producer stops only its own queue.
+
+use std::cmp::Reverse;
+
+use dchan_report::{bytes::ByteSize, report::ShortageReport};
+
+use crate::{
+    budget::Budget,
+    state::{QueueNumber, State, Usage},
+};
+
+/// The number of queues that a report names.
+const MAX_NAMED_QUEUES: usize = 3;
+
+/// What the founders have room for.
+#[derive(Clone, Default)]
+pub(super) struct Resources {
+    pub(super) budget: Option<Budget>,
+    /// The bytes that a majority of the disks has free beyond its reserve.
+    pub(super) spare_disk: Option<u64>,
+}
+
+/// One resource, and how much of it the queues take.
+pub(super) struct Capacity<'a> {
+    state: &'a State,
+    kind: Kind<'a>,
+    /// In bytes, like `used`.
+    pub(super) size: u64,
+    used: u64,
+    /// What the small queues hold together. It is only counted once it can matter.
+    used_by_small: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Kind<'a> {
+    Memory(&'a Budget),
+    Disk,
+}
+
+impl Resources {
+    pub(super) fn memory<'a>(&'a self, state: &'a State) -> Option<Capacity<'a>> {
+        let budget = self.budget.as_ref()?;
+        Some(Capacity::new(state, Kind::Memory(budget), budget.capacity()))
+    }
+
+    pub(super) fn disk<'a>(&self, state: &'a State) -> Option<Capacity<'a>> {
+        let size = state.total_usage().disk.saturating_add(self.spare_disk?);
+        Some(Capacity::new(state, Kind::Disk, size))
+    }
+}
+
+impl<'a> Capacity<'a> {
+    fn new(state: &'a State, kind: Kind<'a>, size: u64) -> Self {
+        let used = kind.of(state.total_usage());
+        let mut capacity = Self { state, kind, size, used, used_by_small: 0 };
+        if capacity.is_short() {
+            let all = state.queues_after(None).map(|queue| capacity.held_by(queue));
+            capacity.used_by_small = all.filter(|held| *held <= size / 16).sum();
+        }
+        capacity
+    }
+
+    /// Returns whether a queue may grow. `None` stands for one that does not exist yet.
+    pub(super) fn admits(&self, queue: Option<QueueNumber>) -> bool {
+        self.admits_with(queue, 0)
+    }
+
+    /// Returns whether a job of a queue may gain a reason. That gets a little more room than pushes, because the reasons
+    /// in a full queue are those that an operator needs most.
+    pub(super) fn admits_reason(&self, queue: QueueNumber) -> bool {
+        self.admits_with(Some(queue), self.size / 32)
+    }
+
+    fn admits_with(&self, queue: Option<QueueNumber>, extra: u64) -> bool {
+        let used = self.used.saturating_sub(extra);
+        if used < self.size / 8 * 7 {
+            return true;
+        }
+
+        // Retries and restores are never refused, so the large queues can exceed their share. The small ones keep theirs.
+        let has_own_share = self.used_by_small.saturating_sub(extra) < self.size / 8;
+        !self.is_large(queue) && (used < self.size || has_own_share)
+    }
+
+    /// Counts what the entry that is being built adds to a queue.
+    pub(super) fn take(&mut self, queue: Option<QueueNumber>, bytes: u64) {
+        self.used += bytes;
+        if self.is_short() && !self.is_large(queue) {
+            self.used_by_small += bytes;
+        }
+    }
+
+    /// Returns whether the large queues are refused.
+    fn is_short(&self) -> bool {
+        self.used >= self.size / 8 * 7
+    }
+
+    fn is_large(&self, queue: Option<QueueNumber>) -> bool {
+        queue.is_some_and(|queue| self.held_by(queue) > self.size / 16)
+    }
+
+    fn held_by(&self, queue: QueueNumber) -> u64 {
+        self.kind.of(self.state.usage(queue))
+    }
+
+    /// Says why a queue is refused, and what to do.
+    pub(super) fn explain(&self) -> String {
+        format!("{}. {}", self.describe(), self.remedy())
+    }
+
+    /// Returns whether the pushes to any queue are refused.
+    pub(super) fn is_refusing(&self) -> bool {
+        self.is_short() && !self.state.queues_after(None).all(|queue| self.admits(Some(queue)))
+    }
+
+    /// Returns a report once half of the capacity is used.
+    pub(super) fn shortage(&self) -> Option<ShortageReport> {
+        if self.used <= self.size / 2 {
+            return None;
+        }
+        Some(ShortageReport {
+            is_refusing: self.is_refusing(),
+            usage: self.describe(),
+            remedy: self.remedy().into(),
+            queues: self.largest().into_iter().map(|(name, _)| name.into()).collect(),
+        })
+    }
+
+    fn describe(&self) -> String {
+        let used = ByteSize(self.used);
+        let size = ByteSize(self.size);
+        let mut text = match self.kind {
+            Kind::Memory(Budget { founder, limit, .. }) => format!(
+                "the queues take {used} of the {size} of memory that are for them, as {founder} may use {}",
+                ByteSize(*limit)
+            ),
+            Kind::Disk => format!(
+                "the jobs take {used} of the {size} for which the disks of the founders have room"
+            ),
+        };
+
+        let largest: Vec<_> = self
+            .largest()
+            .into_iter()
+            .map(|(name, held)| format!("{name:?} holds {held}"))
+            .collect();
+        if !largest.is_empty() {
+            text += &format!(" ({})", largest.join(", "));
+        }
+        text
+    }
+
+    fn remedy(&self) -> &'static str {
+        match self.kind {
+            Kind::Memory(_) => {
+                "Run workers for the largest queue, discard the jobs that you do not need, or give the founders more \
+                 memory (--max-memory)."
+            }
+            Kind::Disk => {
+                "Run workers for the largest queue, discard the jobs that you do not need, or free disk space. Do not \
+                 delete queue files."
+            }
+        }
+    }
+
+    /// Returns the queues that hold the most, the largest first. It leaves out those with less than a hundredth.
+    fn largest(&self) -> Vec<(&'a str, ByteSize)> {
+        let mut all = Vec::new();
+        for number in self.state.queues_after(None) {
+            let held = self.held_by(number);
+            if held > self.used / 100
+                && let Some(queue) = self.state.queue(number)
+            {
+                all.push((queue.name.as_str(), ByteSize(held)));
+            }
+        }
+        all.sort_by_key(|(_, held)| Reverse(held.0));
+        all.truncate(MAX_NAMED_QUEUES);
+        all
+    }
+}
+
+impl Kind<'_> {
+    fn of(self, usage: Usage) -> u64 {
+        match self {
+            Self::Memory(_) => usage.memory,
+            Self::Disk => usage.disk,
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! What most jobs do not have, and the sharing of it (interning).
+//!
+//! When a whole backlog fails for one reason, its jobs share one copy of that reason and gain no memory.
+
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    sync::Arc,
+};
+
+use foldhash::fast::RandomState;
+use serde::{Deserialize, Serialize};
+
+use super::{QueueNumber, history::shrink_if_sparse, usage};
+use crate::entry::Millis;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Details {
+    pub(super) unique: Option<Box<str>>,
+    /// Why the last attempt failed.
+    pub(super) reason: Option<Box<str>>,
+    /// The blobs that precede the job's own.
+    pub(super) parts: Vec<u64>,
+    pub(super) remember: Millis,
+}
+
+/// The details that several jobs of a queue could have, each with the number of those that do.
+#[derive(Default)]
+pub(super) struct SharedDetails(HashMap<(QueueNumber, Arc<Details>), usize, RandomState>);
+
+impl Details {
+    /// Returns them as a job holds them.
+    pub(super) fn unless_empty(self) -> Option<Arc<Self>> {
+        (self != Self::default()).then(|| Arc::new(self))
+    }
+
+    /// No two jobs have the same key or the same parts.
+    pub(super) fn can_be_shared(&self) -> bool {
+        self.unique.is_none() && self.parts.is_empty()
+    }
+}
+
+impl SharedDetails {
+    pub(super) fn has(&self, queue: QueueNumber, details: Details) -> bool {
+        self.0.contains_key(&(queue, Arc::new(details)))
+    }
+
+    /// Notes that a job has these details, and replaces them by equal ones if there are any. Returns the memory that
+    /// this adds.
+    pub(super) fn acquire(
+        &mut self,
+        queue: QueueNumber,
+        details: &mut Option<Arc<Details>>,
+    ) -> u64 {
+        let Some(details) = details else { return 0 };
+        if !details.can_be_shared() {
+            return usage::of_details(details);
+        }
+
+        match self.0.entry((queue, details.clone())) {
+            Entry::Occupied(mut shared) => {
+                *shared.get_mut() += 1;
+                *details = shared.key().1.clone();
+                0
+            }
+            Entry::Vacant(first) => {
+                first.insert(1);
+                usage::of_details(details)
+            }
+        }
+    }
+
+    /// Notes that a job does not have these details any more. Returns the memory that this frees.
+    pub(super) fn release(&mut self, queue: QueueNumber, details: &Option<Arc<Details>>) -> u64 {
+        let Some(details) = details else { return 0 };
+        if details.can_be_shared()
+            && let Entry::Occupied(mut shared) = self.0.entry((queue, details.clone()))
+        {
+            *shared.get_mut() -= 1;
+            if *shared.get() > 0 {
+                return 0;
+            }
+            shared.remove();
+            shrink_if_sparse(&mut self.0);
+        }
+        usage::of_details(details)
+    }
+}

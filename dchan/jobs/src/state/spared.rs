@@ -1,0 +1,78 @@
+//! Keeps the outcomes of quiet queues after those of busy ones have evicted them.
+//!
+//! Which outcomes the state evicts is part of format 1. So these are kept apart, and only queries read them. Checkpoints
+//! have them from format 3 on.
+
+use std::collections::BTreeMap;
+
+use dchan_core::JobId;
+
+use super::{
+    End, QueueNumber,
+    history::{Ended, Ends, History, Key},
+};
+use crate::entry::Millis;
+
+/// A queue is quiet while it has fewer outcomes than this, apart from the spared ones.
+const QUIET_BELOW: usize = 1 << 13;
+/// The number of spared outcomes of all queues together.
+const MAX_SPARED: usize = 1 << 14;
+
+#[derive(Default)]
+pub(super) struct Spared(BTreeMap<QueueNumber, History>);
+
+impl Spared {
+    pub(super) fn get(&self, queue: QueueNumber, id: JobId, now: Millis) -> Option<End> {
+        self.0.get(&queue)?.get(queue, id, now)
+    }
+
+    /// Takes those of the `forgotten` outcomes that have not expired, and whose queues have few among the `kept` ones.
+    pub(super) fn take(&mut self, forgotten: &[Ended], kept: &History, now: Millis) {
+        let mut has_grown = false;
+        for &ended @ ((until, (queue, _)), _) in forgotten {
+            if until > now && kept.count(queue) < QUIET_BELOW {
+                self.insert(ended);
+                has_grown = true;
+            }
+        }
+        if has_grown {
+            self.trim(now);
+        }
+    }
+
+    pub(super) fn insert(&mut self, ((until, key), end): Ended) {
+        self.0.entry(key.0).or_default().insert(key, end, until);
+    }
+
+    pub(super) fn remove(&mut self, key: Key) {
+        if let Some(own) = self.0.get_mut(&key.0) {
+            own.remove(key);
+        }
+    }
+
+    /// Returns a copy of all outcomes, which is quick to take.
+    pub(super) fn all(&self) -> Vec<Ends> {
+        self.0.values().map(|own| own.ends().clone()).collect()
+    }
+
+    /// Forgets what has expired, and then the oldest outcomes of the queues that have the most.
+    fn trim(&mut self, now: Millis) {
+        if self.len() <= MAX_SPARED {
+            return;
+        }
+        for own in self.0.values_mut() {
+            own.prune(now, usize::MAX, usize::MAX);
+        }
+
+        while self.len() > MAX_SPARED
+            && let Some(largest) = self.0.values_mut().max_by_key(|own| own.len())
+        {
+            largest.prune(now, 0, largest.len() * 7 / 8);
+        }
+        self.0.retain(|_, own| own.len() > 0);
+    }
+
+    fn len(&self) -> usize {
+        self.0.values().map(History::len).sum()
+    }
+}

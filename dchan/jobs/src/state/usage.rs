@@ -1,0 +1,172 @@
+//! Counts the memory and the disk that each queue takes on a founder.
+//!
+//! Resident memory would not do as the measure: it includes the application, and does not fall after a drain. The counts
+//! are derived from the state, and are no part of the format. A test holds them against the allocator's.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::{Add, Sub},
+};
+
+use super::{Job, Options, Phase, QueueNumber, details::Details};
+use crate::entry::{NewJob, PushOptions, Recurring, backup::Record};
+
+// Sizes in bytes, with the indexes and the usual slack of their trees and hash tables.
+const JOB: u64 = 84;
+const DELAY: u64 = 30;
+const OPTIONS: u64 = 34;
+const EXPIRY: u64 = 30;
+const GROUP: u64 = 72;
+const DETAILS: u64 = 80;
+/// An entry of a hash table, which has from an eighth to more than half of its room to spare.
+const TABLE_ENTRY: u64 = 72;
+const SCHEDULE: u64 = 512;
+pub(super) const RETRIES: u64 = 56;
+pub(super) const REMEMBERED_ID: u64 = 160;
+pub(super) const RECEIPT: u64 = 280;
+pub(super) const RECENT_GROUP: u64 = 150;
+
+/// What one queue takes, or all of them, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    pub(crate) memory: u64,
+    pub(crate) disk: u64,
+}
+
+/// The usage of each queue that has any, and their sum.
+#[derive(Default)]
+pub(super) struct Usages {
+    by_queue: BTreeMap<QueueNumber, Usage>,
+    total: Usage,
+}
+
+impl Usages {
+    pub(super) fn of(&self, queue: QueueNumber) -> Usage {
+        self.by_queue.get(&queue).copied().unwrap_or_default()
+    }
+
+    pub(super) fn total(&self) -> Usage {
+        self.total
+    }
+
+    pub(super) fn add(&mut self, queue: QueueNumber, usage: Usage) {
+        let own = self.by_queue.entry(queue).or_default();
+        *own = *own + usage;
+        self.total = self.total + usage;
+    }
+
+    pub(super) fn subtract(&mut self, queue: QueueNumber, usage: Usage) {
+        self.total = self.total - usage;
+        if let Entry::Occupied(mut own) = self.by_queue.entry(queue) {
+            *own.get_mut() = *own.get() - usage;
+            if *own.get() == Usage::default() {
+                own.remove();
+            }
+        }
+    }
+}
+
+impl Usage {
+    pub(super) fn memory(memory: u64) -> Self {
+        Self { memory, disk: 0 }
+    }
+
+    pub(super) fn disk(disk: u64) -> Self {
+        Self { memory: 0, disk }
+    }
+}
+
+impl Add for Usage {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { memory: self.memory + other.memory, disk: self.disk + other.disk }
+    }
+}
+
+impl Sub for Usage {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self {
+            memory: self.memory.saturating_sub(other.memory),
+            disk: self.disk.saturating_sub(other.disk),
+        }
+    }
+}
+
+/// Returns the memory of a job, without that of its details, which it may share.
+pub(super) fn of_job(job: &Job, options: &Options) -> u64 {
+    let remembers = job.details.as_ref().is_some_and(|details| details.remember > 0);
+    let mut memory = of_id(remembers);
+    if job.phase == Phase::Delayed {
+        memory += DELAY;
+    }
+    if !options.is_default() {
+        memory += of_options(options.group.as_deref(), options.expires != Options::NEVER);
+    }
+    memory
+}
+
+pub(super) fn of_details(details: &Details) -> u64 {
+    let key = details.unique.as_deref().map_or(0, of_key);
+    let reason = details.reason.as_deref().map_or(0, |reason| allocated(reason.len()));
+    let parts = details.parts.len() as u64 * JOB / 2;
+    let sharing = if details.can_be_shared() { TABLE_ENTRY } else { 0 };
+    DETAILS + key + reason + parts + sharing
+}
+
+pub(super) fn of_schedule(name: &str, recurring: &Recurring) -> u64 {
+    SCHEDULE + 3 * allocated(name.len()) + allocated(recurring.content.len())
+}
+
+/// Returns an upper bound for the memory that a push adds.
+pub(crate) fn of_push(job: &NewJob, options: &PushOptions) -> u64 {
+    let reason = job.past.as_ref().and_then(|past| past.reason.as_deref());
+    of_id(job.remember > 0)
+        + DELAY
+        + of_options(options.group.as_deref(), options.expires_in.is_some())
+        + job.unique.as_deref().map_or(0, |key| DETAILS + of_key(key))
+        + reason.map_or(0, of_reason)
+}
+
+/// Returns an upper bound for the memory that a job gains with this reason.
+pub(crate) fn of_reason(reason: &str) -> u64 {
+    DETAILS + TABLE_ENTRY + allocated(reason.len())
+}
+
+/// Returns the memory that a record of a backup takes once it is restored, without the reason of a job.
+pub(crate) fn of_record(record: &Record) -> u64 {
+    match record {
+        Record::Queue(_) | Record::Part(_) => 0,
+        Record::Schedule(schedule) => of_schedule(&schedule.name, &schedule.recurring),
+        Record::Remembered(..) => REMEMBERED_ID,
+        Record::Job(job, _) => {
+            let mut memory = of_id(job.remember > 0);
+            if job.group.is_some() || job.expires.is_some() {
+                memory += of_options(job.group.as_deref(), job.expires.is_some());
+            }
+            memory + job.unique.as_deref().map_or(0, |key| DETAILS + of_key(key))
+        }
+    }
+}
+
+/// The end of a job is never refused, so one whose id will be remembered counts as that from its push on.
+fn of_id(will_be_remembered: bool) -> u64 {
+    if will_be_remembered { JOB.max(REMEMBERED_ID) } else { JOB }
+}
+
+fn of_options(group: Option<&str>, expires: bool) -> u64 {
+    let group = group.map_or(0, |name| GROUP + allocated(name.len()));
+    OPTIONS + group + if expires { EXPIRY } else { 0 }
+}
+
+/// The job has one copy of its key, and the index of keys another.
+fn of_key(key: &str) -> u64 {
+    2 * allocated(key.len()) + TABLE_ENTRY
+}
+
+/// Returns what the usual allocators take for so many bytes.
+fn allocated(len: usize) -> u64 {
+    (len as u64 + 8).next_multiple_of(16).max(32)
+}

@@ -1,0 +1,64 @@
+//! The values of the options that take a number or `none`.
+
+/// A founder needs about so much memory without any job.
+const MIN_MEMORY: u64 = 32_000_000;
+
+/// `None` lifts the limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Limit(pub(crate) Option<u64>);
+
+impl Limit {
+    pub(super) fn jobs(text: &str) -> Result<Self, &'static str> {
+        let text = text.trim();
+        if text.eq_ignore_ascii_case("none") {
+            return Ok(Self(None));
+        }
+        match text.parse() {
+            Ok(jobs) if jobs > 0 => Ok(Self(Some(jobs))),
+            _ => Err("expected a number of jobs from 1 on, or `none`"),
+        }
+    }
+
+    /// Parses a size such as `2GiB`, `500 MB` or `512Mi`. A number without a unit is in bytes.
+    pub(super) fn memory(text: &str) -> Result<Self, &'static str> {
+        const EXPECTED: &str = "expected a size of at least 32MB, such as 500MB or 2GiB, or `none`";
+        let text = text.trim().to_ascii_lowercase();
+        if text == "none" {
+            return Ok(Self(None));
+        }
+
+        let number = text.trim_end_matches(char::is_alphabetic);
+        let unit = &text[number.len()..];
+        let factor: u64 = match unit.strip_suffix('b').unwrap_or(unit) {
+            "" => 1,
+            "k" => 1000,
+            "m" => 1_000_000,
+            "g" => 1_000_000_000,
+            "t" => 1_000_000_000_000,
+            "ki" => 1 << 10,
+            "mi" => 1 << 20,
+            "gi" => 1 << 30,
+            "ti" => 1 << 40,
+            _ => return Err(EXPECTED),
+        };
+        let number: f64 = number.trim_end().parse().map_err(|_| EXPECTED)?;
+        let bytes = (number * factor as f64) as u64;
+        if bytes < MIN_MEMORY { Err(EXPECTED) } else { Ok(Self(Some(bytes))) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_has_a_decimal_or_a_binary_unit() {
+        let bytes = ["150MB", "150 mb\r", "150000000", "1.5GiB", "512Mi", "None"]
+            .map(|text| Limit::memory(text).unwrap().0);
+        let decimal = Some(150_000_000);
+        assert_eq!(bytes, [decimal, decimal, decimal, Some(3 << 29), Some(512 << 20), None]);
+        for wrong in ["", "0", "150", "-1GB", "GB", "1,5GB", "2 GiBs", "nan", "inf", "80%"] {
+            assert!(Limit::memory(wrong).is_err(), "{wrong}");
+        }
+    }
+}

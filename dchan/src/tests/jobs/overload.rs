@@ -1,0 +1,192 @@
+//! Bounds of queues, and founders that get short of memory.
+
+use dchan_core::JobId;
+use dchan_jobs::budget::MEMORY_TAG;
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::*;
+use crate::{JobState, PushError, PushOutcome, QueueChange, every, overview::Trouble};
+
+/// Leaves 1 MB for the queues, which about a hundred of the [`heavy`] jobs fill.
+const MAX_MEMORY: u64 = 8_000_000;
+
+/// Gives one founder a limit, and waits until all know of it.
+async fn limit_memory(cluster: &Cluster, at: usize) {
+    let node = cluster.node(at);
+    node.set_reserved_tag(MEMORY_TAG, Some(MAX_MEMORY.to_string()));
+    let is_known = || {
+        FOUNDERS
+            .iter()
+            .all(|at| !cluster.node(*at).nodes_with(MEMORY_TAG, &MAX_MEMORY.to_string()).is_empty())
+    };
+    Wait::at_most(LONG).until("all founders know the limit", is_known).await;
+}
+
+fn heavy(queue: &ReplicatedQueue<u32>, job: u32) -> crate::ReplicatedPush<u32> {
+    queue.push(job).id(JobId(job.into())).unique(format!("{job:04000}"))
+}
+
+/// Pushes until the founders refuse, and returns the number of jobs and the reason.
+async fn fill(queue: &ReplicatedQueue<u32>, first: u32) -> (u32, String) {
+    for job in first..1000 {
+        match heavy(queue, job).await {
+            Ok(_) => {}
+            Err(PushError::Disk { reason, .. }) => return (job, reason),
+            Err(error) => panic!("{error}"),
+        }
+    }
+    panic!("no push was refused");
+}
+
+async fn shown(cluster: &Cluster, kind: &str) -> Trouble {
+    let mut overview = cluster.node(CLIENT).overview();
+    let found = async {
+        loop {
+            if let Some(trouble) =
+                overview.next().await.troubles.into_iter().find(|it| it.kind == kind)
+            {
+                return trouble;
+            }
+        }
+    };
+    timeout(LONG, found).await.unwrap_or_else(|_| panic!("the overview hides {kind}"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_large_queue_is_refused_first_and_goes_on_once_there_is_room() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 1).await;
+    for job in 0..70 {
+        heavy(&queue, job).await.unwrap();
+    }
+    assert_eq!(shown(&cluster, "memory-low").await.on, ["channel/q"]);
+
+    let (jobs, reason) = fill(&queue, 70).await;
+    assert!((100..110).contains(&jobs), "{jobs} jobs");
+    assert!(reason.contains("\"q\" holds") && reason.contains("--max-memory"), "{reason}");
+    assert_eq!(shown(&cluster, "memory-full").await.on, ["channel/q"]);
+
+    assert!(matches!(queue.push(0).id(JobId(3)).await, Ok(PushOutcome::Known { .. })));
+    assert!(matches!(heavy(&queue, 3).id(JobId(5000)).await, Ok(PushOutcome::Known { .. })));
+    assert!(matches!(heavy(&queue, 3).id(JobId(5000)).replace().await, Ok(PushOutcome::Added(_))));
+
+    let small = cluster.node(CLIENT).jobs::<u32>("small").await.unwrap();
+    small.push(7).await.unwrap();
+    let mut worker = cluster.node(WORKER).worker::<u32>("small").await.unwrap();
+    assert_eq!(*next(&mut worker).await, 7);
+
+    assert_eq!(queue.change(QueueChange::DiscardAll(None)).await, Ok(jobs as usize));
+    queue.push(1).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_duplicate_in_the_entry_that_fills_the_memory_is_known() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 0).await;
+    for job in 0..90 {
+        heavy(&queue, job).await.unwrap();
+    }
+
+    let jobs = (90..150).chain([90]);
+    let mut pushed = join_all(jobs.map(|job| heavy(&queue, job).into_future())).await;
+    assert!(matches!(pushed.pop(), Some(Ok(PushOutcome::Known { .. }))));
+    assert!(matches!(pushed.pop(), Some(Err(PushError::Disk { .. }))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_limit_of_a_founder_holds_while_it_is_down() {
+    let (cluster, queue) = start().await;
+    let first_leader = leader(&cluster, &queue).await;
+    limit_memory(&cluster, first_leader).await;
+    cluster.kill(first_leader).await;
+    let is_gone =
+        || cluster.node(CLIENT).nodes_with(MEMORY_TAG, &MAX_MEMORY.to_string()).is_empty();
+    Wait::at_most(LONG).until("the founder has left the view", is_gone).await;
+
+    assert!(fill(&queue, 0).await.0 < 110);
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_fail_with_long_reasons_do_not_outgrow_the_memory() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 2).await;
+    let (jobs, _) = fill(&queue, 0).await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    for job in 0..jobs {
+        next(&mut worker).await.refuse(format!("{job:0900}"));
+    }
+    reaches(&queue, JobId((jobs - 1).into()), JobStatus::Failed).await;
+
+    let failed = queue.jobs(JobState::Failed, None, 1000).await.unwrap();
+    assert_eq!(failed[0].reason.as_ref().unwrap().len(), 900);
+    assert_eq!(failed.last().unwrap().reason.as_deref(), Some("(not stored: low memory)"));
+    let metrics = cluster.node(leader(&cluster, &queue).await).metrics();
+    let led = metrics.replica.unwrap().leader.unwrap();
+    assert!(led.memory < 920_000 && led.memory_capacity == Some(1_000_000), "{}", led.memory);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_queue_skips_its_ticks_and_counts_them() {
+    let (cluster, queue) = start().await;
+    let bounded = cluster.node(CLIENT).jobs::<u32>("bounded").at_most(1).await.unwrap();
+    bounded.push(0).await.unwrap();
+    limit_memory(&cluster, 0).await;
+    queue.schedule("s", every(LONG), 1).await.unwrap();
+    bounded.schedule("s", every(LONG), 1).await.unwrap();
+    let (jobs, _) = fill(&queue, 0).await;
+
+    queue.schedule("s", every(LONG), 1).await.expect("a program can still start");
+    sleep(LONG * 7 / 2).await;
+    assert_eq!(queue.counts().await.unwrap().waiting, jobs as usize);
+    assert_eq!(bounded.counts().await.unwrap().waiting, 1);
+    assert!(
+        queue.run_schedule_now("s").await.is_err() && bounded.run_schedule_now("s").await.is_err()
+    );
+    let metrics = cluster.node(leader(&cluster, &queue).await).metrics();
+    let queues = metrics.replica.unwrap().leader.unwrap().queue_activity;
+    assert!(
+        queues.values().map(|it| (it.ticks, it.ticks_skipped)).eq([(0, 3), (0, 3)]),
+        "{queues:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bound_holds_for_64_tasks_through_failovers() {
+    let (cluster, _) = start().await;
+    let queue = cluster.node(CLIENT).jobs::<u32>("q").at_most(100).await.unwrap();
+    let push_all = (0..64).map(async |_| {
+        let mut added = 0;
+        loop {
+            sleep(SECOND * 3).await;
+            match queue.push(0).await {
+                Ok(_) => added += 1,
+                Err(PushError::Full { reason, .. }) => {
+                    assert!(reason.contains("\"q\" is at its bound of 100"), "{reason}");
+                    // No job ever leaves, so the refusal is true only if the queue is full now.
+                    assert_eq!(queue.counts().await.unwrap().waiting, 100);
+                    return added;
+                }
+                Err(error) => panic!("{error}"),
+            }
+        }
+    });
+    let fail_over = async {
+        for _ in 0..2 {
+            sleep(SECOND * 3).await;
+            let at = leader(&cluster, &queue).await;
+            cluster.kill(at).await;
+            cluster.restart(at).await;
+        }
+    };
+    let (added, ()) = tokio::join!(join_all(push_all), fail_over);
+    assert_eq!(added.into_iter().sum::<u32>(), 100);
+    assert_eq!(shown(&cluster, "queue-full").await.on, ["channel/q"]);
+
+    let node = cluster.node(CLIENT);
+    node.jobs::<u32>("q").clear_limits().await.unwrap();
+    assert!(matches!(queue.push(0).await, Err(PushError::Full { .. })));
+    assert!(node.jobs::<u32>("q").at_most(0).await.is_err());
+    node.jobs::<u32>("q").at_most(None).await.unwrap();
+    queue.push(0).await.unwrap();
+}

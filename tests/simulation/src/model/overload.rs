@@ -1,0 +1,99 @@
+//! A queue never has more jobs than its bound or the founders' memory allow. It refuses a push only if it can have that
+//! many, and never one that is a duplicate (`docs/jobs.md`).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use dchan::JobId;
+
+use super::{Run, Verdict, require, timeline::FOREVER};
+use crate::{
+    history::{Admitted, Event},
+    plan::overload::{BOUND, BOUNDED, KEY_LEN, MAX_MEMORY, RUNAWAY},
+};
+
+/// The number of the runaway producer's jobs whose keys alone would take all the memory that is for the queues.
+const MEMORY_IN_JOBS: usize = MAX_MEMORY as usize / 8 / (2 * KEY_LEN);
+
+/// What is known of the jobs of one queue, at some place in the history.
+#[derive(Default)]
+struct Jobs {
+    surely_present: BTreeSet<JobId>,
+    /// The jobs that may have been added, each with the place from which on it is surely gone.
+    maybe_present: BTreeMap<JobId, Option<usize>>,
+    /// The place at which the last push of each job began.
+    offered: BTreeMap<JobId, usize>,
+}
+
+pub(super) fn check(run: &Run<'_>) -> Verdict {
+    // A recovery may undo pushes, discards and the bound itself.
+    if run.timeline.may_rewind(&(Duration::ZERO..FOREVER)) {
+        return Ok(());
+    }
+
+    let mut queues: BTreeMap<&str, Jobs> = BTreeMap::new();
+    for (place, entry) in run.history.iter().enumerate() {
+        match entry.event {
+            Event::OverloadOffered(queue, id) => {
+                let jobs = queues.entry(queue).or_default();
+                jobs.maybe_present.insert(id, None);
+                jobs.offered.insert(id, place);
+            }
+            Event::OverloadPushed(queue, id, admitted) => {
+                queues.entry(queue).or_default().on_pushed(queue, id, admitted)?;
+            }
+            Event::OverloadDiscarding(id) => {
+                queues.entry(BOUNDED).or_default().surely_present.remove(&id);
+            }
+            Event::OverloadDiscarded(id) => {
+                queues.entry(BOUNDED).or_default().maybe_present.insert(id, Some(place));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+impl Jobs {
+    fn on_pushed(&mut self, queue: &str, id: JobId, admitted: Admitted) -> Verdict {
+        let most = if queue == RUNAWAY { MEMORY_IN_JOBS } else { BOUND };
+        let began = self.offered[&id];
+        let is_duplicate = self.surely_present.contains(&id);
+        let others = self.maybe_present.iter().filter(|(other, _)| **other != id);
+        let possible = others.filter(|(_, gone)| gone.is_none_or(|gone| gone > began)).count();
+
+        match admitted {
+            Admitted::Yes => {
+                self.surely_present.insert(id);
+                require!(
+                    self.surely_present.len() <= most,
+                    "{queue} has more than {most} jobs with {id}"
+                );
+                return Ok(());
+            }
+            Admitted::Perhaps => return Ok(()),
+            Admitted::AtBound => {
+                require!(
+                    queue == BOUNDED && possible >= most,
+                    "{queue} refuses {id} at its bound, with {possible} jobs"
+                );
+            }
+            Admitted::NoMemory => {
+                // The other queues of the run take some of the memory, too.
+                require!(
+                    queue == RUNAWAY && possible >= most / 2,
+                    "{queue} lacks memory for {id}, with {possible} jobs"
+                );
+                require!(!is_duplicate, "{queue} refuses {id}, which it has");
+            }
+            Admitted::No => {}
+        }
+
+        if !is_duplicate {
+            self.maybe_present.remove(&id);
+        }
+        Ok(())
+    }
+}

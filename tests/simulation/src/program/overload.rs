@@ -1,0 +1,98 @@
+//! A producer without a worker that fills the founders' memory, and a queue with a bound.
+
+use dchan::{JobId, PushError, PushOutcome, QueueChange, ReplicatedPush};
+use futures::future::join_all;
+
+use super::{App, troubles::despite_full_disks};
+use crate::{
+    history::{Admitted, Event},
+    plan::overload::{BOUND, BOUNDED, KEY_LEN, RUNAWAY},
+    random::chance,
+};
+
+pub(super) fn start(app: &App) {
+    if !app.plan().has_overload {
+        return;
+    }
+    let own = app.clone();
+    app.repeat("the runaway producer".into(), 1500, move || run_away(own.clone()));
+    let own = app.clone();
+    app.repeat("a push to the bounded queue".into(), 1500, move || push_and_discard(own.clone()));
+}
+
+/// Empties both queues, after which there must be memory for the large one again.
+pub(super) fn conclude(app: &App) {
+    if !app.plan().has_overload || app.process.id.machine != 0 {
+        return;
+    }
+    let app = app.clone();
+    app.process.clone().spawn_work("emptying the queues of overload".into(), async move {
+        for name in [RUNAWAY, BOUNDED] {
+            empty(&app, name).await;
+        }
+    });
+}
+
+async fn empty(app: &App, name: &'static str) -> Option<()> {
+    let opened = despite_full_disks(|| app.node.jobs::<()>(name).into_future()).await;
+    let queue = app.expect("opening a queue of overload", opened)?;
+    let discard_all = || despite_full_disks(|| queue.change(QueueChange::DiscardAll(None)));
+    app.expect("discarding", discard_all().await)?;
+
+    let admitted = admitted(&queue.push(()).await);
+    if matches!(admitted, Admitted::NoMemory | Admitted::AtBound) {
+        app.record(Event::Unexpected(format!("the empty queue {name} answers {admitted:?}")));
+    }
+    app.expect("discarding", discard_all().await).map(drop)
+}
+
+async fn run_away(app: App) -> Option<()> {
+    let queue = app.node.jobs::<()>(RUNAWAY).await.ok()?;
+    let pushes = (0..6).map(async |_| {
+        let id = JobId(app.next_id().0.into());
+        let key = format!("{:0KEY_LEN$}", id.0);
+        if push(&app, RUNAWAY, id, queue.push(()).unique(&key)).await == Admitted::Yes
+            && chance(0.2)
+        {
+            app.pause(2000).await;
+            push(&app, RUNAWAY, id, queue.push(()).unique(&key)).await;
+        }
+    });
+    join_all(pushes).await;
+    Some(())
+}
+
+async fn push_and_discard(app: App) -> Option<()> {
+    let queue = app.node.jobs::<()>(BOUNDED).at_most(BOUND as u64).await.ok()?;
+    let pushes = (0..2).map(async |_| {
+        let id = JobId(app.next_id().0.into());
+        if push(&app, BOUNDED, id, queue.push(())).await == Admitted::Yes {
+            app.pause(2000).await;
+            app.record(Event::OverloadDiscarding(id));
+            if queue.discard(id).await.is_ok() {
+                app.record(Event::OverloadDiscarded(id));
+            }
+        }
+    });
+    join_all(pushes).await;
+    Some(())
+}
+
+async fn push(app: &App, queue: &'static str, id: JobId, push: ReplicatedPush<()>) -> Admitted {
+    app.record(Event::OverloadOffered(queue, id));
+    let admitted = admitted(&push.id(id).await);
+    app.record(Event::OverloadPushed(queue, id, admitted));
+    admitted
+}
+
+fn admitted(pushed: &Result<PushOutcome, PushError<()>>) -> Admitted {
+    match pushed {
+        Ok(_) => Admitted::Yes,
+        Err(PushError::Unconfirmed { .. }) => Admitted::Perhaps,
+        Err(PushError::Full { .. }) => Admitted::AtBound,
+        Err(PushError::Disk { reason, .. }) if reason.contains("--max-memory") => {
+            Admitted::NoMemory
+        }
+        Err(_) => Admitted::No,
+    }
+}
