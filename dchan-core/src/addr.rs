@@ -2,6 +2,8 @@ use std::{fmt, net::SocketAddr, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::secrets;
+
 /// The network address of a node: `host:port`, without a scheme.
 ///
 /// The host is a name, an IPv4 address, or an IPv6 address in brackets. A name consists of letters, digits, `-`, `.`
@@ -82,7 +84,7 @@ impl FromStr for Addr {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let refuse = |reason| {
             // The text may come from a peer, so the error contains only its start.
-            Err(AddrError { text: text.chars().take(Self::MAX).collect(), reason })
+            Err(AddrError { text: secrets::shown(text).chars().take(Self::MAX).collect(), reason })
         };
         if text.len() > Self::MAX {
             return refuse("at most 260 bytes");

@@ -41,26 +41,44 @@ pub enum LockError {
     },
 }
 
+impl LockError {
+    fn new(error: TryLockError, file: &File, path: &Path) -> Self {
+        match error {
+            TryLockError::WouldBlock => {
+                Self::InUse { holder: holder(file).map_or("unknown".into(), |id| id.to_string()) }
+            }
+            TryLockError::Error(source) => Self::Io { path: path.into(), source },
+        }
+    }
+}
+
 impl DirLock {
     /// Locks a directory, and writes the id of this process into the lock file. Fails at once if it is locked already.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join(LOCK);
         let failed = |source| LockError::Io { path: path.clone(), source };
         let file = File::open(&path, true).map_err(failed)?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let holder = holder(&file).map_or("unknown".into(), |id| id.to_string());
-                return Err(LockError::InUse { holder });
-            }
-            Err(TryLockError::Error(error)) => return Err(failed(error)),
-        }
+        file.try_lock().map_err(|error| LockError::new(error, &file, &path))?;
         let line = format!("{:<1$}\n", std::process::id(), HOLDER_LEN - 1);
         // The id only helps to find the process, so a full disk must not prevent the start.
         if let Err(error) = file.write_at(line.as_bytes(), 0) {
             debug!(target: LOG_TARGET, %error, ?path, "the lock file does not name this process");
         }
         Ok(Self(file))
+    }
+
+    /// Keeps writers out of a directory, and writes nothing itself. Fails at once if a writer has it. Returns `None` if
+    /// there is no lock file, as in a copy of some of the files.
+    pub fn acquire_to_read(dir: &Path) -> Result<Option<Self>, LockError> {
+        let path = dir.join(LOCK);
+        let file = match File::open_to_read(&path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(LockError::Io { path, source }),
+        };
+
+        file.try_lock_shared().map_err(|error| LockError::new(error, &file, &path))?;
+        Ok(Some(Self(file)))
     }
 
     /// Returns the note that an earlier lock holder left. Releases up to 0.3 erase the note when they lock the
@@ -104,11 +122,13 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_dir(parent(path))
 }
 
-/// Creates a directory and its missing parents, and fsyncs each new directory entry.
+/// Creates a directory and its missing parents, and fsyncs each new directory entry. They are their owner's alone,
+/// while those that exist keep their modes.
 pub fn create_dir(path: &Path) -> io::Result<()> {
-    if fs::is_dir(path) {
-        return Ok(());
+    if fs::try_exists(path)? {
+        return if fs::is_dir(path) { Ok(()) } else { Err(io::ErrorKind::NotADirectory.into()) };
     }
+
     create_dir(parent(path))?;
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),

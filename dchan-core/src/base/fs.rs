@@ -30,6 +30,14 @@ impl File {
         Ok(Self(Kind::Real(options.open(path)?)))
     }
 
+    /// Opens a file only for reading, which also works on a read-only file system.
+    pub fn open_to_read(path: &Path) -> io::Result<Self> {
+        match simulated(|disk| disk.open(path, false)) {
+            Some(opened) => Ok(Self(Kind::Simulated(opened?))),
+            None => Ok(Self(Kind::Real(fs::File::open(path)?))),
+        }
+    }
+
     /// Returns the length in bytes.
     pub fn size(&self) -> io::Result<u64> {
         match &self.0 {
@@ -94,6 +102,14 @@ impl File {
         }
     }
 
+    /// Takes the advisory lock together with other readers, without waiting. In a simulation, it is exclusive.
+    pub fn try_lock_shared(&self) -> Result<(), TryLockError> {
+        match &self.0 {
+            Kind::Real(file) => file.try_lock_shared(),
+            Kind::Simulated(_) => self.try_lock(),
+        }
+    }
+
     /// Releases the lock, even if the descriptor has been duplicated.
     pub fn unlock(&self) -> io::Result<()> {
         match &self.0 {
@@ -129,8 +145,24 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Returns whether a file or directory exists, or an error if that cannot be determined.
+///
+/// A symbolic link without a target is an error: its files are probably on a volume that is not mounted, and must not
+/// count as absent.
 pub fn try_exists(path: &Path) -> io::Result<bool> {
-    simulated(|disk| disk.exists(path)).map_or_else(|| path.try_exists(), Ok)
+    if let Some(exists) = simulated(|disk| disk.exists(path)) {
+        return Ok(exists);
+    }
+    if path.try_exists()? {
+        return Ok(true);
+    }
+
+    // With a slash at its end, the path would stand for the target.
+    let Ok(target) = fs::read_link(path.components().as_path()) else { return Ok(false) };
+    Err(io::Error::other(format!(
+        "{} is a link to {}, which does not exist: is its volume mounted?",
+        path.display(),
+        target.display()
+    )))
 }
 
 /// Returns whether a file or directory is known to exist.
@@ -157,9 +189,16 @@ pub fn names(dir: &Path) -> io::Result<Vec<String>> {
     })
 }
 
-/// Creates a directory in an existing one.
+/// Creates a directory in an existing one. On Unix, only its owner can enter it.
 pub fn create_dir(path: &Path) -> io::Result<()> {
-    simulated(|disk| disk.create_dir(path)).unwrap_or_else(|| fs::create_dir(path))
+    if let Some(created) = simulated(|disk| disk.create_dir(path)) {
+        return created;
+    }
+
+    let builder = &mut fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
+    builder.create(path)
 }
 
 /// Renames a file or directory atomically. An existing file is replaced.

@@ -6,6 +6,7 @@ mod erased;
 pub mod files;
 pub mod fs;
 pub mod retry;
+pub mod secrets;
 
 pub use erased::Erased;
 

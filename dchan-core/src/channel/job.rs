@@ -480,7 +480,8 @@ fn error_type(nack: &NackReason) -> Option<&'static str> {
 
 /// Shortens a reason to the length that can be reported.
 fn truncate_reason(reason: &dyn fmt::Display) -> String {
-    let mut reason = reason.to_string();
+    // With `#`, errors such as those of anyhow add their causes.
+    let mut reason = format!("{reason:#}");
     let end = (0..=Report::MAX_REASON_BYTES).rev().find(|end| reason.is_char_boundary(*end));
     reason.truncate(end.unwrap_or_default());
     reason

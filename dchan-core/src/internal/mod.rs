@@ -4,6 +4,6 @@ pub mod overview;
 pub mod queue;
 
 pub use crate::{
-    base::{ADDRESS_CLAIM, Erased, WITH_TEXT_FORMS, environment, files, fs, retry},
+    base::{ADDRESS_CLAIM, Erased, WITH_TEXT_FORMS, environment, files, fs, retry, secrets},
     log::clamp_setting,
 };

@@ -1,4 +1,4 @@
-use std::net::IpAddr;
+use std::{fmt, net::IpAddr};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -9,7 +9,7 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{AuthorityError, pem::Pem, validity::Validity};
-use crate::transport::any_host;
+use crate::{base::secrets, transport::any_host};
 
 /// How long the certificate of an authority is valid.
 const AUTHORITY_VALIDITY: Duration = Duration::days(3650);
@@ -27,10 +27,17 @@ pub struct Authority {
 }
 
 /// A node certificate and its private key, as issued by an [`Authority`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Issued {
     certificate: String,
     key: String,
+}
+
+impl fmt::Debug for Issued {
+    /// Leaves the key out.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Issued").field("certificate", &self.certificate).finish_non_exhaustive()
+    }
 }
 
 impl Authority {
@@ -62,7 +69,11 @@ impl Authority {
     /// the matching certificate has expired or is not a CA certificate.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, AuthorityError> {
         let unusable = |what| move |source| AuthorityError::Unusable { what, source };
-        let key = KeyPair::from_pem(key).map_err(unusable("key"))?;
+        // The library's errors about PEM quote their input.
+        let key = Pem { what: "the key of the authority", bytes: key.as_bytes() }.private_key();
+        let key =
+            key.map_err(|error| unusable("key")(rcgen::Error::PemError(error.to_string())))?;
+        let key = KeyPair::try_from(&key).map_err(unusable("key"))?;
         let text = Pem { what: "the authority", bytes: certificate.as_bytes() };
         let own =
             text.certificates()?.into_iter().find(|certificate| is_for_key(certificate, &key));
@@ -215,7 +226,7 @@ fn name(host: &str) -> Result<SanType, AuthorityError> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(ip));
     }
-    let refused = || AuthorityError::Host { host: host.to_owned() };
+    let refused = || AuthorityError::Host { host: secrets::shown(host).to_owned() };
     // Peers compare the certificate with this form of the name. It has no trailing dot, and they do not accept one in a
     // certificate.
     let checked = DnsName::try_from(host).map_err(|_| refused())?;

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::{TlsError, material::Material};
 use crate::{
+    base::secrets,
     log::ErrorChain,
     transport::{any_host, names_are_for},
 };
@@ -289,9 +290,12 @@ fn with_protocol(server: &ServerConfig, protocol: &[u8]) -> ServerConfig {
     server
 }
 
-/// Reads a file. The error has its path.
+/// Reads a file. The error has its path, unless that is the content of the file by mistake.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| TlsError::Read { path: path.into(), source })
+    fs::read(path).map_err(|source| match secrets::shown(&path.to_string_lossy()) {
+        secrets::HIDDEN => TlsError::Read { path: secrets::HIDDEN.into(), source },
+        _ => TlsError::Read { path: path.into(), source },
+    })
 }
 
 impl fmt::Debug for Tls {

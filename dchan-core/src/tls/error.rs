@@ -7,7 +7,7 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {path}", path = path.display())]
     Read {
-        /// The path of the file.
+        /// The path of the file, or a placeholder if a key was given in its place.
         path: PathBuf,
         /// The I/O error.
         source: io::Error,

@@ -4,7 +4,7 @@ use std::{borrow::Cow, str};
 
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer,
-    pem::{PemObject, SectionKind},
+    pem::{self, PemObject, SectionKind},
 };
 
 use super::TlsError;
@@ -126,8 +126,7 @@ impl Block<'_> {
             self.0.split(|c| b"\r\n".contains(c)).map(<[u8]>::trim_ascii).collect();
         match <(SectionKind, Vec<u8>)>::from_pem_slice(&lines.join(&b'\n')) {
             Ok(read) => Ok(read),
-            Err(rustls::pki_types::pem::Error::NoItemsFound) => Err("of an unknown kind".into()),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(describe(&error).into()),
         }
     }
 
@@ -148,7 +147,11 @@ impl Block<'_> {
         let label = self.0.trim_ascii_start().strip_prefix(DASHES).unwrap_or(self.0);
         let label = label.strip_prefix(BEGIN).unwrap_or(label);
         let end = label.iter().position(|c| b"-\r\n".contains(c)).unwrap_or(label.len());
-        str::from_utf8(&label[..end.min(64)]).unwrap_or("?")
+
+        // If the dashes and the line break are missing, the key itself follows the label.
+        let words = &label[..end];
+        let is_label = words.iter().all(|c| matches!(c, b'A'..=b'Z' | b'0'..=b'9' | b' '));
+        if is_label { str::from_utf8(&words[..end.min(64)]).unwrap_or("?") } else { "?" }
     }
 
     /// Whether the label is that of a private key, or of the curve parameters that some tools write before one. Such a
@@ -160,6 +163,18 @@ impl Block<'_> {
     /// Describes which block cannot be used, and why. `at` is the block's zero-based index.
     fn named(&self, at: usize, reason: &str) -> String {
         format!("block {} ({:?}) cannot be used: {reason}", at + 1, self.label())
+    }
+}
+
+/// Says why a block cannot be read. The library's own text quotes the input, which may be a private key.
+fn describe(error: &pem::Error) -> &'static str {
+    match error {
+        pem::Error::NoItemsFound => "of an unknown kind",
+        pem::Error::IllegalSectionStart { .. } | pem::Error::MissingSectionEnd { .. } => {
+            "its BEGIN and its END must each be a whole line: it may be cut off, or have lost its line breaks"
+        }
+        pem::Error::Base64Decode(_) => "its content is not base64",
+        _ => "it is malformed",
     }
 }
 

@@ -309,6 +309,19 @@ pub(crate) fn decode_by<T: DeserializeOwned>(
     InlineSchema::new(schema)?.received.decode_as(message, 0, matching)
 }
 
+/// Decodes a message as a type that may stop reading before its end.
+pub(crate) fn decode_start<T: DeserializeOwned>(
+    schema: &[u8],
+    message: &[u8],
+) -> Result<T, Misfit> {
+    let schema = InlineSchema::new(schema)?.received.schema.into_inner();
+    let mut target = Target::new();
+    let read = read(&schema, message, Mode::ByName(&Cell::new(false)), target.seed());
+
+    // If the type has made its value, an error can only be about the rest of the message.
+    target.into_value().map_err(|no_value| read.err().unwrap_or(no_value))
+}
+
 /// Splits a message that begins with its schema into the schema and the value.
 pub(crate) fn split_described(message: &[u8]) -> Result<(&[u8], &[u8]), Misfit> {
     Ok(postcard::take_from_bytes(message)?)

@@ -5,7 +5,10 @@ use std::any::TypeId;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Described, Misfit, SentSchema, Serializable, received::decode_by};
+use super::{
+    Described, Misfit, SentSchema, Serializable,
+    received::{decode_by, decode_start},
+};
 use crate::codec::Matching;
 
 /// An encoded message together with the schema of its type. It can be stored, and later decoded or sent even by a
@@ -49,6 +52,12 @@ impl StoredMessage {
     /// [`Node::read_stored`](crate::Node::read_stored) to have such matches reported and to apply the node's settings.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, Misfit> {
         decode_by(&self.schema, &self.value, Matching::NameOrPosition).map(|read| read.value)
+    }
+
+    /// Like [`read`](Self::read), for a type that reads only the start of a value, such as a preview.
+    #[doc(hidden)]
+    pub fn read_start<T: DeserializeOwned>(&self) -> Result<T, Misfit> {
+        decode_start(&self.schema, &self.value)
     }
 
     /// Returns the message with its schema inline, for a receiver to which the type is not announced separately. The
