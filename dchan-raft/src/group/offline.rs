@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, marker::PhantomData, path::Path, sync::Arc,
 use bytes::Bytes;
 use dchan_core::{
     Addr, NodeId,
-    internal::{environment, fs},
+    internal::{environment, files::DirLock, fs},
 };
 use openraft::{EntryPayload, LogIdOptionExt};
 
@@ -38,8 +38,9 @@ pub struct StoppedCopy<S> {
 }
 
 struct Replayed {
-    /// The group's directory, which is locked. A copy that was set aside has none.
+    /// The group's directory, which a copy that was set aside does not have.
     home: Option<Home>,
+    read_lock: Option<DirLock>,
     disk: Arc<Disk>,
     group: GroupId,
     term: u64,
@@ -101,9 +102,9 @@ impl Replayed {
     fn read(dir: &Path, state_type: StateType) -> io::Result<Self> {
         let config = GroupConfig::new(dir.into());
         let home = Home::new(&config);
-        let (disk, home) = match home.has_copy()? {
-            true => (home.prepare().map(|()| home.disk())?, Some(home)),
-            false => (Disk::new(config.dir, Fsync(true), config.segment), None),
+        let (disk, read_lock, home) = match home.has_copy()? {
+            true => (home.disk(), home.lock_to_read()?, Some(home)),
+            false => (Disk::new(config.dir, Fsync(true), config.segment), None, None),
         };
         let Stored { scan, contents: Contents { header, state, mut blobs }, .. } =
             Stored::read(&disk, state_type)?;
@@ -119,6 +120,7 @@ impl Replayed {
         let voted = scan.meta.vote.map_or(0, |vote| vote.leader_id.term);
         Ok(Self {
             home,
+            read_lock,
             disk,
             group: scan.meta.group,
             term: voted.max(applied.header.applied.map_or(0, |last| last.leader_id.term)),
@@ -129,7 +131,7 @@ impl Replayed {
         })
     }
 
-    fn salvage(self) -> io::Result<Vec<u64>> {
+    fn salvage(mut self) -> io::Result<Vec<u64>> {
         let refused = |reason: &str| io::Error::new(io::ErrorKind::InvalidInput, reason);
         let home = self.home.as_ref().ok_or_else(|| refused("this copy has been set aside"))?;
         let members = &self.applied.header.membership;
@@ -143,6 +145,8 @@ impl Replayed {
         // A learner may have entries that are lost here, so the new copy is that of another group.
         let group = GroupId { random: environment::unpredictable(), ..self.group };
         let mut lost = Vec::new();
+        // Creating the copy takes the lock for writing.
+        self.read_lock = None;
         home.create_copy(|disk| {
             lost = self.write_salvaged(disk, group, host)?;
             home.set_aside(Aside::Damaged).map(drop)
@@ -198,7 +202,7 @@ pub enum SurvivingQueues {
     Damaged(String),
 }
 
-/// The group's part in the recovery of a cluster. It locks the group's directory.
+/// The group's part in the recovery of a cluster. Its caller has locked the data directory.
 #[derive(Debug)]
 pub(crate) struct GroupRecovery {
     home: Home,
@@ -212,7 +216,6 @@ impl GroupRecovery {
         if !fs::try_exists(&home.path)? || !home.has_copy()? {
             return Ok(Self { home, found: SurvivingQueues::Absent });
         }
-        home.prepare()?;
         let found = split_damage(examine(&home.disk()))?;
         Ok(Self {
             home,
@@ -226,6 +229,7 @@ impl GroupRecovery {
     /// So the membership must be recovered afterwards, and it is safe to repeat both after a crash.
     pub(crate) fn run(&self, epoch: u32, node: NodeId, addr: &Addr) -> io::Result<()> {
         let SurvivingQueues::Intact { last_term, .. } = self.found else { return Ok(()) };
+        self.home.prepare()?;
         let disk = self.home.disk();
         let mut stored = Stored::read(&disk, StateType::of::<Skipped>())?;
         stored.check(&disk)?;

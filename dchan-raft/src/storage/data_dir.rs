@@ -23,6 +23,8 @@ pub struct DataDir {
     node: NodeId,
     incarnation: Mutex<Incarnation>,
     location: Location,
+    /// The directory was opened only to be read.
+    pub(super) is_read_only: bool,
 }
 
 #[derive(Debug)]
@@ -30,7 +32,8 @@ enum Location {
     Memory,
     Disk {
         path: PathBuf,
-        _lock: DirLock,
+        /// `None` if the directory is only read, and has no lock file.
+        _lock: Option<DirLock>,
         // Removes the directory when dropped. Declared after the lock, because the lock is a file in the directory.
         temporary: Option<tempfile::TempDir>,
     },
@@ -56,7 +59,7 @@ impl DataDir {
     /// membership view.
     pub fn in_memory() -> Self {
         let (node, incarnation) = (random_id(), Mutex::new(Incarnation(1)));
-        Self { node, incarnation, location: Location::Memory }
+        Self { node, incarnation, location: Location::Memory, is_read_only: false }
     }
 
     /// Creates a temporary directory, which is removed when it is no longer used.
@@ -64,7 +67,10 @@ impl DataDir {
     /// A killed process leaves the directory behind, and a cleanup job for temporary files may remove it too early.
     /// [`in_memory`](Self::in_memory) has neither problem.
     pub fn temporary() -> Result<Self, DataDirError> {
-        let made = tempfile::Builder::new().prefix("dchan-").tempdir();
+        let builder = &mut tempfile::Builder::new();
+        #[cfg(unix)]
+        builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+        let made = builder.prefix("dchan-").tempdir();
         let made = made.map_err(DataDirError::io(&std::env::temp_dir()))?;
         Self::open_at(made.path().to_owned(), Some(made))
     }
@@ -115,7 +121,8 @@ impl DataDir {
     /// removes the directory when it is dropped.
     fn open_at(path: PathBuf, temporary: Option<tempfile::TempDir>) -> Result<Self, DataDirError> {
         durable::create_dir(&path).map_err(DataDirError::io(&path))?;
-        let lock = lock(&path)?;
+        let lock = Some(DirLock::acquire(&path).map_err(|error| lock_error(&path, error))?);
+        check_links(&path)?;
         let identity = path.join(files::IDENTITY);
         let is_new = !fs::try_exists(&identity).map_err(DataDirError::io(&identity))?;
         // Check this first, because a newer version may have changed all the other files.
@@ -129,7 +136,21 @@ impl DataDir {
         // Write this last, because a directory without an identity file counts as empty.
         write_identity(&path, node, incarnation)?;
         let incarnation = Mutex::new(incarnation);
-        Ok(Self { node, incarnation, location: Location::Disk { path, _lock: lock, temporary } })
+        let location = Location::Disk { path, _lock: lock, temporary };
+        Ok(Self { node, incarnation, location, is_read_only: false })
+    }
+
+    /// Opens the directory of a stopped node, and changes nothing in it.
+    pub(super) fn open_to_read(path: &Path) -> Result<Self, DataDirError> {
+        let lock = DirLock::acquire_to_read(path).map_err(|error| lock_error(path, error))?;
+        check_links(path)?;
+        check_format(path, false)?;
+        ensure_watermark(path, false)?;
+        let missing = || DataDirError::damaged(&path.join(files::IDENTITY), "it is missing");
+        let (node, incarnation) = read_identity(path)?.ok_or_else(missing)?;
+
+        let location = Location::Disk { path: path.into(), _lock: lock, temporary: None };
+        Ok(Self { node, incarnation: Mutex::new(incarnation), location, is_read_only: true })
     }
 }
 
@@ -138,12 +159,26 @@ fn random_id() -> NodeId {
     NodeId(fastrand::u64(1..))
 }
 
-/// Locks a directory. Fails at once if it is locked already.
-fn lock(dir: &Path) -> Result<DirLock, DataDirError> {
-    DirLock::acquire(dir).map_err(|error| match error {
+fn lock_error(dir: &Path, error: LockError) -> DataDirError {
+    match error {
         LockError::InUse { holder } => DataDirError::InUse { path: dir.into(), holder },
         LockError::Io { path, source } => DataDirError::Io { path, source },
-    })
+    }
+}
+
+/// Fails if a directory with jobs is a link to nowhere. The node would otherwise start as if it had no jobs.
+fn check_links(dir: &Path) -> Result<(), DataDirError> {
+    for name in files::WITH_JOBS {
+        let path = dir.join(name);
+        // The queues report all other errors themselves, and the node can run without them.
+        if let Err(error) = fs::try_exists(&path)
+            && path.is_symlink()
+        {
+            return Err(DataDirError::io(&path)(error));
+        }
+    }
+
+    Ok(())
 }
 
 /// Makes sure that this version can read the directory. A new one gets the current format.

@@ -10,3 +10,5 @@ pub(super) const LOG: &str = "raft.redb";
 pub(super) const SNAPSHOT: &str = "snapshot";
 /// The number of the last acknowledged transaction of the database.
 pub(super) const WATERMARK: &str = "raft.mark";
+/// The directories in which other parts of a node store jobs.
+pub(super) const WITH_JOBS: [&str; 4] = ["replicated", "replicated/copy", "queues", "queue-copies"];

@@ -5,10 +5,11 @@
 
 use std::{fs::OpenOptions, io, path::Path};
 
-use dchan_core::internal::fs::{File, sync_dir};
+use dchan_core::internal::fs::{self, File, sync_dir};
 use openraft::entry::RaftEntry;
 use redb::{
-    Database, ReadableDatabase, ReadableTable, StorageBackend, TableError, backends::FileBackend,
+    Database, ReadableDatabase, ReadableTable, StorageBackend, TableError,
+    backends::{FileBackend, InMemoryBackend},
 };
 use serde::de::DeserializeOwned;
 
@@ -37,6 +38,20 @@ pub(crate) fn backend(dir: &DataDir) -> Result<FileBackend> {
     let file = file.and_then(|file| sync_dir(dir.path()).map(|()| file));
     let file = file.map_err(DataDirError::io(&path))?;
     FileBackend::new(file).map_err(|error| DataDirError::from_database(&path, error.into()))
+}
+
+/// Copies the database into memory, for a directory that is only read. Opening a database always writes to it.
+pub(super) fn copied_backend(dir: &DataDir) -> Result<InMemoryBackend> {
+    let path = dir.path().join(files::LOG);
+    let bytes = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        read => read.map_err(DataDirError::io(&path))?,
+    };
+
+    let backend = InMemoryBackend::new();
+    backend.set_len(bytes.len() as u64).map_err(DataDirError::io(&path))?;
+    backend.write(0, &bytes).map_err(DataDirError::io(&path))?;
+    Ok(backend)
 }
 
 /// Like [`backend`], on the disk of a simulation.
@@ -78,7 +93,7 @@ pub(super) fn open(
     backend: impl StorageBackend,
 ) -> Result<(Database, Contents, AckWatermark)> {
     let path = dir.path().join(files::LOG);
-    let (watermark, acknowledged) = open_watermark(dir.path())?;
+    let (watermark, acknowledged) = open_watermark(dir)?;
     if acknowledged == 0 {
         // Nothing was acknowledged, so the file holds at most the remains of an interrupted creation.
         backend.set_len(0).map_err(DataDirError::io(&path))?;
@@ -102,9 +117,10 @@ pub(super) fn open(
 }
 
 /// Opens the watermark file. Also returns the number in it: that of the last acknowledged transaction.
-fn open_watermark(dir: &Path) -> Result<(AckWatermark, u64)> {
-    let path = dir.join(files::WATERMARK);
-    let (watermark, last) = AckWatermark::open(dir).map_err(DataDirError::io(&path))?;
+fn open_watermark(dir: &DataDir) -> Result<(AckWatermark, u64)> {
+    let path = dir.path().join(files::WATERMARK);
+    let open = if dir.is_read_only { AckWatermark::open_to_read } else { AckWatermark::open };
+    let (watermark, last) = open(dir.path()).map_err(DataDirError::io(&path))?;
     let last =
         last.ok_or_else(|| DataDirError::damaged(&path, "expected a number with a checksum"))?;
     Ok((watermark, last))

@@ -94,10 +94,23 @@ impl Recovery {
     ///
     /// Fails if the directory is in use or damaged, or has no Raft log.
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, RecoveryError> {
-        Self::read(path.as_ref()).await
+        Self::read(path.as_ref(), |path| DataDir::open(path)).await
     }
 
-    fn read(path: &Path) -> Erased<'_, Result<Self, RecoveryError>> {
+    /// Returns what the data directory of a stopped founder contains. It writes nothing, so the directory may be
+    /// read-only.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`open`](Self::open) does.
+    pub async fn inspect(path: impl AsRef<Path>) -> Result<Survivor, RecoveryError> {
+        Ok(Self::read(path.as_ref(), DataDir::open_to_read).await?.survivor)
+    }
+
+    fn read(
+        path: &Path,
+        open: fn(&Path) -> Result<DataDir, DataDirError>,
+    ) -> Erased<'_, Result<Self, RecoveryError>> {
         Erased::new(async move {
             let has_identity = match fs::try_exists(&path.join(files::IDENTITY)) {
                 Err(error) if error.kind() == io::ErrorKind::NotADirectory => false,
@@ -106,7 +119,7 @@ impl Recovery {
             if !has_identity {
                 return Err(RecoveryError::NotADataDir(path.into()));
             }
-            let store = Store::on_disk(Arc::new(DataDir::open(path)?), Writes::Inline)?;
+            let store = Store::on_disk(Arc::new(open(path)?), Writes::Inline)?;
             let no_log = || RecoveryError::NoLog(path.into());
             let (cluster, addr) =
                 store.cluster().id.zip(store.recorded_addr()).ok_or_else(no_log)?;

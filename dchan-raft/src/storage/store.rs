@@ -44,6 +44,10 @@ pub(super) struct Inner {
 impl Store {
     /// Opens the store of a directory on disk.
     pub(crate) fn on_disk(dir: Arc<DataDir>, writes: Writes) -> Result<Self, DataDirError> {
+        if dir.is_read_only {
+            let backend = open::copied_backend(&dir)?;
+            return Self::open(dir, writes, backend);
+        }
         if environment::current().is_some() {
             let backend = open::simulated_backend(&dir)?;
             return Self::open(dir, writes, backend);

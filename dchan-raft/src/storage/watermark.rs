@@ -37,7 +37,15 @@ impl AckWatermark {
     /// Opens the file, which must exist, and reads the recorded number of the last acknowledged transaction. `None` if
     /// both slots are damaged.
     pub(super) fn open(dir: &Path) -> io::Result<(Self, Option<u64>)> {
-        let file = File::open(&dir.join(files::WATERMARK), false)?;
+        Self::read(File::open(&dir.join(files::WATERMARK), false)?)
+    }
+
+    /// Like [`open`](Self::open), for a store that is only read. Recording a number then fails.
+    pub(super) fn open_to_read(dir: &Path) -> io::Result<(Self, Option<u64>)> {
+        Self::read(File::open_to_read(&dir.join(files::WATERMARK))?)
+    }
+
+    fn read(file: File) -> io::Result<(Self, Option<u64>)> {
         // The file may have become longer than it should be.
         let bytes = file.read_up_to(2 * SLOT_BYTES as u64, 0)?;
         let last = bytes.chunks(SLOT_BYTES).filter_map(parse_slot).max();

@@ -76,7 +76,7 @@ impl Checkpoint {
 
     /// Opens the checkpoint file that is in effect, if there is one.
     pub(crate) fn open_file(disk: &Disk) -> io::Result<Option<Arc<File>>> {
-        match File::open(&disk.path.join(NAME), false) {
+        match File::open_to_read(&disk.path.join(NAME)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => Ok(Some(Arc::new(opened.map_err(in_file(NAME))?))),
         }

@@ -97,7 +97,7 @@ impl Disk {
         let mut names = fs::names(&self.path)?;
         names.sort();
         for file in names.iter().filter_map(|name| DataFile::parse(name)) {
-            file.set_size(File::open(&self.path_of(&file), false)?.size()?);
+            file.set_size(File::open_to_read(&self.path_of(&file))?.size()?);
             let mut table = self.table.lock();
             table.last = table.last.max(file.number);
             table.files.insert(file.number, Arc::new(file));
@@ -248,7 +248,7 @@ impl Disk {
         if let Some((_, handle)) = self.table.lock().handles.iter().rfind(is_it) {
             return Ok(handle.clone());
         }
-        let handle = Arc::new(File::open(&self.path_of(file), false)?);
+        let handle = Arc::new(File::open_to_read(&self.path_of(file))?);
         let mut table = self.table.lock();
         if table.handles.len() == MAX_HANDLES {
             table.handles.pop_front();

@@ -1,10 +1,6 @@
 //! The directory of the group on one node: what the node knows of the group, its copy, and copies that were set aside.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::PathBuf, sync::Arc};
 
 use dchan_core::internal::{
     files::{self, DirLock, LockError},
@@ -187,9 +183,24 @@ impl Home {
         files::create_dir(&self.path)?;
         let mut lock = self.lock.lock();
         if lock.is_none() {
-            *lock = Some(acquire(&self.path)?);
+            *lock = Some(DirLock::acquire(&self.path).map_err(|error| self.lock_error(error))?);
         }
         Ok(())
+    }
+
+    /// Keeps a member from using the directory until the result is dropped, and writes nothing.
+    pub(crate) fn lock_to_read(&self) -> io::Result<Option<DirLock>> {
+        DirLock::acquire_to_read(&self.path).map_err(|error| self.lock_error(error))
+    }
+
+    fn lock_error(&self, error: LockError) -> io::Error {
+        match error {
+            LockError::Io { source, .. } => source,
+            LockError::InUse { holder } => io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                format!("{} is in use by process {holder}", self.path.display()),
+            ),
+        }
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -201,14 +212,4 @@ impl Home {
         let path = self.path.join(name);
         if fs::try_exists(&path)? { fs::remove_dir_all(&path) } else { Ok(()) }
     }
-}
-
-fn acquire(dir: &Path) -> io::Result<DirLock> {
-    DirLock::acquire(dir).map_err(|error| match error {
-        LockError::Io { source, .. } => source,
-        LockError::InUse { holder } => io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            format!("{} is in use by process {holder}", dir.display()),
-        ),
-    })
 }

@@ -29,7 +29,7 @@ impl Fsync {
 }
 
 pub(crate) fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<T> {
-    let read = || unseal(name, &File::open(&dir.join(name), false)?.read_up_to(MAX_LEN, 0)?);
+    let read = || unseal(name, &File::open_to_read(&dir.join(name))?.read_up_to(MAX_LEN, 0)?);
     read().map_err(of_read).map_err(in_file(name))
 }
 

@@ -125,7 +125,7 @@ pub(crate) fn read_committed(dir: &Path) -> io::Result<Option<LogId>> {
 
 /// Returns the intact values at this offset of the slots.
 fn read_slots<T: DeserializeOwned>(dir: &Path, offset: usize) -> io::Result<Vec<T>> {
-    let read = || File::open(&dir.join(NAME), false)?.read_up_to(2 * SLOT_BYTES as u64, 0);
+    let read = || File::open_to_read(&dir.join(NAME))?.read_up_to(2 * SLOT_BYTES as u64, 0);
     let bytes = read().map_err(of_read).map_err(in_file(NAME))?;
     let parse = |slot: &[u8]| {
         let (len, rest) = slot.get(offset..)?.split_first()?;
