@@ -28,7 +28,7 @@ pub fn excerpt(message: &StoredMessage) -> String {
 
 /// Like [`excerpt`], with this number of characters. Returns `None` if the content cannot be read without its type.
 pub fn start_of<const CHARS: usize>(message: &StoredMessage) -> Option<String> {
-    let WithTextForms(Shown::<CHARS>(text)) = message.read().ok()?;
+    let WithTextForms(Shown::<CHARS>(text)) = message.read_start().ok()?;
     Some(match text.char_indices().nth(CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,

@@ -60,12 +60,17 @@ impl<'a> JsonWriter<'a> {
 
     /// Writes text that is already JSON, on a single line.
     fn raw<E: Error>(self, json: &str) -> Result<(), E> {
-        serde_json::from_str::<IgnoredAny>(json).map_err(E::custom)?;
         // In valid JSON, these characters are whitespace. All other non-printable characters are inside strings.
         for char in json.chars().filter(|char| !matches!(char, '\n' | '\r' | '\t')) {
             write_printed(self.to, char).map_err(E::custom)?;
+            if self.to.len() > self.limit {
+                break;
+            }
         }
-        self.put("")
+        self.put("")?;
+
+        // This comes last, because a preview has only the start of the text.
+        serde_json::from_str::<IgnoredAny>(json).map(drop).map_err(E::custom)
     }
 
     /// Writes a map whose first key has already been read. `first` is that key as JSON, or `None` if the map is empty.
@@ -152,7 +157,9 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<(), E> {
-        self.put(JsonText(value))
+        // The start of a text that exceeds the limit fails, too, and escaping all of it would take six times its size.
+        let end = (self.limit..value.len()).find(|end| value.is_char_boundary(*end));
+        self.put(JsonText(&value[..end.unwrap_or(value.len())]))
     }
 
     fn visit_bytes<E: Error>(self, value: &[u8]) -> Result<(), E> {
@@ -161,7 +168,10 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
                 *bytes = Some(Bytes::copy_from_slice(value));
                 Ok(())
             }
-            None => self.put(serde_json::to_string(value).map_err(E::custom)?),
+            None => {
+                let start = &value[..value.len().min(self.limit)];
+                self.put(serde_json::to_string(start).map_err(E::custom)?)
+            }
         }
     }
 
@@ -194,8 +204,14 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let mut first = String::new();
-        let key = map.next_key_seed(Key(JsonWriter::new(&mut first, self.limit)))?;
-        self.map(key.map(|()| &first[..]), map)
+        match map.next_key_seed(Key(JsonWriter::new(&mut first, self.limit))) {
+            Ok(key) => self.map(key.map(|()| &first[..]), map),
+            Err(error) => {
+                // A preview shows the start of a key that is too long.
+                self.put(format_args!("{{{first}"))?;
+                Err(error)
+            }
+        }
     }
 }
 
