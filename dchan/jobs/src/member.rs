@@ -67,7 +67,7 @@ impl Member {
             })?;
         }
         let status = member.group.status();
-        node.serve_nodes_to_the_end(STATUS, move |()| std::future::ready(status.borrow().clone()))?;
+        node.serve_nodes_to_the_end(STATUS, move |()| once_read(status.clone()))?;
         node.serve_nodes_to_the_end(WALL_CLOCK, move |()| std::future::ready(wall_clock.now()))?;
         let known = Arc::downgrade(&member);
         QueueHost(node).report_replica(move || known.upgrade()?.metrics());
@@ -164,4 +164,16 @@ pub(crate) fn wait_for_copies(copies: &[Replica]) -> Option<String> {
     let missing = missing.collect::<Vec<_>>().join(", ");
     (!missing.is_empty())
         .then(|| format!("it is elected, and waits for a majority of the copies [{missing}]"))
+}
+
+/// Returns the status once the node has read its directory, or has failed to. An earlier one would deny that the cluster
+/// has queues.
+async fn once_read(mut status: watch::Receiver<Status>) -> Status {
+    let is_stopped = status.wait_for(|it| it.has_read || it.fault.is_some()).await.is_err();
+    let mut status = status.borrow().clone();
+    if is_stopped {
+        status.fault = Some("it has stopped before it has read its files".into());
+    }
+
+    status
 }
