@@ -109,9 +109,9 @@ async fn terminated() -> std::io::Result<()> {
     tokio::signal::ctrl_c().await
 }
 
-async fn transcode(video: Job<Video>, mails: ReplicatedQueue<String>) -> Result<(), BoxError> {
+async fn transcode(video: Job<Video>, mails: ReplicatedQueue<String>) -> anyhow::Result<()> {
     if !video.file.ends_with(".mp4") {
-        return Err("its format is unknown".into());
+        anyhow::bail!("its format is unknown");
     }
     println!("transcoding {}", video.file);
     sleep(Duration::from_secs(5)).await; // a cancellation or the time limit stops the handler here
@@ -125,20 +125,20 @@ async fn transcode(video: Job<Video>, mails: ReplicatedQueue<String>) -> Result<
     Ok(())
 }
 
-async fn mail(text: Job<String>) -> std::io::Result<()> {
+async fn mail(text: Job<String>) -> anyhow::Result<()> {
     println!("mail: {}", *text);
     Ok(())
 }
 
 /// Runs on one replica at a time.
-async fn reap(lease: Lease) -> std::io::Result<()> {
+async fn reap(lease: Lease) -> anyhow::Result<()> {
     loop {
         println!("removing abandoned uploads, with the token {}", lease.token());
         sleep(MINUTE).await;
     }
 }
 
-async fn report(_tick: Job<()>) -> std::io::Result<()> {
+async fn report(_tick: Job<()>) -> anyhow::Result<()> {
     println!("writing the nightly report");
     Ok(())
 }

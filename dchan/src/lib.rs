@@ -23,7 +23,7 @@
 //!     Ok(node.shutdown().await?)
 //! }
 //!
-//! async fn deliver(address: Job<String>) -> std::io::Result<()> {
+//! async fn deliver(address: Job<String>) -> anyhow::Result<()> {
 //!     println!("mail to {}", *address);
 //!     Ok(()) // after an error, a panic or a crash, the job is retried
 //! }

@@ -43,8 +43,10 @@ pub(crate) const MAX_BATCH_COMMANDS: usize = 1024;
 pub(crate) const MAX_BATCH_WEIGHT: usize = 512 << 10;
 /// Exceeds the encoded length of an [`Origin`].
 const ORIGIN_WEIGHT: usize = 64;
-/// The maximum length of a unique key, and of the reason of a failure, in bytes.
+/// The maximum length of a unique key, in bytes. Earlier releases have stored reasons of this length, too.
 pub(crate) const MAX_TEXT_LEN: usize = 4096;
+/// The reason of a failure is cut to this many bytes, as workers do before they report it.
+pub(crate) const MAX_REASON_LEN: usize = 1000;
 /// The maximum length of the name of a group or a schedule, in bytes.
 const MAX_NAME_LEN: usize = 256;
 /// The maximum size of the job of a schedule, in bytes. Each founder keeps it in memory.

@@ -14,7 +14,7 @@ use crate::{
     info::{JobPage, truncated},
     listed::{FoundJob, JobList, Selection},
     members::has_members,
-    protocol::{Answer, Copies, MAX_TEXT_LEN, PushExtras, Query, STATUS},
+    protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, STATUS},
     retry::Retries,
 };
 
@@ -190,7 +190,7 @@ impl Client {
         let past = Past {
             pushed_at: pushed_at.try_into().unwrap_or(u32::MAX),
             attempts: attempts.try_into().unwrap_or(u8::MAX),
-            reason: reason.map(|reason| truncated(&reason, MAX_TEXT_LEN).into()),
+            reason: reason.map(|reason| truncated(&reason, MAX_REASON_LEN).into()),
             is_failed: state == JobState::Failed,
         };
         let new = NewJob {

@@ -94,6 +94,9 @@ impl<T> ReplicatedQueue<T> {
     ///
     /// This is not atomic: workers can begin the first jobs before the last are added.
     ///
+    /// **It is not safe to repeat**, because each call gives its jobs new ids. Code that can run twice, such as a handler,
+    /// should [`push`](Self::push) each job with its own [`id`](ReplicatedPush::id).
+    ///
     /// # Errors
     ///
     /// After the first error, no further job is pushed. [`PushAllError`](super::PushAllError) gives those back that

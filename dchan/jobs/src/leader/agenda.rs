@@ -17,7 +17,7 @@ use crate::{
     entry::{JobNumber, Op, Return, millis},
     info::truncated,
     limits::Limits,
-    protocol::{Answer, MAX_TEXT_LEN, Request},
+    protocol::{Answer, MAX_REASON_LEN, Request},
     state::{Job, Options, QueueNumber, State, group_time},
     targets,
 };
@@ -149,7 +149,7 @@ impl Agenda {
         let Some(job) = state.jobs().get(number) else { return };
         let Some(queue) = state.queue(job.queue) else { return };
         let attempt = state.jobs().attempts(number, job) + 1;
-        let reason = truncated(failure.reason(), MAX_TEXT_LEN);
+        let reason = truncated(failure.reason(), MAX_REASON_LEN);
         let back = match state.retry_policy(number, job).decide(failure, attempt, fastrand::f64()) {
             Retry::After(delay) if failure.is_snooze() => Return::Snoozed { delay: millis(delay) },
             Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,

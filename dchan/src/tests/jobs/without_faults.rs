@@ -182,3 +182,16 @@ async fn an_option_out_of_range_is_refused_where_the_released_builder_clamps_it(
     node.queue::<u32>("q").attempts(0).replicated().await.unwrap();
     assert_eq!(attempts().await, Some(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reason_has_the_causes_of_its_error_up_to_the_limit() {
+    let cluster = Cluster::start(4).founders(3).await;
+    let queue = cluster.node(CLIENT).jobs::<u32>("q").await.unwrap();
+    let id = queue.push(1).await.unwrap().id();
+
+    let mut worker = cluster.node(0).worker::<u32>("q").await.unwrap();
+    next(&mut worker).await.refuse(anyhow::anyhow!("x".repeat(2000)).context("db error"));
+
+    let reason = format!("db error: {}", "x".repeat(990));
+    assert_eq!(queue.outcome(id).await, Ok(crate::JobEnd::Failed(reason)));
+}
