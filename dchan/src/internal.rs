@@ -5,6 +5,7 @@ use std::time::Duration;
 use dchan_core::{Headers, JobId, Namespace, NodeId, StoredMessage};
 use dchan_jobs::{PushError, PushOutcome, QueueError, ReplicatedQueue, report::copy_rows};
 pub use dchan_jobs::{
+    check_backup,
     exported::ExportedJob,
     listed::{FoundJob, JobView},
     stopped::StoppedQueues,

@@ -94,9 +94,9 @@ pub mod stopped;
 #[doc(hidden)]
 pub mod wall_clock;
 
-#[doc(hidden)]
-pub use backup::resume_restored;
 pub use backup::{Backup, BackupError, BackupSummary};
+#[doc(hidden)]
+pub use backup::{check_backup, resume_restored};
 pub use error::{OpenQueueError, PushError, QueueError};
 pub use handle::{
     DeclareSchedule, JobGroup, PushAll, PushAllError, ReplicatedPush, ReplicatedQueue,

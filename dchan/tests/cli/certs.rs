@@ -104,16 +104,16 @@ fn nothing_is_overwritten() {
 fn what_cannot_be_made_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let error = |args: &[&str]| {
+    let error = |args: &[&str], code| {
         let refused = certs(dir, args);
-        assert_eq!(refused.status.code(), Some(3), "{args:?}");
+        assert_eq!(refused.status.code(), Some(code), "{args:?}");
         said(&refused.stderr).to_owned()
     };
-    let missing = error(&["issue", "a"]);
+    let missing = error(&["issue", "a"], 3);
     assert!(missing.contains("ca.pem") && missing.contains("`dchan certs init`"), "{missing}");
     assert!(certs(dir, &["init"]).status.success());
     for host in ["a:1", "../a", "a/b", "", "node-1.shop.", "10.0.0", "a..b"] {
-        let refused = error(&["issue", host]);
+        let refused = error(&["issue", host], 2);
         assert!(refused.contains(&format!("{host:?} is not a host")), "{refused}");
     }
     assert_eq!(names(dir), ["ca.key", "ca.pem"]);

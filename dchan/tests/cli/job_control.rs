@@ -156,3 +156,33 @@ fn a_group_is_listed_limited_and_cancelled() {
         assert_eq!(run(&cluster, wrong, "").code, 2, "{wrong}");
     }
 }
+
+#[test]
+fn the_beginning_of_a_json_job_of_any_size_is_listed() {
+    let (cluster, _node) = one();
+    let mut jobs = String::new();
+    for len in [10, 1000, 300_000] {
+        jobs += &format!("{}\n", json!({"ann": "漢".repeat(len), "z": 1}));
+        jobs += &format!("{}\n", json!({"ann": vec![7; len]}));
+        jobs += &format!("{}\n", json!({"ann".repeat(len): 1}));
+    }
+
+    for (queue, option) in [("local", ""), ("replicated", " --replicated")] {
+        ok(&cluster, &format!("push {queue} --json{option}"), &jobs);
+        let listed = ok(&cluster, &format!("jobs {queue}"), "").out;
+        assert_eq!(listed.matches("{\"ann").count(), 9, "{listed}");
+    }
+}
+
+#[test]
+fn an_imported_reason_has_the_limit_of_all_others() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --replicated --attempts 1", "x\n");
+    let _worker = work(&cluster, &["q", "--", "false"], Stdio::null());
+    until("it fails", || each(&json(&cluster, "jobs --json"), "failed") == json!([1]));
+
+    let mut job = json(&cluster, "jobs q --export");
+    job["reason"] = "r".repeat(4000).into();
+    ok(&cluster, "push r --import", &format!("{job}\n"));
+    assert_eq!(each(&json(&cluster, "jobs r --json"), "reason"), json!(["r".repeat(1000)]));
+}

@@ -1,5 +1,7 @@
 //! The command line, end to end: real processes, real files.
 
+#[cfg(unix)]
+mod backups;
 mod binary;
 #[cfg(unix)]
 mod blocked;
@@ -34,6 +36,8 @@ mod log;
 mod membership;
 #[cfg(target_os = "linux")]
 mod open_files;
+#[cfg(unix)]
+mod paths;
 mod process;
 #[cfg(target_os = "linux")]
 mod progress;
@@ -48,6 +52,7 @@ mod queue_files;
 #[cfg(unix)]
 mod queues;
 mod replicated;
+mod secrets;
 mod secure;
 mod stopping;
 mod timeouts;

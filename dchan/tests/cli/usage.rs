@@ -67,6 +67,7 @@ fn help_tells_of_commands_options_and_exit_codes() {
 /// None of these gets as far as to look for a cluster.
 #[test]
 fn wrong_usage_is_named() {
+    let many: Vec<_> = (1..=16).map(|port| format!("127.0.0.1:{port}")).collect();
     for (args, said) in [
         (&["recv"][..], "<NAME>"),
         (&["node", "--listen", "7001", "--peers", "127.0.0.1:7001"], "there is no colon"),
@@ -75,8 +76,17 @@ fn wrong_usage_is_named() {
         (&["send", "a>b"], "a>b"),
         (&["sned", "x"], "send"),
         (&["recv", "x", "--until-doen"], "--until-done"),
-        (&["node", "--cluster", "", "--peers", "127.0.0.1:1"], "cluster"),
-        (&["recv", "x", "--peers", "127.0.0.1:0"], "ports from 1 to 65535"),
+        (&["node", "--cluster", "", "--peers", "127.0.0.1:1"], "--cluster"),
+        (&["node", "--round-trip", "100"], "--round-trip"),
+        (&["push", "q", "--unique", &"k".repeat(4097)], "--unique"),
+        (&["node", "--listen", "0.0.0.0:0", "--insecure"], "--advertise is missing"),
+        (&["node", "--listen", "127.0.0.1:0", "--peers", &many.join(",")], "--peers is 16"),
+        (
+            &["node", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--http-behind-proxy"],
+            "DCHAN_HTTP_TOKEN",
+        ),
+        (&["restore", "--resume", "--queue", "a"], "cannot be used with"),
+        (&["recv", "x", "--peers", "127.0.0.1:0"], "--peers is 127.0.0.1:0: expected ports from 1"),
         (&["recv", "x", "--peers", "192.0.2.1:7001"], "--listen HOST:0"),
         (&["send", "x", "--file", "/no/such/file"], "cannot send /no/such/file: No such file"),
         (&["send", "x", "--file", "/"], "directory"),

@@ -13,9 +13,13 @@ use crc32fast::Hasher;
 use dchan_core::internal::environment;
 use serde::de::DeserializeOwned;
 use tempfile::NamedTempFile;
+use tracing::warn;
 
 use super::BackupError;
-use crate::entry::backup::{Head, Section};
+use crate::{
+    entry::backup::{Head, Section},
+    targets,
+};
 
 const MAGIC: &[u8] = b"dchan backup\n";
 const VERSION: u32 = 1;
@@ -39,7 +43,11 @@ impl Writer {
         let path = match fs::metadata(path) {
             Ok(found) if found.is_file() => fs::canonicalize(path)?,
             Ok(_) => return Err(no_regular_file()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => path::absolute(path)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => match fs::read_link(path) {
+                // The backup goes to the target of a link, also if that is still to be created.
+                Ok(target) => return Self::create(&path.with_file_name(target)),
+                Err(_) => path::absolute(path)?,
+            },
             Err(error) => return Err(error),
         };
         let dir = path.parent().ok_or_else(no_regular_file)?;
@@ -67,10 +75,15 @@ impl Writer {
     pub(super) fn finish(self) -> io::Result<()> {
         self.file.as_file().sync_all()?;
         self.file.persist(&self.path)?;
-        match self.path.parent() {
-            Some(dir) if cfg!(unix) => File::open(dir)?.sync_all(),
-            _ => Ok(()),
+
+        // The backup is whole by now. Many network file systems cannot fsync a directory.
+        if let Some(dir) = self.path.parent().filter(|_| cfg!(unix))
+            && let Err(error) = File::open(dir).and_then(|dir| dir.sync_all())
+        {
+            warn!(target: targets::BACKUP, %error, path = %self.path.display(), "the backup is written, but its directory cannot be fsynced: a power failure may undo it");
         }
+
+        Ok(())
     }
 }
 

@@ -12,9 +12,9 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use dchan_core::Node;
+use dchan_core::{Namespace, Node};
 
-pub use self::restore::resume_restored;
+pub use self::restore::{check_backup, resume_restored};
 use crate::{
     QueueError,
     client::ClientError,
@@ -30,6 +30,8 @@ pub struct Backup {
     replicated: Arc<Replicated>,
     path: PathBuf,
     is_restore: bool,
+    /// The queues to restore. If there are none, all are.
+    only: Vec<Namespace>,
     on_progress: Box<OnProgress>,
 }
 
@@ -72,12 +74,25 @@ pub enum BackupError {
 impl Backup {
     #[doc(hidden)]
     pub fn write(node: Node, replicated: Arc<Replicated>, path: PathBuf) -> Self {
-        Self { _node: node, replicated, path, is_restore: false, on_progress: Box::new(|_, _| {}) }
+        Self {
+            _node: node,
+            replicated,
+            path,
+            is_restore: false,
+            only: Vec::new(),
+            on_progress: Box::new(|_, _| {}),
+        }
     }
 
     #[doc(hidden)]
     pub fn restore(node: Node, replicated: Arc<Replicated>, path: PathBuf) -> Self {
         Self { is_restore: true, ..Self::write(node, replicated, path) }
+    }
+
+    /// Restricts a restore to these queues, unless there are none.
+    #[doc(hidden)]
+    pub fn only(self, queues: Vec<Namespace>) -> Self {
+        Self { only: queues, ..self }
     }
 
     /// Calls `report` with the number of jobs so far and in all, about every 1,000 jobs.

@@ -1,6 +1,6 @@
 //! Checks the whole file of a backup and the queues that it names, and then sends its records to the leader.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use dchan_core::{JobCounts, Namespace, internal::Erased};
 use futures::future::{join_all, try_join_all};
@@ -27,13 +27,14 @@ type Counts = BTreeMap<Namespace, u64>;
 struct Checked {
     reader: Reader,
     head: Head,
+    /// These two cover only the queues that are to be restored.
     records: Counts,
+    summary: BackupSummary,
 }
 
 pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     let client = backup.replicated.client();
-    let path = backup.path.clone();
-    let file = blocking(move || check_file(Reader::open(&path)?)).await?;
+    let file = open(backup.path.clone(), backup.only.clone()).await?;
     for queue in queues(client).await?.iter().filter(|it| file.records.contains_key(&it.name)) {
         check_queue(queue, &file.head)?;
     }
@@ -43,6 +44,22 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
         _ => return Err(ClientError::unexpected().into()),
     }
     fill(&backup, file).await.map_err(|error| BackupError::Unfinished(Box::new(error)))
+}
+
+/// Checks a whole backup as a restore of the queues `only`, or of all, would. Returns what that would restore, and the names
+/// of those queues.
+pub fn check_backup(
+    path: PathBuf,
+    only: Vec<Namespace>,
+) -> Erased<'static, Result<(BackupSummary, Vec<Namespace>), BackupError>> {
+    Erased::new(async move {
+        let file = open(path, only).await?;
+        Ok((file.summary, file.records.into_keys().collect()))
+    })
+}
+
+async fn open(path: PathBuf, only: Vec<Namespace>) -> Result<Checked, BackupError> {
+    blocking(move || check_file(Reader::open(&path)?, &only)).await
 }
 
 /// Gives all restored queues the pauses of their backup, and returns their number.
@@ -80,10 +97,12 @@ fn count_resumed(results: &[Result<(), QueueError>]) -> Result<usize, QueueError
 }
 
 /// Reads the whole file. Blocks.
-fn check_file(mut reader: Reader) -> Result<Checked, BackupError> {
-    reader.head()?;
+fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<Checked, BackupError> {
+    let mut summary = BackupSummary::new(&reader.head()?);
     let mut counts = Counts::new();
-    while let Some(sections) = reader.sections()? {
+    while let Some(mut sections) = reader.sections()? {
+        sections.retain(|section| only.is_empty() || only.contains(&section.queue));
+        summary.count(&sections);
         for Section { queue, records } in sections {
             check_records(&records).map_err(BackupError::Invalid)?;
             let is_first = matches!(records.first(), Some(Record::Queue(_)));
@@ -93,11 +112,20 @@ fn check_file(mut reader: Reader) -> Result<Checked, BackupError> {
             *counts.entry(queue).or_default() += records.len() as u64;
         }
     }
-    Ok(Checked { head: reader.head()?, reader, records: counts })
+
+    if let Some(queue) = only.iter().find(|queue| !counts.contains_key(queue)) {
+        return Err(refusal(
+            queue,
+            "is not in the backup: `dchan restore FILE --check` lists its queues",
+        )
+        .into());
+    }
+
+    Ok(Checked { head: reader.head()?, reader, records: counts, summary })
 }
 
-const NOT_EMPTY: &str =
-    "has jobs, and a restore fills only empty queues: let them run, or export and discard them";
+const NOT_EMPTY: &str = "has jobs, and a restore fills only empty queues. To restore others and keep this one, name them with \
+     `dchan restore FILE --queue NAME`. To replace this one, export and discard its jobs";
 
 fn check_queue(queue: &QueueStatus, head: &Head) -> Result<(), QueueError> {
     match queue.restore {
@@ -116,13 +144,16 @@ fn check_queue(queue: &QueueStatus, head: &Head) -> Result<(), QueueError> {
 }
 
 async fn fill(backup: &Backup, file: Checked) -> Result<BackupSummary, BackupError> {
-    let Checked { mut reader, head, records } = file;
+    let Checked { mut reader, head, records, summary: whole } = file;
     let client = backup.replicated.client();
     let position = |record| RestorePosition { backup: head.id, record };
     let mut summary = BackupSummary::new(&head);
     let mut sent = Counts::new();
-    while let (Some(sections), rest) = blocking(move || Ok((reader.sections()?, reader))).await? {
+    while let (Some(mut sections), rest) =
+        blocking(move || Ok((reader.sections()?, reader))).await?
+    {
         reader = rest;
+        sections.retain(|section| records.contains_key(&section.queue));
         summary.count(&sections);
         let mut commands = Vec::new();
         for Section { queue, records } in sections {
@@ -135,7 +166,7 @@ async fn fill(backup: &Backup, file: Checked) -> Result<BackupSummary, BackupErr
             *next += records.len() as u64;
         }
         try_join_all(commands).await?;
-        (backup.on_progress)(summary.jobs, head.jobs);
+        (backup.on_progress)(summary.jobs, whole.jobs);
     }
     let complete = |(queue, end)| submit(client, queue, Action::Restored(position(end)));
     try_join_all(records.into_iter().map(complete)).await?;

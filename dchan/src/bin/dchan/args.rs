@@ -27,23 +27,25 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use dchan::Namespace;
 
+#[cfg(unix)]
+pub(crate) use self::{addr::trimmed, serve::ServeArgs, work::WorkArgs};
 pub(crate) use self::{
     backup::{BackupArgs, RestoreArgs},
     call::CallArgs,
     capacity::CAPACITY,
     forms::FormArgs,
     founders::FoundersArgs,
-    node::{DEFAULT_CLUSTER, NodeArgs},
+    node::{DEFAULT_CLUSTER, NodeArgs, cluster_name},
+    path::{path, resolve as resolve_path},
     queue::{
         Cancelled, Discarded, JobsArgs, LimitArgs, PriorityArg, PushArgs, ShownState, WhichJobs,
         short_name,
     },
     schedule::ScheduleArgs,
     top::TopArgs,
+    variables::variable,
     web::{HttpArgs, PlainNodeArgs, ProxyArgs, WebArgs},
 };
-#[cfg(unix)]
-pub(crate) use self::{serve::ServeArgs, work::WorkArgs};
 
 /// Channels, job queues and request/reply calls between the processes of a cluster, without a broker.
 #[derive(Debug, Parser)]
@@ -176,7 +178,7 @@ pub(crate) enum Command {
     ///
     /// The whole file is checked first. The queues refuse pushes while they are filled. They and their schedules then stay
     /// paused until --resume. Jobs that were done since the backup run again. An interrupted restore can be repeated.
-    #[command(after_help = help::RESTORE, override_usage = "dchan restore <FILE | --resume> [OPTIONS]")]
+    #[command(after_help = help::RESTORE, override_usage = "dchan restore <FILE [--queue NAME] [--check] | --resume> [OPTIONS]")]
     Restore(RestoreArgs),
 
     /// Recover a cluster that has lost a majority of its founders for good
@@ -215,7 +217,7 @@ pub(crate) enum CertsCommand {
         #[arg(long, conflicts_with = "hosts")]
         any_host: bool,
         /// With --any-host: the name of the cluster [default: $DCHAN_CLUSTER, or dchan]
-        #[arg(long, value_name = "NAME", conflicts_with = "hosts")]
+        #[arg(long, value_name = "NAME", conflicts_with = "hosts", value_parser = cluster_name)]
         cluster: Option<String>,
         #[command(flatten)]
         dir: CertsDir,
@@ -225,7 +227,7 @@ pub(crate) enum CertsCommand {
 #[derive(Debug, clap::Args)]
 pub(crate) struct CertsDir {
     /// The directory of the certificates; existing files are never overwritten
-    #[arg(long = "dir", value_name = "DIR", default_value = "certs", value_parser = path::path())]
+    #[arg(long = "dir", value_name = "DIR", default_value = "certs", value_parser = path())]
     pub(crate) path: PathBuf,
 }
 
@@ -246,7 +248,7 @@ pub(crate) struct RecvArgs {
     #[arg(short = '0', long)]
     pub(crate) null: bool,
     /// Write one message unchanged to each of these files, then exit; `-` is stdout
-    #[arg(long = "file", value_name = "FILE", value_parser = path::path(), num_args = 1.., conflicts_with_all = ["null", "count"])]
+    #[arg(long = "file", value_name = "FILE", value_parser = path(), num_args = 1.., conflicts_with_all = ["null", "count"])]
     pub(crate) files: Vec<PathBuf>,
     /// Read a dead-letter channel: print the attempt count, the failure reason and the message, separated by tabs
     ///
@@ -386,7 +388,7 @@ pub(crate) struct SendArgs {
     #[arg(short = '0', long)]
     pub(crate) null: bool,
     /// Send each of these files unchanged as one message, instead of reading lines; `-` is all of stdin
-    #[arg(long = "file", value_name = "FILE", value_parser = path::path(), num_args = 1.., conflicts_with = "null")]
+    #[arg(long = "file", value_name = "FILE", value_parser = path(), num_args = 1.., conflicts_with = "null")]
     pub(crate) files: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) http: HttpArgs,

@@ -1,19 +1,33 @@
 //! `dchan backup` and `dchan restore`.
 
-use std::path::Path;
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, IsTerminal},
+    path::Path,
+};
 
 use anyhow::anyhow;
-use dchan::{Backup, BackupError, Node, QueueError};
+use dchan::{Backup, BackupError, BackupSummary, JobCounts, Namespace, Node, QueueError, internal};
+use futures::future::{join, join_all};
+use tempfile::TempPath;
+use tokio::task::spawn_blocking;
+use tracing::warn;
 
 use crate::{
     args::{BackupArgs, NodeArgs, RestoreArgs},
-    escape::Escaped,
+    errors::write_failure,
+    escape::{Escaped, Quoted},
     exit::{Exit, Failure},
+    input::is_standard,
+    log::TARGET,
     node::{shut_down, start_viewer},
-    output::write_to_stdout,
+    output::{stdout, warn_if_stdout_is_public, write_to_stdout},
+    pipe::Blocking,
     plural::count,
     progress::Progress,
     schedule::{change_failure, rfc_3339},
+    stderr,
     stop::Stop,
 };
 
@@ -22,75 +36,211 @@ const NEXT_STEP: &str = "Jobs that were done since then will run again.\n\
 
 /// Runs `dchan backup`.
 pub(crate) async fn run(args: BackupArgs, stop: Stop) -> Result<Exit, Failure> {
-    refuse_dash(&args.file)?;
-    with_node(&args.node, &stop, "stopped: no backup is written", async |node| {
-        Ok(format!("backed up {}\n", transfer(node.backup(&args.file), &args.file).await?))
+    if !is_standard(&args.file) {
+        let text = take(&args.node, &args.file, &stop).await?;
+        return report_done(text, &stop).await;
+    }
+
+    if io::stdout().is_terminal() {
+        return Err(Failure::new(
+            Exit::Usage,
+            anyhow!("stdout is a terminal: expected a pipe or a file"),
+        ));
+    }
+    warn_if_stdout_is_public();
+
+    // A backup begins anew if the leader changes, and a pipe cannot take back what it has got.
+    let whole = temporary_file()?;
+    let text = take(&args.node, &whole, &stop).await?;
+    let mut file = File::open(&whole).map_err(|error| file_failure(error.into(), &whole))?;
+    drop(whole);
+
+    let copying = blocking(move || io::copy(&mut file, &mut Blocking(stdout()?)));
+    let copied = stop.interrupt(copying, "stopped: the backup is cut off").await?;
+    copied.map_err(|error| write_failure("stdout", error))?;
+    stderr::print(&text);
+    Ok(Exit::Done)
+}
+
+/// Writes a backup to a file, and describes it.
+async fn take(args: &NodeArgs, file: &Path, stop: &Stop) -> Result<String, Failure> {
+    with_node(args, stop, "stopped: no backup is written", async |node| {
+        warn_of_local_queues(node).await;
+        Ok(format!("backed up {}\n", transfer(node.backup(file), file).await?))
     })
     .await
+}
+
+/// Names the local queues that have jobs, because no backup contains those.
+async fn warn_of_local_queues(node: &Node) {
+    let statuses = node
+        .nodes_with_queues()
+        .into_iter()
+        .map(async |at| internal::own_queues(node, at).try_status().await);
+    let (statuses, stranded) = join(join_all(statuses), node.stranded_jobs()).await;
+
+    let mut names = BTreeSet::new();
+    let mut unknown = None;
+    for status in statuses {
+        match status {
+            Ok(mut queues) => {
+                // The jobs of a closed queue are not counted.
+                queues.retain(|queue| queue.is_closed || queue.jobs != JobCounts::default());
+                names.extend(queues.into_iter().map(|queue| queue.name));
+            }
+            Err(error) => unknown = Some(error),
+        }
+    }
+    match stranded {
+        Ok(stranded) => names.extend(stranded.into_iter().map(|jobs| jobs.queue)),
+        Err(error) => unknown = Some(error),
+    }
+
+    if !names.is_empty() {
+        warn!(target: TARGET, "the backup lacks the jobs of the local queues {}: `dchan jobs NAME --replicate` includes one in later backups", quoted(&names));
+    }
+    if let Some(error) = unknown {
+        warn!(target: TARGET, "it is unknown whether the cluster has local queues that the backup lacks: {}", Escaped(&error.to_string()));
+    }
 }
 
 /// Runs `dchan restore`.
 pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failure> {
-    args.file.as_deref().map(refuse_dash).transpose()?;
-    with_node(&args.node, &stop, "stopped: repeat the command to finish it", async |node| {
-        match &args.file {
-            Some(file) => {
-                Ok(format!("restored {}\n{NEXT_STEP}\n", transfer(node.restore(file), file).await?))
-            }
-            None => match node.resume_restored().await.map_err(change_failure)? {
-                0 => {
-                    Err(Failure::new(Exit::NotAllTaken, anyhow!("no restore waits to be resumed")))
-                }
-                queues => Ok(format!("resumed the restore of {}\n", count(queues as u64, "queue"))),
-            },
+    const IF_STOPPED: &str = "stopped: repeat the command to finish it";
+
+    let Some(given) = &args.file else {
+        let text = with_node(&args.node, &stop, IF_STOPPED, resume).await?;
+        return report_done(text, &stop).await;
+    };
+
+    // A restore reads the backup twice, as it checks all of it first.
+    let copy = stop.interrupt(copy_if_pipe(given), "stopped: nothing is restored").await??;
+    let file = copy.as_deref().unwrap_or(given);
+    let name = if is_standard(given) { Path::new("stdin") } else { given };
+
+    if args.check {
+        let checking = internal::check_backup(file.into(), args.queues);
+        let checked = stop.interrupt(checking, "stopped before it was done").await?;
+        let (summary, queues) = checked.map_err(|error| file_failure(error, name))?;
+        let mut text = format!("the backup is whole: {}\n", describe(&summary));
+        for queue in queues {
+            text += &format!("  {}\n", Escaped(queue.as_str()));
         }
+        write_to_stdout(text, &stop).await?;
+        return Ok(Exit::Done);
+    }
+
+    let text = with_node(&args.node, &stop, IF_STOPPED, async |node| {
+        let restored = transfer(node.restore(file).only(args.queues), name).await?;
+        Ok(format!("restored {restored}\n{NEXT_STEP}\n"))
     })
-    .await
+    .await?;
+    report_done(text, &stop).await
 }
 
-fn refuse_dash(file: &Path) -> Result<(), Failure> {
-    if file == Path::new("-") {
+async fn resume(node: &Node) -> Result<String, Failure> {
+    match node.resume_restored().await.map_err(change_failure)? {
+        0 => Err(Failure::new(Exit::NotAllTaken, anyhow!("no restore waits to be resumed"))),
+        queues => Ok(format!("resumed the restore of {}\n", count(queues as u64, "queue"))),
+    }
+}
+
+/// Copies stdin or a named pipe to a temporary file. Returns `None` for any other path.
+async fn copy_if_pipe(given: &Path) -> Result<Option<TempPath>, Failure> {
+    #[cfg(unix)]
+    let is_pipe = given
+        .metadata()
+        .is_ok_and(|found| std::os::unix::fs::FileTypeExt::is_fifo(&found.file_type()));
+    #[cfg(not(unix))]
+    let is_pipe = false;
+
+    if !is_pipe && !is_standard(given) {
+        return Ok(None);
+    }
+    if !is_pipe && io::stdin().is_terminal() {
         return Err(Failure::new(
             Exit::Usage,
-            anyhow!("a backup needs a file, and cannot use stdin or stdout"),
+            anyhow!("stdin is a terminal: expected a pipe or a file"),
         ));
     }
-    Ok(())
+
+    let copy = temporary_file()?;
+    let mut to = File::create(&copy).map_err(|error| file_failure(error.into(), &copy))?;
+    let from = given.to_owned();
+    let copied = blocking(move || match is_pipe {
+        true => io::copy(&mut File::open(from)?, &mut to),
+        false => io::copy(&mut Blocking(io::stdin()), &mut to),
+    });
+    copied.await.map_err(|error| {
+        let context = format!("cannot copy the backup to {}", copy.display());
+        Failure::new(Exit::Broken, anyhow!(error).context(context))
+    })?;
+
+    Ok(Some(copy))
 }
 
-/// Joins the cluster, and prints what `work` returns. `if_stopped` says what holds after a signal.
+/// Creates a file that only its owner can read, and that is removed when the result is dropped.
+fn temporary_file() -> Result<TempPath, Failure> {
+    let file = tempfile::Builder::new().prefix("dchan-backup-").suffix(".part").tempfile();
+    let file = file.map_err(|error| {
+        write_failure("a temporary file, which a pipe needs (see TMPDIR)", error)
+    })?;
+    Ok(file.into_temp_path())
+}
+
+async fn blocking(copy: impl FnOnce() -> io::Result<u64> + Send + 'static) -> io::Result<u64> {
+    spawn_blocking(copy).await?
+}
+
+/// Joins the cluster, and returns what `work` does. `if_stopped` says what holds after a signal.
 async fn with_node(
     args: &NodeArgs,
     stop: &Stop,
     if_stopped: &'static str,
     work: impl AsyncFnOnce(&Node) -> Result<String, Failure>,
-) -> Result<Exit, Failure> {
+) -> Result<String, Failure> {
     let node = start_viewer(args, stop).await?;
     let text = stop.interrupt(work(&node), if_stopped).await;
     shut_down(node).await;
-    write_to_stdout(text??, stop).await?;
+    text?
+}
+
+/// Prints what has been done. That has succeeded, even if stdout is closed or full.
+async fn report_done(text: String, stop: &Stop) -> Result<Exit, Failure> {
+    if let Err(failure) = write_to_stdout(text.clone(), stop).await {
+        stderr::print(&format!("warning: {:#}\n{text}", failure.error));
+    }
+
     Ok(Exit::Done)
 }
 
 /// Writes or restores a backup with a progress bar, and describes its contents.
-async fn transfer(backup: Backup, file: &Path) -> Result<String, Failure> {
+async fn transfer(backup: Backup, name: &Path) -> Result<String, Failure> {
     let progress = Progress::of_backup();
     let summary = backup.on_progress(move |jobs, all| progress.set(jobs, all)).await;
-    let summary = summary.map_err(|error| {
-        let exit = match error {
-            BackupError::Invalid(_) | BackupError::Queues(QueueError::Refused(_)) => {
-                Exit::NotAllTaken
-            }
-            _ => Exit::Broken,
-        };
-        Failure::new(exit, anyhow!("{}", Escaped(&format!("{}: {error}", file.display()))))
-    })?;
-    Ok(format!(
+    Ok(describe(&summary.map_err(|error| file_failure(error, name))?))
+}
+
+fn file_failure(error: BackupError, name: &Path) -> Failure {
+    let exit = match error {
+        BackupError::Invalid(_) | BackupError::Queues(QueueError::Refused(_)) => Exit::NotAllTaken,
+        _ => Exit::Broken,
+    };
+    Failure::new(exit, anyhow!("{}", Escaped(&format!("{}: {error}", name.display()))))
+}
+
+fn describe(summary: &BackupSummary) -> String {
+    format!(
         "{} with {}, {} and {}, as of {}",
         count(summary.queues, "queue"),
         count(summary.jobs, "job"),
         count(summary.schedules, "schedule"),
         count(summary.remembered, "remembered id"),
         rfc_3339(summary.taken_at).unwrap_or("a time after the year 9999".into()),
-    ))
+    )
+}
+
+fn quoted(names: &BTreeSet<Namespace>) -> String {
+    let names: Vec<_> = names.iter().map(|name| Quoted(name.as_str()).to_string()).collect();
+    names.join(", ")
 }

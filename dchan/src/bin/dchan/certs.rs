@@ -5,10 +5,13 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use dchan::tls::Authority;
+use dchan::{
+    core::internal::files::create_dir,
+    tls::{Authority, AuthorityError},
+};
 
 use crate::{
-    args::{CertsCommand, DEFAULT_CLUSTER},
+    args::{CertsCommand, DEFAULT_CLUSTER, cluster_name, variable},
     exit::{Exit, Failure},
     output::write_to_stdout,
     stop::Stop,
@@ -22,11 +25,14 @@ pub(crate) async fn run(command: &CertsCommand, stop: &Stop) -> Result<Exit, Fai
     let next = match command {
         CertsCommand::Init { dir } => init(&dir.path),
         CertsCommand::Issue { any_host: true, cluster, dir, .. } => {
-            issue_identity(&cluster_name(cluster.as_deref()), &dir.path)
+            issue_identity(&chosen_cluster(cluster.as_deref())?, &dir.path)
         }
         CertsCommand::Issue { hosts, dir, .. } => issue(hosts, &dir.path),
     };
-    let next = next.map_err(|error| Failure::new(Exit::Start, error))?;
+    let next = next.map_err(|error| {
+        let is_wrong_host = matches!(error.downcast_ref(), Some(AuthorityError::Host { .. }));
+        Failure::new(if is_wrong_host { Exit::Usage } else { Exit::Start }, error)
+    })?;
     // The files are written, even if stdout is closed.
     let _closed = write_to_stdout(next, stop).await;
     Ok(Exit::Done)
@@ -37,7 +43,7 @@ fn init(dir: &Path) -> anyhow::Result<String> {
     let files = KeyPairFiles::new(dir, AUTHORITY_NAME);
     files.check_absent()?;
     let authority = Authority::new()?;
-    fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    create_dir(dir).with_context(|| format!("cannot make {}", dir.display()))?;
     files.write(authority.certificate_pem(), &authority.key_pem())?;
     let KeyPairFiles { certificate, key } = files.display();
     let dir = dir.display();
@@ -102,9 +108,13 @@ fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
 
 /// Returns the name of the cluster as a node would choose it. clap does not read the variable, because it would then
 /// conflict with the hosts of the other kind of certificate.
-fn cluster_name(given: Option<&str>) -> String {
-    let variable = || std::env::var("DCHAN_CLUSTER").ok().filter(|name| !name.is_empty());
-    given.map(str::to_owned).or_else(variable).unwrap_or_else(|| DEFAULT_CLUSTER.to_owned())
+fn chosen_cluster(given: Option<&str>) -> Result<String, Failure> {
+    match (given, variable("DCHAN_CLUSTER")) {
+        (Some(given), _) => Ok(given.into()),
+        (None, Some(name)) => cluster_name(&name.to_string_lossy())
+            .map_err(|reason| Failure::new(Exit::Usage, anyhow!("DCHAN_CLUSTER: {reason}"))),
+        (None, None) => Ok(DEFAULT_CLUSTER.into()),
+    }
 }
 
 fn read_authority(files: &KeyPairFiles) -> anyhow::Result<Authority> {

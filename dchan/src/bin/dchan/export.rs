@@ -17,7 +17,7 @@ use crate::{
     job_line,
     jobs::count_jobs,
     log::TARGET,
-    output::write_to_stdout,
+    output::{warn_if_stdout_is_public, write_to_stdout},
     stderr,
     stop::Stop,
 };
@@ -38,6 +38,7 @@ pub(crate) struct Exporter<'a> {
 
 impl<'a> Exporter<'a> {
     pub(crate) fn new(state: Option<JobState>, stop: &'a Stop) -> Self {
+        warn_if_stdout_is_public();
         Self { state, stop, buffer: String::new(), written: 0, skipped: 0 }
     }
 

@@ -13,6 +13,7 @@ mod escape;
 mod exit;
 mod export;
 mod founders;
+mod guest;
 mod input;
 mod input_counts;
 mod job_control;
@@ -120,7 +121,9 @@ async fn run(command: Command) -> Result<Exit, Failure> {
     }
 }
 
-async fn run_until(command: Command, stop: Stop) -> Result<Exit, Failure> {
+async fn run_until(mut command: Command, stop: Stop) -> Result<Exit, Failure> {
+    guest::leave_founder_alone(&mut command).await;
+
     match command {
         Command::Node(args) => node::run(args, stop).await,
         Command::Recv(args) => recv::run(args, stop).await,

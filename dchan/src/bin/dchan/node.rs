@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::anyhow;
 use dchan::{
     Addr, Builder, Node, ShutdownError, StartError,
-    core::ErrorKind,
+    core::{ErrorKind, internal::files::create_dir},
     overview::SHOWS_TAG,
     raft::{
         DataDirError, FounderError, MissingFounders, NewError, QuorumLoss, RaftConfig, StartStatus,
@@ -15,7 +15,7 @@ use tokio::{sync::watch, time::sleep};
 use tracing::{info, warn};
 
 use crate::{
-    args::{HttpArgs, NodeArgs, PlainNodeArgs, ProxyArgs},
+    args::{HttpArgs, NodeArgs, PlainNodeArgs, ProxyArgs, variable},
     exit::{Exit, Failure},
     log::TARGET,
     state_dir,
@@ -62,7 +62,7 @@ fn with_defaults(args: NodeArgs, dir: Option<PathBuf>) -> NodeArgs {
     if args.data.is_none()
         && let Some(dir) = dir
     {
-        match std::fs::create_dir_all(&dir) {
+        match create_dir(&dir) {
             Ok(()) => args.data = Some(dir),
             Err(error) => {
                 let dir = dir.display();
@@ -123,7 +123,7 @@ async fn start_serving(
     stop: &Stop,
 ) -> Result<Node, Failure> {
     let Some(http) = http else { return start_built(builder, args, stop).await };
-    let builder = match std::env::var_os(HTTP_TOKEN).filter(|token| !token.is_empty()) {
+    let builder = match variable(HTTP_TOKEN) {
         Some(token) => builder.http(http).http_token(token.to_string_lossy()),
         None => builder.http(http),
     };
@@ -203,8 +203,8 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
 /// Whether a restart is useless: the error persists until an operator changes the settings or the files.
 fn needs_operator(error: &StartError) -> bool {
     match error {
-        StartError::Config(_)
-        | StartError::Addr { .. }
+        StartError::Addr { .. }
+        | StartError::Node(dchan::core::StartError::Config(_))
         | StartError::Certificate { .. }
         | StartError::CertificateCluster { .. } => true,
         StartError::DataDir(error) | StartError::Raft(NewError::DataDir(error)) => matches!(
@@ -225,6 +225,9 @@ fn join_addrs(all: &[Addr]) -> String {
 fn start_failure(error: StartError) -> Failure {
     let (exit, error) = match error {
         error if needs_operator(&error) => (Exit::Usage, error.into()),
+        StartError::Config(error) => (Exit::Usage, name_option(&error.to_string())),
+        StartError::Raft(NewError::Config(error)) => (Exit::Usage, name_option(&error.to_string())),
+        StartError::HttpToken { reason } => (Exit::Usage, anyhow!("{HTTP_TOKEN}: {reason}")),
         StartError::Unprotected { addr } => {
             let error = anyhow!(
                 "{addr} is not a loopback address, and the node has no certificate: give it one with --identity, or \
@@ -247,6 +250,15 @@ fn start_failure(error: StartError) -> Failure {
         error => (Exit::Start, error.into()),
     };
     Failure::new(exit, error)
+}
+
+/// Rewords an error that begins with the name of a setting, so that it names the option for that setting.
+fn name_option(error: &str) -> anyhow::Error {
+    match error.split_once(' ') {
+        Some(("listen" | "advertise" | "peers", _)) => anyhow!("--{error}"),
+        Some(("founders", rest)) => anyhow!("the number of --peers {rest}"),
+        _ => anyhow!("{error}"),
+    }
 }
 
 /// Shuts the node down gracefully, and logs a warning if that fails. Lost messages are not logged here, because `dchan

@@ -218,6 +218,19 @@ pub(crate) fn stdout() -> io::Result<File> {
     own.map(File::from)
 }
 
+/// Warns if stdout is a file that every user of the machine can read. Its mode is the choice of whoever has created it.
+pub(crate) fn warn_if_stdout_is_public() {
+    #[cfg(unix)]
+    if let Ok(file) = stdout().and_then(|stdout| stdout.metadata())
+        && file.is_file()
+        && std::os::unix::fs::MetadataExt::mode(&file) & 0o004 != 0
+    {
+        crate::stderr::print(
+            "warning: the jobs go to a file that all users may read: run `chmod 600` on it, or `umask 077` first\n",
+        );
+    }
+}
+
 /// Writes all bytes, unless a write fails. Returns how many were written, too.
 fn write_counted(mut to: impl Write, bytes: &[u8]) -> (usize, io::Result<()>) {
     let mut written = 0;

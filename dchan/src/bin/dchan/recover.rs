@@ -49,9 +49,9 @@ A recovery makes this node the only founder of its cluster, and cannot be undone
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverArgs {
     /// The data directory of the stopped founder
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = crate::args::path())]
     data: PathBuf,
-    /// Show what the directory contains, and do not recover
+    /// Show what the directory contains, and write nothing
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Do not ask for confirmation
@@ -61,18 +61,14 @@ pub(crate) struct RecoverArgs {
 
 /// Runs `dchan recover`.
 pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> {
-    check_owner(&args.data)?;
-    let recovery = Recovery::open(&args.data).await.map_err(failure)?;
-    write_to_stdout(
-        describe(recovery.survivor())
-            + CONSEQUENCES
-            + queue_consequences(&recovery.survivor().queues),
-        &stop,
-    )
-    .await?;
     if args.dry_run {
+        show(&Recovery::inspect(&args.data).await.map_err(failure)?, &stop).await?;
         return Ok(Exit::Done);
     }
+
+    check_owner(&args.data)?;
+    let recovery = Recovery::open(&args.data).await.map_err(failure)?;
+    show(recovery.survivor(), &stop).await?;
     if !args.yes {
         confirm(&stop).await?;
     }
@@ -84,6 +80,11 @@ pub(crate) async fn run(args: RecoverArgs, stop: Stop) -> Result<Exit, Failure> 
     );
     write_to_stdout(text, &stop).await?;
     Ok(Exit::Done)
+}
+
+async fn show(survivor: &Survivor, stop: &Stop) -> Result<(), Failure> {
+    let text = describe(survivor) + CONSEQUENCES + queue_consequences(&survivor.queues);
+    write_to_stdout(text, stop).await
 }
 
 /// Refuses to run as root in the directory of another user, whose node could not open the new files.

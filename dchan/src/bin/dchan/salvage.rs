@@ -39,7 +39,7 @@ Exit codes:
 #[derive(Debug, clap::Args)]
 pub(crate) struct SalvageArgs {
     /// The data directory of a stopped node, or the directory of one queue in it
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = crate::args::path())]
     dir: PathBuf,
 }
 

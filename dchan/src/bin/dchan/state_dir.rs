@@ -2,6 +2,8 @@
 
 use std::{ffi::OsString, fmt::Write, path::PathBuf};
 
+use crate::args::resolve_path;
+
 /// The directory below the user's state directory, for a node that founds this cluster alone. `None` if the user has no
 /// such directory.
 ///
@@ -12,7 +14,8 @@ pub(crate) fn default_dir(cluster: &str) -> Option<PathBuf> {
 
 /// [`default_dir`], where `variable` looks up an environment variable.
 fn dir_of(cluster: &str, variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    let at = |name: &str| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let at =
+        |name: &str| resolve_path(variable(name)?.into()).ok().filter(|path| path.is_absolute());
     let state = if cfg!(windows) {
         at("LOCALAPPDATA")
     } else {

@@ -61,6 +61,7 @@ pub(super) const BACKUP: &str = with_exit_codes!(
     "\
 Examples:
   dchan backup queues.backup
+  dchan backup - | gzip > queues.backup.gz
 
 ",
     1: "the founders have refused, for example because the cluster has no queues",
@@ -72,10 +73,12 @@ pub(super) const RESTORE: &str = with_exit_codes!(
     "\
 Examples:
   dchan restore queues.backup
+  dchan restore queues.backup --queue mails
+  gunzip < queues.backup.gz | dchan restore - --check
   dchan restore --resume
 
 ",
-    1: "nothing has changed: the file is no whole backup, a queue has jobs, or no restore can be resumed",
+    1: "nothing has changed: the file is no whole backup or lacks a --queue, a queue has jobs, or no restore can be resumed",
     4: "the restore is unfinished: repeat it",
     higher: [7: "--timeout has passed: repeat the command"]
 );

@@ -3,17 +3,22 @@
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::anyhow;
-use clap::ValueEnum;
+use clap::{ValueEnum, builder::EnumValueParser};
 use dchan::{
     Addr,
+    core::internal::secrets,
     tls::{Tls, TlsError},
 };
 
 use super::{
     addr::{AddrList, trimmed},
-    path::path,
+    path::{path, unwrapped},
+    variables::Unwrapped,
 };
-use crate::exit::{Exit, Failure};
+use crate::{
+    exit::{Exit, Failure},
+    stderr,
+};
 
 /// The name of the cluster if none is given.
 pub(crate) const DEFAULT_CLUSTER: &str = "dchan";
@@ -21,6 +26,8 @@ pub(crate) const DEFAULT_CLUSTER: &str = "dchan";
 const DEFAULT_NODE: &str = "127.0.0.1:7001";
 /// The default address of all other nodes: a free port.
 const ANY_PORT: &str = "127.0.0.1:0";
+/// The longest round-trip time for which the timeouts of Raft are in their ranges.
+const MAX_ROUND_TRIP: Duration = Duration::from_secs(45);
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Node options")]
@@ -42,7 +49,7 @@ pub(crate) struct NodeArgs {
     )]
     peers: Vec<AddrList>,
     /// The name of the cluster
-    #[arg(long, env = "DCHAN_CLUSTER", value_name = "NAME", default_value = DEFAULT_CLUSTER)]
+    #[arg(long, env = "DCHAN_CLUSTER", value_name = "NAME", default_value = DEFAULT_CLUSTER, value_parser = cluster_name)]
     pub(crate) cluster: String,
     /// The address at which other nodes reach this node, if it differs from --listen
     #[arg(long, env = "DCHAN_ADVERTISE", value_name = "HOST:PORT", value_parser = trimmed)]
@@ -54,13 +61,13 @@ pub(crate) struct NodeArgs {
     /// The longest round-trip time between founders, such as 300ms; set it on all nodes if it exceeds 75ms
     ///
     /// The timeouts of leader elections and membership requests grow in proportion.
-    #[arg(long, env = "DCHAN_ROUND_TRIP", value_name = "TIME", value_parser = dchan::parse::duration)]
+    #[arg(long, env = "DCHAN_ROUND_TRIP", value_name = "TIME", value_parser = round_trip)]
     round_trip: Option<Duration>,
     /// Tag this node; `dchan list` shows tags, and senders can select receivers by them. May be repeated
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = super::tag::parse_own)]
     tags: Vec<(String, String)>,
     /// The transport, which must be the same on all nodes
-    #[arg(long, env = "DCHAN_TRANSPORT", value_enum, value_name = "NAME", default_value_t = Transport::Grpc)]
+    #[arg(long, env = "DCHAN_TRANSPORT", value_name = "NAME", default_value = "grpc", value_parser = Unwrapped(EnumValueParser::<Transport>::new()))]
     transport: Transport,
     #[command(flatten)]
     certificate: CertificateArgs,
@@ -154,8 +161,23 @@ impl NodeArgs {
     /// Whether the node's address is among the founders, in the same spelling. `false` can also mean a founder that is
     /// listed in another spelling.
     pub(crate) fn is_founder(&self) -> bool {
-        let me = self.advertise.clone().unwrap_or_else(|| self.listen());
-        self.founders().contains(&me)
+        self.founders().contains(&self.addr())
+    }
+
+    /// The address at which other nodes reach this one, where port 0 stands for any free port.
+    pub(crate) fn addr(&self) -> Addr {
+        self.advertise.clone().unwrap_or_else(|| self.listen())
+    }
+
+    /// Makes the node listen at a free port of the host that it would advertise.
+    pub(crate) fn take_free_port(&mut self) {
+        // With an identity, the node finds its own address. The advertised host may not be on this machine.
+        self.listen = match self.certificate.identity {
+            Some(_) => None,
+            None if self.listen.is_none() && self.advertise.is_none() => None,
+            None => Some(self.addr().with_port(0)),
+        };
+        self.advertise = None;
     }
 
     /// Whether the node listens at the address by which it reaches the founders.
@@ -225,6 +247,38 @@ impl NodeArgs {
         }
         Ok(dchan::Node::builder(self.listen()).peers(&founders).join_unless_founder())
     }
+}
+
+/// Parses the name of a cluster.
+pub(crate) fn cluster_name(text: &str) -> Result<String, &'static str> {
+    if secrets::is_key(text) {
+        return Err("expected a name, and not the content of a file");
+    }
+    if !(1..=255).contains(&text.len()) {
+        return Err("expected a name of 1 to 255 bytes");
+    }
+
+    // Running nodes may have this very name, and would refuse a node that has corrected it.
+    let meant = unwrapped(text);
+    if meant != text {
+        stderr::print(&format!(
+            "warning: the cluster {text:?} is another one than {meant:?}: its name has a carriage return (as from Windows \
+             line ends), a space or quotes around it\n"
+        ));
+    }
+
+    Ok(text.into())
+}
+
+fn round_trip(text: &str) -> Result<Duration, String> {
+    let time = dchan::parse::duration(unwrapped(text))?;
+    if time > MAX_ROUND_TRIP {
+        return Err(format!(
+            "expected at most {MAX_ROUND_TRIP:?}, such as 300ms: a number without a unit is in seconds"
+        ));
+    }
+
+    Ok(time)
 }
 
 /// Parses [`DEFAULT_NODE`] or [`ANY_PORT`].

@@ -34,7 +34,7 @@ pub(crate) struct PushArgs {
     pub(crate) at: Option<SystemTime>,
 
     /// Deduplication key: skip the push while a job with this key is in the queue, even a failed one
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", value_parser = unique_key)]
     pub(crate) unique: Option<String>,
     /// Replace the waiting or delayed job that has the --unique key. With --after, this debounces
     #[arg(long, requires = "unique", requires = "replicated")]
@@ -237,6 +237,10 @@ impl LimitArgs {
 /// Checks the name of a group or a schedule. The queue would refuse it only after it was created.
 pub(crate) fn short_name(text: &str) -> Result<String, &'static str> {
     (1..=256).contains(&text.len()).then(|| text.into()).ok_or("expected 1 to 256 bytes")
+}
+
+fn unique_key(text: &str) -> Result<String, &'static str> {
+    if text.len() > 4096 { Err("expected at most 4096 bytes") } else { Ok(text.into()) }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]

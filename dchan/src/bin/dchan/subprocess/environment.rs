@@ -1,11 +1,14 @@
 //! Sets up a child's environment. The child may run `dchan` itself, which must join the same cluster but cannot share
 //! the worker's address or data directory.
 
-use std::{env, net::IpAddr, process::Command};
+use std::{net::IpAddr, process::Command};
 
 use dchan::Addr;
 
-use crate::node::HTTP_TOKEN;
+use crate::{
+    args::{trimmed, variable},
+    node::HTTP_TOKEN,
+};
 
 /// The variables that configure the node of one process.
 const PER_NODE_VARIABLES: [&str; 3] = ["DCHAN_LISTEN", "DCHAN_ADVERTISE", "DCHAN_DATA"];
@@ -17,9 +20,9 @@ pub(super) fn adapt_to_command(command: &mut Command) {
         command.env_remove(name);
     }
     command.env_remove(HTTP_TOKEN);
-    let address = |name| env::var(name).ok().and_then(|addr| addr.parse().ok());
+    let address = |name| trimmed(variable(name)?.to_str()?).ok();
     // With an identity, the command finds its own address. The advertised host may not be on this machine.
-    let has_identity = env::var_os("DCHAN_IDENTITY").is_some_and(|path| !path.is_empty());
+    let has_identity = variable("DCHAN_IDENTITY").is_some();
     let advertise = address("DCHAN_ADVERTISE").filter(|_| !has_identity);
     if let Some(listen) = address_for_command(address("DCHAN_LISTEN"), advertise) {
         command.env("DCHAN_LISTEN", listen.as_str());

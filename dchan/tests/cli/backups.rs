@@ -1,0 +1,135 @@
+//! Backups through pipes and links, of clusters with local queues, and restores of single queues.
+
+use std::{
+    fs,
+    io::{self, Write},
+    os::unix::fs::symlink,
+    process::Stdio,
+};
+
+use serde_json::json;
+
+use crate::cli::{
+    process::{Cluster, Process},
+    replicated::{each, json, ok, one, run},
+};
+
+/// Returns a cluster with two jobs in the queue `a` and one in `b`, and the path of their backup.
+fn backed_up() -> (Cluster, Process, String) {
+    let (cluster, node) = one();
+    ok(&cluster, "push a --replicated", "1\n2\n");
+    ok(&cluster, "push b --replicated", "3\n");
+
+    let file = cluster.path("backup").display().to_string();
+    let said = ok(&cluster, &format!("backup {file}"), "").err;
+    assert!(!said.contains("local"), "{said}");
+    (cluster, node, file)
+}
+
+#[test]
+fn a_deleted_queue_is_restored_beside_the_others() {
+    let (cluster, _node, file) = backed_up();
+    ok(&cluster, "jobs a --delete", "");
+    ok(&cluster, "push b --replicated", "4\n");
+
+    let all = run(&cluster, &format!("restore {file}"), "");
+    assert!(all.code == 1 && all.err.contains("--queue NAME"), "{all:?}");
+    let unknown = run(&cluster, &format!("restore {file} --queue a --queue c"), "");
+    assert!(unknown.code == 1 && unknown.err.contains("is not in the backup"), "{unknown:?}");
+
+    let restored = ok(&cluster, &format!("restore {file} --queue a"), "").out;
+    assert!(restored.contains("1 queue with 2 jobs"), "{restored}");
+    assert_eq!(each(&json(&cluster, "jobs --json"), "paused"), json!([true, false]));
+
+    ok(&cluster, "restore --resume", "");
+    assert_eq!(each(&json(&cluster, "jobs a --json"), "text"), json!(["1", "2"]));
+    assert_eq!(each(&json(&cluster, "jobs b --json"), "text"), json!(["3", "4"]));
+}
+
+#[test]
+fn a_check_needs_no_cluster() {
+    let (cluster, node, file) = backed_up();
+    drop(node);
+
+    let checked = ok(&cluster, &format!("restore {file} --check"), "").out;
+    assert!(
+        checked.contains("2 queues with 3 jobs") && checked.ends_with("  a\n  b\n"),
+        "{checked}"
+    );
+
+    let bytes = fs::read(&file).unwrap();
+    fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
+    let cut = run(&cluster, &format!("restore {file} --check --queue a"), "");
+    assert!(cut.code == 1 && cut.err.contains("cut off"), "{cut:?}");
+}
+
+#[test]
+fn a_backup_goes_through_a_pipe() {
+    let (old, _node, _) = backed_up();
+    let (new, _node) = one();
+
+    let (from, to) = io::pipe().unwrap();
+    let mut backup = old.run(&["backup", "-"], Stdio::null(), to.into());
+    let mut restore = new.run(&["restore", "-"], from.into(), Stdio::null());
+    backup.ends_with(0);
+    restore.ends_with(0);
+    assert!(backup.stderr().contains("backed up 2 queues"), "{}", backup.stderr());
+    assert_eq!(each(&json(&new, "jobs --json"), "waiting"), json!([2, 1]));
+
+    let (from, mut to) = io::pipe().unwrap();
+    to.write_all(&fs::read(old.path("backup")).unwrap()).unwrap();
+    drop(to);
+    new.run(&["restore", "/dev/stdin", "--check"], from.into(), Stdio::null()).ends_with(0);
+
+    for entry in [old, new].iter().flat_map(|cluster| fs::read_dir(cluster.dir.path()).unwrap()) {
+        let path = entry.unwrap().path();
+        assert!(path.extension().is_none_or(|extension| extension != "part"), "{path:?}");
+    }
+}
+
+#[test]
+fn a_backup_follows_a_link_and_names_the_local_queues_that_it_lacks() {
+    let (cluster, _node, _) = backed_up();
+    ok(&cluster, "push invoices", "1\n");
+    symlink("target", cluster.path("link")).unwrap();
+
+    let said = ok(&cluster, &format!("backup {}", cluster.path("link").display()), "").err;
+    assert!(said.contains("local queues 'invoices':"), "{said}");
+    assert!(cluster.path("link").is_symlink() && cluster.path("target").is_file());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_backup_that_is_written_does_not_fail() {
+    let (cluster, _node, file) = backed_up();
+    let full = fs::File::create("/dev/full").unwrap();
+    let mut backup = cluster.run(&["backup", &file], Stdio::null(), full.into());
+    backup.ends_with(0);
+    assert!(backup.stderr().contains("backed up"), "{}", backup.stderr());
+
+    // strace plays a file system that cannot fsync a directory.
+    let mut strace = std::process::Command::new("strace");
+    strace.args([
+        "-f",
+        "-o",
+        "/dev/null",
+        "-e",
+        "trace=fsync",
+        "-e",
+        "inject=fsync:error=EINVAL",
+        "-P",
+    ]);
+    strace.arg(fs::canonicalize(cluster.dir.path()).unwrap());
+    if !std::process::Command::new("strace")
+        .args(["-o", "/dev/null", "true"])
+        .status()
+        .is_ok_and(|it| it.success())
+    {
+        return crate::cli::process::plainly("not tested: `strace` does not work here");
+    }
+
+    strace.args([env!("CARGO_BIN_EXE_dchan"), "backup", &file, "--peers", &cluster.founder]);
+    let mut backup = cluster.spawn_with(&mut strace, Stdio::null(), Stdio::null());
+    backup.ends_with(0);
+    assert!(backup.stderr().contains("cannot be fsynced"), "{}", backup.stderr());
+}
