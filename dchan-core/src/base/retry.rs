@@ -5,6 +5,13 @@ use std::time::Duration;
 /// The reason with which a worker asks for a delay that uses no attempt. Earlier releases count an attempt for it.
 pub const SNOOZED: &str = "its worker has snoozed it";
 
+/// The reason of an attempt that was ended for the sake of another job. It is repeated without counting, unless it was the
+/// last. Releases up to 0.5 always count it.
+pub const INTERRUPTED: &str = "its command was ended because of another job";
+
+/// The second delay of a backoff that begins with zero, which doubling would never raise.
+const DELAY_AFTER_ZERO: Duration = Duration::from_secs(1);
+
 /// Why a receiver did not finish a message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Failure {
@@ -51,6 +58,15 @@ impl RetryPolicy {
     /// The highest limit on attempts for senders and local queues, which send the count to workers in four bits.
     pub const MAX_ATTEMPTS: u32 = 15;
 
+    /// Returns whether a failure uses up an attempt. `attempts` includes that attempt.
+    pub fn counts(&self, failure: &Failure, attempts: u32) -> bool {
+        match failure {
+            Failure::Failed(reason, Some(_)) if reason == SNOOZED => false,
+            Failure::Failed(reason, Some(_)) if reason == INTERRUPTED => attempts >= self.attempts,
+            _ => true,
+        }
+    }
+
     /// Decides what follows a failure. `attempts` includes the attempt that has failed.
     ///
     /// `jitter` is a random number from 0 to 1. It adds up to 25% to the backoff, so that messages which failed together
@@ -59,7 +75,7 @@ impl RetryPolicy {
         match failure {
             Failure::Unreadable => Retry::After(Duration::ZERO),
             Failure::Refused(_) => Retry::GiveUp,
-            _ if attempts >= self.attempts && !failure.is_snooze() => Retry::GiveUp,
+            _ if attempts >= self.attempts && self.counts(failure, attempts) => Retry::GiveUp,
             Failure::Lost => Retry::After(Duration::ZERO),
             Failure::Failed(_, Some(requested)) => Retry::After(self.max_delay.min(*requested)),
             Failure::Failed(_, None) => {
@@ -73,16 +89,14 @@ impl RetryPolicy {
 impl ExponentialBackoff {
     /// Returns the delay after this many consecutive failures, without jitter.
     pub fn after(self, failures: u32) -> Duration {
+        if self.first.is_zero() && failures > 1 {
+            return Self { first: DELAY_AFTER_ZERO, ..self }.after(failures - 1);
+        }
         self.first.saturating_mul(1 << failures.saturating_sub(1).min(30)).min(self.longest)
     }
 }
 
 impl Failure {
-    /// Returns whether the worker has only postponed the job, which does not count as an attempt.
-    pub fn is_snooze(&self) -> bool {
-        matches!(self, Self::Failed(reason, Some(_)) if reason == SNOOZED)
-    }
-
     /// Returns the reason that dead letters and failed jobs show.
     pub fn reason(&self) -> &str {
         match self {
@@ -129,6 +143,22 @@ mod tests {
         }
         assert_eq!(POLICY.decide(&Failure::Refused(String::new()), 1, 0.0), Retry::GiveUp);
         assert_eq!(POLICY.decide(&Failure::Unreadable, 12, 0.0), Retry::After(Duration::ZERO));
+    }
+
+    #[test]
+    fn a_backoff_that_begins_with_zero_grows() {
+        let backoff = ExponentialBackoff { first: Duration::ZERO, longest: 3 * SECOND };
+        assert_eq!([1, 2, 3, 4].map(|failures| backoff.after(failures).as_secs()), [0, 1, 2, 3]);
+        let none = ExponentialBackoff { longest: Duration::ZERO, ..backoff };
+        assert_eq!(none.after(9), Duration::ZERO);
+    }
+
+    #[test]
+    fn an_interruption_counts_only_for_the_last_attempt() {
+        let interrupted = Failure::Failed(INTERRUPTED.into(), Some(Duration::ZERO));
+        assert!(!POLICY.counts(&interrupted, 11));
+        assert_eq!(POLICY.decide(&interrupted, 11, 0.0), Retry::After(Duration::ZERO));
+        assert_eq!(POLICY.decide(&interrupted, 12, 0.0), Retry::GiveUp);
     }
 
     #[test]

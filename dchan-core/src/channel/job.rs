@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     Headers, Namespace, NodeId,
-    base::retry::SNOOZED,
+    base::retry::{INTERRUPTED, SNOOZED},
     inbox::{Arrived, Body, DecodeError, InboxJobId, JobBody},
     lane::{ErasedQueue, Meta},
     router::{LocalItem, Values},
@@ -174,6 +174,13 @@ impl<T: Send + 'static> Job<T> {
     #[doc(alias = "requeue")]
     pub fn hand_back(mut self) {
         self.nack(NackReason::Returned);
+    }
+
+    /// Requeues a job whose work was cut short for the sake of another job. That uses no attempt, but a last one fails,
+    /// as it may have had effects. For `dchan work`.
+    #[doc(hidden)]
+    pub fn interrupt(mut job: Self) {
+        job.nack(NackReason::Later(INTERRUPTED.into(), 0));
     }
 
     /// Waits until the job is cancelled, which only happens to jobs of replicated queues.

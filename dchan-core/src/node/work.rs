@@ -11,6 +11,7 @@ use std::{
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::{
     Inner, Node,
@@ -111,6 +112,11 @@ impl<T> OpenWorker<T> {
     /// the job. So no other attempt begins while it may still be working.
     #[doc(alias = "timeout")]
     pub fn within(self, limit: Duration) -> TimedWorker<T> {
+        if limit.is_zero() {
+            warn!(
+                "`within` is 0, so every handler that waits for anything fails: for no limit, leave it out"
+            );
+        }
         TimedWorker { open: self, limit }
     }
 }

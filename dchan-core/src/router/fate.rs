@@ -131,7 +131,7 @@ impl Circumstances<'_> {
         jitter: f64,
     ) -> Fate {
         let policy = self.policy(message.flags, &failure, was_at_worker);
-        if !failure.is_snooze() {
+        if policy.counts(&failure, u32::from(message.flags.attempts()) + 1) {
             message.flags = message.flags.after_attempt();
         }
         let attempts = message.flags.attempts().into();

@@ -194,6 +194,15 @@ impl<S: StateMachine> Term<S> {
         self.0.lack_of_room()
     }
 
+    /// Waits until this member is about to hand the leadership over, and then runs `prepare`. The term lasts until that
+    /// has returned, or for a few seconds.
+    pub async fn before_handover(&self, prepare: impl Future<Output = ()>) {
+        let mut notice = self.0.notice.subscribe();
+        if notice.wait_for(|is_given| *is_given).await.is_ok() {
+            prepare.await;
+        }
+    }
+
     /// Waits until the term has ended for this member, for whatever reason.
     pub async fn ended(&self) {
         self.0.ended.cancelled().await

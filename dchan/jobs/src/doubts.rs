@@ -1,8 +1,13 @@
-//! Finds the options of a push that are valid, but can hardly be meant. They get a warning.
+//! Finds the options that are valid, but can hardly be meant. They get a warning.
 
 use std::time::{Duration, SystemTime};
 
 use dchan_core::internal::environment;
+
+pub(crate) const REMEMBERS_RANDOM_ID: &str = "`remember` has no effect without `id`: it keeps the id taken, which is random, and no unique key";
+
+pub(crate) const KEEPS_NO_OUTCOMES: &str =
+    "`keep_outcomes` is 0, so `outcome` and `state` say `Unknown` for every job that is over";
 
 /// Returns the delay that a time of day stands for, by this node's clock.
 pub fn delay_until(time: SystemTime) -> Duration {

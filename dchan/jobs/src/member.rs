@@ -22,6 +22,8 @@ use crate::{
     wall_clock::WallClock,
 };
 
+/// How long a leader that shuts down waits for its last commits, before it looks for a successor.
+const PREPARE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a node that shuts down waits for its successor as the leader.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the request that has caused the birth of the group waits for its first leader.
@@ -87,10 +89,8 @@ impl Member {
     pub(crate) async fn step_down(self: Arc<Self>) {
         self.is_stopping.store(true, SeqCst);
         if let Some(leader) = self.leader() {
-            leader.stop_feeding();
-            // The next leader asks the workers for any outcomes that this does not commit.
-            let _is_late =
-                timeout(STEP_DOWN_TIMEOUT / 2, leader.answer(Request::Outcomes(Vec::new()))).await;
+            // A sole founder has no handover, and needs the same for its next start.
+            let _is_late = timeout(PREPARE_TIMEOUT, leader.prepare_handover()).await;
         }
         self.group.step_down(STEP_DOWN_TIMEOUT).await;
     }

@@ -8,6 +8,7 @@ use dchan_core::{Namespace, Node, internal::Erased};
 use crate::{
     OpenQueueError, ReplicatedQueue,
     client::ClientError,
+    doubts,
     entry::{Format, Settings},
     limits::{Limits, Rate},
     local::{LocalQueues, inherit_pause},
@@ -68,7 +69,9 @@ impl<T> OpenJobs<T> {
     /// A job that has used all its attempts stays in the queue as a [failed](crate::JobState::Failed) job.
     ///
     /// The last attempt of a job is committed before it begins. A queue with one attempt therefore never runs a job
-    /// twice, but hands out only one job for each commit.
+    /// twice, but hands out jobs only for the slots that were free before each commit.
+    ///
+    /// If you lower the number, the jobs that have had as many attempts fail when it is their turn.
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.opening.settings.attempts = Some(attempts);
         self
@@ -78,7 +81,7 @@ impl<T> OpenJobs<T> {
     ///
     /// A job waits for `first` after its first failure. The delay doubles after each further failure, up to `longest`,
     /// and up to 25% of jitter is added. A worker can choose the delay of a single retry with
-    /// [`Job::retry_in`](dchan_core::Job::retry_in).
+    /// [`Job::retry_in`](dchan_core::Job::retry_in). A `first` of zero is followed by 1 s.
     pub fn retry_after(mut self, delays: RangeInclusive<Duration>) -> Self {
         self.opening.settings.backoff = Some(delays.into_inner());
         self
@@ -159,6 +162,9 @@ impl Opening {
             let name = Namespace::new(&self.name)?;
             self.check().map_err(OpenQueueError::Limit)?;
             let client = self.replicated.client();
+            if self.settings.keep_outcomes == Some(Duration::ZERO) {
+                client.warn(&name, doubts::KEEPS_NO_OUTCOMES);
+            }
             inherit_pause(client, &*self.local, &name).await?;
             // What an older founder may refuse comes first, so that a refusal changes nothing.
             let opens_first = self.settings.format() > Format::One;

@@ -52,6 +52,11 @@ const MAX_SCHEDULED_LEN: usize = 32 << 10;
 /// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`].
 pub(crate) const MAX_ENDS: usize = 500;
 
+/// Explains [`Outcome::Full`] for a command that a cancelled job is in the way of. Clients recognise this text, and repeat
+/// the command for a while. Those up to release 0.5 fail with it.
+pub(crate) const STOPPING: &str =
+    "a cancelled job is in the way until its worker has stopped it: try again later";
+
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
     Batch(BatchId, Vec<Command>),
@@ -302,6 +307,13 @@ impl Request {
         match format_of(&commands) {
             Format::One => Self::Batch(id, commands),
             Format::Two => Self::Batch2(id, commands),
+        }
+    }
+
+    pub(crate) fn commands(&self) -> &[Command] {
+        match self {
+            Self::Batch(_, commands) | Self::Batch2(_, commands) => commands,
+            _ => &[],
         }
     }
 

@@ -6,10 +6,10 @@ use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::{DIR_NAME, StoppedCopy};
 
 use crate::{
-    content,
+    JobState, content,
     entry::JobNumber,
     exported::ExportedJob,
-    leader::describe,
+    leader::describe_for_export,
     state::{Job, Phase, State, group_time},
 };
 
@@ -67,7 +67,8 @@ impl StoppedQueues {
             .collect()
     }
 
-    /// Reads the jobs of a queue in push order. None of them is running, as only a leader knows that.
+    /// Reads the jobs of a queue in push order. None of them is running, as only a leader knows that. A last attempt that
+    /// a worker may have had is failed.
     pub fn jobs(
         &self,
         queue: &Namespace,
@@ -83,6 +84,7 @@ impl StoppedQueues {
         let of =
             |queue| Phase::ALL.into_iter().flat_map(move |phase| jobs.in_phase(queue, phase, 0));
         let mut numbers: Vec<_> = queue.into_iter().flat_map(of).collect();
+        numbers.retain(|number| !jobs.options(*number).is_cancelled);
         numbers.sort_unstable();
         numbers
     }
@@ -96,8 +98,11 @@ impl StoppedQueues {
         }
         let (headers, message) = content::decode(&whole.into())
             .ok_or_else(|| io::Error::other("its content is malformed"))?;
+        let state = self.0.state();
+        let is_last = job.phase == Phase::Lent && state.is_last_attempt(number, job);
+        let shown = if is_last { JobState::Running } else { job.phase.idle_state() };
         Ok(ExportedJob::new(
-            describe(self.0.state(), number, job, job.phase.idle_state(), group_time(self.0.now())),
+            describe_for_export(state, number, job, shown, group_time(self.0.now())),
             self.0.state().jobs().retries(number).clone(),
             headers,
             message,

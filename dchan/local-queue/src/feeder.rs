@@ -273,9 +273,10 @@ impl Home {
 
     /// Applies the retry policy to a failed attempt.
     fn retry_or_fail(&self, id: JobId, attempt: u32, failure: &Failure) {
-        let is_attempt = !failure.is_snooze();
+        let policy = self.settings().retry_policy();
+        let reason = failure.reason();
+        let is_attempt = policy.counts(failure, attempt);
         self.counters.lock().attempts_failed += u64::from(is_attempt);
-        let (policy, reason) = (self.settings().retry_policy(), failure.reason());
         let line = match (policy.decide(failure, attempt, fastrand::f64()), failure) {
             (Retry::After(delay), _) => {
                 return self.store.retry_after(id.0, delay, reason, is_attempt);

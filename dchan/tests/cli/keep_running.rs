@@ -157,6 +157,21 @@ fn a_command_that_ignores_a_cancellation_is_ended_and_its_other_jobs_lose_no_att
 }
 
 #[test]
+fn a_last_attempt_is_not_repeated_when_its_command_is_ended_for_another_job() {
+    let (cluster, _node) = one();
+    ok(&cluster, &format!("push q --replicated --id {ID}"), "a\n");
+    ok(&cluster, "push q --replicated", "b\n");
+    let script = "next; next; echo begun; sleep 600";
+    let _worker = worker(&cluster, &["--at-once", "2"], script);
+    until("it begins", || output(&cluster) == "begun\n");
+    // The worker has been told that this attempt is not the last.
+    ok(&cluster, "push q --replicated --attempts 1", "");
+    ok(&cluster, &format!("jobs q --cancel {ID}"), "");
+    let failed = || json(&cluster, "jobs q --state failed --json").to_string();
+    until("the other job has failed", || failed().contains("because of another job"));
+}
+
+#[test]
 fn a_slow_start_does_not_count_towards_the_time_limit() {
     let (cluster, _node) = one();
     ok(&cluster, "push q --replicated", "a\n");

@@ -132,6 +132,8 @@ pub(crate) struct Plan {
     pub(crate) faults: Vec<FaultKind>,
     /// The faults come one at a time, and each costs the replicated queues their leader.
     pub(crate) has_failovers: bool,
+    /// These changes of the leader are all planned: it shuts down in good time, or is removed from the founders.
+    pub(crate) are_failovers_planned: bool,
     /// The longest time between two faults, in milliseconds.
     pub(crate) fault_gap: u64,
     /// The longest one-way latency between two machines, in milliseconds.
@@ -265,6 +267,8 @@ pub(crate) struct ChannelPlan {
     pub(crate) pauses: Pauses,
     pub(crate) is_keyed: bool,
     pub(crate) attempts: Option<u8>,
+    /// The replicated queue has the default number of attempts at first, and gets `attempts` from this time on.
+    pub(crate) attempts_from: Option<Duration>,
     pub(crate) dead_letters: Option<&'static str>,
     /// Every process always has a consumer, and no consumer stalls. Any delay is then the library's.
     pub(crate) is_prompt: bool,
@@ -319,6 +323,7 @@ impl Plan {
             active: Duration::from_secs(fastrand::u64(6..=20)),
             faults,
             has_failovers: false,
+            are_failovers_planned: false,
             fault_gap: pick(&[1500, 4000, 12_000]),
             latency: pick(&[1, 5, 30]),
             max_message: MAX_MESSAGE_BYTES,
@@ -492,6 +497,22 @@ impl Plan {
         } else {
             chance(0.5).then(TaskPlan::draw)
         };
+        if self.has_failovers && chance(0.4) {
+            self.plan_failovers();
+        }
+        // A recovery could undo the setting.
+        if !self.faults.contains(&Disaster) && self.channels[0].has_replicated && chance(0.3) {
+            self.channels[0].attempts = pick(&[Some(1), Some(1), Some(2)]);
+            self.channels[0].attempts_from = Some(self.active.mul_f64(fastrand::f64() * 0.6));
+        }
+    }
+
+    /// Turns a series of failovers into one of handovers, which no job may fail of.
+    fn plan_failovers(&mut self) {
+        self.are_failovers_planned = true;
+        self.faults = vec![FaultKind::Shutdown, FaultKind::FounderChange];
+        self.features.insert(Feature::FailingJobs);
+        self.channels[0].attempts = pick(&[Some(1), Some(1), Some(2)]);
     }
 
     /// Lets the first channel begin with queues on the nodes' own disks and on keepers.
@@ -641,6 +662,7 @@ impl ChannelPlan {
             pauses,
             is_keyed: uses(Feature::Keys, 0.6),
             attempts: pick(&[None, Some(1), Some(2), Some(2), Some(4)]),
+            attempts_from: None,
             dead_letters: (has_workers && uses(Feature::DeadLetters, 0.8)).then_some(dead),
             is_prompt: chance(0.4),
         }

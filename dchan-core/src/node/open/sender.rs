@@ -4,6 +4,7 @@ use std::{fmt, future::IntoFuture, ops::RangeInclusive, sync::Arc, time::Duratio
 
 use serde::Serialize;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::{Opening, Typed};
 use crate::{
@@ -124,7 +125,7 @@ impl<T> OpenSender<T> {
     /// Sets the delay before a failed message is [retried](Self::attempts), as exponential backoff with jitter.
     ///
     /// With `first..=longest`, the delay is `first` after the first failure and doubles after each further failure, up
-    /// to `longest`. A random jitter of up to 25% is added. The default is 1 to 30 s, so 15 attempts take at least five
+    /// to `longest`; a `first` of zero is followed by 1 s. A random jitter of up to 25% is added. The default is 1 to 30 s, so 15 attempts take at least five
     /// minutes. A worker can override the delay with [`Job::retry_in`](crate::Job::retry_in). If the worker has stopped
     /// or was lost, the message is redelivered without delay.
     ///
@@ -135,8 +136,8 @@ impl<T> OpenSender<T> {
     /// All senders of a channel on one node must use the same value.
     pub fn retry_after(mut self, pauses: RangeInclusive<Duration>) -> Self {
         let (first, longest) = pauses.into_inner();
-        self.options.rules.backoff =
-            Some(ExponentialBackoff { first, longest: longest.max(first) });
+        let longest = clamp_setting("the end of retry_after", longest, first..=Duration::MAX);
+        self.options.rules.backoff = Some(ExponentialBackoff { first, longest });
         self
     }
 
@@ -229,6 +230,9 @@ impl SenderOptions {
             let mut sender = Sender::new(router.clone(), self.guard, self.at_least_once);
             if self.keeps_last {
                 sender.set_keep_last();
+            }
+            if !self.at_least_once && self.rules.attempts > Some(1) {
+                warn!(channel = %router.namespace, "`attempts` has no effect without `at_least_once`: each message has one attempt");
             }
             if self.rules != AttemptRules::default() || self.dead_letters.is_some() {
                 let dead_letters = self.dead_letters.transpose()?;

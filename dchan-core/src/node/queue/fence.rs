@@ -70,7 +70,7 @@ struct FencedJobsHere {
 type Found = BTreeMap<(JobId, u64), JobState>;
 
 impl FencedOutcome {
-    /// Returns how the attempt has ended: `Done`, `Failed` or `Refused`.
+    /// Returns how the attempt has ended: `Done`, `Failed`, `Refused` or `Returned`.
     pub fn outcome(&self) -> JobOutcome {
         self.nack.clone().map_or(JobOutcome::Done, JobOutcome::from)
     }
@@ -85,9 +85,9 @@ impl QueueHost<'_> {
     /// their ids and [stamps](super::Loan::stamp). Returns at most one state for each.
     ///
     /// A job with a lower fence that is missing from the result will never begin in that process, not even at a worker
-    /// that it opens later. That also holds for a job that was `InHand` in an earlier result: it was returned.
+    /// that it opens later. One that was handed back, or that waits there behind the fence, is `Returned`.
     ///
-    /// A node of release 0.3 has no fence, and compares only the ids.
+    /// Nodes up to release 0.5 leave returned jobs out. A node of release 0.3 has no fence, and compares only the ids.
     ///
     /// # Errors
     ///
@@ -210,22 +210,30 @@ impl RaiseFence {
         let asked = BTreeSet::from_iter(self.jobs);
         // Check the inboxes before the outcomes, so that a job that ends in between is found twice rather than missed.
         let inboxes: Vec<_> = shared.inboxes.lock().values().cloned().collect();
-        let held = || {
+        let here = || {
             let all = inboxes.iter().flat_map(|inbox| inbox.read(|core| core.fenced_jobs(fence)));
-            all.map(|job| (job.id, job.stamp))
+            all.map(|(job, is_fenced_off)| ((job.id, job.stamp), is_fenced_off))
         };
         let mut in_hand = Vec::new();
+        let mut over = Vec::new();
         if self.cancels {
             shared.fence.cancelled.send_modify(|cancelled| {
                 // The marks of jobs that are over are dropped here, which bounds their number.
+                let held = here().filter(|(_, is_fenced_off)| !is_fenced_off).map(|(job, _)| job);
                 *cancelled =
-                    held().filter(|job| asked.contains(job) || cancelled.contains(job)).collect();
+                    held.filter(|job| asked.contains(job) || cancelled.contains(job)).collect();
                 in_hand.extend(cancelled.intersection(&asked));
             });
         } else {
-            in_hand.extend(held().filter(|job| asked.contains(job)));
+            for ((id, stamp), is_fenced_off) in here().filter(|(job, _)| asked.contains(job)) {
+                if is_fenced_off {
+                    over.push(FencedOutcome { id, stamp, nack: Some(NackReason::Returned) });
+                } else {
+                    in_hand.push((id, stamp));
+                }
+            }
         }
-        let over = shared.fence.find(&asked).into_iter().map(FencedOutcome::new).collect();
+        over.extend(shared.fence.find(&asked).into_iter().map(FencedOutcome::new));
         FencedJobsHere { in_hand, over }
     }
 }

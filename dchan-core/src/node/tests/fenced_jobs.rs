@@ -20,6 +20,7 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 const DONE: JobState = JobState::Over(JobOutcome::Done);
+const RETURNED: JobState = JobState::Over(JobOutcome::Returned);
 
 fn job(id: u128, message: StoredMessage) -> QueuedJob {
     QueuedJob { id: JobId(id), attempts: 0, headers: Headers::default(), message }
@@ -71,7 +72,7 @@ async fn a_job_of_an_earlier_leader_is_reported_or_never_begins() {
         assert!(next(&mut worker).await.done().await);
         assert_eq!(outcomes(&queue).await, [(1, JobOutcome::Done)]);
         let _begun = next(&mut worker).await;
-        assert_eq!(ask(new, at, 2).await, [(1, DONE), (2, JobState::InHand)]);
+        assert_eq!(ask(new, at, 2).await, [(1, DONE), (2, JobState::InHand), (3, RETURNED)]);
         lend(&queue, number(4), 1).await;
         gets_nothing(&mut worker).await;
         assert_eq!(outcomes(&queue).await, [3, 4].map(|id| (id, JobOutcome::Returned)));
@@ -115,7 +116,7 @@ async fn large_jobs_are_found_and_fenced() {
         lend(&queue, large(2), 1).await;
         let begun = soon("a job", worker.recv()).await.unwrap().unwrap();
         assert_eq!(ask(&new, at, 1).await, [1, 2].map(|id| (id, JobState::InHand)));
-        assert_eq!(ask(&new, at, 2).await, [(1, JobState::InHand)]);
+        assert_eq!(ask(&new, at, 2).await, [(1, JobState::InHand), (2, RETURNED)]);
         gets_nothing(&mut worker).await;
         assert_eq!(outcomes(&queue).await, [(2, JobOutcome::Returned)]);
         begun.done();
@@ -143,10 +144,13 @@ async fn a_dropped_sender_leaves_workers_only_the_jobs_that_they_have_begun() {
         sleep(SECOND).await;
         first.done();
         gets_nothing(&mut worker).await;
-        assert_eq!(ask(&new, at, 2).await, [(1, DONE), (2, JobState::InHand)]);
+        assert_eq!(ask(&new, at, 2).await, [(1, DONE), (2, JobState::InHand), (3, RETURNED)]);
         second.fail("no paper");
         let failed = JobOutcome::Failed { reason: "no paper".into(), retry_in: None };
-        assert_eq!(ask(&new, at, 2).await, [(1, DONE), (2, JobState::Over(failed.clone()))]);
+        assert_eq!(
+            ask(&new, at, 2).await,
+            [(1, DONE), (2, JobState::Over(failed.clone())), (3, RETURNED)]
+        );
         let newest = QueueHost(at).fenced_outcomes(1);
         let read = |it: &FencedOutcome| (it.id, it.stamp, it.outcome());
         assert_eq!(newest.iter().map(read).collect::<Vec<_>>(), [(JobId(2), 1, failed)]);

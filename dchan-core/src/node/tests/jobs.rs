@@ -78,6 +78,20 @@ async fn a_job_that_is_handed_back_was_no_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_interrupted_job_is_repeated_unless_that_was_its_last_attempt() {
+    let (_network, a, b) = two().await;
+    let mut worker = b.worker::<u64>("jobs").await.unwrap();
+    let sender = a.sender::<u64>("jobs").at_least_once().attempts(2).await.unwrap();
+    let mut receipt = soon("a worker", sender.send_tracked(7)).await.unwrap();
+    Job::interrupt(next(&mut worker).await);
+    let job = next(&mut worker).await;
+    assert_eq!(job.attempt(), 1);
+    job.retry();
+    Job::interrupt(next(&mut worker).await);
+    assert_eq!(soon("the receipt", receipt.taken()).await, Err(ReceiptError::Failed));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_job_that_is_given_up_is_a_dead_letter() {
     let (_network, a, b) = two().await;
     for at in [&b, &a] {

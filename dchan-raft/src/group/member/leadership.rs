@@ -18,7 +18,7 @@ use openraft::{
     LogIdOptionExt, RaftMetrics, ReadPolicy, ServerState, async_runtime::watch::WatchReceiver,
     errors::ClientWriteError, impls::ProgressResponder,
 };
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -39,6 +39,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The number of committed entries that a successor may lack. It gets them before it stands for election.
 const MAX_LAG_OF_SUCCESSOR: u64 = 16;
 
+/// How long a handover waits for the user of the term. It covers two commits on a disk that takes seconds for each.
+const MAX_NOTICE: Duration = Duration::from_secs(6);
+
 pub(crate) struct Leadership {
     pub(super) raft: Raft,
     pub(super) vote: Vote,
@@ -50,6 +53,8 @@ pub(crate) struct Leadership {
     pub(super) followers: Arc<Followers>,
     /// Held while an entry is on its way.
     pub(super) turn: tokio::sync::Mutex<()>,
+    /// Set when a handover begins, which then waits until its receivers are dropped.
+    pub(crate) notice: watch::Sender<bool>,
     /// The member that is to lead next. It is set before the term ends.
     pub(super) successor: OnceLock<MemberId>,
     pub(crate) ended: CancellationToken,
@@ -154,8 +159,12 @@ impl Leadership {
         suited.max().map(|(.., voter)| voter)
     }
 
-    /// Ends the term in favour of another voter. The entry that is on its way gets a moment to be committed.
+    /// Ends the term in favour of another voter. Its user gets notice first, and then the entry that is on its way gets a
+    /// moment to be committed.
     pub(super) async fn hand_over(&self, to: MemberId) {
+        self.notice.send_replace(true);
+        let _is_late = timeout(MAX_NOTICE, self.notice.closed()).await;
+
         let _turn = timeout(self.timing.heartbeat, self.turn.lock()).await;
         self.successor.get_or_init(|| to);
         self.ended.cancel();

@@ -133,6 +133,7 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
         clock: engine.clock.clone(),
         followers: running.followers.clone(),
         turn: tokio::sync::Mutex::new(()),
+        notice: watch::Sender::new(false),
         successor: OnceLock::new(),
         ended: running.store.disk.stopped.child_token(),
     });

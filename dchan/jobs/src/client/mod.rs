@@ -204,7 +204,7 @@ impl Client {
         }
     }
 
-    /// Logs a warning about a push, unless there have been many like it.
+    /// Logs a warning about a doubtful use of a queue, unless there have been many like it.
     pub fn warn(&self, queue: &Namespace, doubt: &'static str) {
         if let Some(held) = self.log.pass(doubt) {
             warn!(target: targets::REPLICATED, %queue, suppressed = held.lines(), "{doubt}");

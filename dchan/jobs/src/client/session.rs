@@ -1,10 +1,15 @@
 //! Sends the commands of a node in batches, one at a time, so that they take effect once and in order.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use dchan_core::internal::environment;
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, sync::oneshot, task::yield_now, time::Instant};
+use tokio::{
+    runtime::Handle,
+    sync::oneshot,
+    task::yield_now,
+    time::{Instant, sleep},
+};
 
 use super::{
     ClientError,
@@ -12,13 +17,22 @@ use super::{
 };
 use crate::{
     entry::{BatchId, Format, Outcome},
-    protocol::{Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Request},
+    protocol::{Action, Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Request, STOPPING},
 };
 
 /// How often the task yields without getting a command, before it gives up on the callers of its last batch.
 const MAX_IDLE_YIELDS: usize = 4;
 
-type Reply = oneshot::Sender<Result<Outcome, ClientError>>;
+/// How long a command waits for a cancelled job that is in its way.
+const STOPPING_TIMEOUT: Duration = Duration::from_secs(10);
+/// The shortest and the longest pause before it is repeated. Each repeat costs a commit.
+const STOPPING_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// Who waits for the outcome of a command.
+struct Caller {
+    reply: oneshot::Sender<Result<Outcome, ClientError>>,
+    since: Instant,
+}
 
 pub(super) struct Session {
     search: Arc<LeaderSearch>,
@@ -27,8 +41,7 @@ pub(super) struct Session {
 }
 
 struct Waiting {
-    /// Each command with the time of its submission.
-    commands: VecDeque<(Command, Reply, Instant)>,
+    commands: VecDeque<(Command, Caller)>,
     /// The id of the last batch. The task that sends batches takes it for as long as it runs.
     last: Option<BatchId>,
     /// The format that the queues are known to have. Commands that need a later one get batches of their own, because a
@@ -50,41 +63,73 @@ impl Session {
         command: Command,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
         let (reply, replied) = oneshot::channel();
-        let mut waiting = self.waiting.lock();
-        waiting.commands.push_back((command, reply, Instant::now()));
-        if let Some(last) = waiting.last.take() {
-            self.runtime.spawn(environment::task(self.clone().send_all(last)));
-        }
+        self.enqueue(command, Caller { reply, since: Instant::now() });
         let stopped =
             || Err(ClientError::Unconfirmed("the runtime of this node has stopped".into()));
         async move { replied.await.unwrap_or_else(|_| stopped()) }
+    }
+
+    fn enqueue(self: &Arc<Self>, command: Command, caller: Caller) {
+        let mut waiting = self.waiting.lock();
+        waiting.commands.push_back((command, caller));
+        if let Some(last) = waiting.last.take() {
+            self.runtime.spawn(environment::task(self.clone().send_all(last)));
+        }
     }
 
     /// Sends batches until no command waits.
     async fn send_all(self: Arc<Self>, mut id: BatchId) {
         // Waiting behind batches that succeed does not count towards the timeout.
         let mut answered = None;
-        while let Some((commands, replies, newest)) = self.next_batch(id) {
+        while let Some((commands, callers, newest)) = self.next_batch(id) {
             let mut attempts =
                 Attempts::since(answered.map_or(newest, |answered| newest.max(answered)));
-            let sent = self.send(&mut id, commands, &mut attempts).await;
-            let expected = self.count() + replies.len();
+            id.sequence += 1;
+            let mut request = Request::batch(id, commands);
+            let sent = self.send(&mut id, &mut request, &mut attempts).await;
+            let expected = self.count() + callers.len();
             match sent {
                 Ok(results) => {
                     answered = Some(Instant::now());
-                    // An error means that the caller has stopped waiting.
-                    replies
-                        .into_iter()
-                        .zip(results)
-                        .for_each(|(reply, result)| _ = reply.send(result));
+                    let commands = request.commands().iter();
+                    for ((command, caller), result) in commands.zip(callers).zip(results) {
+                        self.conclude(command, caller, result);
+                    }
                 }
                 Err(error) => {
                     let error = attempts.end(error);
-                    replies.into_iter().for_each(|reply| _ = reply.send(Err(error.clone())));
+                    for caller in callers {
+                        let _has_stopped_waiting = caller.reply.send(Err(error.clone()));
+                    }
                 }
             }
             self.gather(expected.min(MAX_BATCH_COMMANDS)).await;
         }
+    }
+
+    /// Answers a caller, or repeats its command later if a cancelled job is in its way. Other commands go on meanwhile.
+    fn conclude(
+        self: &Arc<Self>,
+        command: &Command,
+        caller: Caller,
+        result: Result<Outcome, ClientError>,
+    ) {
+        // The founders have dropped the parts of a large job.
+        let has_parts = matches!(&command.action, Action::Push { job, .. } if job.upload.is_some());
+        let is_held_up = matches!(&result, Err(ClientError::Full(reason)) if reason == STOPPING);
+        if !is_held_up || has_parts || caller.since.elapsed() >= STOPPING_TIMEOUT {
+            let _has_stopped_waiting = caller.reply.send(result);
+            return;
+        }
+
+        let (shortest, longest) = STOPPING_PAUSES;
+        let pause = (caller.since.elapsed() / 2).clamp(shortest, longest);
+        let session = self.clone();
+        let command = command.clone();
+        self.runtime.spawn(environment::task(async move {
+            sleep(pause).await;
+            session.enqueue(command, caller);
+        }));
     }
 
     /// Lets the callers that were just woken join the next batch, while they keep coming and fewer than `expected`
@@ -103,13 +148,13 @@ impl Session {
     }
 
     /// Returns the oldest commands, their callers and the time of the newest one. If there are none, the task must end.
-    fn next_batch(&self, last: BatchId) -> Option<(Vec<Command>, Vec<Reply>, Instant)> {
+    fn next_batch(&self, last: BatchId) -> Option<(Vec<Command>, Vec<Caller>, Instant)> {
         let mut waiting = self.waiting.lock();
-        let (mut commands, mut replies, mut newest, mut weight) = (Vec::new(), Vec::new(), None, 0);
+        let (mut commands, mut callers, mut newest, mut weight) = (Vec::new(), Vec::new(), None, 0);
         while commands.len() < MAX_BATCH_COMMANDS
-            && let Some((command, reply, since)) = waiting.commands.pop_front()
+            && let Some((command, caller)) = waiting.commands.pop_front()
         {
-            if reply.is_closed() {
+            if caller.reply.is_closed() {
                 continue;
             }
             weight += command.weight();
@@ -117,28 +162,26 @@ impl Session {
             if commands.first().is_some_and(|first| {
                 weight > MAX_BATCH_WEIGHT || is_known(first) != is_known(&command)
             }) {
-                waiting.commands.push_front((command, reply, since));
+                waiting.commands.push_front((command, caller));
                 break;
             }
             commands.push(command);
-            replies.push(reply);
-            newest = Some(since);
+            newest = newest.max(Some(caller.since));
+            callers.push(caller);
         }
         waiting.last = newest.is_none().then_some(last);
-        Some((commands, replies, newest?))
+        Some((commands, callers, newest?))
     }
 
     async fn send(
         &self,
         id: &mut BatchId,
-        commands: Vec<Command>,
+        request: &mut Request,
         attempts: &mut Attempts,
     ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
-        id.sequence += 1;
-        let count = commands.len();
-        let mut request = Request::batch(*id, commands);
+        let count = request.commands().len();
         loop {
-            match self.search.ask(&request, attempts).await? {
+            match self.search.ask(request, attempts).await? {
                 Answer::Applied { outcomes, seen, full } if outcomes.len() == count => {
                     id.seen = seen;
                     if let Request::Batch2(..) = request {
@@ -155,7 +198,7 @@ impl Session {
                 Answer::Full(reason) => return Err(ClientError::Full(reason)),
                 Answer::Forgotten { seen } => {
                     let is_news = std::mem::replace(&mut id.seen, seen) != seen;
-                    match &mut request {
+                    match request {
                         Request::Batch(batch, _) | Request::Batch2(batch, _)
                             if is_news && !attempts.may_have_run =>
                         {

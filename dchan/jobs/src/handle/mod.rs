@@ -183,8 +183,9 @@ impl<T> ReplicatedQueue<T> {
     ///
     /// A job that is not running is removed at once, and is [`Cancelled`](JobStatus::Cancelled). For one that is
     /// [`Running`](JobStatus::Running), the worker is [told](dchan_core::Job::cancelled), and there is no further
-    /// attempt. If that attempt succeeds all the same, the job is done: [`outcome`](Self::outcome) says which. Any other
-    /// state means that the job was over already.
+    /// attempt. If that attempt succeeds all the same, the job is done: [`outcome`](Self::outcome) says which. Lists,
+    /// counts and exports leave it out meanwhile, and its unique key is free. Any other state means that the job was over
+    /// already.
     pub async fn cancel(&self, job: JobId) -> Result<JobStatus, QueueError> {
         Ok(self.client().cancel(&self.name, job).await?)
     }

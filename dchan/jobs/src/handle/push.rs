@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::{
     Priority, PushError, PushOutcome, ReplicatedQueue,
     client::ClientError,
+    doubts,
     entry::{NewJob, Outcome, PushOptions, millis},
     protocol::PushExtras,
 };
@@ -25,6 +26,7 @@ pub struct ReplicatedPush<T> {
     options: PushOptions,
     extras: Option<Box<PushExtras>>,
     headers: Headers,
+    has_own_id: bool,
 }
 
 impl<T> ReplicatedPush<T> {
@@ -36,6 +38,7 @@ impl<T> ReplicatedPush<T> {
             options: PushOptions::default(),
             extras: None,
             headers: Headers::default(),
+            has_own_id: false,
         }
     }
 
@@ -58,7 +61,7 @@ impl<T> ReplicatedPush<T> {
     #[doc(alias = "scheduled_at")]
     pub fn at(mut self, time: SystemTime) -> Self {
         // Only warnings depend on this estimate.
-        self.new.delay = millis(crate::doubts::delay_until(time));
+        self.new.delay = millis(doubts::delay_until(time));
         self.extras.get_or_insert_default().set_at(time);
         self
     }
@@ -77,7 +80,8 @@ impl<T> ReplicatedPush<T> {
 
     /// Deduplicates the job: it is only added if no other job in the queue has this key, which may have up to 4 KiB.
     ///
-    /// A key is free again once its job is done or [discarded](ReplicatedQueue::discard). A failed job keeps its key.
+    /// A key is free again once its job is done, cancelled or [discarded](ReplicatedQueue::discard). A failed job keeps
+    /// its key.
     #[doc(alias = "deduplicate")]
     pub fn unique(mut self, key: impl Into<String>) -> Self {
         self.new.unique = Some(key.into().into());
@@ -122,9 +126,12 @@ impl<T> ReplicatedPush<T> {
     /// Sets the id of the job. The default is a random id.
     ///
     /// The push adds nothing while the queue has a job with this id. The id is free again once that job is done or
-    /// discarded, unless its push has asked to [`remember`](Self::remember) it.
+    /// discarded, unless its push has asked to [`remember`](Self::remember) it. If that job is
+    /// [cancelled](ReplicatedQueue::cancel) and its worker is still stopping it, the push waits for up to 10 s, and then
+    /// fails with [`PushError::Disk`]. A job above 256 KiB fails at once.
     pub fn id(mut self, id: JobId) -> Self {
         self.new.id = id;
+        self.has_own_id = true;
         self
     }
 
@@ -183,8 +190,11 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { queue, job, new, options, extras, headers } = self;
+        let Self { queue, job, new, options, extras, headers, has_own_id } = self;
         Box::pin(async move {
+            if new.remember > 0 && !has_own_id {
+                queue.client().warn(queue.name(), doubts::REMEMBERS_RANDOM_ID);
+            }
             headers.check().map_err(PushError::Headers)?;
             begin(&queue, job, new, options, extras, headers).await
         })

@@ -41,8 +41,11 @@ pub(super) struct Agenda {
     pub(super) watches: Watches,
     /// When the entry was proposed that is not committed yet.
     pub(super) proposed_at: Option<Instant>,
+    /// That entry has loans that count as attempts.
+    pub(super) proposes_counted_loans: bool,
     /// A test has moved the clock of the group. Only an entry makes that survive a restart.
     pub(super) has_skipped: bool,
+    /// No more jobs are lent or handed out in this term.
     pub(super) is_stopping: bool,
     is_closed: bool,
 }
@@ -112,6 +115,12 @@ impl Agenda {
         self.queues.get(&job.queue)?.loans.is_sought(number).then_some(job)
     }
 
+    /// Returns whether this leader has handed out a job, and has no outcome for it.
+    pub(super) fn is_sent(&self, state: &State, number: JobNumber) -> bool {
+        let lending = state.jobs().get(number).and_then(|job| self.queues.get(&job.queue));
+        lending.is_some_and(|lending| lending.loans.running_since(number).is_some())
+    }
+
     /// Notes that a job is done, or with `back`, why it is not. No worker gets it until that is committed.
     pub(super) fn settle(&mut self, queue: QueueNumber, job: JobNumber, back: Option<Return>) {
         let Some(lending) = self.queues.get_mut(&queue) else { return };
@@ -150,8 +159,11 @@ impl Agenda {
         let Some(queue) = state.queue(job.queue) else { return };
         let attempt = state.jobs().attempts(number, job) + 1;
         let reason = truncated(failure.reason(), MAX_TEXT_LEN);
-        let back = match state.retry_policy(number, job).decide(failure, attempt, fastrand::f64()) {
-            Retry::After(delay) if failure.is_snooze() => Return::Snoozed { delay: millis(delay) },
+        let policy = state.retry_policy(number, job);
+        let back = match policy.decide(failure, attempt, fastrand::f64()) {
+            Retry::After(delay) if !policy.counts(failure, attempt) => {
+                Return::Snoozed { delay: millis(delay) }
+            }
             Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,
             Retry::After(delay) => Return::Retry { delay: millis(delay), reason: reason.into() },
             Retry::GiveUp => {
@@ -168,9 +180,18 @@ impl Agenda {
         self.settle(job.queue, number, Some(back));
     }
 
-    pub(super) fn stop_feeding(&mut self) {
+    pub(super) fn stop_feeding(&mut self, state: &State) {
         self.is_stopping = true;
-        self.queues.values().for_each(Lending::wake_feeder);
+        for queue in Vec::from_iter(self.queues.keys().copied()) {
+            self.give_back(state, queue, |_| true);
+        }
+        self.wake_feeders();
+    }
+
+    pub(super) fn wake_feeders(&self) {
+        for lending in self.queues.values() {
+            lending.wake_feeder();
+        }
     }
 
     /// Ends the term. The requests that wait have changed nothing, and their clients are told so.

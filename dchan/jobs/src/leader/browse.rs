@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use dchan_core::{JobId, Namespace, internal::environment};
 use tokio::time::Instant;
 
-use super::{Leader, agenda::Agenda, describe, lending::Lending};
+use super::{Leader, agenda::Agenda, lending::Lending, queries::describe};
 use crate::{
     entry::{JobNumber, Millis},
     listed::{FoundJob, JobList, JobView, MAX_COUNTED, Selection},
@@ -67,8 +67,8 @@ fn select(
     if let Some(group) = &selection.group {
         let of = |phase, first| state.jobs().of_group(queue, group, phase, first);
         let counted = |phase| of(phase, 0).take(MAX_COUNTED);
-        numbers = lending.list_among(|phase| of(phase, first), &shown, PAGE_LEN + 1);
-        counts = lending.count_among(counted(Phase::Lent), |phase| counted(phase).count());
+        numbers = lending.list_among(state, |phase| of(phase, first), &shown, PAGE_LEN + 1);
+        counts = lending.count_among(state, counted(Phase::Lent), |phase| counted(phase).count());
     } else {
         numbers = lending.list(state, queue, &shown, first, PAGE_LEN + 1);
         counts = lending.counts(state, queue);

@@ -34,7 +34,9 @@ impl Leader {
             let mut is_endless = false;
             for (&number, lending) in &agenda.queues {
                 let Some(queue) = state.queue(number) else { continue };
-                let counts = lending.counts(state, number);
+                let mut counts = lending.counts(state, number);
+                // This includes the cancelled jobs, whose handlers a test must be able to wait for.
+                counts.running = lending.loans.running_count();
                 let delayed =
                     jobs.in_phase(number, Phase::Delayed, 0).filter_map(|job| jobs.get(job));
                 let retried: Vec<_> = delayed.filter(|job| job.was_lent()).collect();

@@ -26,11 +26,12 @@ use super::{
     agenda::Agenda,
     lending::is_outranked,
     read_ahead::{Content, ReadAhead},
+    search::missing,
 };
 use crate::{
     content,
     entry::{JobNumber, Return, millis},
-    state::{Options, QueueNumber, State, group_time},
+    state::{Job, Options, QueueNumber, State, group_time},
     targets,
 };
 
@@ -71,6 +72,8 @@ struct Delivery {
     /// The handle from an earlier attempt whose worker was lost.
     lost: Option<LentJob>,
     content: Content,
+    /// Why the job must not begin.
+    exhausted: Option<Failure>,
 }
 
 /// What the feeder has decided under the locks.
@@ -158,6 +161,17 @@ async fn meet_workers(sender: &QueueSender) {
     let _some_are_silent = timeout(ANSWER_TIMEOUT, sender.wait_for_workers()).await;
     let round_trip = began.elapsed();
     let _some_are_busy = timeout(MIN_SLOT_TIMEOUT + round_trip, sender.wait_for_places()).await;
+}
+
+/// Returns the failure of a job that has had its last attempt, or may have had it, because its queue has got fewer attempts
+/// since.
+fn why_exhausted(state: &State, number: JobNumber, job: &Job) -> Option<Failure> {
+    if state.jobs().attempts(number, job) >= state.retry_policy(number, job).attempts {
+        let last = job.reason().unwrap_or("unknown");
+        let reason = format!("the queue allows no further attempt; the last error was: {last}");
+        return Some(Failure::Failed(reason, None));
+    }
+    (job.misses > 0 && state.is_last_attempt(number, job)).then(missing)
 }
 
 impl Feeder {
@@ -308,11 +322,15 @@ impl Feeder {
             loan: Loan { fence, stamp: job.stamp(number), may_have_run: job.misses > 0, attempt },
             lost: lending.setbacks.take_lost(job.id(), Some(number)),
             content,
+            exhausted: why_exhausted(state, number, job),
         })
     }
 
     fn deliver(&mut self, delivery: Delivery) {
-        let Delivery { number, id, attempts, loan, lost, content } = delivery;
+        let Delivery { number, id, attempts, loan, lost, content, exhausted } = delivery;
+        if let Some(failure) = exhausted {
+            return self.fail_unsent(number, &failure);
+        }
         // A job without content is usually over, because a worker that was considered lost has completed it. It then
         // cannot fail.
         let Some((headers, message)) = content.as_ref().and_then(content::decode) else {
@@ -322,16 +340,18 @@ impl Feeder {
                 }
                 _ => content::LOST.into(),
             });
-            self.leader.with(|agenda, state| {
-                agenda.fail_attempt(state, number, &failure, &self.leader.log)
-            });
-            self.leader.has_news.notify_one();
-            return;
+            return self.fail_unsent(number, &failure);
         };
         observe(|| Step::HandedOut { fence: loan.fence });
         let lent =
             self.sender.lend_fenced(QueuedJob { id, attempts, headers, message }, loan, lost);
         self.sent.insert(id, Sent { number, lent, began: Instant::now() });
+    }
+
+    fn fail_unsent(&self, number: JobNumber, failure: &Failure) {
+        self.leader
+            .with(|agenda, state| agenda.fail_attempt(state, number, failure, &self.leader.log));
+        self.leader.has_news.notify_one();
     }
 
     fn settle(&mut self, outcomes: &mut Vec<(JobId, JobOutcome)>) {

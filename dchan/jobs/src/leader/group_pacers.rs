@@ -93,8 +93,9 @@ impl GroupPacers {
             self.pacers.retain(|_, _| rate.is_some());
             groups.extend(self.pacers.keys());
         }
-        let Some(rate) = rate else { return has_new_rate };
+        // The times of early jobs outlast the rate, and one that stayed in the past would keep the feeder from sleeping.
         loans.wake_early(state.jobs(), now);
+        let Some(rate) = rate else { return has_new_rate };
         while self.first_due().is_some_and(|due| due <= now) {
             groups.extend(self.timers.pop_first().map(|(_, group)| group));
         }
@@ -117,5 +118,28 @@ impl GroupPacers {
             self.pacers.remove(&group);
         }
         lend_at > now
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Options;
+
+    #[test]
+    fn no_time_stays_due_after_the_rate_is_cleared() {
+        let second = Duration::from_secs(1);
+        let mut state = State::default();
+        let mut loans = Loans::default();
+        loans.hold(7, &Options::default());
+        loans.set_early(7, &Options::default(), second);
+        loans.give_back(state.jobs(), None, |_| true);
+
+        let mut pacers =
+            GroupPacers { rate: Some(Rate { jobs: 1, per: second }), ..GroupPacers::default() };
+        for now in [Duration::ZERO, second] {
+            pacers.update(&mut state, 0, &mut loans, now);
+        }
+        assert_eq!(loans.first_early().or(pacers.first_due()), None);
     }
 }

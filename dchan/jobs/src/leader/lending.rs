@@ -326,12 +326,13 @@ impl Lending {
         first: JobNumber,
         most: usize,
     ) -> Vec<JobNumber> {
-        self.list_among(|phase| state.jobs().in_phase(queue, phase, first), shown, most)
+        self.list_among(state, |phase| state.jobs().in_phase(queue, phase, first), shown, most)
     }
 
     /// Like [`list`](Self::list), among the jobs that `of` returns for each phase.
     pub(super) fn list_among<I: Iterator<Item = JobNumber>>(
         &self,
+        state: &State,
         of: impl Fn(Phase) -> I,
         shown: &[JobState],
         most: usize,
@@ -339,7 +340,8 @@ impl Lending {
         let mut all = Vec::new();
         for shown in shown {
             let lent = |is_running| {
-                of(Phase::Lent).filter(move |job| self.loans.is_running(*job) == is_running)
+                uncancelled(state, of(Phase::Lent))
+                    .filter(move |job| self.loans.is_running(*job) == is_running)
             };
             match shown {
                 JobState::Waiting => {
@@ -357,22 +359,39 @@ impl Lending {
 
     pub(super) fn counts(&self, state: &State, queue: QueueNumber) -> JobCounts {
         let jobs = state.jobs();
-        self.count_among(jobs.in_phase(queue, Phase::Lent, 0), |phase| jobs.count(queue, phase))
+        self.count_among(state, jobs.in_phase(queue, Phase::Lent, 0), |phase| {
+            jobs.count(queue, phase)
+        })
     }
 
     /// Counts some jobs by their states. `count` returns their number in a phase.
     pub(super) fn count_among(
         &self,
+        state: &State,
         lent: impl Iterator<Item = JobNumber>,
         count: impl Fn(Phase) -> usize,
     ) -> JobCounts {
         let mut counts = JobCounts::default();
-        counts.running = lent.filter(|job| self.loans.is_running(*job)).count();
-        counts.waiting = count(Phase::Waiting) + count(Phase::Lent) - counts.running;
+        counts.waiting = count(Phase::Waiting);
+        for job in uncancelled(state, lent) {
+            if self.loans.is_running(job) {
+                counts.running += 1;
+            } else {
+                counts.waiting += 1;
+            }
+        }
         counts.delayed = count(Phase::Delayed);
         counts.failed = count(Phase::Failed);
         counts
     }
+}
+
+/// Leaves out the lent jobs that are cancelled. They are gone for users, and stay only until their workers have stopped them.
+fn uncancelled(
+    state: &State,
+    lent: impl Iterator<Item = JobNumber>,
+) -> impl Iterator<Item = JobNumber> {
+    lent.filter(|job| !state.jobs().cancelled().contains(job))
 }
 
 /// Returns whether a held job would take up the room of a waiting job with a higher priority, in a group with this limit.

@@ -3,7 +3,8 @@
 //! Clients' requests and workers' outcomes gather in the [`Agenda`]. The [`proposer`] turns all of them into one entry
 //! at a time, and lends the next jobs in the same entry. A [`feeder`] for each queue hands lent jobs to workers.
 //! Meanwhile, the [`search`] looks for the jobs that earlier leaders have lent, and the [`canceller`] for those that must
-//! stop. The [`timetable`] adds the ticks of schedules to the entries, by the time that [`clocks`] finds.
+//! stop. The [`timetable`] adds the ticks of schedules to the entries, by the time that [`clocks`] finds. A term that
+//! ends as planned ends with a [`handover`].
 //!
 //! The state of each lent job is in [`loans`]. The tasks wake each other as follows.
 //!
@@ -27,6 +28,7 @@ mod feeder;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod group_pacers;
+mod handover;
 mod held;
 mod leases;
 mod lending;
@@ -50,7 +52,7 @@ use dchan_core::{LogLimit, Node, internal::queue::FencedOutcome};
 use dchan_raft::internal::{Group, Term, VersionError};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Notify, OnceCell, oneshot},
     task::JoinSet,
     time::{Instant, sleep},
 };
@@ -63,7 +65,7 @@ use crate::{
     wall_clock::WallClock,
 };
 
-pub(crate) use self::queries::describe;
+pub(crate) use self::queries::describe_for_export;
 
 /// How often a leader that waits looks at its lease.
 const LEASE_CHECK_PERIOD: Duration = Duration::from_millis(100);
@@ -85,6 +87,8 @@ pub struct Leader {
     has_news: Notify,
     has_schedules: Notify,
     has_cancellations: Notify,
+    /// Set once the [`handover`] is prepared.
+    prepared: OnceCell<()>,
     wall_clock: WallClock,
     log: LogLimit,
 }
@@ -107,6 +111,7 @@ impl Leader {
             has_news: Notify::new(),
             has_schedules: Notify::new(),
             has_cancellations: Notify::new(),
+            prepared: OnceCell::new(),
             wall_clock,
             log: LogLimit::default(),
         })
@@ -119,10 +124,15 @@ impl Leader {
             search::run(self).await;
             std::future::pending().await
         };
+        let handing_over = async {
+            self.term.before_handover(self.prepare_handover()).await;
+            std::future::pending().await
+        };
         tokio::select! {
             biased;
             () = self.node.closing() => {}
             () = self.term.ended() => {}
+            () = handing_over => {}
             () = proposer::run(self, &mut feeders) => {}
             () = searching => {}
             () = canceller::run(self) => {}
@@ -199,9 +209,15 @@ impl Leader {
         if proposed_at.elapsed() >= FULL_TIMEOUT { self.term.lack_of_room() } else { None }
     }
 
-    /// Hands out no more jobs, because the node is shutting down. Outcomes are still committed.
+    /// Hands out no more jobs in this term, and returns those that are lent ahead. Outcomes are still committed.
     pub(crate) fn stop_feeding(&self) {
-        self.agenda.lock().stop_feeding();
+        self.with(|agenda, state| agenda.stop_feeding(state));
+        self.has_news.notify_one();
+    }
+
+    /// Stops feeding, and leaves no job that the next leader would miss.
+    pub(crate) async fn prepare_handover(&self) {
+        self.prepared.get_or_init(|| handover::prepare(self)).await;
     }
 
     /// Moves the clocks of a test cluster forward, by `most` or until a tick, a delay or an expiry is due. Returns how far.
@@ -214,7 +230,7 @@ impl Leader {
             self.group.skip(step);
             agenda.has_skipped |= !step.is_zero();
             self.wall_clock.skip(step);
-            agenda.queues.values().for_each(|lending| lending.wake_feeder());
+            agenda.wake_feeders();
             step
         });
         self.has_news.notify_one();

@@ -49,7 +49,10 @@ pub(super) struct Proposal {
 /// What the answer to a request is made of.
 pub(super) enum Waiter {
     /// The verdict on a batch. The queue of each command helps to tell which known jobs are running.
-    Batch(Vec<Option<QueueNumber>>),
+    Batch {
+        queues: Vec<Option<QueueNumber>>,
+        is_new: bool,
+    },
     Fixed(Answer),
 }
 
@@ -80,6 +83,8 @@ struct Builder<'a> {
     room: BTreeMap<QueueNumber, Room>,
     /// The groups with a limit that get a job in this entry.
     entered: BTreeSet<(QueueNumber, GroupKey)>,
+    /// The cancelled jobs whose keys a push in this entry takes.
+    freed_keys: BTreeSet<JobNumber>,
     scanned: usize,
     tick_bytes: usize,
 }
@@ -96,11 +101,13 @@ impl Proposal {
             loans: Vec::new(),
             room: BTreeMap::new(),
             entered: BTreeSet::new(),
+            freed_keys: BTreeSet::new(),
             scanned: 0,
             tick_bytes: 0,
         };
         builder.proposal.entry.format = state.format();
         builder.agenda.leases.revoke_expired(state.singletons(), &mut builder.proposal.entry.ops);
+        builder.return_before_fewer_attempts();
         builder.add_outcomes();
         builder.add_ticks();
         builder.add_requests();
@@ -121,6 +128,18 @@ impl Proposal {
 }
 
 impl Builder<'_> {
+    /// Takes back the held jobs of the queues that are about to get fewer attempts, and lends none in this entry. Their
+    /// next attempts may be the last ones, which would fail at a failover even if no worker had a slot for them.
+    fn return_before_fewer_attempts(&mut self) {
+        let commands = self.agenda.requests.iter().flat_map(|(request, _)| request.commands());
+        let queues = BTreeSet::from_iter(commands.filter_map(|it| loses_attempts(self.state, it)));
+        for queue in queues {
+            self.agenda.give_back(self.state, queue, |_| true);
+            self.room.insert(queue, Room::default());
+            self.suspend(queue);
+        }
+    }
+
     fn add_outcomes(&mut self) {
         let mut bytes = 0;
         while bytes < MAX_OUTCOME_BYTES
@@ -130,6 +149,7 @@ impl Builder<'_> {
             self.proposal.settled.push((outcome.queue, outcome.job));
             if outcome.back.is_none()
                 && !self.agenda.is_stopping
+                && !self.room.contains_key(&outcome.queue)
                 && let Some(job) = successor(self.state, outcome.queue, outcome.job)
             {
                 self.loans.push(Op::Lend { job, is_counted: false });
@@ -185,9 +205,10 @@ impl Builder<'_> {
             Request::Batch(batch, commands) | Request::Batch2(batch, commands) => {
                 let queues =
                     commands.iter().map(|command| self.state.number_of(&command.queue)).collect();
-                let commands = if self.state.is_new(batch) { commands } else { Vec::new() };
+                let is_new = self.state.is_new(batch);
+                let commands = if is_new { commands } else { Vec::new() };
                 let steps = commands.into_iter().map(|command| self.resolve(command)).collect();
-                (Op::Batch(batch, steps), Waiter::Batch(queues))
+                (Op::Batch(batch, steps), Waiter::Batch { queues, is_new })
             }
             Request::Part { upload, index, content } => match &self.conditions.full {
                 Some(reason) => {
@@ -284,7 +305,7 @@ impl Builder<'_> {
         &mut self,
         name: Namespace,
         job: NewJob,
-        options: PushOptions,
+        mut options: PushOptions,
         retries: Retries,
         size: u64,
         content: Bytes,
@@ -302,6 +323,9 @@ impl Builder<'_> {
                 self.proposal.entry.ops.push(Op::Abandon { upload: upload.id });
             }
             return Step::Answer(refusal);
+        }
+        if let Some((queue, key)) = queue.zip(job.unique.as_deref()) {
+            options.replaces |= self.takes_cancelled_key(queue, key);
         }
         let is_ready = job.delay == 0 && job.past.is_none();
         let lend = queue.is_some_and(|queue| {
@@ -327,6 +351,15 @@ impl Builder<'_> {
             lend,
             held,
         }
+    }
+
+    /// Returns whether a cancelled job has this key until its worker has stopped it, and no earlier push has asked for it.
+    fn takes_cancelled_key(&mut self, queue: QueueNumber, key: &str) -> bool {
+        let jobs = self.state.jobs();
+        !jobs.cancelled().is_empty()
+            && jobs.by_key(queue, key).is_some_and(|(holder, _)| {
+                jobs.options(holder).is_cancelled && self.freed_keys.insert(holder)
+            })
     }
 
     /// Notes that a group gets a job. Returns whether its limit surely allows that job to be lent.
@@ -574,4 +607,14 @@ impl Builder<'_> {
         self.agenda.queues.entry(queue).or_default().is_suspended = true;
         self.proposal.suspended.push(queue);
     }
+}
+
+/// Returns the queue of a command that lowers its number of attempts.
+fn loses_attempts(state: &State, command: &Command) -> Option<QueueNumber> {
+    let (Action::Open(settings) | Action::Adopt(settings, _)) = &command.action else {
+        return None;
+    };
+    let queue = state.number_of(&command.queue)?;
+    let present = state.queue(queue)?.settings.retry_policy(&Retries::NONE).attempts;
+    (settings.attempts? < present).then_some(queue)
 }

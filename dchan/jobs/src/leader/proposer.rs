@@ -19,9 +19,9 @@ use super::{
     proposal::{Conditions, Proposal, Waiter},
 };
 use crate::{
-    entry::{Millis, Outcome},
-    protocol::Answer,
-    state::{Applied, Phase, QueueNumber, State, Verdict, group_time},
+    entry::{Millis, Op, Outcome},
+    protocol::{Answer, STOPPING},
+    state::{Applied, End, Phase, QueueNumber, State, Verdict, group_time},
 };
 
 /// How often the proposer looks whether it has the room and the lease for a tick again, in milliseconds.
@@ -118,6 +118,8 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
         proposal if proposal.is_empty() && !is_due => Next::Wait(deadline),
         proposal => {
             agenda.proposed_at = Some(Instant::now());
+            agenda.proposes_counted_loans =
+                proposal.entry.ops.iter().any(|op| matches!(op, Op::Lend { is_counted: true, .. }));
             Next::Commit(proposal)
         }
     }
@@ -126,6 +128,7 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
 /// Updates the agenda after a commit.
 fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Applied) {
     agenda.proposed_at = None;
+    agenda.proposes_counted_loans = false;
     agenda.watches.on_ended(&applied.ended);
     for name in &applied.granted {
         agenda.leases.begin(name.clone());
@@ -149,6 +152,12 @@ fn account(agenda: &mut Agenda, state: &State, proposal: &Proposal, applied: &Ap
         let lending = agenda.queues.entry(*queue).or_default();
         if std::mem::take(&mut lending.is_suspended) {
             lending.loans.drop_removed(state.jobs());
+        }
+    }
+    if agenda.is_stopping {
+        // The entry may have been in flight when the feeding stopped.
+        for queue in applied.changed.keys() {
+            agenda.give_back(state, *queue, |_| true);
         }
     }
 }
@@ -196,13 +205,17 @@ fn answer(
     for (waiter, client) in proposal.waiters {
         let answer = match waiter {
             Waiter::Fixed(answer) => answer,
-            Waiter::Batch(queues) => match verdicts.next() {
+            Waiter::Batch { queues, is_new } => match verdicts.next() {
                 Some(Verdict::Applied(mut outcomes)) => {
                     let mut full = conditions.full.clone();
                     for (outcome, queue) in outcomes.iter_mut().zip(queues) {
                         if *outcome == Outcome::Restoring {
                             *outcome = Outcome::Full;
                             full.get_or_insert_with(|| RESTORING.into());
+                        }
+                        if queue.is_some_and(|it| meets_cancelled(state, it, outcome, is_new)) {
+                            *outcome = Outcome::Full;
+                            full.get_or_insert_with(|| STOPPING.into());
                         }
                         refine(agenda, state, queue, outcome);
                     }
@@ -213,6 +226,24 @@ fn answer(
         };
         // An error means that the client has stopped waiting.
         let _ = client.send(answer);
+    }
+}
+
+/// Returns whether a command has had no effect only because of a cancelled job, which stays in the state until its worker
+/// has stopped it. The outcome of a repeated batch is an old one, and that job may have left since.
+fn meets_cancelled(state: &State, queue: QueueNumber, outcome: &Outcome, is_new: bool) -> bool {
+    let jobs = state.jobs();
+    match *outcome {
+        Outcome::Known { id, state: Some(_) } => match jobs.by_id(queue, id) {
+            Some((number, _)) => jobs.options(number).is_cancelled,
+            None => !is_new && state.end_of(queue, id, 0) == Some(End::Cancelled),
+        },
+        Outcome::HasJobs => {
+            let mut all =
+                Phase::ALL.into_iter().flat_map(|it| jobs.in_phase(queue, it, 0)).peekable();
+            all.peek().is_some() && all.all(|job| jobs.options(job).is_cancelled)
+        }
+        _ => false,
     }
 }
 

@@ -21,6 +21,9 @@ use crate::{
 /// The maximum number of queues or jobs in one answer. A job has up to 8 KiB of text.
 const MAX_LISTED: usize = 250;
 
+const CUT_SHORT: &str =
+    "its last attempt was handed out when the job was exported, and may have succeeded";
+
 /// Returns `None` if this member cannot read its files.
 pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer> {
     let now = group_time(leader.group.now());
@@ -50,7 +53,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
                 .queues
                 .entry(queue)
                 .or_default()
-                .count_among(of(Phase::Lent), |phase| of(phase).count())
+                .count_among(state, of(Phase::Lent), |phase| of(phase).count())
         })),
         Query::Status { queue, job } => {
             Answer::Status(leader.with(|agenda, state| job_status(agenda, state, &queue, job, now)))
@@ -105,6 +108,7 @@ fn list(
         let lending = agenda.queues.entry(queue).or_default();
         let numbers = match group {
             Some(group) => lending.list_among(
+                state,
                 |phase| state.jobs().of_group(queue, group, phase, first),
                 &[shown],
                 most,
@@ -139,7 +143,7 @@ fn all_jobs(
     let retries = retries.filter(|(_, retries)| *retries != Retries::NONE).collect();
     let jobs = numbers.into_iter().filter_map(|number| {
         let job = state.jobs().get(number)?;
-        Some(describe(state, number, job, lending.state_of(number, job), now))
+        Some(describe_for_export(state, number, job, lending.state_of(number, job), now))
     });
     JobPage { jobs: jobs.collect(), end: state.jobs().end(), retries }
 }
@@ -199,6 +203,22 @@ pub(crate) fn describe(
             .then(|| Duration::from_millis(expires.saturating_sub(now))),
         number,
     }
+}
+
+/// Like [`describe`], for a copy of the job. A last attempt that is running has failed there, so that no import repeats it.
+pub(crate) fn describe_for_export(
+    state: &State,
+    number: JobNumber,
+    job: &Job,
+    shown: JobState,
+    now: Millis,
+) -> QueueJob {
+    let mut described = describe(state, number, job, shown, now);
+    if shown == JobState::Running && state.is_last_attempt(number, job) {
+        described.state = JobState::Failed;
+        described.reason = Some(CUT_SHORT.into());
+    }
+    described
 }
 
 fn ends(leader: &Leader, jobs: &[(Namespace, JobId)]) -> Answer {

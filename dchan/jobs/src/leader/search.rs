@@ -49,6 +49,8 @@ struct Search<'a> {
     numbers: HashMap<(JobId, u64), JobNumber>,
     /// The failures that processes have reported, or have caused by their end.
     failures: HashMap<JobNumber, Failure>,
+    /// The jobs that workers have handed back, or have not begun.
+    returned: BTreeSet<JobNumber>,
 }
 
 #[derive(Default)]
@@ -99,13 +101,15 @@ pub(super) fn on_last_outcomes(
         };
         match reported.get(&(job.id(), job.stamp(number))).map(|last| last.outcome()) {
             Some(JobOutcome::Done) => agenda.settle(job.queue, number, None),
-            // The failures of this term's jobs reach their feeders.
-            Some(outcome) if agenda.sought(state, number).is_some() => {
+            // The other outcomes of this term's jobs reach their feeders.
+            Some(_) if agenda.sought(state, number).is_none() => {}
+            Some(JobOutcome::Returned) => agenda.settle(job.queue, number, Some(Return::Unbegun)),
+            Some(outcome) => {
                 if let Some(failure) = failure_of(outcome) {
                     agenda.fail_attempt(state, number, &failure, &leader.log);
                 }
             }
-            Some(_) | None => {}
+            None => {}
         }
     }
 }
@@ -124,6 +128,7 @@ impl<'a> Search<'a> {
             processes: BTreeMap::new(),
             numbers,
             failures: HashMap::new(),
+            returned: BTreeSet::new(),
         }
     }
 
@@ -181,6 +186,7 @@ impl<'a> Search<'a> {
             match state {
                 JobState::InHand => _ = process.in_hand.insert(number),
                 JobState::Over(JobOutcome::Done) => done.push(number),
+                JobState::Over(JobOutcome::Returned) => _ = self.returned.insert(number),
                 JobState::Over(outcome) => {
                     if let Some(failure) = failure_of(outcome) {
                         self.failures.insert(number, failure);
@@ -205,7 +211,7 @@ impl<'a> Search<'a> {
 
     /// Settles the jobs that no process can have any more.
     fn conclude(&mut self) {
-        let Self { leader, processes, numbers, failures, .. } = self;
+        let Self { leader, processes, numbers, failures, returned, .. } = self;
         let unknown: Vec<_> = processes.values().filter(|process| !process.is_known).collect();
         let waits_for_all = !unknown.is_empty() && self.began.elapsed() < BYSTANDER_TIMEOUT;
         let in_hand: BTreeSet<_> =
@@ -224,9 +230,16 @@ impl<'a> Search<'a> {
                 {
                     continue;
                 }
-                match failures.remove(&number).or_else(|| job.is_counted.then(missing)) {
-                    Some(failure) => agenda.fail_attempt(state, number, &failure, &leader.log),
-                    None => agenda.settle(job.queue, number, Some(Return::Missing)),
+                // The queue may have got fewer attempts since the job was lent.
+                let is_counted = job.is_counted || state.is_last_attempt(number, job);
+                if let Some(failure) = failures.remove(&number) {
+                    agenda.fail_attempt(state, number, &failure, &leader.log);
+                } else if returned.contains(&number) {
+                    agenda.settle(job.queue, number, Some(Return::Unbegun));
+                } else if is_counted {
+                    agenda.fail_attempt(state, number, &missing(), &leader.log);
+                } else {
+                    agenda.settle(job.queue, number, Some(Return::Missing));
                 }
             }
             numbers.retain(|_, number| agenda.sought(state, *number).is_some());
@@ -249,7 +262,7 @@ impl Process {
 }
 
 /// Returns the failure of a job that no process has, and whose loan counts as an attempt.
-fn missing() -> Failure {
+pub(super) fn missing() -> Failure {
     let reason =
         "it was handed out when the leader changed, and no worker has it: it may never have begun";
     Failure::Failed(reason.into(), Some(Duration::ZERO))

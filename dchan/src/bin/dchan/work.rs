@@ -227,7 +227,8 @@ fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<Unstarted
             job.refuse(reason);
         }
         Outcome::Snoozed(time) => job.snooze(time),
-        Outcome::Interrupted(_) | Outcome::Unread => job.hand_back(),
+        Outcome::Interrupted(_) => Job::interrupt(job),
+        Outcome::Unread => job.hand_back(),
         Outcome::NotStarted(error) => return Some((job, error)),
     }
     None

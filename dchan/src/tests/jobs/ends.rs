@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::{JobEnd, PushOutcome};
+use crate::{JobEnd, JobState, PushError, PushOutcome};
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_job_that_waits_is_gone_at_once_even_if_it_is_lent_ahead() {
@@ -76,6 +76,79 @@ async fn a_cancelled_job_counts_as_done_if_it_succeeds_and_never_follows_a_lost_
     cluster.kill(WORKER).await;
     assert_idle(&mut second).await;
     assert_eq!(queue.outcome(ids[1]).await, Ok(JobEnd::Cancelled));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_job_is_gone_for_everybody_while_its_worker_stops_it() {
+    let (cluster, queue) = start().await;
+    let node = cluster.node(WORKER);
+    let mut worker = worker(&node, 1).await;
+    let id = queue.push(0).group("a").unique("k").await.unwrap().id();
+    let stopping = next(&mut worker).await;
+    assert_eq!(queue.cancel(id).await, Ok(JobStatus::Running));
+
+    assert_eq!(queue.counts().await, Ok(Default::default()));
+    assert_eq!(queue.group("a").counts().await, Ok(Default::default()));
+    assert_eq!(queue.jobs(JobState::Running, None, 9).await, Ok(Vec::new()));
+    let page = node.queues().replicated().client().all_jobs(queue.name(), None).await.unwrap();
+    assert_eq!(page.jobs, []);
+
+    // Its key goes to one of two pushes in the same entry.
+    let began = Instant::now();
+    let (first, second) = tokio::join!(queue.push(1).unique("k"), queue.push(2).unique("k"));
+    let Ok(PushOutcome::Added(added)) = first else { panic!("{first:?}") };
+    assert!(matches!(second, Ok(PushOutcome::Known { id, .. }) if id == added), "{second:?}");
+    assert!(began.elapsed() < SECOND);
+
+    // A push with its id waits for it, holds up no other push, and gives up in the end.
+    let other = async {
+        sleep(SECOND).await;
+        timeout(SECOND, queue.push(3)).await.unwrap().unwrap();
+    };
+    let (refused, ()) = tokio::join!(queue.push(4).id(id), other);
+    assert!(
+        matches!(&refused, Err(PushError::Disk { reason, .. }) if reason.contains("cancelled")),
+        "{refused:?}"
+    );
+    let stop = async {
+        sleep(3 * SECOND).await;
+        drop(stopping);
+    };
+    let (pushed, ()) = tokio::join!(queue.push(5).id(id), stop);
+    assert_eq!(pushed.unwrap(), PushOutcome::Added(id));
+    for expected in [1, 3, 5] {
+        let job = next(&mut worker).await;
+        assert_eq!(*job, expected);
+        job.done();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_push_in_the_entry_of_a_cancellation_is_a_new_job() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 2).await;
+    let id = queue.push(0).unique("k").await.unwrap().id();
+    let _stopping = next(&mut worker).await;
+    let (status, pushed) = tokio::join!(biased; queue.cancel(id), queue.push(1).unique("k"));
+    assert_eq!(status, Ok(JobStatus::Running));
+    assert!(matches!(pushed, Ok(PushOutcome::Added(_))), "{pushed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_waits_for_a_cancelled_job() {
+    let (cluster, queue) = start().await;
+    let node = cluster.node(WORKER);
+    let mut worker = worker(&node, 1).await;
+    let id = queue.push(0).await.unwrap().id();
+    let stopping = next(&mut worker).await;
+    queue.cancel(id).await.unwrap();
+    let stop = async {
+        sleep(SECOND).await;
+        drop(stopping);
+    };
+    let (deleted, ()) =
+        tokio::join!(node.queues().replicated().client().delete(queue.name()), stop);
+    assert_eq!(deleted, Ok(0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! Replicated queues in test clusters, in virtual time.
 
+mod attempts;
 mod backups;
 mod dispatch;
 mod ends;

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use dchan::FounderChange;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +23,10 @@ impl Nemesis {
             let Some(leader) = self.recovered_leader().await else { return };
             let machine = &world.machines[leader];
             match fastrand::u8(..10) {
+                0..5 if world.plan.are_failovers_planned => self.remove_leader(leader).await,
+                _ if world.plan.are_failovers_planned => {
+                    self.strike(FaultKind::Shutdown, machine).await;
+                }
                 0..3 => _ = self.strike(FaultKind::Shutdown, machine).await,
                 3 => _ = self.strike(FaultKind::Freeze, machine).await,
                 4..6 => self.stop_followers(leader).await,
@@ -52,6 +57,15 @@ impl Nemesis {
             sleep(POLL_INTERVAL).await;
         }
         None
+    }
+
+    /// Removes the leader from the founders, and adds it again.
+    async fn remove_leader(&self, leader: usize) {
+        let addr = &self.world.machines[leader].addr;
+        let client = self.world.machines.len() - 1;
+        if self.command(client, |_| FounderChange::remove(addr.clone())).await.is_some() {
+            self.command(client, |_| FounderChange::add(addr.clone())).await;
+        }
     }
 
     /// Keeps the followers down until the leader's clients have given up. It may commit their requests afterwards.

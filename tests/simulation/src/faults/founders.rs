@@ -145,7 +145,7 @@ impl Nemesis {
     }
 
     /// Gives a command that depends on the present founders. Returns it if it has succeeded.
-    async fn command(
+    pub(super) async fn command(
         &self,
         at: usize,
         draw: impl FnOnce(&Founders) -> FounderChange,

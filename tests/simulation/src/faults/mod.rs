@@ -129,7 +129,7 @@ impl Nemesis {
                 self.last().await;
                 process.set_frozen(false);
             }
-            FaultKind::Shutdown => shut_down(process).await,
+            FaultKind::Shutdown => shut_down(process, !plan.are_failovers_planned).await,
             FaultKind::PowerLoss => self.cut_power(process).await,
             FaultKind::DiskLost => {
                 self.cut_power(process).await;
@@ -303,10 +303,11 @@ async fn crash(process: &Process, end: impl FnOnce() + Send + 'static) {
 }
 
 /// Shuts a node down while its program is running, and then ends the process.
-async fn shut_down(process: &Arc<Process>) {
+async fn shut_down(process: &Arc<Process>, may_be_hasty: bool) {
     let Some(node) = process.node.lock().take() else { return };
     let (exiting, began) = (process.clone(), Instant::now());
-    let within = Duration::from_millis(pick(&[300, 10_000, 10_000]));
+    let within =
+        Duration::from_millis(if may_be_hasty { pick(&[300, 10_000, 10_000]) } else { 10_000 });
     process.record(Event::ShuttingDown(within));
     process.spawn(async move {
         let is_ok = node.shutdown_within(within).await.is_ok();

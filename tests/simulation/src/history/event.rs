@@ -95,6 +95,8 @@ pub(crate) enum Event {
     /// A change with this number begins.
     Changing(u64, &'static str, Change),
     Changed(u64, Change, Effect),
+    /// A replicated queue that began with the default number of attempts has that of its plan now.
+    AttemptsLowered(&'static str),
     /// A request that makes the name of a moving queue replicated, which began at the given time, has succeeded.
     Replicated(Duration),
     /// `replicate_queue` has returned.

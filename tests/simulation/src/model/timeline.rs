@@ -90,6 +90,12 @@ impl Timeline {
         })
     }
 
+    /// Like [`is_up`](Self::is_up), even if the node has only just started.
+    pub(super) fn is_running(&self, machine: usize, period: &Period) -> bool {
+        let mut own = self.starts.iter().filter(|(process, _)| process.machine == machine);
+        own.any(|(process, started)| *started <= period.start && period.end < self.end_of(*process))
+    }
+
     /// Whether a process of the machine has ended before the period, and the next one has started only after it.
     pub(super) fn is_down(&self, machine: usize, period: &Period) -> bool {
         let mut ended = self
@@ -175,6 +181,21 @@ impl Timeline {
             period,
             |it| disturbs(it.kind) && it.kind != FaultKind::Shutdown,
             |_, _| true,
+        )
+    }
+
+    /// Whether nothing disturbs the period but changes of the founders, and the shutdowns of processes for which
+    /// `is_graceful` returns `true`.
+    pub(super) fn has_only_planned_changes(
+        &self,
+        period: Period,
+        is_graceful: impl Fn(ProcessId) -> bool,
+    ) -> bool {
+        let is_planned = |kind| matches!(kind, FaultKind::Shutdown | FaultKind::FounderChange);
+        self.is_free_of(
+            period,
+            |it| disturbs(it.kind) && !is_planned(it.kind),
+            |process, _| is_graceful(process),
         )
     }
 

@@ -1,7 +1,7 @@
 //! Workers, which finish, fail, refuse and hand back the jobs of senders and queues.
 
 use dchan::{Job, Worker};
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     Channel,
@@ -15,6 +15,9 @@ use crate::{
 
 /// A steady worker on a prompt channel has so many slots that it always has a free one.
 const AMPLE_SLOTS: usize = 1000;
+
+/// The longest time for which a long job runs before it hands itself back.
+const LONG_JOB_MILLIS: u64 = 20_000;
 
 /// An open worker.
 struct Session<T: Message> {
@@ -121,12 +124,25 @@ impl<T: Message> Session<T> {
 }
 
 impl Style {
+    /// Works like a long job, which stops early if its node begins to shut down.
+    async fn outlast_leaders(&self) {
+        let deadline = self.channel.deadline(LONG_JOB_MILLIS);
+        while Instant::now() < deadline && self.channel.process.node.lock().is_some() {
+            tokio::time::sleep(BACKOFF.0).await;
+        }
+    }
+
     async fn process<T: Message>(self, job: Job<T>) {
         let (channel, id) = (&self.channel, job.content(job.headers()).id);
         if self.longest_job > 0 {
             channel.pause(self.longest_job).await;
         }
         let settle = |outcome| channel.record(Event::Settled(self.id, id, outcome));
+        if channel.plan().has_failovers && channel.is_active() && chance(0.05) {
+            self.outlast_leaders().await;
+            settle(Outcome::HandedBack);
+            return job.hand_back();
+        }
         if !channel.is_active() || !chance(self.failure_rate) {
             settle(Outcome::Done);
             let done = job.done();

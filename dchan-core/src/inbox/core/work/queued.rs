@@ -42,14 +42,14 @@ impl Core {
         self.begun_stored().chain(self.waiting_stored()).filter_map(StoredJob::own).collect()
     }
 
-    /// The fenced jobs that are being processed, or that wait here and can pass `fence`.
-    pub(crate) fn fenced_jobs(&self, fence: u64) -> Vec<FencedJob> {
+    /// The fenced jobs that are being processed or wait here, each with whether it waits in vain, as it cannot pass `fence`.
+    pub(crate) fn fenced_jobs(&self, fence: u64) -> Vec<(FencedJob, bool)> {
         if self.memory.is_none() {
             return Vec::new();
         }
+        let begun = self.begun_stored().filter_map(StoredJob::fenced).map(|job| (job, false));
         let waiting = self.waiting_stored().filter_map(StoredJob::fenced);
-        let waiting = waiting.filter(|job| job.fence.get() >= fence);
-        self.begun_stored().filter_map(StoredJob::fenced).chain(waiting).collect()
+        begun.chain(waiting.map(|job| (job, job.fence.get() < fence))).collect()
     }
 
     /// The fenced jobs that are being processed, each with whether its leader may have given it up.
@@ -110,14 +110,14 @@ impl Work {
         nack: Option<&NackReason>,
         memory: Option<&Memory>,
     ) {
-        if let Some(job) = self.queued.remove(&number)
-            && let Some(memory) = memory
-            && !matches!(nack, Some(NackReason::Returned | NackReason::Undecodable))
-        {
-            match job {
-                StoredJob::Own(job) => memory.own.add(job, nack.cloned()),
-                StoredJob::Fenced(job) => memory.fence.remember(job, nack),
-            }
+        let Some((job, memory)) = self.queued.remove(&number).zip(memory) else { return };
+        match (job, nack) {
+            // The job goes on to another worker under the same stamp, so this is not its outcome.
+            (_, Some(NackReason::Undecodable)) => {}
+            // A node's own queue keeps the stamp for all attempts.
+            (StoredJob::Own(_), Some(NackReason::Returned)) => {}
+            (StoredJob::Own(job), _) => memory.own.add(job, nack.cloned()),
+            (StoredJob::Fenced(job), _) => memory.fence.remember(job, nack),
         }
     }
 }

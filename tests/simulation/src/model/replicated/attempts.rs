@@ -6,16 +6,16 @@ use std::time::Duration;
 use dchan::JobStatus;
 
 use super::{
-    may_skip_time,
+    Period, may_skip_time,
     queue::{Job, Queue},
 };
 use crate::{
-    history::{Ending, Kind, Outcome},
+    history::{Ending, Kind, Outcome, ProcessId},
     model::{
         Run, Verdict,
         facts::{Handout, Message, OpenEnd},
         require,
-        timeline::{FOREVER, RECOVERY, TRANSIT, meet},
+        timeline::{FOREVER, RECOVERY, TRANSIT},
     },
     plan::FaultKind,
 };
@@ -49,14 +49,17 @@ fn repeats(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
             is_released && first.ended.is_some_and(|ended| ended < next.began),
             "{id:?} has reached {ends:?}, and no rule allows the repeat"
         );
+        let [before, after] = [first, next].map(|one| one.attempt.map(|attempt| attempt.number));
+        if first.outcome == Some(Outcome::HandedBack) && !is_retried {
+            let is_exact = is_undisturbed(run, first.ended_at()..next.began.at);
+            require!(before == after || !is_exact, "{id:?} was handed back, and that has counted");
+        }
         if let Some(Outcome::Failed(delay)) = first.outcome.filter(|_| !is_retried) {
             let is_early = next.began.at < first.ended_at() + delay;
             require!(
                 !is_early || may_skip_time(run, next.began.at),
                 "{id:?} is retried before {delay:?} have passed"
             );
-            let [before, after] =
-                [first, next].map(|one| one.attempt.map(|attempt| attempt.number));
             require!(before < after, "a failed attempt of {id:?} has not counted");
         }
     }
@@ -69,7 +72,17 @@ fn limit(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
     let rounds = 1 + queue.retries(job).count();
     let used = job.message.handouts.iter().filter(|one| one.outcome != Some(Outcome::HandedBack));
     let used = used.filter(|one| !queue.run.timeline.may_rewind(&(one.began.at..one.began.at)));
-    let numbers: Vec<_> = used.filter_map(|one| Some(one.attempt?.number as usize)).collect();
+    let number = |one: &Handout| Some(one.attempt?.number as usize);
+    let numbers: Vec<_> = match queue.lowered_at {
+        None => used.filter_map(number).collect(),
+        Some(lowered) => {
+            // A job that was handed out before can begin afterwards. That is its last attempt, whatever its number.
+            let is_late =
+                |one: &Handout| may_be_cut_off(queue.run, job.message, one, lowered + TRANSIT);
+            let later = used.filter(|one| one.began.at > lowered && !is_late(one));
+            later.filter_map(number).map(|number| number.min(most)).collect()
+        }
+    };
     for number in numbers.iter().copied() {
         require!(number <= most, "{id:?} has an attempt {number} of {most}");
         let count = numbers.iter().filter(|other| **other == number).count();
@@ -149,13 +162,44 @@ fn last_inbox(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout, arrived: Dura
 }
 
 /// Whether the job can have failed for good by this time. An attempt also counts if its worker or, for the last one, its
-/// leader is lost before the job begins.
+/// leader is lost before the job begins. A planned change of the leader is no such loss.
 pub(super) fn may_be_failed(queue: &Queue<'_>, job: &Job<'_>, by: Duration) -> bool {
-    let ended = job.message.handouts.iter().filter(|handout| handout.ended_at() <= by);
-    ended.clone().any(|handout| handout.outcome == Some(Outcome::Refused))
-        || ended.filter(|handout| handout.has_failed()).count() >= queue.plan.max_attempts()
-        || !queue.run.timeline.is_calm(job.message.offered.at..by)
-        || queue.handovers.iter().any(|handover| meet(handover, &(job.message.offered.at..by)))
+    let run = queue.run;
+    let message = job.message;
+    let is_final = |handout: &Handout| {
+        let is_last =
+            handout.attempt.is_some_and(|it| it.number as usize >= queue.plan.max_attempts());
+        handout.outcome == Some(Outcome::Refused) || (is_last && handout.has_failed())
+    };
+    if message.handouts.iter().any(|handout| handout.ended_at() <= by && is_final(handout)) {
+        return true;
+    }
+
+    // No fault has failed a job that a worker has had afterwards. It may have used an attempt that the queue lacks later.
+    let is_known = queue.lowered_at.is_none()
+        && message.handouts.iter().all(|one| !may_be_forgotten(run, message, one, FOREVER));
+    let ends = message.handouts.iter().map(Handout::ended_at).filter(|ended| *ended <= by);
+    let has_failed_before =
+        |ended: &Duration| queue.retries(job).any(|it| it.period.start <= *ended);
+    let since = ends.max().filter(|ended| is_known && !has_failed_before(ended));
+    !is_undisturbed(run, since.unwrap_or(message.offered.at)..by)
+}
+
+/// Whether no leader and no worker is lost in the period. Leaders may hand over, and nodes may shut down in good time.
+fn is_undisturbed(run: &Run<'_>, period: Period) -> bool {
+    run.timeline.has_only_planned_changes(period, |process| is_graceful(run, process))
+}
+
+/// Whether a process has shut down in good time, while the other founders were there to hear its last outcomes.
+fn is_graceful(run: &Run<'_>, process: ProcessId) -> bool {
+    let timeline = &run.timeline;
+    let Some((death, Ending::ShutDown { is_clean: true })) = timeline.ending(process) else {
+        return false;
+    };
+    let mut others = (0..run.plan.machines.len())
+        .filter(|at| run.plan.machines[*at].has_disk && *at != process.machine);
+    let end = death.saturating_sub(RECOVERY)..death;
+    !timeline.is_hasty(process) && others.all(|at| timeline.is_running(at, &end))
 }
 
 /// Whether the queue may have gone on, by the time `until`, without knowing the outcome of this handout.

@@ -24,8 +24,8 @@ pub(super) struct Queue<'a> {
     /// In the order in which they began.
     pub(super) changes: Vec<Request>,
     pub(super) answers: Vec<Answered<'a>>,
-    /// The periods in which the leader has changed. A leader whose disk is full hands over without any fault.
-    pub(super) handovers: Vec<Period>,
+    /// From when on the queue certainly has the attempts of its plan, if it has begun with more.
+    pub(super) lowered_at: Option<Duration>,
 }
 
 pub(super) struct Job<'a> {
@@ -63,8 +63,9 @@ impl<'a> Queue<'a> {
             _ => None,
         };
         let answers = run.history.iter().filter_map(answered).collect();
-        let (changes, handovers) = (requests(run, plan.name), handovers(run));
-        let mut queue = Self { run, plan, jobs: Vec::new(), changes, answers, handovers };
+        let changes = requests(run, plan.name);
+        let lowered_at = plan.attempts_from.map(|_| lowered_at(run, plan.name));
+        let mut queue = Self { run, plan, jobs: Vec::new(), changes, answers, lowered_at };
         let pushed = run.facts.replicated().filter(|message| message.channel == plan.name);
         queue.jobs = pushed.filter_map(|message| queue.job(message)).collect();
         queue
@@ -187,11 +188,9 @@ fn requests(run: &Run<'_>, name: &str) -> Vec<Request> {
     all.into_values().collect()
 }
 
-/// Returns the periods between two consecutive jobs that come from different leaders.
-fn handovers(run: &Run<'_>) -> Vec<Period> {
-    let handouts = run.facts.replicated().flat_map(|job| &job.handouts);
-    let mut starts: Vec<_> = handouts.map(|one| (one.began.at, one.from)).collect();
-    starts.sort_unstable();
-    let changes = starts.windows(2).filter(|pair| pair[0].1 != pair[1].1);
-    changes.map(|pair| pair[0].0..pair[1].0).collect()
+fn lowered_at(run: &Run<'_>, name: &str) -> Duration {
+    let mut entries = run.history.iter();
+    let first =
+        entries.find(|it| matches!(it.event, Event::AttemptsLowered(queue) if queue == name));
+    first.map_or(FOREVER, |entry| entry.at)
 }

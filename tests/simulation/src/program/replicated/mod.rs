@@ -83,12 +83,21 @@ async fn open_last<T: Message>(channel: &Channel) -> Option<ReplicatedQueue<T>> 
 
 async fn try_open<T: Message>(channel: &Channel) -> Result<ReplicatedQueue<T>, OpenQueueError> {
     let open = channel.node.queue::<T>(channel.name()).replicated();
-    let open = open.retry_after(BACKOFF.0..=BACKOFF.1).attempts(channel.own().max_attempts() as u8);
+    let mut open = open.retry_after(BACKOFF.0..=BACKOFF.1);
     let since = channel.world.history.now();
+    let lowers = channel.own().attempts_from.map(|from| since >= from);
+    if lowers != Some(false) {
+        open = open.attempts(channel.own().max_attempts() as u8);
+    }
+
     let failed = |error: &OpenQueueError| {
         Event::Asked(channel.name(), since, Answer::Failed(describe(error)))
     };
-    open.await.inspect_err(|error| channel.record(failed(error)))
+    let queue = open.await.inspect_err(|error| channel.record(failed(error)))?;
+    if lowers == Some(true) {
+        channel.record(Event::AttemptsLowered(channel.name()));
+    }
+    Ok(queue)
 }
 
 async fn session<T: Message>(channel: Channel) -> Option<()> {
