@@ -82,6 +82,7 @@ goals! {
     "replicated: paused": Event::Asked(_, _, Answer::IsPaused(true)),
     "replicated: retried": Event::Changed(_, Change::Retry(_), Effect::Applied),
     "replicated: attempts lowered": Event::AttemptsLowered(_),
+    "replicated: leader removed": Event::Operated("removed the leader", _),
     "replicated: running": Event::Asked(_, _, Answer::Status(_, JobStatus::Running)),
     "replicated: failed": Event::Asked(_, _, Answer::Status(_, JobStatus::Failed)),
     "replicated: cancelled": Event::Asked(_, _, Answer::Status(_, JobStatus::Cancelled)),

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 pub(super) use super::cluster::kill;
 use super::{node, two};
-use crate::{DeadLetter, FlushError, MemoryNetwork, ReceiptError, StaticMembership, Worker};
+use crate::{DeadLetter, FlushError, Job, MemoryNetwork, ReceiptError, StaticMembership, Worker};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -16,7 +16,7 @@ pub(crate) fn soon<F: IntoFuture>(what: &str, future: F) -> impl Future<Output =
     Wait::at_most(SOON).soon(what, future)
 }
 
-pub(crate) async fn next(worker: &mut Worker<u64>) -> crate::Job<u64> {
+pub(crate) async fn next(worker: &mut Worker<u64>) -> Job<u64> {
     soon("a job", worker.recv()).await.unwrap().expect("the worker is open")
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dchan_core::{FounderChange, JobId};
+use dchan_core::JobId;
 use tokio::time::sleep;
 
 use super::*;
@@ -165,10 +165,10 @@ async fn the_export_of_a_running_last_attempt_is_a_failed_job() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_last_attempt_fails_or_runs_twice_when_leaders_are_removed_or_shut_down() {
+async fn no_last_attempt_fails_or_runs_twice_when_leaders_shut_down() {
     let (cluster, queue) = start().await;
     set_attempts(&cluster, 1).await;
-    queue.push_all(0..20_000).await.unwrap();
+    queue.push_all(0..5000).await.unwrap();
     cluster.delay(SECOND / 500..SECOND / 200);
     let begun = Seen::default();
     let seen = begun.clone();
@@ -179,18 +179,11 @@ async fn no_last_attempt_fails_or_runs_twice_when_leaders_are_removed_or_shut_do
     };
     cluster.spawn(WORKER, cluster.node(WORKER).worker("q").at_once(16).run(handler));
 
-    let client = cluster.node(CLIENT);
-    for round in 0..8 {
+    for _ in 0..4 {
         sleep(SECOND).await;
         let at = leader(&cluster, &queue).await;
-        let addr = cluster.node(at).addr().clone();
-        if round % 4 == 3 {
-            cluster.node(at).shutdown().await.unwrap();
-            cluster.restart(at).await;
-        } else {
-            client.change_founders(FounderChange::remove(addr.clone())).await.unwrap();
-            client.change_founders(FounderChange::add(addr)).await.unwrap();
-        }
+        cluster.node(at).shutdown().await.unwrap();
+        cluster.restart(at).await;
     }
 
     let counts = queue.counts().await.unwrap();

@@ -7,6 +7,7 @@ mod ends;
 mod failover;
 mod groups;
 mod operators;
+mod options;
 mod orphans;
 mod retries;
 mod round_trips;

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Nemesis, founders::ELECTION_TIME};
-use crate::{plan::FaultKind, random::chance};
+use crate::{history::Event, plan::FaultKind, random::chance};
 
 /// After this time without a leader, a client has given up its request.
 const REQUEST_TIME: Duration = Duration::from_secs(12);
@@ -64,6 +64,9 @@ impl Nemesis {
         let addr = &self.world.machines[leader].addr;
         let client = self.world.machines.len() - 1;
         if self.command(client, |_| FounderChange::remove(addr.clone())).await.is_some() {
+            self.world
+                .history
+                .record(None, Event::Operated("removed the leader", addr.to_string()));
             self.command(client, |_| FounderChange::add(addr.clone())).await;
         }
     }

@@ -1,0 +1,77 @@
+//! Options whose values defeat them.
+
+use std::{io, sync::OnceLock};
+
+use dchan_core::JobId;
+use tokio::time::Instant;
+use tracing::{Dispatch, Level, subscriber::NoSubscriber};
+use tracing_subscriber::util::SubscriberInitExt;
+
+use super::*;
+
+#[derive(Clone, Default)]
+struct Log(Seen<u8>);
+
+impl Log {
+    /// Returns whether the lines since the last call contain this text.
+    fn has(&self, text: &str) -> bool {
+        String::from_utf8(std::mem::take(&mut self.0.lock())).unwrap().contains(text)
+    }
+}
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_option_that_can_have_no_use_gets_a_warning() {
+    // With only one subscriber, tracing keeps the interest of the thread that first reaches a line, which may have none.
+    static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
+    SECOND_SUBSCRIBER.get_or_init(|| Dispatch::new(NoSubscriber::new()));
+    let log = Log::default();
+    let writer = log.clone();
+    let subscriber = tracing_subscriber::fmt().with_max_level(Level::WARN);
+    let _subscriber = subscriber.with_writer(move || writer.clone()).set_default();
+    let (cluster, queue) = start().await;
+    let node = cluster.node(CLIENT);
+
+    queue.push(0).remember(HOUR).id(JobId(1)).await.unwrap();
+    assert!(!log.has("`remember`"));
+    queue.push(0).remember(HOUR).unique("k").await.unwrap();
+    assert!(log.has("`remember` has no effect"));
+
+    node.jobs::<u32>("q").keep_outcomes(Duration::ZERO).await.unwrap();
+    assert!(log.has("`keep_outcomes` is 0"));
+
+    drop(node.worker::<u32>("q").within(Duration::ZERO));
+    assert!(log.has("`within` is 0"));
+
+    node.sender::<u32>("a").attempts(3).at_least_once().await.unwrap();
+    assert!(!log.has("`attempts`"));
+    node.sender::<u32>("b").attempts(3).await.unwrap();
+    assert!(log.has("`attempts` has no effect"));
+
+    node.sender::<u32>("c").retry_after(HOUR..=SECOND).await.unwrap();
+    assert!(log.has("the end of retry_after"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backoff_that_begins_with_zero_grows() {
+    let (cluster, queue) = start().await;
+    cluster.node(CLIENT).jobs::<u32>("q").retry_after(Duration::ZERO..=HOUR).await.unwrap();
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    queue.push(0).await.unwrap();
+    let mut job = next(&mut worker).await;
+    for seconds in [0, 1, 2] {
+        let failed = Instant::now();
+        job.retry();
+        job = next(&mut worker).await;
+        assert_eq!(failed.elapsed().as_secs(), seconds);
+    }
+}
