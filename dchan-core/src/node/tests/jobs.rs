@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 pub(super) use super::cluster::kill;
 use super::{node, two};
-use crate::{DeadLetter, FlushError, MemoryNetwork, ReceiptError, StaticMembership, Worker};
+use crate::{DeadLetter, FlushError, Job, MemoryNetwork, ReceiptError, StaticMembership, Worker};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -16,7 +16,7 @@ pub(crate) fn soon<F: IntoFuture>(what: &str, future: F) -> impl Future<Output =
     Wait::at_most(SOON).soon(what, future)
 }
 
-pub(crate) async fn next(worker: &mut Worker<u64>) -> crate::Job<u64> {
+pub(crate) async fn next(worker: &mut Worker<u64>) -> Job<u64> {
     soon("a job", worker.recv()).await.unwrap().expect("the worker is open")
 }
 
@@ -75,6 +75,20 @@ async fn a_job_that_is_handed_back_was_no_attempt() {
             sleep(Duration::from_millis(10)).await;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_job_is_repeated_unless_that_was_its_last_attempt() {
+    let (_network, a, b) = two().await;
+    let mut worker = b.worker::<u64>("jobs").await.unwrap();
+    let sender = a.sender::<u64>("jobs").at_least_once().attempts(2).await.unwrap();
+    let mut receipt = soon("a worker", sender.send_tracked(7)).await.unwrap();
+    Job::interrupt(next(&mut worker).await);
+    let job = next(&mut worker).await;
+    assert_eq!(job.attempt(), 1);
+    job.retry();
+    Job::interrupt(next(&mut worker).await);
+    assert_eq!(soon("the receipt", receipt.taken()).await, Err(ReceiptError::Failed));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,11 +1,13 @@
 //! Replicated queues in test clusters, in virtual time.
 
+mod attempts;
 mod backups;
 mod dispatch;
 mod ends;
 mod failover;
 mod groups;
 mod operators;
+mod options;
 mod orphans;
 mod overload;
 mod retries;

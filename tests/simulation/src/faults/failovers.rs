@@ -3,11 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use dchan::FounderChange;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Nemesis, founders::ELECTION_TIME};
-use crate::{plan::FaultKind, random::chance};
+use crate::{history::Event, plan::FaultKind, random::chance};
 
 /// After this time without a leader, a client has given up its request.
 const REQUEST_TIME: Duration = Duration::from_secs(12);
@@ -22,6 +23,10 @@ impl Nemesis {
             let Some(leader) = self.recovered_leader().await else { return };
             let machine = &world.machines[leader];
             match fastrand::u8(..10) {
+                0..5 if world.plan.are_failovers_planned => self.remove_leader(leader).await,
+                _ if world.plan.are_failovers_planned => {
+                    self.strike(FaultKind::Shutdown, machine).await;
+                }
                 0..3 => _ = self.strike(FaultKind::Shutdown, machine).await,
                 3 => _ = self.strike(FaultKind::Freeze, machine).await,
                 4..6 => self.stop_followers(leader).await,
@@ -52,6 +57,18 @@ impl Nemesis {
             sleep(POLL_INTERVAL).await;
         }
         None
+    }
+
+    /// Removes the leader from the founders, and adds it again.
+    async fn remove_leader(&self, leader: usize) {
+        let addr = &self.world.machines[leader].addr;
+        let client = self.world.machines.len() - 1;
+        if self.command(client, |_| FounderChange::remove(addr.clone())).await.is_some() {
+            self.world
+                .history
+                .record(None, Event::Operated("removed the leader", addr.to_string()));
+            self.command(client, |_| FounderChange::add(addr.clone())).await;
+        }
     }
 
     /// Keeps the followers down until the leader's clients have given up. It may commit their requests afterwards.
