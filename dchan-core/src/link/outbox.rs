@@ -69,6 +69,8 @@ pub(crate) struct Polled {
     pub(crate) waited: u64,
     /// The unsent bytes that it could send now, and that it counts from now on.
     pub(crate) waits: u64,
+    /// The lane was not polled, because the application is encoding a message for it.
+    pub(crate) is_busy: bool,
 }
 
 /// The send queue of one connection. Any task can add to it, and the writer task drains it.

@@ -120,6 +120,9 @@ pub(crate) struct Session {
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     lately: AtomicBool,
+    /// The reader is handling frames, and receives no others meanwhile. That takes long if it needs the lock of a lane
+    /// under which the application encodes a message.
+    is_handling: AtomicBool,
     /// Wakes the writer of the node that was dialled, which must not send before the first frame from the peer.
     first: Notify,
     /// Wakes the task that sends heartbeats, at the first frame after each.
@@ -153,6 +156,8 @@ impl Session {
             self.outbox.on_frames_received(batch.len());
             self.activity.record();
             self.counters.received.add_frames(batch.len(), batch.bytes());
+
+            self.activity.is_handling.store(true, Relaxed);
             let mut messages = 0;
             while let Some(frame) = batch.pop() {
                 if frame.lane.is_data() || frame.lane == LaneId::STREAMS {
@@ -163,6 +168,8 @@ impl Session {
                     Err(error) => return error.into(),
                 }
             }
+            self.activity.is_handling.store(false, Relaxed);
+
             self.counters.received.add_messages(messages);
             self.outbox.on_messages_received(messages);
             if arrived - told >= ACK_INTERVAL_BYTES {
@@ -197,6 +204,12 @@ impl Session {
                 schedule.restart();
             }
             let heard = self.activity.lately.swap(false, Relaxed) || is_used;
+            if !heard && self.activity.is_handling.load(Relaxed) {
+                // This node has not listened during the period, so it knows nothing new of the peer.
+                self.outbox.control(Control::Heartbeat(self.endpoint.heartbeat()));
+                continue;
+            }
+
             health = liveness.on_heartbeat(heard, is_idle);
             if health == PeerHealth::Dead {
                 return DisconnectReason::Silent;

@@ -13,6 +13,7 @@ mod load;
 use std::{
     fmt,
     sync::{Arc, Weak, atomic::AtomicUsize},
+    time::Duration,
 };
 
 use parking_lot::{Mutex, MutexGuard};
@@ -28,6 +29,9 @@ use crate::{
     link::Outbox,
     wire::ReceiverKind,
 };
+
+/// How long the writer and the monitor of a connection wait for the lock of a lane.
+const MAX_LOCK_WAIT: Duration = Duration::from_millis(20);
 
 /// The callbacks from a lane to the router of its channel, which assigns messages to it.
 pub(crate) trait LaneOwner: Send + Sync {
@@ -283,9 +287,29 @@ impl OutLane {
     /// Locks the state for a change after which the credit must be counted again.
     fn lock(&self) -> MutexGuard<'_, OutLaneState> {
         let mut state = self.state.lock();
+        self.forget_credit(&mut state);
+        state
+    }
+
+    /// Like [`lock`](Self::lock), but gives up if a slow `Serialize` holds the lock. The tasks that send heartbeats
+    /// must not wait for that.
+    fn lock_unless_encoding(&self) -> Option<MutexGuard<'_, OutLaneState>> {
+        let mut state = self.state.try_lock_for(MAX_LOCK_WAIT)?;
+        self.forget_credit(&mut state);
+        Some(state)
+    }
+
+    fn forget_credit(&self, state: &mut OutLaneState) {
         state.counted = CountedCredit::default();
         self.known_load.forget();
-        state
+    }
+
+    /// Releases the spare memory of an idle lane. Returns `false` if the lane is busy with encoding.
+    pub(super) fn release_memory(&self) -> bool {
+        let Some(mut state) = self.lock_unless_encoding() else { return false };
+        state.resting = false;
+        state.lane.release_memory();
+        true
     }
 
     /// Adds the lane to the queue of its connection if it has frames to send, and is not there yet.

@@ -161,6 +161,10 @@ impl Outbox {
             self.backlog.note(polled.waited, polled.waits);
             queues = self.queues.lock();
             queues.ready.done(turn, batch.bytes() - held, polled.more);
+            if polled.is_busy {
+                // What has been gathered, and any heartbeat, goes out before the lane is tried again.
+                break;
+            }
         }
         let sent = batch.bytes() - before;
         if sent > 0 {

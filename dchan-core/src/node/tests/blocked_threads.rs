@@ -2,9 +2,10 @@
 
 use std::{future::IntoFuture, thread, time::Duration};
 
-use tokio::{runtime::Builder, time::Instant};
+use serde::{Deserialize, Serialize, Serializer};
+use tokio::{runtime::Builder, sync::Notify, time::Instant};
 
-use crate::{MemoryNetwork, StaticMembership, node::tests::node};
+use crate::{MemoryNetwork, Node, StaticMembership, node::tests::node};
 
 const BLOCKED: Duration = Duration::from_secs(3);
 
@@ -59,4 +60,55 @@ fn what_a_job_has_sent_leaves_while_it_blocks_its_thread() {
     });
     assert!(took < BLOCKED / 2, "the reports came after {took:?}");
     assert!(there.block_on(working).unwrap());
+}
+
+/// Notified when the encoding of a slow message begins.
+static ENCODING: Notify = Notify::const_new();
+
+/// A message that takes long to encode if it is `true`.
+#[derive(Deserialize)]
+struct Slow(bool);
+
+impl Serialize for Slow {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0 {
+            ENCODING.notify_one();
+            thread::sleep(BLOCKED);
+        }
+        serializer.serialize_newtype_struct("Slow", &self.0)
+    }
+}
+
+/// Waits until a node takes one of its peers for silent.
+async fn suspicion_of(node: &Node) {
+    let mut links = node.inner().shared.links.subscribe();
+    links.wait_for(|links| links.values().any(|link| !link.alive)).await.unwrap();
+}
+
+/// The lane is locked meanwhile. The writer needs it for the earlier messages, and the reader for their receipts.
+#[test]
+fn nobody_is_suspected_while_a_message_takes_long_to_encode() {
+    let runtime = Builder::new_multi_thread().worker_threads(8).enable_all().build().unwrap();
+    runtime.block_on(async {
+        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+        let a = node(&network, &list, "a:1").await;
+        let b = node(&network, &list, "b:1").await;
+        let mut receiver = b.receiver::<Slow>("n").await.unwrap();
+        let sender = a.sender::<Slow>("n").await.unwrap();
+        sender.send(Slow(false)).await.unwrap();
+        receiver.recv().await.unwrap();
+
+        tokio::spawn(async move {
+            for _ in 0..20 {
+                sender.send(Slow(false)).await.unwrap();
+            }
+            sender.send(Slow(true)).await.unwrap();
+        });
+        ENCODING.notified().await;
+        tokio::select! {
+            () = suspicion_of(&a) => panic!("the sender suspects the receiver"),
+            () = suspicion_of(&b) => panic!("the receiver suspects the sender"),
+            () = async { while !receiver.recv().await.unwrap().unwrap().0 {} } => {}
+        }
+    });
 }

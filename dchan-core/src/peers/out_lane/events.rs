@@ -81,7 +81,9 @@ impl BudgetWaiter for OutLane {
 
 impl ReadyLane for OutLane {
     fn poll(&self, epoch: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled {
-        let mut state = self.lock();
+        let Some(mut state) = self.lock_unless_encoding() else {
+            return Polled { more: true, is_busy: true, ..Polled::default() };
+        };
         if state.slot.epoch != epoch {
             return Polled::default();
         }
@@ -104,7 +106,7 @@ impl ReadyLane for OutLane {
         drop(carrier);
         let waits = if more { state.lane.unsent_bytes() } else { 0 };
         let waited = state.slot.on_polled(more, waits);
-        Polled { more, messages: state.lane.sent() - before, waited, waits }
+        Polled { more, messages: state.lane.sent() - before, waited, waits, is_busy: false }
     }
 
     fn on_room(self: Arc<Self>) {

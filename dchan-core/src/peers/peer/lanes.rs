@@ -156,10 +156,9 @@ impl Peer {
     pub(super) fn release_lanes(&self) {
         let idle_lanes = std::mem::take(&mut *self.idle_lanes.lock());
         for lane in idle_lanes.iter().filter_map(Weak::upgrade) {
-            lane.update(|out| {
-                out.resting = false;
-                out.lane.release_memory();
-            });
+            if !lane.release_memory() {
+                self.idle_lanes.lock().push(Arc::downgrade(&lane));
+            }
         }
     }
 
