@@ -4,6 +4,9 @@ pub mod overview;
 pub mod queue;
 
 pub use crate::{
-    base::{ADDRESS_CLAIM, Erased, WITH_TEXT_FORMS, environment, files, fs, retry},
+    base::{
+        ADDRESS_CLAIM, DNS_LOOKUP, Deadline, Erased, OTHER_CLUSTER, WITH_TEXT_FORMS, environment,
+        files, fs, retry,
+    },
     log::clamp_setting,
 };

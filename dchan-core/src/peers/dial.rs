@@ -8,9 +8,11 @@ use tracing::{debug, info, warn};
 use super::{Peer, Shared, peer::Role};
 use crate::{
     Addr, Backoff, Breach, ErrorKind, NodeId,
+    base::DNS_LOOKUP,
     lane::Epoch,
     link::{HandshakeError, Rank, exchange_hello},
     log::ErrorChain,
+    transport::RESOLVER,
     wire::{Hello, Refusal},
 };
 
@@ -213,10 +215,14 @@ pub(super) async fn dial_and_handshake(
             }
             Err(dial_error(error, shared.transport.name()))
         }
-        Err(_) => Err(DialError {
-            found: Found::Nothing,
-            ..DialError::new(ErrorKind::TimedOut, "no connection in time".into())
-        }),
+        Err(_) => {
+            let reason = if RESOLVER.holds_up(addr) {
+                format!("{DNS_LOOKUP} of {} takes too long", addr.host())
+            } else {
+                "no connection in time".into()
+            };
+            Err(DialError { found: Found::Nothing, ..DialError::new(ErrorKind::TimedOut, reason) })
+        }
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod any_host;
 mod error;
 mod frame;
 mod reach;
+mod resolver;
 mod retry;
 
 use std::{fmt::Debug, future::Future, net::IpAddr, pin::Pin};
@@ -17,6 +18,7 @@ use crate::Addr;
 
 pub use error::{ErrorKind, TransportError};
 pub use frame::{Frame, FrameBatch};
+pub(crate) use resolver::RESOLVER;
 pub use retry::SocketRetry;
 
 /// Carries frames between two processes.

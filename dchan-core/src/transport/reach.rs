@@ -3,9 +3,9 @@
 use std::{net::SocketAddr, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::{net::lookup_host, time::timeout};
+use tokio::time::timeout;
 
-use super::{ErrorKind, TransportError};
+use super::{ErrorKind, RESOLVER, TransportError};
 use crate::Addr;
 
 /// How long to wait for one address before trying the next one in parallel.
@@ -18,6 +18,9 @@ impl Addr {
     /// an address can be dropped silently, the next address is tried in parallel when an attempt fails or gets no
     /// response within 250 ms, as in Happy Eyeballs (RFC 8305).
     ///
+    /// Each call looks the host up. If that takes more than 250 ms, the call goes on with the previous answer, provided
+    /// that it is less than a minute old.
+    ///
     /// # Errors
     ///
     /// Returns an error if the host has no address, or the last failure if all addresses fail. Addresses that this
@@ -26,12 +29,12 @@ impl Addr {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels all attempts.
+    /// Dropping the future cancels all attempts. A lookup runs to its end, for the next call.
     pub async fn reach<T, F: Future<Output = Result<T, TransportError>>>(
         &self,
         connect: impl FnMut(SocketAddr) -> F,
     ) -> Result<T, TransportError> {
-        let resolved = lookup_host(self.as_str()).await;
+        let resolved = RESOLVER.resolve(self).await;
         let resolved = resolved.map_err(|error| TransportError::io("dial", self, error))?;
         let reached = first(resolved, connect, weight).await;
         reached.unwrap_or_else(|| Err(TransportError::new(ErrorKind::Unreachable, "dial", self)))

@@ -86,7 +86,7 @@ pub(crate) enum Refusal {
     Version { ours: u16, theirs: u16 },
     #[error("cluster name: {theirs:?} there, {ours:?} here")]
     ClusterName { ours: String, theirs: String },
-    #[error("cluster: {theirs} there, {ours} here")]
+    #[error("{}: {theirs} there, {ours} here", crate::base::OTHER_CLUSTER)]
     Cluster { ours: ClusterId, theirs: ClusterId },
     #[error("transport: {theirs:?} there, {ours:?} here")]
     Transport { ours: String, theirs: String },

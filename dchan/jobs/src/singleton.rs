@@ -4,7 +4,7 @@ use std::{fmt, future::poll_fn, panic::AssertUnwindSafe, sync::Arc, task::Poll, 
 
 use dchan_core::{
     LogLimit, Node,
-    internal::{environment, queue::describe_panic, retry::ExponentialBackoff},
+    internal::{Deadline, environment, queue::describe_panic, retry::ExponentialBackoff},
 };
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
@@ -46,7 +46,7 @@ pub struct Singleton {
 #[derive(Clone, Debug)]
 pub struct Lease {
     token: i64,
-    deadline: Arc<Mutex<Instant>>,
+    deadline: Arc<Mutex<Deadline>>,
 }
 
 /// The error returned by [`Singleton::run`].
@@ -176,12 +176,14 @@ impl Lease {
     }
 
     /// Returns whether the lease still holds, for work that the task has passed to another thread.
+    ///
+    /// Time for which the machine was suspended counts on Linux, macOS and Windows.
     pub fn is_valid(&self) -> bool {
-        Instant::now() < self.deadline()
+        !self.deadline.lock().has_passed()
     }
 
     fn deadline(&self) -> Instant {
-        *self.deadline.lock()
+        self.deadline.lock().instant()
     }
 
     /// Polls a task only while the lease is valid, as a timer can be late. Returns `None` once it is not.
@@ -204,7 +206,8 @@ impl<'a> Offer<'a> {
         let Singleton { node, replicated, name } = self.singleton;
         let log = LogLimit::default();
         loop {
-            let sent = Instant::now();
+            let deadline = Deadline::after(VALID_FOR);
+            let half_time = Deadline::after(VALID_FOR / 2);
             self.may_hold = true;
             match replicated
                 .client()
@@ -212,9 +215,9 @@ impl<'a> Offer<'a> {
                 .await
             {
                 // Much of the lease has passed already. Asking again renews it.
-                Ok(Some(_)) if sent.elapsed() > VALID_FOR / 2 => continue,
+                Ok(Some(_)) if half_time.has_passed() => continue,
                 Ok(Some(token)) => {
-                    let deadline = Arc::new(Mutex::new(sent + VALID_FOR));
+                    let deadline = Arc::new(Mutex::new(deadline));
                     return Ok(self.lease.insert(Lease { token, deadline }).clone());
                 }
                 Ok(None) => self.may_hold = false,
@@ -236,14 +239,17 @@ impl<'a> Offer<'a> {
         let mut next = lease.deadline() - VALID_FOR + RENEWAL_PERIOD;
         loop {
             sleep_until(next.min(lease.deadline())).await;
+            if !lease.is_valid() {
+                return;
+            }
+
             let sent = Instant::now();
+            let renewed = Deadline::after(VALID_FOR);
             let renewing =
                 self.singleton.replicated.client().lease(self.request(LeaseAction::Renew));
             match timeout_at(lease.deadline(), renewing).await {
                 _ if !lease.is_valid() => return,
-                Ok(Ok(Some(token))) if token == lease.token => {
-                    *lease.deadline.lock() = sent + VALID_FOR
-                }
+                Ok(Ok(Some(token))) if token == lease.token => *lease.deadline.lock() = renewed,
                 Ok(Err(error)) => debug!(target: SINGLETON, %error, "a lease is not renewed"),
                 Ok(Ok(_)) | Err(_) => return,
             }
@@ -259,7 +265,7 @@ impl<'a> Offer<'a> {
 impl Drop for Offer<'_> {
     fn drop(&mut self) {
         if let Some(lease) = &self.lease {
-            *lease.deadline.lock() = Instant::now();
+            *lease.deadline.lock() = Deadline::after(Duration::ZERO);
         }
         if !self.may_hold {
             return;
