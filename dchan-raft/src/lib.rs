@@ -11,8 +11,8 @@
 //! - Persistent state is stored in a [`DataDir`], which is locked while it is in use.
 //! - If a majority of the founders is lost for good, a [`Recovery`] continues the cluster from one survivor.
 //!
-//! Add `openraft=off` to your program's log filter. openraft logs ten warnings a second while a founder is down, and
-//! this crate logs the relevant events itself.
+//! This crate logs the relevant events of Raft itself. The lines of openraft reach your program's log only if its
+//! filter enables `openraft=debug` when the node starts.
 
 // The layers, from the bottom up: config, telemetry, types, group, storage, network, state, leadership, leader_client,
 // bootstrap, views, membership.

@@ -14,6 +14,9 @@ pub struct MembershipStatus {
     pub fault: Option<String>,
     /// Whether the membership has stopped. Only a restart of the node recovers from this.
     pub stopped: bool,
+    /// Whether a restart of the node is the remedy for the fault. Channels that are open may still work until then.
+    #[serde(skip)]
+    pub needs_restart: bool,
     /// Whether the node has no vote, although its settings name it among more founders than the cluster has.
     pub lacks_vote: bool,
     /// Additional metrics.
@@ -44,6 +47,7 @@ impl Default for MembershipStatus {
             leader_changes: 0,
             fault: None,
             stopped: false,
+            needs_restart: false,
             lacks_vote: false,
             samples: Vec::new(),
         }

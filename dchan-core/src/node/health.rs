@@ -18,6 +18,10 @@ pub struct Health {
     pub ready: bool,
     /// The reasons why the node is not live or not ready. Empty if the node is healthy.
     pub reasons: Vec<NotReady>,
+    /// Whether the process should be restarted: the node is not live, or it has a [fault](NotReady::Fault) that a
+    /// restart mends. That is so after a disk error, and once the founders have become another cluster.
+    #[serde(skip)]
+    pub needs_restart: bool,
 }
 
 /// A reason why a node is not ready or not live.
@@ -86,7 +90,7 @@ impl Health {
     /// requires a restart.
     pub(super) fn of(reasons: Vec<NotReady>) -> Self {
         let live = !reasons.iter().any(NotReady::is_final);
-        Self { live, ready: reasons.is_empty(), reasons }
+        Self { live, ready: reasons.is_empty(), reasons, needs_restart: !live }
     }
 
     /// Logs the health under a target of its own, so that it can be enabled separately from other log lines.
@@ -152,7 +156,10 @@ impl Inner {
         if !status.quorum {
             reasons.push(NotReady::NoQuorum);
         }
-        Health::of(reasons)
+
+        let mut health = Health::of(reasons);
+        health.needs_restart |= status.needs_restart;
+        health
     }
 }
 

@@ -11,6 +11,7 @@ mod durable;
 mod founders;
 mod leases;
 mod leaving;
+mod log;
 mod recovery;
 mod second_cluster;
 mod seeds;

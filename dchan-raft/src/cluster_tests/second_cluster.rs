@@ -1,12 +1,14 @@
 //! A first founder that returns empty with its old list, and the cluster that it founds.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::{fs, ops::RangeInclusive, time::Duration};
 
 use dchan_core::{FounderChange, Membership};
 use tokio::time::sleep;
+use tracing::Level;
 
 use super::{
     founders::change,
+    log_capture::LogCapture,
     net::{Cluster, Node, WAIT, addr, config, open_when_free},
 };
 
@@ -167,4 +169,51 @@ async fn a_cluster_that_has_shrunk_to_its_first_founder_is_not_taken_for_it() {
     nodes.drain(..).for_each(Node::kill);
     let _first = cluster.start(1).await;
     start(&cluster, 6, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_founders_were_all_started_empty_has_a_fault_until_they_return() {
+    let (log, _guard) = LogCapture::start(Level::WARN);
+    let cluster = Cluster::new(config(3));
+    let founders = cluster.start_founders().await;
+    let watcher = cluster.start(4).await;
+    for founder in founders {
+        let port = founder.addr.port();
+        founder.kill();
+        drop(open_when_free(&cluster.path(port)).await);
+        fs::rename(cluster.path(port), cluster.path(port + 10)).unwrap();
+    }
+    sleep(Duration::from_secs(600)).await;
+    assert_eq!(watcher.raft.status().fault, None, "founders that are down may return");
+
+    let empty = cluster.start_founders().await;
+    let fault = WAIT.until("it has a fault", || watcher.raft.status().fault).await;
+    assert!(fault.starts_with("the founders are now another cluster"), "{fault}");
+    assert!(watcher.raft.status().needs_restart);
+    assert!(log.text().contains(&fault));
+
+    for founder in empty {
+        let port = founder.addr.port();
+        wipe(&cluster, founder).await;
+        fs::rename(cluster.path(port + 10), cluster.path(port)).unwrap();
+    }
+    let _returned = cluster.start_founders().await;
+    WAIT.until("it has a leader again", || watcher.raft.status().quorum).await;
+    let status = watcher.raft.status();
+    assert!(status.fault.is_none() && !status.needs_restart, "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_cluster_at_a_minority_of_the_addresses_is_no_fault_of_other_nodes() {
+    let (cluster, mut nodes) = grow_to(3).await;
+    let watcher = cluster.start(4).await;
+    wipe(&cluster, nodes.remove(0)).await;
+    let _second = cluster.start(1).await;
+    nodes.remove(0).kill();
+
+    sleep(Duration::from_secs(120)).await;
+    for node in [&watcher, &nodes[0]] {
+        let status = node.raft.status();
+        assert!(!status.quorum && !status.needs_restart, "{status:?}");
+    }
 }

@@ -10,7 +10,7 @@ use crate::{
     RaftMembership, Writes,
     cluster_tests::{
         log_capture::LogCapture,
-        net::{Cluster, Node, WAIT, config, leader, receiver_count},
+        net::{Cluster, Node, WAIT, config, leader, open_when_free, receiver_count},
     },
 };
 
@@ -34,6 +34,7 @@ async fn disk_fails(of_leader: bool, error: io::ErrorKind) {
     assert!(matches!(refused, Err(MembershipError::Storage(_))), "{refused:?}");
     let fault = failed.raft.status().fault.unwrap();
     assert!(fault.contains("until it is restarted"), "{fault}");
+    assert!(failed.raft.status().needs_restart);
     assert!(failed.view().leader.is_none());
     // The failed node has no vote: without another founder there is no quorum.
     let other = (0..3).find(|other| *other != at && *other != leading).unwrap();
@@ -56,8 +57,8 @@ async fn disk_fails(of_leader: bool, error: io::ErrorKind) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_whose_disk_is_full_does_not_vote_and_stays_in_the_view() {
-    disk_fails(false, io::ErrorKind::StorageFull).await;
+async fn a_follower_whose_disk_is_read_only_does_not_vote_and_stays_in_the_view() {
+    disk_fails(false, io::ErrorKind::ReadOnlyFilesystem).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,6 +98,62 @@ async fn a_node_whose_disk_hangs_can_stop() {
     let stopped = tokio::time::timeout(Duration::from_secs(8), stopped).await;
     assert!(stopped.expect("it waits no longer").is_err(), "it is still in the view");
     drop((node, hanging));
+}
+
+/// In real time, as other threads wait for the disks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_goes_on_by_itself_when_its_full_disk_has_room_again() {
+    let mut config = config(3);
+    config.writes = Writes::Thread;
+    let cluster = Cluster::new(config.clone());
+    let disks: [SimulatedDisk; 3] = Default::default();
+    let mut nodes = Vec::new();
+    for (port, disk) in (1..).zip(&disks) {
+        config.seed += 1;
+        let made = |dir| RaftMembership::with_backend(dir, config.clone(), disk.open());
+        nodes.push(Node::spawn_with(&cluster.net, port, &cluster.path(port), made).await.unwrap());
+    }
+    for node in &mut nodes {
+        node.wait_until_started().await;
+    }
+
+    // The others decide without it, even if it leads.
+    let at = leader(&nodes, None).await;
+    let full = &nodes[at];
+    let other = &nodes[(at + 1) % 3];
+    disks[at].fail_after(0, io::ErrorKind::StorageFull);
+    for counter in 0..3 {
+        WAIT.soon("a change", other.raft.apply(vec![other.receiver(counter)])).await.unwrap();
+    }
+    let fault = WAIT.until("it reports the disk", || full.raft.status().fault).await;
+    assert!(fault.contains("is full") && !full.raft.status().needs_restart, "{fault}");
+
+    // Its vote counts again: the next change needs it, as the third disk is full now.
+    disks[at].repair();
+    disks[(at + 2) % 3].fail_after(0, io::ErrorKind::QuotaExceeded);
+    WAIT.soon("a change", full.raft.apply(vec![full.receiver(1)])).await.unwrap();
+    WAIT.until("the fault has ended", || full.raft.status().fault.is_none()).await;
+
+    let waiting = &nodes[(at + 2) % 3];
+    WAIT.until("the third one waits", || waiting.raft.status().fault).await;
+    waiting.raft.leave(Duration::from_secs(30)).await.unwrap();
+    open_when_free(&cluster.path(waiting.addr.port())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_does_not_call_the_others_down_if_they_answer() {
+    let (log, _guard) = LogCapture::start(Level::WARN);
+    let founders = Founders::start().await;
+    let at = leader(&founders.nodes, None).await;
+    for failing in [at, (at + 1) % 3] {
+        founders.disks[failing].fail_after(0, io::ErrorKind::Other);
+    }
+    let healthy = &founders.nodes[(at + 2) % 3];
+    let change = healthy.raft.apply(vec![healthy.receiver(1)]);
+    assert!(tokio::time::timeout(Duration::from_secs(60), change).await.is_err());
+
+    assert!(log.text().contains("although most founders answer"), "{}", log.text());
+    assert_eq!(log.lines_with("dchan recover"), [""; 0]);
 }
 
 /// The operator should look at the disk, not at the founders.

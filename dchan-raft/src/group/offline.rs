@@ -1,6 +1,13 @@
 //! Work on the copy of a stopped node: reading it, salvaging it, and its part in the recovery of a cluster.
 
-use std::{collections::BTreeMap, io, marker::PhantomData, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    marker::PhantomData,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
 use dchan_core::{
@@ -23,7 +30,7 @@ use super::{
     },
     state_machine::{Blobs, Frozen, StateMachine, StateType},
     store::{Stored, applied::Applied, recent_blobs::RecentBlobs},
-    types::{Entry, GroupId, Host, Membership, StoredMembership, Vote, log_id},
+    types::{Data, Entry, GroupId, Host, Membership, StoredMembership, Vote, log_id},
 };
 
 /// The number of terms that a salvage skips, because the votes of later terms may be among the lost records.
@@ -203,6 +210,8 @@ pub enum SurvivingQueues {
 pub(crate) struct GroupRecovery {
     home: Home,
     pub(crate) found: SurvivingQueues,
+    /// When an intact copy got its last change.
+    pub(crate) changed_at: Option<SystemTime>,
 }
 
 impl GroupRecovery {
@@ -210,14 +219,12 @@ impl GroupRecovery {
     pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
         let home = Home::new(&GroupConfig::new(data_dir.join(DIR_NAME)));
         if !fs::try_exists(&home.path)? || !home.has_copy()? {
-            return Ok(Self { home, found: SurvivingQueues::Absent });
+            return Ok(Self { home, found: SurvivingQueues::Absent, changed_at: None });
         }
         home.prepare()?;
-        let found = split_damage(examine(&home.disk()))?;
-        Ok(Self {
-            home,
-            found: found.unwrap_or_else(|error| SurvivingQueues::Damaged(error.to_string())),
-        })
+        let (found, changed_at) = split_damage(examine(&home.disk()))?
+            .unwrap_or_else(|error| (SurvivingQueues::Damaged(error.to_string()), None));
+        Ok(Self { home, found, changed_at })
     }
 
     /// Makes an intact copy the sole voter in `epoch`, with its whole log. Blocks.
@@ -243,7 +250,7 @@ impl GroupRecovery {
     }
 }
 
-fn examine(disk: &Arc<Disk>) -> io::Result<SurvivingQueues> {
+fn examine(disk: &Arc<Disk>) -> io::Result<(SurvivingQueues, Option<SystemTime>)> {
     let mut stored = Stored::read(disk, StateType::of::<Skipped>())?;
     stored.check(disk)?;
     let mut reader = BlobReader::new(disk.clone());
@@ -254,14 +261,34 @@ fn examine(disk: &Arc<Disk>) -> io::Result<SurvivingQueues> {
         .iter()
         .try_for_each(|(_, place)| reader.read(*place).map(drop))?;
     let ends = [stored.scan.last(), stored.contents.header.applied];
-    Ok(match ends.into_iter().flatten().max_by_key(|last| last.index) {
+    let found = match ends.into_iter().flatten().max_by_key(|last| last.index) {
         None => SurvivingQueues::Absent,
         Some(last) => SurvivingQueues::Intact {
             epoch: stored.scan.meta.group.epoch,
             last_term: last.leader_id.term,
             last_index: last.index,
         },
-    })
+    };
+    Ok((found, last_change(disk, &stored)?))
+}
+
+/// Returns the time of the last batch by this member's wall clock, or `None` if there has been none.
+fn last_change(disk: &Disk, stored: &Stored) -> io::Result<Option<SystemTime>> {
+    let mut time = stored.contents.header.time;
+    for slot in stored.scan.slots.iter().rev() {
+        if let EntryPayload::Normal(Data::Batch(batch)) = slot.decode(&slot.read(disk)?)?.payload {
+            time = time.max(batch.time);
+            break;
+        }
+    }
+    if time == 0 {
+        return Ok(None);
+    }
+
+    // Entries have the time of the group, which the mark pairs with the wall clock.
+    let clocks = stored.scan.mark.clocks;
+    let wall = clocks.wall.saturating_add(time).saturating_sub(clocks.time);
+    Ok(SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(wall)))
 }
 
 /// Stands in for the state where only the log matters. It verifies the bytes of a checkpoint, and keeps none.

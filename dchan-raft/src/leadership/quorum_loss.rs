@@ -7,6 +7,7 @@ use futures::future::join_all;
 
 use crate::{
     QuorumLoss, StartStatus,
+    network::Occupant,
     state::Shared,
     telemetry::{LogBackoff, targets},
 };
@@ -34,23 +35,12 @@ impl QuorumLossReporter {
     pub(crate) async fn report_if_due(&mut self, shared: &Shared) {
         let backoff = self.backoff.get_or_insert_with(|| LogBackoff::new(FIRST_REPORT_DELAY));
         let Some(silent) = backoff.due() else { return };
-        let distance = longest_round_trip(shared);
-        let votes = shared.voters().iter().any(|(id, _)| *id == shared.me.id);
-        let (lost, most_answer) = tokio::join!(founders_without_data(shared), async {
-            !votes && most_founders_answer(shared).await
-        });
-        let allowed = shared.config.times.heartbeat;
-        let loss = match lost {
-            // Only the round-trip time between founders matters, so only a voter reports it.
-            _ if votes && distance >= allowed => {
-                QuorumLoss::RoundTripTooLong { measured: distance, allowed }
-            }
-            Some(lost) => lost,
-            None if most_answer => QuorumLoss::NoElection,
-            None => QuorumLoss::FoundersDown,
+        let loss = match shared.other_cluster() {
+            Some(known) => known,
+            None => diagnose(shared).await,
         };
         match loss {
-            QuorumLoss::DataLost { .. } => {
+            QuorumLoss::DataLost { .. } | QuorumLoss::OtherCluster { .. } => {
                 tracing::error!(target: targets::QUORUM, ?silent, "{loss}")
             }
             _ => tracing::warn!(target: targets::QUORUM, ?silent, "{loss}"),
@@ -59,38 +49,62 @@ impl QuorumLossReporter {
     }
 }
 
+/// Asks the founders, and returns the cause that their answers show.
+async fn diagnose(shared: &Shared) -> QuorumLoss {
+    let founders = shared.expected_voter_addrs();
+    let occupants = join_all(founders.iter().map(|addr| occupant(shared, addr))).await;
+
+    let voters = shared.voters();
+    let mut answering = 0;
+    let mut foreign = Vec::new();
+    let mut lost = Vec::new();
+    let mut refusals = Vec::new();
+    for (addr, occupant) in founders.iter().zip(occupants) {
+        match occupant {
+            // A silent founder may still have its directory.
+            Occupant::Nobody => {}
+            Occupant::OtherCluster => foreign.push(addr.clone()),
+            Occupant::Refusing(reason) => refusals.push(format!("{addr}: {reason}")),
+            // A node that has never been in the cluster does not know the voters.
+            Occupant::Node(id)
+                if voters.is_empty() || voters.iter().any(|(voter, _)| *voter == id) =>
+            {
+                answering += 1
+            }
+            Occupant::Node(_) => lost.push(addr.clone()),
+        }
+    }
+
+    let majority = founders.len() / 2 + 1;
+    let votes = voters.iter().any(|(id, _)| *id == shared.me.id);
+    let measured = longest_round_trip(shared);
+    let allowed = shared.config.times.heartbeat;
+    // Only the round-trip time between founders matters, so only a voter reports it.
+    if votes && measured >= allowed {
+        QuorumLoss::RoundTripTooLong { measured, allowed }
+    } else if foreign.len() >= majority {
+        QuorumLoss::OtherCluster { founders: foreign }
+    } else if lost.len() + foreign.len() + majority > founders.len() {
+        QuorumLoss::DataLost { lost: [lost, foreign].concat(), founders: founders.len() }
+    } else if answering >= majority {
+        QuorumLoss::NoElection
+    } else if answering + refusals.len() >= majority {
+        QuorumLoss::Refused(refusals.join("; "))
+    } else {
+        QuorumLoss::FoundersDown
+    }
+}
+
+async fn occupant(shared: &Shared, addr: &Addr) -> Occupant {
+    if *addr == shared.me.addr {
+        return Occupant::Node(shared.me.id);
+    }
+    shared.peers.occupant(addr, shared.config.times.request).await
+}
+
 /// The longest round trip between this node and a connected founder, as heartbeats have measured it.
 fn longest_round_trip(shared: &Shared) -> Duration {
     let links = shared.links.borrow().clone();
     let voters = shared.voters().into_iter().filter_map(|(id, _)| links.get(&id)?.round_trip);
     voters.max().unwrap_or_default()
-}
-
-/// Whether nodes answer at the addresses of most founders: those of the settings, if this node does not know the voters.
-async fn most_founders_answer(shared: &Shared) -> bool {
-    let founders = shared.expected_voter_addrs();
-    let others = founders.iter().filter(|addr| **addr != shared.me.addr);
-    let asked =
-        others.map(|addr| shared.peers.requests.identify(addr, shared.config.times.request));
-    join_all(asked).await.iter().flatten().count() > founders.len() / 2
-}
-
-/// Describes the founders that have lost their data directories, if the remaining founders are not a majority.
-/// Otherwise returns `None`. A founder counts as having lost its directory only if another node responds at its
-/// address, because a silent founder may still have it.
-///
-/// Also returns `None` on a node that has never been in the cluster, because it does not know the voters.
-async fn founders_without_data(shared: &Shared) -> Option<QuorumLoss> {
-    let voters = shared.voters().into_iter().filter_map(|(id, addr)| Some((id, addr?)));
-    let voters: Vec<_> = voters.collect();
-    let timeout = shared.config.times.request;
-    let others = voters.iter().filter(|(id, _)| *id != shared.me.id);
-    let lost = others.map(|(id, addr)| async move {
-        let found = shared.peers.requests.identify(addr, timeout).await;
-        found.is_ok_and(|info| info.id != *id).then(|| addr.clone())
-    });
-    let lost: Vec<Addr> = join_all(lost).await.into_iter().flatten().collect();
-    let majority = voters.len() / 2 + 1;
-    let is_lost = !voters.is_empty() && voters.len() - lost.len() < majority;
-    is_lost.then_some(QuorumLoss::DataLost { lost, founders: voters.len() })
 }

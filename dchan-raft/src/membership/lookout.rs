@@ -1,13 +1,13 @@
 //! Looks for the parts of a cluster that have lost track of each other: new founders that this node does not know,
-//! former founders that have missed a recovery, and a second cluster at the address of a founder.
+//! former founders that have missed a recovery, and another cluster at the addresses of founders.
 
-use std::{ops::Bound, sync::Arc, time::Duration};
+use std::{mem, ops::Bound, sync::Arc, time::Duration};
 
-use dchan_core::{Addr, NodeId, RequestError, internal::ADDRESS_CLAIM};
+use dchan_core::{Addr, NodeId, internal::ADDRESS_CLAIM};
 use futures::future::join_all;
 
 use crate::{
-    network::{CallError, ClusterStatus, Request, Response},
+    network::{Occupant, Request, Response},
     state::Shared,
     telemetry::targets,
 };
@@ -36,6 +36,7 @@ async fn look_around(shared: &Shared) {
         }
         if is_lost {
             ask_neighbours(shared).await;
+            look_for_other_cluster(shared).await;
         }
     }
 }
@@ -62,7 +63,9 @@ async fn claim_addresses(shared: &Shared) {
     let voters = shared.voters().into_iter();
     let silent = voters.filter(|(id, _)| *id != shared.me.id && !shared.is_linked(*id));
     let claim = async |addr: Addr| {
-        if is_foreign(shared, &addr).await {
+        let occupant = shared.peers.occupant(&addr, within).await;
+        // A node that has accepted an earlier claim refuses, and the claim has to be renewed.
+        if matches!(occupant, Occupant::OtherCluster | Occupant::Refusing(_)) {
             // A claim has no answer.
             let _ = requests.ask(ADDRESS_CLAIM, &addr, Default::default(), within).await;
         }
@@ -70,21 +73,30 @@ async fn claim_addresses(shared: &Shared) {
     join_all(silent.filter_map(|(_, addr)| addr).map(claim)).await;
 }
 
-/// Whether the node at an address seems to belong to another cluster.
-async fn is_foreign(shared: &Shared, addr: &Addr) -> bool {
+/// Checks whether another cluster has taken the place of the founders, as when all of them were started empty.
+async fn look_for_other_cluster(shared: &Shared) {
+    let known = shared.known_founders();
     let within = shared.config.times.request;
-    let id = match shared.peers.requests.identify(addr, within).await {
-        Ok(found) => found.id,
-        Err(RequestError::Unreachable { kind, .. }) => return !kind.is_transient(),
-        Err(_) => return false,
-    };
-    // A connection stays open if it was made before that node founded its cluster.
-    match shared.peers.status_of(id, addr, within).await {
-        Ok((ClusterStatus::Joined { cluster, .. }, _)) => Some(cluster) != shared.peers.cluster(),
-        // It has accepted an earlier claim, which has to be renewed.
-        Err(CallError::Refused(_)) => true,
-        _ => false,
+    let occupants = join_all(known.iter().map(|addr| shared.peers.occupant(addr, within))).await;
+    let found = known.into_iter().zip(&occupants);
+    let foreign = found.filter(|(_, occupant)| **occupant == Occupant::OtherCluster);
+    let foreign: Vec<Addr> = foreign.map(|(addr, _)| addr).collect();
+
+    // The settings may be out of date, and name addresses that another cluster has got since.
+    let is_any_left = occupants.iter().any(|occupant| matches!(occupant, Occupant::Node(_)));
+    let is_replaced = has_most(&foreign, &shared.voter_addrs())
+        || !is_any_left && !shared.votes() && has_most(&foreign, &shared.config.founders);
+
+    let before =
+        mem::replace(&mut *shared.state.other_cluster_at.lock(), is_replaced.then_some(foreign));
+    if let Some(loss) = shared.other_cluster().filter(|_| before.is_none()) {
+        tracing::error!(target: targets::QUORUM, "{loss}");
     }
+}
+
+/// Returns whether a majority of `founders` is among `found`.
+fn has_most(found: &[Addr], founders: &[Addr]) -> bool {
+    founders.iter().filter(|addr| found.contains(addr)).count() > founders.len() / 2
 }
 
 /// Exchanges epochs with the former founders that run outside of this cluster's view. One that was recovered as well

@@ -1,6 +1,9 @@
 //! Monitors openraft: publishes the current leader, reports a failure, and triggers log compaction.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use dchan_core::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -73,10 +76,13 @@ pub(super) async fn run(shared: Arc<Shared>) {
 /// a reason is already recorded.
 fn report_failure(shared: &Shared, last: &Metrics) {
     let error = last.running_state.as_ref().err().unwrap_or(&Fatal::Stopped);
+    let advice =
+        if matches!(error, Fatal::StorageError(_)) { ". Check its disk first" } else { "" };
     let fault = format!(
-        "Raft has failed, so this node has no vote and opens no channels until it is restarted. Check its disk first: {error}"
+        "Raft has failed, so this node has no vote and opens no channels until it is restarted{advice}: {error}"
     );
     if !shared.tasks.stop.is_cancelled() && shared.state.raft_fault.set(fault).is_ok() {
+        shared.state.has_raft_failed.store(true, Relaxed);
         tracing::error!(target: targets::MAINTENANCE, %error, "Raft has failed: this node has no vote, and opens no channels, until it is restarted. Channels that are open flow on");
         shared.publish_leader(None, last.current_term);
     }

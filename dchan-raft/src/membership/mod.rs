@@ -228,7 +228,8 @@ impl Membership for RaftMembership {
     /// Reports a quorum if a leader with a quorum has recently renewed this node's lease.
     ///
     /// If the node's disk has failed, or another process has taken over its identity, it reports a fault until it is
-    /// restarted. It then cannot vote or open channels, but its open channels keep working.
+    /// restarted. It then cannot vote or open channels, but its open channels keep working. A full disk is a fault
+    /// only until there is room again.
     fn status(&self) -> MembershipStatus {
         let telemetry = &self.telemetry;
         let times = &self.config.times;
@@ -239,6 +240,7 @@ impl Membership for RaftMembership {
         status.samples = telemetry.samples();
         let shared = self.shared();
         status.fault = shared.as_ref().and_then(|shared| shared.fault());
+        status.needs_restart = shared.as_ref().is_some_and(|shared| shared.needs_restart());
         status.lacks_vote = shared.as_ref().is_some_and(|shared| shared.lacks_vote());
         let raft = shared.as_ref().and_then(|shared| shared.metrics());
         status.term = shared.as_ref().map_or(0, |shared| shared.term());

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    Writes,
     bootstrap::elect_first_leader,
     network::NetworkFactory,
     state::Shared,
@@ -59,6 +60,10 @@ pub(super) async fn start_raft(
     tracker.spawn(environment::task(shared.scope(shutdown)));
     // It cannot be set already, as a membership starts once.
     let _ = shared.raft.set(raft);
+    // Only a thread of the store's own may be blocked, and a simulation has none.
+    if shared.config.writes == Writes::Thread && environment::current().is_none() {
+        shared.store.full_disk().wait_for_room_until(shared.tasks.leaving.clone());
+    }
     shared.spawn(Box::pin(stand_again(shared.clone(), vote)));
     if let Some(initial) = stored.initial {
         shared.spawn(Box::pin(elect_first_leader(shared.clone(), initial)));

@@ -3,6 +3,7 @@
 mod client;
 mod fence;
 mod messages;
+mod occupant;
 mod raft_network;
 mod snapshot_assembly;
 pub(crate) mod validate;
@@ -13,6 +14,7 @@ pub(crate) use messages::{
     CallError, ClusterStatus, Envelope, LeaseStatus, ProcessInstance, Profile, RecoveryNotice,
     Request, Response, SnapshotChunk, VoterChange,
 };
+pub(crate) use occupant::Occupant;
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use snapshot_assembly::{Assembled, SnapshotAssembly};
 pub(crate) use views::{ViewPart, ViewRequest, ViewUpdate};

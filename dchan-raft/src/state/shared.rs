@@ -23,11 +23,11 @@ use tracing::{Instrument, Span};
 
 use super::{AddressClaim, LeaderHint, Leases, MemberChanges, Watchers, Watching};
 use crate::{
-    RaftConfig,
+    QuorumLoss, RaftConfig,
     network::{PeerClient, ProcessInstance, Profile, RecoveryNotice, SnapshotAssembly},
     storage::{Raft, Store},
     telemetry::{LogBackoff, StartReporter, Telemetry, targets},
-    types::{Metrics, PastVoters, Vote, runtime},
+    types::{Metrics, PastVoters, QuietLog, Vote, runtime},
 };
 
 /// The upper bound of the first delay in the exponential backoff.
@@ -65,7 +65,7 @@ pub(crate) struct Proposal {
 /// The tasks of one membership, and the signals that end them.
 #[derive(Debug)]
 pub(crate) struct Tasks {
-    /// Cancelled when this node begins to leave: it must not register again.
+    /// Cancelled when this node begins to leave, or stops: it must not register again.
     pub(crate) leaving: CancellationToken,
     /// Cancelled when all tasks must end.
     pub(crate) stop: CancellationToken,
@@ -74,6 +74,7 @@ pub(crate) struct Tasks {
     callers: TaskTracker,
     /// The span of the node, for the log lines of its tasks.
     span: Span,
+    log: QuietLog,
 }
 
 /// The mutable state of a running membership. No lock is held across an await.
@@ -94,6 +95,10 @@ pub(crate) struct State {
     pub(crate) initial_cluster_accepted: Notify,
     /// Why openraft has ended before the membership was stopped.
     pub(crate) raft_fault: SetOnce<String>,
+    /// Set if openraft has ended by an error of its own or of the disk, after which a new process can go on.
+    pub(crate) has_raft_failed: AtomicBool,
+    /// The addresses of the founders at which another cluster runs, if they are a majority.
+    pub(crate) other_cluster_at: Mutex<Option<Vec<Addr>>>,
     /// The last leader whose log has contradicted a committed entry.
     pub(crate) contradicting_leader: Mutex<Option<Vote>>,
     /// Set once a majority follows such a leader.
@@ -110,8 +115,14 @@ pub(crate) struct State {
 impl Tasks {
     /// Tasks that end with `stop`, and log in the current span.
     pub(crate) fn new(stop: CancellationToken, tracker: TaskTracker) -> Self {
-        let (leaving, callers) = (CancellationToken::new(), TaskTracker::new());
-        Self { leaving, stop, tracker, callers, span: Span::current() }
+        Self {
+            leaving: stop.child_token(),
+            stop,
+            tracker,
+            callers: TaskTracker::new(),
+            span: Span::current(),
+            log: QuietLog::new(),
+        }
     }
 
     /// Waits until the membership is stopped and no task can call openraft anymore. openraft logs an error if it is
@@ -136,6 +147,8 @@ impl State {
             incoming_snapshot: Mutex::default(),
             initial_cluster_accepted: Notify::new(),
             raft_fault: SetOnce::new(),
+            has_raft_failed: AtomicBool::new(false),
+            other_cluster_at: Mutex::default(),
             contradicting_leader: Mutex::default(),
             diverged: SetOnce::new(),
             superseded: watch::Sender::new(None),
@@ -192,8 +205,21 @@ impl Shared {
         lasting
             .or_else(passing)
             .or_else(|| self.state.address_claim.fault())
+            .or_else(|| self.other_cluster().map(|loss| loss.to_string()))
+            .or_else(|| self.store.full_disk().fault())
             .or_else(|| self.disk_fault())
             .or_else(|| self.ahead_fault())
+    }
+
+    /// Returns whether a new process with the same settings and files is the remedy for the fault.
+    pub(crate) fn needs_restart(&self) -> bool {
+        self.state.has_raft_failed.load(Relaxed) || self.other_cluster().is_some()
+    }
+
+    /// Describes the other cluster that has taken the place of this node's founders, if there is one.
+    pub(crate) fn other_cluster(&self) -> Option<QuorumLoss> {
+        let founders = self.state.other_cluster_at.lock().clone()?;
+        Some(QuorumLoss::OtherCluster { founders })
     }
 
     /// Notes whether the leader has answered with an older view than this node had before it asked.
@@ -477,6 +503,6 @@ impl Shared {
         calls_raft: F,
     ) -> impl Future<Output = F::Output> + use<F> {
         let seed = self.state.rng.lock().u64(..);
-        runtime::scope(seed, self.timers.clone(), calls_raft)
+        runtime::scope(seed, self.timers.clone(), self.tasks.log.around(calls_raft))
     }
 }

@@ -6,6 +6,7 @@ mod contents;
 mod data_dir;
 mod error;
 mod files;
+mod full_disk;
 mod history;
 mod open;
 mod raft_log;

@@ -5,6 +5,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::SystemTime,
 };
 
 use dchan_core::{
@@ -70,6 +71,8 @@ pub struct Survivor {
     pub receivers: usize,
     /// The node's copy of the replicated queues. The copies of other survivors may go further.
     pub queues: SurvivingQueues,
+    /// When that copy got its last change, by the wall clock of the node. `None` if it has had none, or is not intact.
+    pub queues_changed_at: Option<SystemTime>,
 }
 
 /// The reason why a data directory was not recovered.
@@ -130,6 +133,7 @@ impl Recovery {
                 nodes: state.view.nodes.len(),
                 receivers: state.view.receivers.len(),
                 queues: group.found.clone(),
+                queues_changed_at: group.changed_at,
             };
             Ok(Self { store, state, survivor, epoch, group })
         })

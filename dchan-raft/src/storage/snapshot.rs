@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::{DataDir, checksum, files};
+use super::{DataDir, checksum, files, full_disk::FullDisk};
 use crate::{
     Writes,
     types::{LogId, Snapshot, SnapshotMeta, decode, encode},
@@ -32,6 +32,7 @@ enum Location {
         dir: Arc<DataDir>,
         /// The last log entry in the saved snapshot. Locked while a snapshot is written.
         saved: Arc<Mutex<Option<LogId>>>,
+        full_disk: Arc<FullDisk>,
     },
 }
 
@@ -44,8 +45,8 @@ struct SnapshotFile {
 
 impl SnapshotStore {
     /// Keeps the snapshot in a file of the data directory. `writes` says which thread reads and writes it.
-    pub(super) fn on_disk(dir: Arc<DataDir>, writes: Writes) -> Self {
-        Self { location: Location::Disk { dir, saved: Arc::default() }, writes }
+    pub(super) fn on_disk(dir: Arc<DataDir>, writes: Writes, full_disk: Arc<FullDisk>) -> Self {
+        Self { location: Location::Disk { dir, saved: Arc::default(), full_disk }, writes }
     }
 
     /// Keeps the snapshot in memory, for a node without a data directory. `writes` only says which thread encodes it.
@@ -57,8 +58,8 @@ impl SnapshotStore {
     /// the leader and purge the log up to there.
     pub(crate) async fn save(&self, meta: SnapshotMeta, data: Bytes) -> io::Result<()> {
         let last = meta.last_log_id;
-        let (dir, saved) = match &self.location {
-            Location::Disk { dir, saved } => (dir, saved.clone()),
+        let (dir, saved, full_disk) = match &self.location {
+            Location::Disk { dir, saved, full_disk } => (dir, saved.clone(), full_disk.clone()),
             Location::Memory(saved) => {
                 let mut saved = saved.lock();
                 if saved.as_ref().is_none_or(|saved| saved.meta.last_log_id <= last) {
@@ -75,7 +76,8 @@ impl SnapshotStore {
                 return Ok(());
             }
             let bytes = encode(&SnapshotFile { meta, data }).map_err(io::Error::other)?;
-            durable::replace(&path, &checksum::append(files::SNAPSHOT.as_bytes(), bytes.into()))?;
+            let bytes = checksum::append(files::SNAPSHOT.as_bytes(), bytes.into());
+            full_disk.retry(|| durable::replace(&path, &bytes))?;
             *saved = last;
             Ok(())
         })
@@ -93,7 +95,7 @@ impl SnapshotStore {
 
     /// Removes the file of the snapshot, if there is one.
     pub(super) async fn remove(&self) -> io::Result<()> {
-        let Location::Disk { dir, saved } = self.location.clone() else { return Ok(()) };
+        let Location::Disk { dir, saved, .. } = self.location.clone() else { return Ok(()) };
         self.run_blocking(move || {
             let _writing = saved.lock();
             match fs::remove_file(&dir.path().join(files::SNAPSHOT)) {

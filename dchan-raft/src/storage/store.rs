@@ -8,6 +8,7 @@ use redb::StorageBackend;
 use super::{
     DataDir, DataDirError, History, StoredCluster,
     contents::Contents,
+    full_disk::{FullDisk, WaitingBackend},
     open,
     snapshot::SnapshotStore,
     tables::{
@@ -37,6 +38,7 @@ pub(super) struct Inner {
     snapshots: SnapshotStore,
     history: Arc<Mutex<History>>,
     election_hold: ElectionHold,
+    full_disk: Arc<FullDisk>,
     // Dropped last, so that the directory stays locked until the writer has ended.
     dir: Arc<DataDir>,
 }
@@ -62,15 +64,27 @@ impl Store {
         writes: Writes,
         backend: impl StorageBackend,
     ) -> Result<Self, DataDirError> {
+        let full_disk = Arc::<FullDisk>::default();
+        let backend = WaitingBackend { file: backend, full_disk: full_disk.clone() };
         let (database, contents, watermark) = open::open(&dir, backend)?;
-        let writer = Writer::new(database, watermark, contents.transaction, writes, dir.clone());
+
+        let writer = Writer::new(
+            database,
+            watermark,
+            contents.transaction,
+            writes,
+            dir.clone(),
+            full_disk.clone(),
+        );
         let writer = writer.map_err(DataDirError::io(dir.path()))?;
-        Ok(Self::new(contents, writer, SnapshotStore::on_disk(dir.clone(), writes), dir))
+        let snapshots = SnapshotStore::on_disk(dir.clone(), writes, full_disk.clone());
+        Ok(Self::new(contents, writer, snapshots, full_disk, dir))
     }
 
     /// An empty store that writes nothing to disk.
     pub(crate) fn in_memory(dir: Arc<DataDir>, writes: Writes) -> Self {
-        Self::new(Contents::default(), Writer::in_memory(), SnapshotStore::in_memory(writes), dir)
+        let snapshots = SnapshotStore::in_memory(writes);
+        Self::new(Contents::default(), Writer::in_memory(), snapshots, Arc::default(), dir)
     }
 
     /// Combines the parts of a store. `contents` is what the database behind `writer` holds.
@@ -78,13 +92,22 @@ impl Store {
         contents: Contents,
         writer: Writer,
         snapshots: SnapshotStore,
+        full_disk: Arc<FullDisk>,
         dir: Arc<DataDir>,
     ) -> Self {
         let (contents, recording_cluster) = (Mutex::new(contents), tokio::sync::Mutex::default());
         let history = Arc::default();
         let election_hold = ElectionHold::default();
-        let inner =
-            Inner { contents, recording_cluster, writer, snapshots, history, election_hold, dir };
+        let inner = Inner {
+            contents,
+            recording_cluster,
+            writer,
+            snapshots,
+            history,
+            election_hold,
+            full_disk,
+            dir,
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -106,6 +129,11 @@ impl Store {
     /// Tells whether openraft has just waited for the disk.
     pub(crate) fn election_hold(&self) -> &ElectionHold {
         &self.inner.election_hold
+    }
+
+    /// Decides whether writes wait for room on the disk, and tells whether they do.
+    pub(crate) fn full_disk(&self) -> &FullDisk {
+        &self.inner.full_disk
     }
 
     /// The cluster that this node belongs to.

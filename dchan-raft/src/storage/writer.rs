@@ -22,6 +22,7 @@ use tokio::{
 
 use super::{
     DataDir,
+    full_disk::FullDisk,
     tables::{
         LOG, META, PURGED, TRANSACTION, encode_value, entry_with_checksum, value_with_checksum,
     },
@@ -74,6 +75,7 @@ enum Target {
 struct DatabaseWriter {
     database: Database,
     watermark: AckWatermark,
+    full_disk: Arc<FullDisk>,
     /// The number of the last fsynced transaction.
     transaction: u64,
     /// The first error. All later writes fail with it, because the state of the disk is unknown after a failed fsync.
@@ -113,8 +115,9 @@ impl Writer {
         transaction: u64,
         writes: Writes,
         dir: Arc<DataDir>,
+        full_disk: Arc<FullDisk>,
     ) -> io::Result<Self> {
-        let writer = DatabaseWriter { database, watermark, transaction, error: None };
+        let writer = DatabaseWriter { database, watermark, full_disk, transaction, error: None };
         let target = match writes {
             Writes::Inline => Target::Inline(Box::new(Mutex::new(writer))),
             Writes::Thread if environment::current().is_some() => {
@@ -276,7 +279,7 @@ impl DatabaseWriter {
         let written = self.write(writes, Durability::Immediate, Some(&encoded));
         written.map_err(io::Error::other)?;
         self.transaction = number;
-        self.watermark.record(number)
+        self.full_disk.retry(|| self.watermark.record(number))
     }
 
     /// Writes one transaction, with its encoded number if it has one.

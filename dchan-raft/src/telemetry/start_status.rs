@@ -81,6 +81,13 @@ pub enum QuorumLoss {
         /// The number of all founders.
         founders: usize,
     },
+    /// Most founders now belong to another cluster with the same name, as after all of them were started empty.
+    OtherCluster {
+        /// The addresses at which nodes of that cluster answer.
+        founders: Vec<Addr>,
+    },
+    /// Founders that are needed for a majority are running, but connections to them are refused for these reasons.
+    Refused(String),
 }
 
 impl fmt::Display for StartStatus {
@@ -127,7 +134,7 @@ impl fmt::Display for QuorumLoss {
             ),
             Self::NoElection => f.write_str(
                 "there is no leader with a majority, although most founders answer: their logs say why. They may be \
-                 too far apart, or not reach each other",
+                 too far apart, not reach each other, or be unable to write to their disks",
             ),
             Self::RoundTripTooLong { measured, allowed } => write!(
                 f,
@@ -144,6 +151,20 @@ impl fmt::Display for QuorumLoss {
                      start it again"
                 )
             }
+            Self::OtherCluster { founders } => {
+                let addrs = founders.iter().map(Addr::as_str).collect::<Vec<_>>().join(", ");
+                write!(
+                    f,
+                    "the founders are now another cluster ({addrs}), which was founded without the data directories of \
+                     this one. Start them with those directories if they still exist. Otherwise restart this node to \
+                     join them, with a new identity if it has a data directory"
+                )
+            }
+            Self::Refused(reasons) => write!(
+                f,
+                "there is no leader with a majority, because connections to founders are refused. Correct the settings \
+                 or certificates: {reasons}"
+            ),
         }
     }
 }

@@ -5,6 +5,7 @@ mod command;
 pub(crate) mod election_hold;
 mod epoch;
 mod past_voters;
+mod quiet_log;
 pub(crate) mod runtime;
 pub(crate) mod wire;
 
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub(crate) use command::{Command, CommandId};
 pub(crate) use epoch::Epoch;
 pub(crate) use past_voters::PastVoters;
+pub(crate) use quiet_log::QuietLog;
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft.

@@ -17,6 +17,8 @@ use openraft_rt_tokio::{
 };
 use tokio::time::{Timeout, error::Elapsed};
 
+use super::QuietLog;
+
 tokio::task_local! {
     static TIMERS: Timers;
 }
@@ -60,6 +62,7 @@ impl AsyncRuntime for Tokio {
     {
         // Boxed, so that the code of a task is compiled once for each type of output, and not for each future.
         let future: BoxFuture<'static, T::Output> = Box::pin(future);
+        let future = QuietLog::inherited().around(future);
         TokioRuntime::spawn(environment::task(TIMERS.scope(TIMERS.get(), future)))
     }
 

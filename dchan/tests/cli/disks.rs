@@ -79,7 +79,7 @@ fn killed_nodes_always_come_back() {
     drop(nodes);
 }
 
-/// A founder that receives has no room left for its log: what flows to it flows on.
+/// A founder that receives has no room left for its log: what flows to it flows on, and it recovers by itself.
 #[test]
 fn a_channel_flows_on_when_the_disk_of_its_receiver_is_full() {
     let Some(apart) = apart() else { return };
@@ -102,7 +102,7 @@ fn a_channel_flows_on_when_the_disk_of_its_receiver_is_full() {
     // Somebody comes and goes, which it should write down. There may be some room left within its files.
     until("it says so", || {
         drop(cluster.run(&["recv", "other"], Stdio::null(), Stdio::null()).ready());
-        full.stderr().contains("Raft has failed: this node has no vote")
+        full.stderr().contains("the disk of the data directory is full")
     });
     assert!(full.stderr().contains("No space left on device"), "{}", full.stderr());
     input.write_all(b"after\n").unwrap();
@@ -110,6 +110,10 @@ fn a_channel_flows_on_when_the_disk_of_its_receiver_is_full() {
     drop(input);
     send.ends_with(0);
     send.has_ledger(2, 2, 0);
+
+    // The sender was a founder too, so a new node needs the vote of this one.
+    filler.set_len(0).unwrap();
+    cluster.run(&["recv", "late"], Stdio::null(), Stdio::null()).ready();
     drop(full);
 }
 
@@ -237,4 +241,27 @@ fn a_cluster_that_lost_two_of_three_founders_says_that_it_cannot_recover() {
     drop(input);
     send.ends_with(0);
     send.has_ledger(2, 2, 0);
+}
+
+#[test]
+fn commands_end_when_their_founders_have_become_another_cluster() {
+    let cluster = Cluster::of::<1>();
+    let founder = cluster.node(0).ready();
+    let start = |args: &[&str]| cluster.run(args, Stdio::piped(), Stdio::null()).ready();
+    let commands = [
+        start(&["node"]),
+        start(&["recv", "lines"]),
+        start(&["send", "lines"]),
+        start(&["push", "jobs", "--replicated"]),
+    ];
+
+    drop(founder);
+    fs::remove_dir_all(cluster.data(0)).unwrap();
+    let _empty = cluster.node(0).ready();
+
+    for mut command in commands {
+        command.ends_with(4);
+        let said = command.stderr();
+        assert!(said.contains("the founders are now another cluster"), "{said}");
+    }
 }

@@ -4,7 +4,10 @@ use std::{
     fs::{self, File},
     io::Write,
     process::Stdio,
+    time::Duration,
 };
+
+use dchan::core::internal::environment::wall_clock;
 
 use crate::cli::process::{Cluster, Process, until};
 
@@ -246,4 +249,22 @@ fn top_names_a_node_that_has_yielded_to_a_copy_of_its_directory() {
         let (code, text) = run(&cluster, &["top", "--once"]);
         code == 1 && text.contains(&expected)
     });
+}
+
+#[test]
+fn a_dry_run_of_a_recovery_shows_when_the_queues_last_changed() {
+    let cluster = Cluster::of::<1>();
+    let founder = cluster.node(0).ready();
+    let began = wall_clock();
+    let mut push = cluster.run(&["push", "jobs", "--replicated"], Stdio::piped(), Stdio::null());
+    push.child.stdin.take().unwrap().write_all(b"job\n").unwrap();
+    push.ends_with(0);
+    drop(founder);
+    let ended = wall_clock();
+
+    let (_, text) = recover(&cluster, 0, Some("--dry-run"));
+    let time = text.lines().find_map(|line| line.strip_prefix("their last entry")).expect(&text);
+    let time = humantime::parse_rfc3339(time.trim()).unwrap();
+    // It is shown in whole seconds.
+    assert!(began - Duration::from_secs(1) <= time && time <= ended, "{text}");
 }

@@ -33,7 +33,7 @@ use crate::{
         store::{applied::Applied, pinned::PinnedBlobs},
         types::{GroupId, Host, LogId, MEMBER_TAG, MemberId, epoch_of},
     },
-    types::runtime,
+    types::{QuietLog, runtime},
 };
 
 /// The number of orders that can wait for the supervisor.
@@ -43,6 +43,7 @@ pub(crate) struct Engine {
     pub(super) node: Node,
     pub(super) timing: Timing,
     pub(super) timers: Timers,
+    log: QuietLog,
     pub(super) state_type: StateType,
     pub(crate) clock: Arc<Clock>,
     pub(crate) status: watch::Sender<Status>,
@@ -106,6 +107,7 @@ impl Engine {
             node: node.that_lets_stop(),
             timing,
             timers: Timers::default(),
+            log: QuietLog::new(),
             state_type,
             clock: Arc::new(Clock::new()),
             status: watch::Sender::new(Status::default()),
@@ -127,7 +129,11 @@ impl Engine {
         &self,
         calls_raft: F,
     ) -> impl Future<Output = F::Output> + use<F> {
-        runtime::scope(environment::unpredictable(), self.timers.clone(), calls_raft)
+        runtime::scope(
+            environment::unpredictable(),
+            self.timers.clone(),
+            self.log.around(calls_raft),
+        )
     }
 
     pub(super) fn running(&self) -> Option<Arc<Running>> {

@@ -636,7 +636,7 @@ impl Supervisor {
             ),
             State::Absent(Some(since)) if since.elapsed() >= INVITATION_TIMEOUT => {
                 "this founder has no copy of the replicated queues, and gets one as soon as a majority of their \
-                 copies has a leader. If that majority is lost, run `dchan recover` on a founder with an intact copy"
+                 copies has a leader. `dchan top` shows whether they have one, and why it sends none"
                     .into()
             }
             State::Absent(_) | State::Running(..) => return None,

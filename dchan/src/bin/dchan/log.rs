@@ -14,9 +14,9 @@ use crate::{stderr::LogWriter, terminal};
 pub(crate) const TARGET: &str = "dchan::cli";
 
 /// The log filter without `-v`. It hides the membership's repeated warnings about waiting, because the commands and the
-/// node's health report each cause once. It also hides an error that openraft's heartbeats can log while it stops.
+/// node's health report each cause once.
 const DEFAULT_FILTER: &str = "error,dchan=warn,dchan_raft::founding=error,dchan_raft::shared=error,\
-                       dchan_raft::stranded=error,dchan::cli=info,dchan::health=info,openraft::core::heartbeat=off";
+                       dchan_raft::stranded=error,dchan::cli=info,dchan::health=info";
 
 /// How often the log is checked for suppressed lines that no later line has reported.
 const SUPPRESSED_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ pub(crate) static LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 pub(crate) fn init(verbose: u8) {
     let default = match verbose {
         0 => DEFAULT_FILTER,
-        1 => "warn,openraft=error,dchan=info",
+        1 => "warn,dchan=info",
         2 => "info,dchan=debug",
         _ => "debug,dchan=trace",
     };

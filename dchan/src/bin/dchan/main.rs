@@ -114,10 +114,11 @@ fn block_on(done: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
 
 async fn run(command: Command) -> Result<Exit, Failure> {
     let stop = Stop::on_signals().map_err(|error| Failure::new(Exit::Start, error))?;
-    match command.timeout() {
-        Some(timeout) => stop.within(timeout, run_until(command, stop.clone())).await,
-        None => run_until(command, stop).await,
-    }
+    let exit = match command.timeout() {
+        Some(timeout) => stop.within(timeout, run_until(command, stop.clone())).await?,
+        None => run_until(command, stop.clone()).await?,
+    };
+    Ok(if stop.has_given_up() { Exit::Broken } else { exit })
 }
 
 async fn run_until(command: Command, stop: Stop) -> Result<Exit, Failure> {

@@ -4,15 +4,16 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::anyhow;
 use dchan::{
-    Addr, Builder, Node, ShutdownError, StartError,
-    core::ErrorKind,
+    Addr, Builder, Health, Node, NotReady, ShutdownError, StartError,
+    core::{ErrorKind, internal::DNS_LOOKUP},
     overview::SHOWS_TAG,
     raft::{
         DataDirError, FounderError, MissingFounders, NewError, QuorumLoss, RaftConfig, StartStatus,
     },
 };
 use tokio::{sync::watch, time::sleep};
-use tracing::{info, warn};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{error, info, warn};
 
 use crate::{
     args::{HttpArgs, NodeArgs, PlainNodeArgs, ProxyArgs},
@@ -46,7 +47,8 @@ pub(crate) async fn run(args: PlainNodeArgs, stop: Stop) -> Result<Exit, Failure
     }
     let done = tokio::select! {
         () = stop.requested() => Ok(Exit::Done),
-        failure = wait_until_broken(&node) => Err(failure),
+        // It has no channels that would go on working.
+        failure = wait_for_health(&node, |health| health.needs_restart) => Err(failure),
     };
     shut_down(node).await;
     done
@@ -78,11 +80,31 @@ fn with_defaults(args: NodeArgs, dir: Option<PathBuf>) -> NodeArgs {
 }
 
 /// Waits until the node cannot recover by itself. The command then ends, so that a supervisor can start another
-/// process.
+/// process. A node that needs a restart goes on for as long as it has a cluster, because its channels still work.
 pub(crate) async fn wait_until_broken(node: &Node) -> Failure {
+    wait_for_health(node, |health| !health.live || is_cut_off_for_good(health)).await
+}
+
+/// Stops a producer once its node has lost its cluster for good, so that it accounts for its input and ends. Watches
+/// until the result is dropped.
+pub(crate) fn give_up_when_cut_off(node: &Node, stop: &Stop) -> AbortOnDropHandle<()> {
+    let node = node.clone();
+    let stop = stop.clone();
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let failure = wait_for_health(&node, is_cut_off_for_good).await;
+        error!(target: TARGET, "{}", failure.error);
+        stop.give_up();
+    }))
+}
+
+fn is_cut_off_for_good(health: &Health) -> bool {
+    health.needs_restart && health.reasons.contains(&NotReady::NoQuorum)
+}
+
+async fn wait_for_health(node: &Node, is_broken: impl Fn(&Health) -> bool) -> Failure {
     loop {
         let health = node.health();
-        if !health.live {
+        if is_broken(&health) {
             return Failure::new(Exit::Broken, anyhow!("the node is {health}"));
         }
         sleep(HEALTH_INTERVAL).await;
@@ -179,13 +201,12 @@ fn startup_wait(args: &NodeArgs, status: &StartStatus) -> String {
     specific.unwrap_or_else(|| format!("waits for the cluster: {status}"))
 }
 
-/// Names the founders that are unreachable, with a hint. Returns `None` if there are none, or if a certificate is not
-/// valid yet: the user then needs the full error, to check the clocks.
+/// Names the founders that are unreachable, with a hint. Returns `None` if there are none, or if the user needs the full
+/// error, because starting a node would not help.
 fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String> {
     let mut unreachable = args.founders();
     unreachable.retain(|addr| matches!(missing.get(addr), Some(FounderError::Unreachable(_))));
-    let is_too_early = |error| matches!(error, &FounderError::CertificateNotYetValid(_));
-    if unreachable.is_empty() || missing.values().any(is_too_early) {
+    if unreachable.is_empty() || missing.values().any(has_other_cause) {
         return None;
     }
     let more = if args.is_founder() {
@@ -198,6 +219,12 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
         ""
     };
     Some(format!("no node answers at {} yet{more}", join_addrs(&unreachable)))
+}
+
+/// Returns whether a founder may be running, and the clocks or the name servers keep this node from it.
+fn has_other_cause(error: &FounderError) -> bool {
+    matches!(error, FounderError::CertificateNotYetValid(_))
+        || error.to_string().contains(DNS_LOOKUP)
 }
 
 /// Whether a restart is useless: the error persists until an operator changes the settings or the files.
@@ -309,6 +336,8 @@ mod tests {
             said(missing(FounderError::CertificateNotYetValid("early".into()), down())),
             "waits for the cluster: founders are missing: 127.0.0.1:2 (early), 127.0.0.1:3 (down)"
         );
+        let unresolved = FounderError::Unreachable(format!("{DNS_LOOKUP} has failed"));
+        assert!(said(missing(unresolved, down())).contains("DNS lookup has failed"));
         let refused =
             StartStatus::SettingsConflict { founder: addr(2), reason: "cluster name".into() };
         assert_eq!(said(refused), "waits for the cluster: 127.0.0.1:2: cluster name");

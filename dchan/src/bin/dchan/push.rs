@@ -29,7 +29,7 @@ use crate::{
     jobs::count_jobs,
     lines::Line,
     log::TARGET,
-    node::{shut_down, start_with_http},
+    node::{give_up_when_cut_off, shut_down, start_with_http},
     payload::Payload,
     progress::Progress,
     stderr,
@@ -58,6 +58,7 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
         ));
     }
     let node = start_with_http(&args.node, &args.http, &stop).await?;
+    let _watching = give_up_when_cut_off(&node, &stop);
     let queue = match open(&node, &args).await {
         Ok(queue) => queue,
         Err(error) => {

@@ -3,6 +3,7 @@
 use std::{
     io::{self, IsTerminal},
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use anyhow::anyhow;
@@ -104,6 +105,7 @@ fn describe(survivor: &Survivor) -> String {
         ("last log entry", format!("term {last_term}, index {last_index}")),
         ("view", format!("nodes: {nodes}, receivers: {receivers}")),
         ("replicated queues", describe_queues(&survivor.queues)),
+        ("their last entry", describe_time(survivor.queues_changed_at)),
     ];
     table(&rows.map(|(name, value)| [name.to_owned(), value]))
 }
@@ -115,6 +117,13 @@ fn describe_queues(queues: &SurvivingQueues) -> String {
         }
         SurvivingQueues::Damaged(reason) => format!("damaged: {reason}"),
         _ => "no copy".into(),
+    }
+}
+
+fn describe_time(time: Option<SystemTime>) -> String {
+    match time {
+        Some(time) => humantime::format_rfc3339_seconds(time).to_string(),
+        None => "none".into(),
     }
 }
 

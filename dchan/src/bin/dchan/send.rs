@@ -20,7 +20,7 @@ use crate::{
     input_counts::InputCounts,
     lines::Line,
     log::TARGET,
-    node::{shut_down, start_with_http},
+    node::{give_up_when_cut_off, shut_down, start_with_http},
     payload::Payload,
     progress::Progress,
     stalls::StallReporter,
@@ -49,6 +49,7 @@ pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure>
     let headers: Headers = args.headers.iter().cloned().collect();
     headers.check().map_err(|error| Failure::new(Exit::Usage, error))?;
     let node = start_with_http(&args.node, &args.http, &stop).await?;
+    let _watching = give_up_when_cut_off(&node, &stop);
     let (sender, dead_letters) = match open_sender(&node, &args).await {
         Ok(opened) => opened,
         Err(error) => {

@@ -17,6 +17,8 @@ const GRACE: Duration = Duration::from_secs(3);
 pub(crate) struct Stop {
     requested: CancellationToken,
     at_once: CancellationToken,
+    /// The stop was requested because the command cannot go on.
+    given_up: CancellationToken,
     /// What the process waits for before it ends at once.
     delays: TaskTracker,
 }
@@ -28,7 +30,7 @@ impl Stop {
     pub(crate) fn on_signals() -> std::io::Result<Self> {
         let mut signals = Signals::new()?;
         let stop = Self::default();
-        let Self { requested, at_once, delays } = stop.clone();
+        let Self { requested, at_once, delays, .. } = stop.clone();
         tokio::spawn(async move {
             signals.wait_for_first().await;
             info!(target: TARGET, "stopping; once more to stop at once");
@@ -43,6 +45,17 @@ impl Stop {
             std::process::exit(Exit::Interrupted as i32);
         });
         Ok(stop)
+    }
+
+    /// Stops the command as a signal would, but lets it end with [`Exit::Broken`].
+    pub(crate) fn give_up(&self) {
+        self.given_up.cancel();
+        self.requested.cancel();
+    }
+
+    /// Returns whether [`give_up`](Self::give_up) was called.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.given_up.is_cancelled()
     }
 
     /// Waits until a stop is requested.

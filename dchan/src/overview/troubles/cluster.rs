@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_report::report::STUCK_MOVE;
 
-use super::{CRITICAL, Trouble, WARNING, count, list, quoted};
+use super::{CRITICAL, Trouble, WARNING, count, list};
 use crate::overview::{
     NodeRow, Snapshot,
     nodes::{JITTER, MANY_CUTS},
@@ -45,7 +45,13 @@ fn no_leader(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
         founders.filter(|node| node.silent > 0.0).map(|node| &*node.name).collect();
     let down = [&silent[..], &founders_without_row(snapshot, parts)].concat();
     let what = "the cluster has no leader with a quorum of founders".into();
-    let why = "Open channels keep working. New receivers, workers and nodes must wait. If most founders are lost for good, see `dchan recover --help`.";
+    let advice = if down.is_empty() {
+        ""
+    } else {
+        " If most founders are lost for good, see `dchan recover --help`."
+    };
+    let why =
+        format!("Open channels keep working. New receivers, workers and nodes must wait.{advice}");
     let todo = if down.is_empty() {
         "Check that a majority of the founders are running and can reach each other.".into()
     } else {
@@ -129,8 +135,9 @@ fn copies(parts: &Parts<'_>) -> impl Iterator<Item = Trouble> + use<> {
 fn broken(node: &str, fault: &str) -> Trouble {
     Trouble::new(CRITICAL, "fault", format!("{node} has a fault that needs an operator"))
         .on("node", node)
-        .why(quoted(fault))
-        .todo("Fix the reported fault, then restart the node.")
+        // The fault is not shortened, because it contains instructions.
+        .why(format!("“{fault}”"))
+        .todo("Fix the reported fault. Restart the node if it says so.")
 }
 
 fn queue_fault(node: &str, queue: &str, fault: &str) -> Trouble {

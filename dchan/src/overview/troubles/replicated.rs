@@ -12,9 +12,14 @@ use crate::overview::{
 pub(in crate::overview) const QUEUES_NO_LEADER: &str = "queues-no-leader";
 /// The leader may need this many seconds to notice that a founder has started.
 const START_SECONDS: f64 = 10.0;
+/// How the fault of a founder that has not been sent a copy begins, in all releases.
+const AWAITS_COPY: &str = "this founder has no copy";
 
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
-    let faults = parts.nodes.iter().filter_map(|(node, said)| Some(broken(node, fault_of(said)?)));
+    let faults = parts
+        .nodes
+        .iter()
+        .filter_map(|(node, said)| Some(broken(node, cause(parts, node, fault_of(said)?))));
     let mut troubles: Vec<_> = faults.collect();
     troubles.extend(restore(snapshot));
     for (node, replica) in
@@ -96,6 +101,20 @@ fn has_jobs_on_one_disk(channel: &ChannelParts<'_>) -> bool {
 
 fn fault_of(report: &Report) -> Option<&str> {
     report.replica.as_ref()?.fault.as_deref()
+}
+
+/// Returns the cause of a node's fault. A founder that waits for a copy cannot know why it gets none, and earlier
+/// releases guess that there is no leader. If there is one, it knows.
+fn cause<'a>(parts: &Parts<'a>, node: &str, fault: &'a str) -> &'a str {
+    let leader = parts.replicated.and_then(|replicated| replicated.leader.as_ref());
+    let copies = leader.map_or(&[][..], |leader| &leader.copies);
+    let copy = copies
+        .iter()
+        .find(|copy| copy.founder && copy.node == node && copy.state == CopyState::Missing);
+    match copy {
+        Some(copy) if fault.starts_with(AWAITS_COPY) => &copy.reason,
+        _ => fault,
+    }
 }
 
 fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
@@ -200,6 +219,8 @@ fn missing(copy: &CopyRow, all: &[CopyRow]) -> Trouble {
 
 #[cfg(test)]
 mod tests {
+    use dchan_report::report::LeaderReport;
+
     use super::*;
 
     fn voter(node: &str, state: CopyState, founder: bool) -> CopyRow {
@@ -228,6 +249,20 @@ mod tests {
             assert_eq!(trouble.todo.contains("founders replace"), working > lost);
             assert_eq!(full("", &all).todo.contains("workers"), working > lost);
         }
+    }
+
+    #[test]
+    fn the_leader_says_why_a_founder_gets_no_copy() {
+        let guess = "this founder has no copy of the replicated queues: run `dchan recover`";
+        let mut old = voter("old", CopyState::Missing, true);
+        old.reason = "its dchan is too old".into();
+        let leader = LeaderReport { copies: vec![old], ..LeaderReport::default() };
+        let replicated = Replicated { leader: Some(leader), ..Replicated::default() };
+        let parts = Parts { replicated: Some(&replicated), ..Parts::default() };
+
+        assert_eq!(cause(&parts, "old", guess), "its dchan is too old");
+        assert_eq!(cause(&parts, "old", "it is damaged"), "it is damaged");
+        assert_eq!(cause(&Parts::default(), "old", guess), guess);
     }
 
     #[test]
