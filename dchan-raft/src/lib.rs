@@ -32,7 +32,7 @@ mod views;
 /// What the other dchan crates need of this one. It is not part of the public API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::group::*;
+    pub use crate::{group::*, membership::is_log_erased};
 }
 
 #[cfg(feature = "fuzzing")]

@@ -381,10 +381,15 @@ impl Builder {
                 (Some(_), true) => self.tags.push((QUEUES_TAG.into(), FOR_ALL.into())),
                 (Some(_), false) => self.tags.push((QUEUES_TAG.into(), OWN.into())),
             }
+            #[cfg(feature = "queue")]
+            if self.data_dir.is_some() {
+                self.tags.push((dchan_raft::internal::LINEAGE_TAG.into(), "1".into()));
+            }
             #[cfg(feature = "http")]
             let http = self.http_server()?;
             let transport = self.take_transport()?;
-            let (transport, local) = PreboundTransport::listen(transport, &addrs.listen).await?;
+            let (transport, _port, local) =
+                PreboundTransport::listen(transport, &addrs.listen).await?;
             let starting = self.start_listening(addrs, transport, local);
             #[cfg(feature = "http")]
             let starting = http.serve_from_start(starting);
@@ -401,19 +406,33 @@ impl Builder {
     ) -> Result<Node, StartError> {
         let me = addrs.advertise.unwrap_or_else(|| addrs.listen.with_port(local.port()));
         let founders = if addrs.joins { None } else { Some(me.clone()) };
-        let founders = founders.into_iter().chain(addrs.peers).collect();
-        let (identity, membership) = self.take_membership(founders)?;
-        let mut options = NodeOptions::new(addrs.listen);
-        if let Some((id, incarnation)) = identity {
-            (options.id, options.incarnation) = (id, incarnation);
-        }
-        options.advertise = Some(me);
-        options.tags = std::mem::take(&mut self.tags).into_iter().collect();
+        let founders: Vec<_> = founders.into_iter().chain(addrs.peers).collect();
+        #[cfg_attr(
+            not(feature = "raft"),
+            allow(clippy::never_loop, reason = "only Raft starts again")
+        )]
+        let (node, identity) = loop {
+            let (identity, membership) = self.take_membership(founders.clone())?;
+            let mut options = NodeOptions::new(addrs.listen.clone());
+            if let Some((id, incarnation)) = identity {
+                (options.id, options.incarnation) = (id, incarnation);
+            }
+            options.advertise = Some(me.clone());
+            options.tags = self.tags.iter().cloned().collect();
+            options.config = self.config.clone();
+
+            match dchan_core::Node::start(options, transport.clone(), membership).await {
+                // The other founders were started from older files. The next membership takes their log.
+                #[cfg(feature = "raft")]
+                Err(dchan_core::StartError::Membership(error))
+                    if identity.is_some() && dchan_raft::internal::is_log_erased(&error) => {}
+                started => break (started?, identity),
+            }
+        };
+
         let lane = self.config.times.lane;
         #[cfg(feature = "queue")]
         let replica = self.replica_config();
-        options.config = self.config;
-        let node = dchan_core::Node::start(options, transport, membership).await?;
         let node = Node::new(node, self.data_dir.as_deref(), lane, identity.map(|(id, _)| id));
         #[cfg(feature = "queue")]
         {
@@ -480,7 +499,7 @@ impl Builder {
             None => DataDir::in_memory(),
         };
         let identity = (dir.node_id(), dir.incarnation());
-        let status = self.start_status.take().unwrap_or_default();
+        let status = self.start_status.clone().unwrap_or_default();
         let membership = RaftMembership::new(dir, config)?.report_start(status);
         Ok((Some(identity), Arc::new(membership)))
     }

@@ -1,13 +1,13 @@
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::Arc,
+    sync::{Arc, Weak},
     task::Poll,
 };
 
 use async_trait::async_trait;
 use dchan_core::{
-    Addr, Connection, ErrorKind, Listener, StartError, Transport, TransportError as Error,
+    Addr, Connection, ErrorKind, Incoming, Listener, StartError, Transport, TransportError as Error,
 };
 use parking_lot::Mutex;
 
@@ -16,19 +16,32 @@ use parking_lot::Mutex;
 #[derive(Debug)]
 pub(crate) struct PreboundTransport {
     transport: Arc<dyn Transport>,
-    /// `None` once the node has taken it.
-    listener: Mutex<Option<Box<dyn Listener>>>,
+    port: Weak<Port>,
+}
+
+/// Holds the listener while no node has it. As long as this exists, a node that has failed to start leaves its port
+/// open for the next attempt.
+pub(crate) type Port = Mutex<Option<Box<dyn Listener>>>;
+
+/// The listener of a node.
+#[derive(Debug)]
+struct LentListener {
+    /// `None` only while it is dropped.
+    listener: Option<Box<dyn Listener>>,
+    local: Addr,
+    port: Weak<Port>,
 }
 
 impl PreboundTransport {
-    /// Starts listening, and returns the transport and the address of its listener.
+    /// Starts listening, and returns the transport, its port and the address of that.
     pub(crate) async fn listen(
         transport: Arc<dyn Transport>,
         at: &Addr,
-    ) -> Result<(Arc<Self>, Addr), StartError> {
+    ) -> Result<(Arc<Self>, Arc<Port>, Addr), StartError> {
         let listener = listen(&*transport, at).await?.map_err(StartError::Listen)?;
         let local = listener.local_addr();
-        Ok((Arc::new(Self { transport, listener: Mutex::new(Some(listener)) }), local))
+        let port = Arc::new(Mutex::new(Some(listener)));
+        Ok((Arc::new(Self { transport, port: Arc::downgrade(&port) }), port, local))
     }
 }
 
@@ -64,13 +77,34 @@ impl Transport for PreboundTransport {
         self.transport.name()
     }
 
-    /// Returns the listener that was created before the node started. Fails if the node has already taken it.
+    /// Returns the listener that was created before the node started. Fails while a node has it.
     async fn listen(&self, at: &Addr) -> Result<Box<dyn Listener>, Error> {
-        let listener = self.listener.lock().take();
-        listener.ok_or_else(|| Error::new(ErrorKind::InUse, "listen at", at))
+        let listener = self.port.upgrade().and_then(|port| port.lock().take());
+        let listener = listener.ok_or_else(|| Error::new(ErrorKind::InUse, "listen at", at))?;
+        let local = listener.local_addr();
+        Ok(Box::new(LentListener { listener: Some(listener), local, port: self.port.clone() }))
     }
 
     async fn dial(&self, to: &Addr) -> Result<Connection, Error> {
         self.transport.dial(to).await
+    }
+}
+
+#[async_trait]
+impl Listener for LentListener {
+    fn local_addr(&self) -> Addr {
+        self.local.clone()
+    }
+
+    async fn accept(&mut self) -> Result<Incoming, Error> {
+        self.listener.as_mut().expect("it is taken only when this is dropped").accept().await
+    }
+}
+
+impl Drop for LentListener {
+    fn drop(&mut self) {
+        if let Some(port) = self.port.upgrade() {
+            *port.lock() = self.listener.take();
+        }
     }
 }

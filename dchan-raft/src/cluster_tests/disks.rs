@@ -11,6 +11,7 @@ use super::{
     log_capture::LogCapture,
     net::{Cluster, Node, WAIT, config, leader, open_when_free, receiver_count},
 };
+use crate::membership::is_log_erased;
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -179,4 +180,73 @@ async fn a_node_that_is_ahead_of_restored_founders_says_what_to_do() {
     let wait = Wait::at_most(Duration::from_secs(600)).every(Duration::from_millis(100));
     let fault = wait.until("it has a fault", || watcher.raft.status().fault).await;
     assert!(fault.contains("restart this node"), "{fault}");
+}
+
+/// Kills the nodes, and waits until their directories are free.
+async fn kill_all(cluster: &Cluster, nodes: Vec<Node>) {
+    let ports: Vec<_> = nodes.iter().map(|node| node.addr.port()).collect();
+    for node in nodes {
+        node.kill();
+    }
+    for port in ports {
+        drop(open_when_free(&cluster.path(port)).await);
+    }
+}
+
+async fn start_all(cluster: &Cluster, ports: &[u16]) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for port in ports {
+        nodes.push(cluster.spawn(*port).await);
+    }
+    for node in &mut nodes {
+        node.wait_until_started().await;
+    }
+    nodes
+}
+
+/// The lost log has the same term as the new one or later ones, each founder survives once, and either log is longer.
+#[tokio::test(start_paused = true)]
+async fn the_survivor_of_a_restored_majority_takes_its_log() {
+    for (restarts, new_changes) in [(1, 0), (1, 20), (3, 0)] {
+        for survivor in 1..=3 {
+            let case = format!("{survivor} after {restarts} restarts and {new_changes} changes");
+            let restored: Vec<u16> = (1..=3).filter(|port| *port != survivor).collect();
+            let cluster = Cluster::new(config(3));
+            kill_all(&cluster, cluster.start_founders().await).await;
+            for port in &restored {
+                copy(&cluster.path(*port), &cluster.path(port + 10));
+            }
+            for _ in 0..restarts {
+                let nodes = start_all(&cluster, &[1, 2, 3]).await;
+                for counter in 0..5 {
+                    nodes[0].raft.apply(vec![nodes[0].receiver(counter)]).await.unwrap();
+                }
+                sleep(Duration::from_secs(2)).await;
+                kill_all(&cluster, nodes).await;
+            }
+
+            for port in &restored {
+                cluster.wipe(*port);
+                copy(&cluster.path(port + 10), &cluster.path(*port));
+            }
+            let nodes = start_all(&cluster, &restored).await;
+            for counter in 0..new_changes {
+                nodes[0].raft.apply(vec![nodes[0].receiver(counter)]).await.unwrap();
+            }
+            let mut first = cluster.spawn(survivor).await;
+            let started =
+                Wait::at_most(Duration::from_secs(15)).soon(&case, &mut first.started).await;
+            assert!(started.unwrap().is_err_and(|error| is_log_erased(&error)), "{case}");
+            kill_all(&cluster, vec![first]).await;
+
+            let second = cluster.start(survivor).await;
+            let view =
+                nodes[0].wait_for_view(&case, |view| view.version == second.view().version).await;
+            assert_eq!(
+                (&view.nodes, &view.receivers),
+                (&second.view().nodes, &second.view().receivers)
+            );
+            assert!(nodes.iter().all(|node| node.raft.status().fault.is_none()), "{case}");
+        }
+    }
 }

@@ -238,7 +238,9 @@ impl Net {
 /// answer it.
 fn as_old(body: Bytes) -> Option<Bytes> {
     let Envelope { cluster, request } = Envelope::decode(&body).unwrap();
-    let cluster = cluster.filter(|cluster| ![Envelope::NEWER, Envelope::PROFILE].contains(cluster));
+    let cluster = cluster.filter(|cluster| {
+        ![Envelope::NEWER, Envelope::PROFILE, Envelope::SUMMARY].contains(cluster)
+    });
     let is_known =
         !matches!(request, Request::View(_) | Request::ViewChanged(_) | Request::RunRaft);
     is_known.then(|| Envelope { cluster, request }.encode().unwrap())

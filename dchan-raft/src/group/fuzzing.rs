@@ -10,6 +10,7 @@ use super::{
     },
     types::{Membership, TypeConfig, Vote, log_id},
 };
+use crate::types::{answered_vote, lineage::LogSummary};
 
 /// Decodes arbitrary bytes as a request and as a response of a member. Panics if one passes the validation although it
 /// violates what openraft relies on.
@@ -21,12 +22,16 @@ pub fn group_messages(data: &[u8]) {
         check_rpc(&own, &rpc);
     }
     if let Some(Response::Voted(response)) = round_trip(data)
-        && own.check_answered(&response.vote).is_ok()
+        && own.check_term(&response.vote).is_ok()
         && check_log_id(response.last_log_id, &response.vote).is_ok()
     {
-        let leader = response.vote.leader_id;
+        let asked = Vote::new(own.term, own.member);
+        let leader = answered_vote::of_voter(&asked, response.vote, 8).leader_id;
         assert!(leader.voted_for != own.member || leader.term <= own.term);
         assert!(response.last_log_id.is_none_or(|last| last.leader_id.term <= leader.term));
+    }
+    if let Some(Response::Summary(summary)) = round_trip(data) {
+        check_summary(summary);
     }
 }
 
@@ -49,6 +54,18 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     Some(message)
 }
 
+/// Any summary can be compared, and a sound lineage stays sound when it is continued.
+fn check_summary(summary: LogSummary) {
+    let _any_verdict = summary.covers(&summary);
+    let mut lineage = summary.lineage;
+    let Some(last) = lineage.last().filter(|last| last.index < u64::MAX - 1) else { return };
+    if lineage.is_sound(Some(last)) {
+        let next = log_id(last.leader_id.term, last.index + 1);
+        lineage.push(next, || Ok(())).expect("nothing is read");
+        assert!(lineage.is_sound(Some(next)));
+    }
+}
+
 fn check_rpc(own: &Own, rpc: &Rpc) {
     match rpc {
         Rpc::Append(append) => check_append(own, &append.request),
@@ -59,7 +76,12 @@ fn check_rpc(own: &Own, rpc: &Rpc) {
             assert!(header.applied.is_some() && *header.membership.log_id() <= header.applied);
             check_members(header.membership.membership());
         }
-        Rpc::Begin | Rpc::Reverted | Rpc::Part { .. } | Rpc::Install { .. } => {}
+        Rpc::Begin
+        | Rpc::Reverted
+        | Rpc::Part { .. }
+        | Rpc::Install { .. }
+        | Rpc::Summary
+        | Rpc::Diverged => {}
     }
 }
 

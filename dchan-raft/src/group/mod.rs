@@ -35,7 +35,7 @@ pub use self::{
     state_machine::{Blobs, Frozen, StateMachine},
     status::{Deposed, DiskSpeed, FoundError, Replica, ReplicaState, Status, VersionError},
     store::pinned::PinnedBlobs,
-    types::{MAX_ENTRY, MEMBER_TAG},
+    types::{LINEAGE_TAG, MAX_ENTRY, MEMBER_TAG},
 };
 use self::{
     member::{birth, engine::Engine, leadership::Leadership, server, supervisor, versions},

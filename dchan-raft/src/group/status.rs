@@ -31,11 +31,22 @@ pub struct Status {
     pub fault: Option<String>,
     /// On the leader, one entry for each founder and each other member. Otherwise it is empty.
     pub copies: Vec<Replica>,
+    /// On the leader, the founders in the view that have been neither in step nor making progress for 20 s.
+    #[serde(skip)]
+    pub stalled: Vec<NodeId>,
     /// The path of a copy that this node has set aside, because it has committed entries that the others have lost.
     pub diverged: Option<String>,
     /// The node has read its directory since its start. Until then, the other fields say nothing.
     #[serde(skip)]
     pub has_read: bool,
+}
+
+impl Status {
+    /// Clears what only a leader knows.
+    pub(crate) fn forget_copies(&mut self) {
+        self.copies.clear();
+        self.stalled.clear();
+    }
 }
 
 /// A node that has a copy of the group, or should have one.

@@ -13,6 +13,10 @@ use crate::types::runtime::Runtime;
 /// The tag of each node that has a copy of the group, as a voter or as a learner.
 pub const MEMBER_TAG: &str = "dchan.replica";
 
+/// The tag with which a node announces that its member compares the contents of logs. A process has it from its start,
+/// so that no member takes it for an older one.
+pub const LINEAGE_TAG: &str = "dchan.lineage";
+
 /// The limit for the command and the payloads of one entry together, in bytes.
 pub const MAX_ENTRY: usize = 2 << 20;
 

@@ -12,5 +12,6 @@ mod vote_transfer;
 mod voters;
 
 pub(crate) use duties::run;
+pub(crate) use quorum::has_quorum;
 pub(crate) use quorum_loss::QuorumLossReporter;
 pub(crate) use requests::handle_request;

@@ -6,7 +6,7 @@ use crate::{state::Shared, storage::Raft, types::Metrics};
 
 /// Whether a majority of the voters has acknowledged this leader within twice the longest election timeout. If not, the
 /// leader was elected a moment ago, or may have been replaced without knowing it.
-pub(super) fn has_quorum(shared: &Shared, raft: &Raft) -> bool {
+pub(crate) fn has_quorum(shared: &Shared, raft: &Raft) -> bool {
     let limit = shared.config.times.election_max * 2;
     time_since_quorum_ack(&raft.metrics().borrow_watched()).is_some_and(|time| time <= limit)
 }

@@ -1,14 +1,18 @@
 //! Handles a leader whose log contradicts committed entries (protocol rule 81).
 //!
-//! That happens only if founders were started from older files. openraft assumes that committed entries match, and
-//! would splice the two logs. The server therefore keeps such a leader from openraft, and wakes the maintenance task
-//! once this node has to give up its log.
+//! That happens only if founders were started from older files. openraft assumes that entries with equal ids are equal,
+//! and would splice the two logs. The server keeps a leader from openraft whose ids contradict the committed ones, and
+//! a task compares the contents. Either wakes the maintenance task once this node has to give up its log.
 
-use dchan_core::NodeId;
+use std::{io, sync::Arc};
+
+use dchan_core::{MembershipError, NodeId};
+use openraft::async_runtime::watch::WatchReceiver;
 use tracing::error;
 
 use crate::{
-    network::Request,
+    leadership::has_quorum,
+    network::{Request, Summary},
     state::Shared,
     storage::Raft,
     telemetry::targets,
@@ -17,6 +21,15 @@ use crate::{
 
 const DIVERGED: &str = "this node's log of the membership has changes that the other founders have lost, because they \
                         were started from older files";
+
+/// The end of the fault, if the log is erased.
+const ERASED: &str = "It is erased, and the node takes their log. Unless it is still starting, start this node again \
+                      with the same directory";
+
+/// Returns whether a membership has failed to start only because it has given up its log, so that a new one will start.
+pub fn is_log_erased(error: &MembershipError) -> bool {
+    matches!(error, MembershipError::Refused(reason) if reason.ends_with(ERASED))
+}
 
 /// Checks a request against the committed entries. Returns whether openraft may get it.
 pub(super) fn admit(shared: &Shared, from: NodeId, request: &Request) -> bool {
@@ -32,9 +45,7 @@ pub(super) fn admit(shared: &Shared, from: NodeId, request: &Request) -> bool {
         }
         _ => return true,
     };
-    // A node without a vote must not be able to erase a log.
-    let is_voter = || shared.voters().iter().any(|(id, _)| *id == from);
-    if contradicts && is_voter() {
+    if contradicts && is_voter(shared, from) {
         *shared.state.contradicting_leader.lock() = Some(vote);
     }
     // Its heartbeats are dropped too, so that a majority which it contradicts elects another leader.
@@ -42,7 +53,7 @@ pub(super) fn admit(shared: &Shared, from: NodeId, request: &Request) -> bool {
         // The receiver of snapshots has its own refusal.
         return !contradicts || matches!(request, Request::Snapshot(_));
     }
-    if has_majority(&vote, committed) {
+    if has_majority(vote.leader_id.term, committed) {
         let _was_set = shared.state.diverged.set(());
     }
     false
@@ -50,8 +61,52 @@ pub(super) fn admit(shared: &Shared, from: NodeId, request: &Request) -> bool {
 
 /// Returns whether a leader has committed an entry of its own. A majority without this node then has its log, so
 /// nobody relies on what this node has acknowledged.
-fn has_majority(leader: &Vote, committed: Option<LogId>) -> bool {
-    committed.is_some_and(|last| last.leader_id.term == leader.leader_id.term)
+fn has_majority(term: u64, committed: Option<LogId>) -> bool {
+    committed.is_some_and(|last| last.leader_id.term == term)
+}
+
+/// A node without a vote must not be able to erase a log.
+fn is_voter(shared: &Shared, node: NodeId) -> bool {
+    shared.voters().iter().any(|(id, _)| *id == node)
+}
+
+/// Describes this node's log for another node.
+pub(super) fn summary(shared: &Shared) -> io::Result<Summary> {
+    let log = shared.store.summary()?;
+    let leads = shared.current_raft().is_some_and(|raft| {
+        let vote = raft.metrics().borrow_watched().vote;
+        let is_own = vote == Vote::new_committed(log.term, shared.me.id.0);
+        is_own && has_quorum(shared, raft) && has_majority(log.term, log.committed)
+    });
+    Ok(Summary { log, leads })
+}
+
+/// Compares this node's log with that of each new leader, and every few seconds: a leader that was started from older
+/// files can have the same vote as before.
+pub(super) async fn keep_comparing(shared: Arc<Shared>) {
+    shared.raft.wait().await;
+    loop {
+        shared.pause_until_new_leader(shared.config.times.removal_after / 2).await;
+        compare_with_leader(&shared).await;
+    }
+}
+
+/// Has this node give up its log, if that of the leader does not cover it. Returns whether it does so.
+pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
+    let Some((leader, addr)) = shared.leader() else { return false };
+    if leader == shared.me.id || shared.current_raft().is_none() || !is_voter(shared, leader) {
+        return false;
+    }
+
+    let Ok(own) = shared.store.summary() else { return false };
+    let asking = shared.peers.summary_of(leader, &addr, shared.config.times.request);
+    let Some(theirs) = asking.await else { return false };
+    // A leader of an earlier term may have been deposed. If not, it steps down when this node rejects it.
+    let has_diverged = theirs.leads && theirs.log.term >= own.term && !theirs.log.covers(&own);
+    if has_diverged {
+        let _was_set = shared.state.diverged.set(());
+    }
+    has_diverged
 }
 
 /// Stops openraft, erases the log, and reports a fault. The node needs a restart, because its view cannot go back.
@@ -67,9 +122,7 @@ pub(super) async fn give_up_log(shared: &Shared, raft: &Raft) {
         shared.store.erase_log().await
     };
     let fault = match erasing.await {
-        Ok(()) => format!(
-            "{DIVERGED}: start this node again with the same directory, and it takes their log"
-        ),
+        Ok(()) => format!("{DIVERGED}. {ERASED}"),
         Err(error) => format!(
             "{DIVERGED}. It cannot be erased ({error}): check the disk, and start this node again"
         ),

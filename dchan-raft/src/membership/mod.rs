@@ -39,6 +39,7 @@ use crate::{
     views,
 };
 
+pub use divergence::is_log_erased;
 pub use error::NewError;
 
 /// A [`Membership`] that replicates the membership view with Raft.
@@ -196,6 +197,7 @@ impl Membership for RaftMembership {
         shared.spawn(Box::pin(registration::run(shared.clone())));
         shared.spawn(Box::pin(leadership::run(shared.clone())));
         shared.spawn(Box::pin(maintenance::run(shared.clone())));
+        shared.spawn(Box::pin(divergence::keep_comparing(shared.clone())));
         shared.spawn(Box::pin(lookout::run(shared.clone())));
         shared.spawn(Box::pin(past_voters::record(shared.clone())));
         tokio::select! {
@@ -203,6 +205,10 @@ impl Membership for RaftMembership {
             registered = start::wait_until_registered(&shared) => registered?,
             refused = bootstrap::wait_for_refusal(&shared) => return Err(refused),
             () = start::wait_for_view_without_quorum(&shared) => {}
+        }
+        // Once the node has started, only a restart can give it another log.
+        if divergence::compare_with_leader(&shared).await {
+            return Err(shared.error_for_fault(shared.state.raft_fault.wait().await));
         }
         bootstrap::warn_if_fewer_voters(&shared);
         shared.start_status.set(StartStatus::Started);

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dchan_core::{ClusterId, NodeId, Question, Requests, internal::ADDRESS_CLAIM};
 use futures::future::BoxFuture;
-use openraft::{async_runtime::watch::WatchReceiver, raft::SnapshotResponse};
+use openraft::{
+    async_runtime::watch::WatchReceiver,
+    raft::{AppendEntriesRequest, SnapshotResponse},
+};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::{Instant, timeout},
@@ -21,7 +24,9 @@ use crate::{
     state::Shared,
     storage::{Raft, is_valid_snapshot},
     telemetry::{Malformed, targets},
-    types::{InitialCluster, Snapshot, encode},
+    types::{
+        InitialCluster, Snapshot, TypeConfig, answered_vote, encode, wire::AppendEntriesResponse,
+    },
     views,
 };
 
@@ -124,19 +129,32 @@ async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Opti
         {
             None
         }
-        Request::Append(_)
-        | Request::Vote(_)
-        | Request::PreVote(_)
-        | Request::TransferLeader(_) => handle_raft_rpc(shared.running_raft()?, request).await,
+        Request::Append(rpc) => append(shared, rpc).await.map(Response::Append),
+        Request::Vote(_) | Request::PreVote(_) | Request::TransferLeader(_) => {
+            handle_raft_rpc(shared.running_raft()?, request).await
+        }
         request => Some(leadership::handle_request(shared, from, request).await),
     }
+}
+
+/// Passes entries or a heartbeat to openraft. `None` if it does not run.
+async fn append(
+    shared: &Shared,
+    rpc: AppendEntriesRequest<TypeConfig>,
+) -> Option<AppendEntriesResponse<TypeConfig>> {
+    let raft = shared.running_raft()?;
+    if let Some(higher) =
+        answered_vote::for_second_leader(shared.store.vote(), &rpc.vote, shared.me.id.0)
+    {
+        return Some(AppendEntriesResponse::HigherVote(higher));
+    }
+    Some(raft.append_entries(rpc).await.ok()?.into())
 }
 
 /// Passes a request that another node's openraft has sent to openraft on this node. `None` if openraft has failed.
 async fn handle_raft_rpc(raft: &Raft, request: Request) -> Option<Response> {
     let own_vote = || raft.metrics().borrow_watched().vote;
     match request {
-        Request::Append(rpc) => Some(Response::Append(raft.append_entries(rpc).await.ok()?.into())),
         Request::Vote(rpc) => {
             raft.vote(rpc.for_openraft(own_vote())).await.ok().map(Response::Vote)
         }
@@ -166,6 +184,10 @@ fn status(shared: &Shared, form: Option<ClusterId>) -> Response {
     match (shared.state.address_claim.fault(), form) {
         (Some(fault), _) => Response::Refused(fault),
         (None, Some(Envelope::PROFILE)) => Response::Profile(shared.profile()),
+        (None, Some(Envelope::SUMMARY)) => match divergence::summary(shared) {
+            Ok(summary) => Response::Summary(summary),
+            Err(error) => Response::Refused(error.to_string()),
+        },
         (None, Some(Envelope::NEWER)) => Response::Greeting(cluster_status(shared)),
         (None, _) => Response::Status(cluster_status(shared)),
     }
@@ -283,13 +305,13 @@ mod tests {
     use std::time::Duration;
 
     use dchan_core::Membership;
-    use openraft::{raft::AppendEntriesRequest, vote::leader_id_std::CommittedLeaderId};
+    use openraft::vote::leader_id_std::CommittedLeaderId;
 
     use super::*;
     use crate::{
         cluster_tests::net::{Cluster, Node, RAW_SENDER, TIMEOUT, config},
         storage::ReplicatedState,
-        types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote, decode},
+        types::{LogId, SnapshotMeta, StoredMembership, Vote, decode},
     };
 
     /// A heartbeat of a leader that is no founder.

@@ -5,11 +5,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 
-use super::{CallError, ClusterStatus, Envelope, Profile, Request, Response, validate};
+use super::{CallError, ClusterStatus, Envelope, Profile, Request, Response, Summary, validate};
 use crate::{
     storage::{Raft, Store},
     telemetry::{Malformed, Telemetry},
-    types::decode,
+    types::{Epoch, decode},
 };
 
 /// The membership view of this node, which its users watch.
@@ -84,6 +84,22 @@ impl PeerClient {
             Response::Status(_) => Ok(None),
             _ => Err(CallError::Unexpected),
         }
+    }
+
+    /// Asks a node for the summary of its log. Returns `None` if there is nothing to compare: the node does not answer,
+    /// is of release 0.5 or earlier, or has a log of another epoch, which the fence keeps apart.
+    pub(crate) async fn summary_of(
+        &self,
+        to: NodeId,
+        at: &Addr,
+        timeout: Duration,
+    ) -> Option<Summary> {
+        let envelope = Envelope { cluster: Some(Envelope::SUMMARY), request: Request::Status };
+        let Ok(Response::Summary(summary)) = self.send(to, at, envelope, timeout).await else {
+            return None;
+        };
+        let epoch = Epoch::of(summary.log.lineage.last()?.index);
+        (epoch == self.epoch() && !self.is_fenced()).then_some(summary)
     }
 
     /// Sends a request to the node `to`, expected at the address `at`, and returns its validated response.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{ViewRequest, ViewUpdate};
 use crate::types::{
     Command, Epoch, InitialCluster, PastVoters, SnapshotMeta, TypeConfig, Vote, decode, encode,
+    lineage::LogSummary,
     wire::{AppendEntriesResponse, VoteRequest},
 };
 
@@ -145,6 +146,16 @@ pub(crate) enum Response {
     Profile(Profile),
     /// To `Recovered`, and to a Raft RPC from a log of an earlier epoch.
     Recovered(RecoveryNotice),
+    /// To `Status` with [`Envelope::SUMMARY`].
+    Summary(Summary),
+}
+
+/// What a node tells of its log, so that another one can compare it with its own.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    pub(crate) log: LogSummary,
+    /// Whether the node leads with a majority, and has committed an entry of its term.
+    pub(crate) leads: bool,
 }
 
 /// Whether a node belongs to a cluster.
@@ -195,6 +206,10 @@ impl Envelope {
     /// The cluster id that a sender puts into [`Request::Status`] to ask for a [`Response::Profile`]. Releases up to
     /// 0.3 respond with [`Response::Status`].
     pub(crate) const PROFILE: ClusterId = ClusterId(u128::MAX - 1);
+
+    /// The cluster id that a sender puts into [`Request::Status`] to ask for a [`Response::Summary`]. Releases up to
+    /// 0.5 respond with [`Response::Status`].
+    pub(crate) const SUMMARY: ClusterId = ClusterId(u128::MAX - 2);
 
     /// Encodes the request for [`Requests::ask`](dchan_core::Requests::ask), which carries it as opaque bytes.
     pub(crate) fn encode(&self) -> Result<Bytes, postcard::Error> {

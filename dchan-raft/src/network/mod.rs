@@ -11,7 +11,7 @@ mod views;
 pub(crate) use client::{PeerClient, SharedView};
 pub(crate) use messages::{
     CallError, ClusterStatus, Envelope, LeaseStatus, ProcessInstance, Profile, RecoveryNotice,
-    Request, Response, SnapshotChunk, VoterChange,
+    Request, Response, SnapshotChunk, Summary, VoterChange,
 };
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use snapshot_assembly::{Assembled, SnapshotAssembly};

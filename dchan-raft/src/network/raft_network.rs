@@ -4,7 +4,7 @@ use std::{future::Future, pin::Pin, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{Addr, NodeId, RequestError};
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, future::join, stream};
 use openraft::{
     BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
@@ -18,7 +18,10 @@ use openraft::{
 use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 
 use super::{CallError, PeerClient, Request, Response, SnapshotChunk};
-use crate::types::{LogId, Snapshot, TypeConfig, Vote, election_hold::DISK_TIMEOUT};
+use crate::types::{
+    LogId, Snapshot, TypeConfig, Vote, answered_vote, election_hold::DISK_TIMEOUT,
+    wire::AppendEntriesResponse,
+};
 
 /// The most requests with entries that are in flight to one node.
 const MAX_IN_FLIGHT: usize = 4;
@@ -60,12 +63,14 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 }
 
 impl RaftPeer {
-    /// Sends a request to the node, at its address in the view. If it is not in the view yet, uses the address in the
-    /// Raft membership.
+    /// Returns the node's address in the view. If it is not in the view yet, returns the one in the Raft membership.
+    fn addr(&self) -> Option<Addr> {
+        self.network.peers.addr_of(self.id).or_else(|| self.configured_addr.clone())
+    }
+
     async fn call(&self, request: Request, timeout: Duration) -> Result<Response, CallError> {
         let peers = &self.network.peers;
-        let addr = peers.addr_of(self.id).or_else(|| self.configured_addr.clone());
-        let addr = addr.ok_or(CallError::UnknownAddr)?;
+        let addr = self.addr().ok_or(CallError::UnknownAddr)?;
         tokio::select! {
             biased;
             () = self.network.stopped.cancelled() => Err(RequestError::Broken.into()),
@@ -77,11 +82,15 @@ impl RaftPeer {
     /// an error.
     async fn append(&self, rpc: AppendEntriesRequest<TypeConfig>, option: &RPCOption) -> Appended {
         let (prev, last) = (rpc.prev_log_id, last_of(&rpc));
+        let own = rpc.vote;
         // A late heartbeat is useless, but entries may take longer on a slow link.
         let has_entries = !rpc.entries.is_empty();
         let timeout = if has_entries { self.network.data_timeout } else { option.hard_ttl() };
         match self.call(Request::Append(rpc), timeout).await.map_err(rpc_error)? {
-            Response::Append(response) => {
+            Response::Append(mut response) => {
+                if let AppendEntriesResponse::HigherVote(higher) = &mut response {
+                    *higher = answered_vote::of_rejection(&own, *higher, self.id.0);
+                }
                 response.for_openraft(prev, last).ok_or_else(|| rpc_error(CallError::Unexpected))
             }
             _ => Err(rpc_error(CallError::Unexpected)),
@@ -100,6 +109,17 @@ impl RaftPeer {
         }
     }
 
+    /// Returns whether this node's log is known to lack something that the other node must keep.
+    async fn lacks_its_entries(&self, timeout: Duration) -> bool {
+        let peers = &self.network.peers;
+        let Some(addr) = self.addr() else { return false };
+        let asking = peers.summary_of(self.id, &addr, timeout);
+        let Some(Some(theirs)) = self.network.stopped.run_until_cancelled(asking).await else {
+            return false;
+        };
+        peers.store.summary().is_ok_and(|own| !own.covers(&theirs.log))
+    }
+
     /// Sends a snapshot chunk by chunk. Returns when the node has installed it, or answers that it knows a later vote.
     async fn send_snapshot(
         &self,
@@ -115,7 +135,10 @@ impl RaftPeer {
             offset += sent;
             match self.call(Request::Snapshot(chunk), self.network.data_timeout).await? {
                 Response::NextChunk if offset < total => {}
-                Response::SnapshotInstalled(response) => return Ok(response),
+                Response::SnapshotInstalled(response) => {
+                    let answered = answered_vote::of_voter(&vote, response.vote, self.id.0);
+                    return Ok(SnapshotResponse::new(answered));
+                }
                 _ => return Err(CallError::Unexpected),
             }
         }
@@ -175,7 +198,13 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         if self.network.peers.store.election_hold().is_active(self.network.election_min) {
             return Err(rpc_error(CallError::Refused("this node has only just voted".into())));
         }
-        self.request_vote(Request::PreVote(rpc.into()), option.soft_ttl()).await
+
+        // A single node with later terms must not depose a majority that has gone on without it.
+        let voting = self.request_vote(Request::PreVote(rpc.into()), option.soft_ttl());
+        let (response, is_unfit) = join(voting, self.lacks_its_entries(option.soft_ttl())).await;
+        let mut response = response?;
+        response.vote_granted &= !is_unfit;
+        Ok(response)
     }
 
     async fn full_snapshot(

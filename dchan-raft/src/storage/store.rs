@@ -18,7 +18,11 @@ use super::{
 };
 use crate::{
     Writes,
-    types::{Entry, Epoch, InitialCluster, LogId, PastVoters, Vote, election_hold::ElectionHold},
+    types::{
+        Entry, Epoch, InitialCluster, LogId, PastVoters, Vote,
+        election_hold::ElectionHold,
+        lineage::{Lineage, LogSummary},
+    },
 };
 
 /// A node's log, vote and cluster. They are stored on disk and cached in memory, so reads never wait for the disk.
@@ -132,6 +136,25 @@ impl Store {
         Ok(snapshot.is_some_and(|snapshot| {
             snapshot.meta.last_membership.voter_ids().any(|voter| voter == id.0)
         }))
+    }
+
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.inner.contents.lock().vote
+    }
+
+    /// Describes the log for a comparison with that of another node. It has only the terms that begin after the purged
+    /// entries.
+    pub(crate) fn summary(&self) -> io::Result<LogSummary> {
+        let contents = self.inner.contents.lock();
+        let mut lineage = Lineage::after(contents.purged);
+        for sized in contents.log.values() {
+            lineage.push(sized.entry.log_id, || Ok(&sized.entry))?;
+        }
+
+        let committed = contents.committed.max(contents.purged);
+        let voted_in = contents.vote.map_or(0, |vote| vote.leader_id.term);
+        let term = voted_in.max(committed.map_or(0, |last| last.leader_id.term));
+        Ok(LogSummary { lineage, committed, term })
     }
 
     /// Returns whether a leader that is not deposed has one of `ids` in its log, and so lacks a committed entry.

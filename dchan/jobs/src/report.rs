@@ -22,6 +22,7 @@ impl Replicated {
         let status = member.group().status().borrow().clone();
         let leader = member.leader_with_majority().map(|leader| LeaderReport {
             copies: copy_rows(self.node.id(), &status.copies),
+            stalled: stalled_names(&status),
             lack_of_room: leader.lack_of_room(),
             singletons: leader.singletons(),
         });
@@ -106,7 +107,7 @@ fn count_copies(copies: &[Replica], metrics: &mut QueueLeaderMetrics) {
 pub fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
     let row = |copy: &Replica| {
         let mut row = CopyRow::default();
-        row.node = copy.addr.as_ref().map_or_else(|| copy.node.to_string(), ToString::to_string);
+        row.node = name_of(copy);
         (row.state, row.reason) = match &copy.state {
             ReplicaState::InStep => (CopyState::InStep, String::new()),
             ReplicaState::CatchingUp => (CopyState::CatchingUp, String::new()),
@@ -121,6 +122,15 @@ pub fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
         copies.iter().filter(|copy| copy.is_founder || copy.votes).map(row).collect();
     rows.sort_by(|a, b| (&a.node, !a.founder).cmp(&(&b.node, !b.founder)));
     rows
+}
+
+fn stalled_names(status: &Status) -> Vec<String> {
+    let founders = status.copies.iter().filter(|copy| copy.is_founder);
+    founders.filter(|copy| status.stalled.contains(&copy.node)).map(name_of).collect()
+}
+
+fn name_of(copy: &Replica) -> String {
+    copy.addr.as_ref().map_or_else(|| copy.node.to_string(), ToString::to_string)
 }
 
 #[cfg(test)]

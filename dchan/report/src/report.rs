@@ -66,6 +66,8 @@ pub struct ReplicaReport {
 #[serde(default)]
 pub struct LeaderReport {
     pub copies: Vec<CopyRow>,
+    /// The founders that run, but whose copies have been neither in step nor making progress for 20 s.
+    pub stalled: Vec<String>,
     /// Why pushes are refused.
     pub lack_of_room: Option<String>,
     pub singletons: Vec<crate::SingletonRow>,

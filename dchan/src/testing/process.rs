@@ -65,6 +65,7 @@ impl Process {
         if storage.dir.is_some() {
             let stores = if storage.is_keeper { FOR_ALL } else { OWN };
             options.tags.insert(QUEUES_TAG.into(), stores.into());
+            options.tags.insert(dchan_raft::internal::LINEAGE_TAG.into(), "1".into());
         }
         let starting = dchan_core::Node::start(options, transport, member.clone());
         let node = with_seed(seed, starting).await;

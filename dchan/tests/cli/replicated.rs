@@ -374,19 +374,9 @@ fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_los
         fs::remove_dir_all(cluster.data(at)).unwrap();
         fs::rename(backup(at), cluster.data(at)).unwrap();
     }
-    // The new leaders need later terms than the lost ones, even if a busy machine has caused elections.
-    let start_others = || {
-        let others = [1, 2].map(|at| cluster.node(at)).map(Process::ready);
-        until("a push", || run(&cluster, "push q --replicated", "later\n").code == 0);
-        others
-    };
-    drop(start_others());
-    drop(start_others());
-    let [_second, third] = start_others();
+    let [_second, third] = [1, 2].map(|at| cluster.node(at)).map(Process::ready);
+    until("a push", || run(&cluster, "push q --replicated", "later\n").code == 0);
 
-    let mut contradicted = cluster.node(0);
-    assert!(!contradicted.wait().success());
-    assert!(contradicted.stderr().contains("start this node again"), "{}", contradicted.stderr());
     let aside = cluster.data(0).join("replicated/diverged-1").display().to_string();
     let rejoin = || {
         let node = cluster.node(0).ready();

@@ -23,6 +23,8 @@ pub(crate) enum Failure {
     Unreadable(String),
     /// The copy is intact, and has committed entries that the other members have lost.
     Diverged,
+    /// The copy is intact, but belongs to the node with this address.
+    Foreign(String),
     /// The copy is intact, but this program does not understand it.
     Unsupported(String),
     /// Anything else, such as a full disk. The copy is opened again later.

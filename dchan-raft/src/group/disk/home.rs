@@ -66,6 +66,8 @@ pub(crate) enum Aside {
     Superseded,
     /// It has committed entries that the other members have lost.
     Diverged,
+    /// It belongs to another node.
+    Foreign,
 }
 
 /// The directory, which is locked from its first use until this value is dropped.
@@ -156,6 +158,7 @@ impl Home {
             Aside::Damaged => ("damaged-", MAX_DAMAGED),
             Aside::Superseded => ("superseded-", usize::MAX),
             Aside::Diverged => (DIVERGED, usize::MAX),
+            Aside::Foreign => ("foreign-", usize::MAX),
         };
         let number_of = |name: &String| name.strip_prefix(prefix)?.parse::<u32>().ok();
         let mut numbers: Vec<_> = fs::names(&self.path)?.iter().filter_map(number_of).collect();

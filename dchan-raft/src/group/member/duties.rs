@@ -1,24 +1,25 @@
 //! What the leader does besides replication: it opens its term for writes, and makes the members follow the founders.
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use dchan_core::{Founder, NodeId};
 use futures::future::join_all;
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use super::{
     engine::{Engine, Order},
     leadership::Leadership,
     running::Running,
+    stalls::Stalls,
     voters::{Seat, Step, next_step},
 };
 use crate::group::{
     network::{
-        AskError, ask,
+        AskError, ask, comparing_process,
         followers::Follower,
-        messages::{CopyState, Report, Request, Response},
+        messages::{CopyState, Report, Request, Response, Rpc},
     },
     status::{Replica, ReplicaState},
     types::{Data, Host, LogId, MemberId, StoredMembership, TARGET},
@@ -26,8 +27,6 @@ use crate::group::{
 
 /// A leader hands over if its writes are so many times slower than those of a majority.
 const SLOWER: u32 = 3;
-/// For how long a copy may catch up without any progress, before it counts as missing.
-const MAX_STALL: Duration = Duration::from_secs(20);
 
 /// Why a copy is missing, if no more is known.
 const SILENT: &str = "it does not answer";
@@ -35,7 +34,7 @@ const SILENT: &str = "it does not answer";
 /// Runs for as long as the term lasts.
 pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadership>) -> Infallible {
     let committed = running.metrics(|now| now.local_committed);
-    let mut duties = Duties { engine, running, term, committed, behind: BTreeMap::new() };
+    let mut duties = Duties { engine, running, term, committed, stalls: Stalls::default() };
     let opening = async {
         if open_term(engine, running, term).await.is_none() {
             term.ended.cancel();
@@ -135,8 +134,7 @@ struct Duties<'a> {
     term: &'a Leadership,
     /// The last committed entry after the previous round. A member that has it is in step.
     committed: Option<LogId>,
-    /// Since when each member has been catching up.
-    behind: BTreeMap<MemberId, Instant>,
+    stalls: Stalls,
 }
 
 impl Duties<'_> {
@@ -152,7 +150,12 @@ impl Duties<'_> {
         };
         let found = join_all(founders.iter().map(|founder| self.examine(founder))).await;
         let (seats, mut states): (Vec<_>, Vec<_>) = found.into_iter().unzip();
-        self.find_stalled(&seats, &mut states);
+        for ((founder, seat), state) in founders.iter().zip(&seats).zip(&mut states) {
+            self.stalls.observe(founder, seat.member, state, &self.running.followers);
+        }
+        let stalled = self.stalls.among(&founders);
+        self.engine.update_status(|status| status.stalled = stalled);
+
         let (members, committed) = self.running.metrics(|now| {
             (now.membership_config.clone(), now.committed_membership_config.clone())
         });
@@ -196,24 +199,6 @@ impl Duties<'_> {
         let members = self.running.metrics(|now| now.membership_config.clone());
         let faster = members.voter_ids().filter(|voter| is_faster(*voter)).count();
         (faster > members.voter_ids().count() / 2).then(|| self.term.successor(is_faster))?
-    }
-
-    /// Reports the copies as missing that catch up without getting anywhere.
-    fn find_stalled(&mut self, seats: &[Seat], states: &mut [ReplicaState]) {
-        let before = std::mem::take(&mut self.behind);
-        for (seat, state) in seats.iter().zip(states) {
-            let Some(member) = seat.member.filter(|_| *state == ReplicaState::CatchingUp) else {
-                continue;
-            };
-            let since = before.get(&member).copied().unwrap_or_else(Instant::now);
-            self.behind.insert(member, since);
-            let (progressed_at, error) = self.running.followers.progress(member);
-            if progressed_at.map_or(since, |at| at.max(since)).elapsed() >= MAX_STALL {
-                let cause = error.map(|error| format!(": {error}")).unwrap_or_default();
-                *state =
-                    ReplicaState::Missing(format!("it is behind, and makes no progress{cause}"));
-            }
-        }
     }
 
     /// Returns a voter that could take the payloads which this leader refuses. It must have room to spare, so that the
@@ -267,6 +252,10 @@ impl Duties<'_> {
         founder: &Founder,
     ) -> (Option<MemberId>, ReplicaState) {
         let (member, reason) = match report {
+            // Later releases notice that themselves, unless the copy is still empty.
+            Ok(report) if self.is_ours(&report) && self.is_elsewhere(report.member, founder.id) => {
+                (None, "it has the copy of another node: stop it, and move its directory `replicated` away".into())
+            }
             Ok(report) if self.is_ours(&report) => {
                 return (Some(report.member), ReplicaState::CatchingUp);
             }
@@ -288,6 +277,13 @@ impl Duties<'_> {
             && report.standing.group() == Some(self.running.store.group)
     }
 
+    /// Returns whether the configuration has a follower on another node than this one.
+    fn is_elsewhere(&self, member: MemberId, node: NodeId) -> bool {
+        let host =
+            self.running.metrics(|now| now.membership_config.get_node(&member).map(Host::id));
+        member != self.term.me() && host.is_some_and(|host| host != node)
+    }
+
     async fn survey_or_invite(&self, node: NodeId) -> Result<Report, AskError> {
         let report = self.ask(node, Request::Survey).await?;
         if report.version < self.running.store.applied.lock().state.version_any() {
@@ -295,6 +291,8 @@ impl Duties<'_> {
                 "its dchan is too old for the format of the queues: upgrade it".into(),
             ));
         }
+        self.stop_if_diverged(node, &report).await?;
+
         // A node gives up a damaged copy only for a leader that has a majority without it.
         let is_needed = !self.is_ours(&report) && report.copy != CopyState::Unavailable;
         if is_needed && self.term.has_lease() && self.term.confirm().await.is_ok() {
@@ -303,12 +301,47 @@ impl Duties<'_> {
         Ok(report)
     }
 
+    /// Stops the copy that a node has reported, if it has entries which this leader lacks. The node then keeps its files
+    /// when it is invited or dismissed. An error means that the copy may have such entries.
+    async fn stop_if_diverged(&self, node: NodeId, report: &Report) -> Result<(), AskError> {
+        if !self.is_ours(report) || comparing_process(&self.engine.node, node)?.is_none() {
+            return Ok(());
+        }
+        let store = &self.running.store;
+        let Response::Summary(theirs) = self.ask_member(node, report.member, Rpc::Summary).await?
+        else {
+            return Err(AskError::UNEXPECTED);
+        };
+        if store.summary().covers(&theirs) {
+            return Ok(());
+        }
+
+        // A leader that has been deposed lacks entries for a good reason.
+        if self.term.confirm().await.is_ok() {
+            self.ask_member(node, report.member, Rpc::Diverged).await?;
+        }
+        Err(AskError::Refused("it has confirmed changes that their leader lacks".into()))
+    }
+
     async fn ask(&self, node: NodeId, request: Request) -> Result<Report, AskError> {
-        let timing = self.engine.timing;
-        match ask(&self.engine.node, node, &request, timing.election_max, timing.request).await? {
+        match self.send(node, request).await? {
             Response::Report(report) => Ok(report),
             _ => Err(AskError::UNEXPECTED),
         }
+    }
+
+    async fn ask_member(
+        &self,
+        node: NodeId,
+        member: MemberId,
+        rpc: Rpc,
+    ) -> Result<Response, AskError> {
+        self.send(node, Request::Member { group: self.running.store.group, member, rpc }).await
+    }
+
+    async fn send(&self, node: NodeId, request: Request) -> Result<Response, AskError> {
+        let timing = self.engine.timing;
+        ask(&self.engine.node, node, &request, timing.election_max, timing.request).await
     }
 
     /// Describes the copies of the founders, and then the other members.
@@ -384,11 +417,17 @@ impl Duties<'_> {
         others.retain(|(node, of)| *of == group && members_on(members, *node).next().is_none());
         let Some(since) = members.log_id().filter(|_| !others.is_empty()) else { return };
         if self.term.confirm().await.is_ok() {
-            let asked =
-                others.iter().map(|(node, _)| self.ask(*node, Request::Dismiss { group, since }));
+            let asked = others.iter().map(|(node, _)| self.dismiss(*node, since));
             for error in join_all(asked).await.into_iter().filter_map(Result::err) {
                 debug!(target: TARGET, %error, "a former member keeps its copy");
             }
         }
+    }
+
+    /// A node may have become a founder after the files from which this leader was started, so its copy is compared first.
+    async fn dismiss(&self, node: NodeId, since: LogId) -> Result<Report, AskError> {
+        let report = self.ask(node, Request::Survey).await?;
+        self.stop_if_diverged(node, &report).await?;
+        self.ask(node, Request::Dismiss { group: self.running.store.group, since }).await
     }
 }

@@ -12,6 +12,7 @@ mod monitor;
 mod receiver;
 mod running;
 pub(crate) mod server;
+mod stalls;
 pub(crate) mod supervisor;
 pub(super) mod versions;
 mod voters;

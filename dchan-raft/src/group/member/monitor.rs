@@ -13,7 +13,8 @@ use super::{duties, engine::Engine, leadership::Leadership, maintenance, running
 use crate::{
     group::{
         disk::failure::Failure,
-        types::{TARGET, Vote},
+        status::Status,
+        types::{Host, StoredMembership, TARGET, Vote},
     },
     types::comeback,
 };
@@ -36,7 +37,10 @@ pub(super) async fn run(engine: Arc<Engine>, running: Arc<Running>) -> Option<Fa
     if let Some(term) = running.term.lock().take() {
         term.ended.cancel();
     }
-    engine.update_status(|status| (status.leader, status.copies) = (None, Vec::new()));
+    engine.update_status(|status| {
+        status.leader = None;
+        status.forget_copies();
+    });
     let ended = running.raft.shutdown().await.err().map(|error| error.to_string());
     let log = running.store.log.clone();
     if let Err(error) = disk.run(move || log.sync_mark()).await {
@@ -55,6 +59,9 @@ async fn follow_raft(
     let mut metrics = running.raft.server_metrics();
     loop {
         let now = metrics.borrow_watched().clone();
+        if let Some(owner) = other_owner(engine, running, &now.membership_config) {
+            running.store.disk.stop(Failure::Foreign(owner.addr.clone()));
+        }
         running.followers.set_members(now.membership_config.clone());
         let is_mine = now.vote.committed && now.vote.leader_id.voted_for == running.store.member;
         let vote = (now.state == ServerState::Leader && is_mine).then_some(now.vote);
@@ -77,6 +84,18 @@ async fn follow_raft(
             };
         }
     }
+}
+
+/// Returns the node that the copy belongs to, if that is another one. Two processes must not use one member's vote, and
+/// the others never address the member here. A sole voter may move with its files.
+fn other_owner<'a>(
+    engine: &Engine,
+    running: &Running,
+    members: &'a StoredMembership,
+) -> Option<&'a Host> {
+    let me = running.store.member;
+    let owner = members.get_node(&me)?;
+    (owner.id() != engine.node.id() && !members.voter_ids().eq([me])).then_some(owner)
 }
 
 async fn allow_elections(engine: &Engine, running: &Running) -> Infallible {
@@ -107,7 +126,7 @@ async fn lead_each_term(
         };
         term.ended.cancel();
         running.term.lock().take();
-        engine.update_status(|status| status.copies.clear());
+        engine.update_status(Status::forget_copies);
         info!(target: TARGET, term = term.term(), "this node no longer leads the replicated queues");
         if let Some(successor) = term.successor.get().filter(|_| !is_deposed)
             && let Err(error) = running.raft.trigger().transfer_leader(*successor).await

@@ -47,20 +47,10 @@ impl Running {
         store: Arc<Store>,
         silent_since: Instant,
     ) -> io::Result<Arc<Self>> {
-        let (group, me) = (store.group, store.member);
+        let me = store.member;
         let followers = Arc::new(Followers::new(me, store.disk.clone(), timing.election_max * 2));
-        let stopped = store.disk.stopped.clone();
-        let election_hold = store.log.election_hold.clone();
-        let network = Network {
-            node,
-            group,
-            me,
-            timing,
-            clock,
-            followers: followers.clone(),
-            election_hold,
-            stopped,
-        };
+        let network =
+            Network { node, store: store.clone(), timing, clock, followers: followers.clone() };
         let config = Arc::new(timing.for_openraft().map_err(io::Error::other)?);
         let first_voters = match store.log.read(0..1, 0).await?.pop().map(|entry| entry.payload) {
             Some(EntryPayload::Membership(members)) => members.voter_ids().collect(),

@@ -21,7 +21,7 @@ use crate::{
         store::raft_storage::{Snapshot, SnapshotData},
         types::{GroupId, MemberId, TARGET, batch_of, size_of_entry},
     },
-    types::wire::AppendEntriesResponse,
+    types::{answered_vote, wire::AppendEntriesResponse},
 };
 
 /// The response to a request, or the reason why it is refused.
@@ -117,6 +117,11 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
                 .fail(&damaged("the log lacks entries that it has had, as an older copy would"));
             Ok(Response::Done)
         }
+        Rpc::Summary => Ok(Response::Summary(store.summary())),
+        Rpc::Diverged => {
+            store.disk.stop(Failure::Diverged);
+            Ok(Response::Done)
+        }
         Rpc::Offer { transfer, vote, header, size } => match store.log.vote() {
             Some(own) if own > vote => Ok(Response::Installed(own)),
             _ => Ok(match receiver.begin(transfer, vote, header, size).await.map_err(text)? {
@@ -137,6 +142,14 @@ async fn append(engine: &Engine, running: &Running, append: Append) -> Answer {
         return Ok(Response::Full(engine.condition(disk)));
     }
     let Append { time, needed_from, request, .. } = append;
+    let stored = running.store.log.vote();
+    if let Some(higher) =
+        answered_vote::for_second_leader(stored, &request.vote, running.store.member)
+    {
+        let response = AppendEntriesResponse::HigherVote(higher);
+        return Ok(Response::Appended(response, engine.condition(disk)));
+    }
+
     let arrived = Instant::now();
     let last = request.entries.last().map(|entry| entry.log_id);
     let response = running.raft.append_entries(request).await.map_err(text)?.into();

@@ -68,6 +68,8 @@ enum State {
     Damaged(String, Option<Instant>),
     /// It has committed entries that the leader lacks.
     Diverged,
+    /// It belongs to the node with this address.
+    Foreign(String),
     Unsupported(String),
 }
 
@@ -366,6 +368,7 @@ impl Supervisor {
             },
             State::Damaged(..) => Some(Aside::Damaged),
             State::Diverged => Some(Aside::Diverged),
+            State::Foreign(_) => Some(Aside::Foreign),
             // The view has reached the epoch of the copy only just now.
             State::Closed if !self.is_ahead() => return Ok(Err("it is opening its copy")),
             _ => Some(Aside::Superseded),
@@ -394,6 +397,7 @@ impl Supervisor {
             }
             State::Damaged(..) => self.give_up_copy(Some(Aside::Damaged)).await?,
             State::Diverged => self.give_up_copy(Some(Aside::Diverged)).await?,
+            State::Foreign(_) => self.give_up_copy(Some(Aside::Foreign)).await?,
             _ => {}
         }
         Ok(Ok(()))
@@ -445,6 +449,7 @@ impl Supervisor {
                 let reason = match reason {
                     Aside::Damaged => "it is damaged",
                     Aside::Diverged => "it has confirmed changes that the other founders have lost",
+                    Aside::Foreign => "it belongs to another node",
                     Aside::Superseded => "the cluster was recovered from another node",
                 };
                 warn!(target: TARGET, path = %path.display(), "this node's copy of the replicated queues is set aside, because {reason}");
@@ -485,6 +490,7 @@ impl Supervisor {
             None => self.state = State::Closed,
             Some(Failure::Damaged(reason)) => self.state = State::Damaged(reason, None),
             Some(Failure::Diverged) => self.state = State::Diverged,
+            Some(Failure::Foreign(owner)) => self.state = State::Foreign(owner),
             Some(Failure::Unreadable(reason)) => self.on_unreadable(reason),
             Some(Failure::Unsupported(reason)) => self.state = State::Unsupported(reason),
             Some(Failure::Transient(reason)) => self.retry_later(reason),
@@ -599,7 +605,9 @@ impl Supervisor {
         let (copy, member) = match &self.state {
             State::Running(running, _) => (CopyState::Running, running.store.member),
             State::Absent(_) => (CopyState::Absent, self.next_member),
-            State::Damaged(..) | State::Diverged => (CopyState::Unusable, self.next_member),
+            State::Damaged(..) | State::Diverged | State::Foreign(_) => {
+                (CopyState::Unusable, self.next_member)
+            }
             State::Closed if self.is_ahead() => (CopyState::Unusable, self.next_member),
             _ => (CopyState::Unavailable, self.next_member),
         };
@@ -619,6 +627,11 @@ impl Supervisor {
                 "the copy of the replicated queues in {path} has confirmed changes that their leader lacks, because \
                  other founders were started from older files. It is set aside as soon as a majority of the founders \
                  without this one has a leader. If there can be no such majority, run `dchan recover` on one founder"
+            ),
+            State::Foreign(owner) => format!(
+                "the copy of the replicated queues in {path} belongs to another node, which ran at {owner}. It is set \
+                 aside and replaced as soon as a majority of the founders without this one has a leader. If there can \
+                 be no such majority, run `dchan recover` on one founder"
             ),
             State::Damaged(reason, _) => format!(
                 "the copy of the replicated queues in {path} is damaged ({reason}). It stays as it is until a \

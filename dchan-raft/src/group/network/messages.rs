@@ -12,7 +12,10 @@ use crate::{
         store::transfer::Part,
         types::{GroupId, LogId, MemberId, PREFIX, TypeConfig, Vote, capacity_for, size_of_entry},
     },
-    types::wire::{AppendEntriesResponse, VoteRequest},
+    types::{
+        lineage::LogSummary,
+        wire::{AppendEntriesResponse, VoteRequest},
+    },
 };
 
 /// The node service for heartbeats and votes. Each service has its own lane, so these never wait behind payloads.
@@ -83,6 +86,10 @@ pub(crate) enum Rpc {
         transfer: u64,
         parts: u64,
     },
+    /// Asks for a [`LogSummary`]. Only a node that has announced the feature gets this request and the next.
+    Summary,
+    /// A leader with a majority lacks entries that the member must keep.
+    Diverged,
 }
 
 /// Entries or a heartbeat.
@@ -109,6 +116,7 @@ pub(crate) enum Response {
     Transferred(TransferLeaderResponse<TypeConfig>),
     /// The snapshot is installed, unless this vote is later than the leader's.
     Installed(Vote),
+    Summary(LogSummary),
 }
 
 /// What a follower tells its leader with each answer.

@@ -8,9 +8,10 @@ pub(crate) mod validate;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dchan_core::{CallError, Node, NodeId};
+use dchan_core::{Boot, CallError, Node, NodeId};
 
 use self::messages::{Request, Response};
+use super::types::LINEAGE_TAG;
 
 /// Why a request has no useful answer.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +48,13 @@ pub(crate) async fn ask(
         Err(CallError::NoServer { .. }) => Err(AskError::NoService),
         Err(error) => Err(AskError::Unanswered(error)),
     }
+}
+
+/// Returns the process that requests to a node go to, if it has announced that it compares the contents of logs.
+pub(crate) fn comparing_process(node: &Node, of: NodeId) -> Result<Option<Boot>, AskError> {
+    let view = node.view().borrow().clone();
+    let entry = view.nodes.get(&of).ok_or(AskError::NoService)?;
+    Ok(entry.tags.contains_key(LINEAGE_TAG).then_some(entry.boot))
 }
 
 /// Words an error for an operator, who looks at a node and not at the servers of a channel.

@@ -3,27 +3,27 @@
 use std::{sync::Arc, time::Duration};
 
 use dchan_core::{
-    Node, NodeId,
+    Boot, Node, NodeId,
     internal::{
         environment,
         environment::{Step, observe},
     },
 };
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, future::join, stream};
 use openraft::{
     LogIdOptionExt, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use tokio_util::sync::CancellationToken;
+use parking_lot::Mutex;
 
 use super::{
-    AskError, ask,
+    AskError, ask, comparing_process,
     followers::{Followers, Refused},
     messages::{Append, Condition, Request, Response, Rpc},
     validate::{Own, check_log_id},
@@ -34,13 +34,14 @@ use crate::{
         config::Timing,
         disk::{Disk, checkpoint::Checkpoint},
         store::{
+            Store,
             raft_storage::{Snapshot, SnapshotData},
-            transfer::Outgoing,
+            transfer::{Outgoing, Part},
         },
-        types::{GroupId, Host, LogId, MemberId, TypeConfig, Vote, batch_of, size_of_entry},
+        types::{Host, LogId, MemberId, TypeConfig, Vote, batch_of, size_of_entry},
     },
     types::{
-        election_hold::{DISK_TIMEOUT, ElectionHold},
+        answered_vote, election_hold::DISK_TIMEOUT, lineage::LogSummary,
         wire::AppendEntriesResponse,
     },
 };
@@ -64,14 +65,10 @@ type Answer<T> = Result<T, RPCError<TypeConfig>>;
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) node: Node,
-    pub(crate) group: GroupId,
-    pub(crate) me: MemberId,
+    pub(crate) store: Arc<Store>,
     pub(crate) timing: Timing,
     pub(crate) clock: Arc<Clock>,
     pub(crate) followers: Arc<Followers>,
-    pub(crate) election_hold: ElectionHold,
-    /// Cancelled when the copy has stopped. openraft would otherwise hold it until its last requests time out.
-    pub(crate) stopped: CancellationToken,
 }
 
 /// Sends openraft's requests to one member.
@@ -79,6 +76,8 @@ pub(crate) struct Peer {
     network: Network,
     member: MemberId,
     node: NodeId,
+    /// The term in which this leader has last found that its log covers the member's, and the member's process then.
+    compared: Mutex<Option<(u64, Boot)>>,
 }
 
 /// Which request of a stream is sent next.
@@ -96,18 +95,48 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, member: MemberId, host: &Host) -> Peer {
-        Peer { network: self.clone(), member, node: host.id() }
+        Peer { network: self.clone(), member, node: host.id(), compared: Mutex::new(None) }
     }
 }
 
 impl Peer {
     async fn call(&self, rpc: Rpc, within: Duration) -> Result<Response, AskError> {
-        let Network { node, group, timing, stopped, .. } = &self.network;
-        let request = Request::Member { group: *group, member: self.member, rpc };
+        let Network { node, store, timing, .. } = &self.network;
+        let request = Request::Member { group: store.group, member: self.member, rpc };
         tokio::select! {
             biased;
-            () = stopped.cancelled() => Err(AskError::Refused("this member has stopped".into())),
+            // openraft would otherwise hold the copy until its last requests time out.
+            () = store.disk.stopped.cancelled() => Err(AskError::Refused("this member has stopped".into())),
             response = ask(node, self.node, &request, timing.request, within) => response,
+        }
+    }
+
+    /// Compares the logs, once for each term and each process of the member, which may have been started with other
+    /// files. Returns the vote that deposes this leader, if the logs differ and the member has a later term.
+    ///
+    /// A member whose log is not covered gets no entries, heartbeats or snapshots, so it keeps all that it has. The
+    /// leader's duties have it set aside.
+    async fn compare_logs(&self, own: &Vote) -> Result<Option<Vote>, AskError> {
+        let term = own.leader_id.term;
+        while let Some(process) = comparing_process(&self.network.node, self.node)?
+            && *self.compared.lock() != Some((term, process))
+        {
+            let theirs = self.summary().await?;
+            if self.network.store.summary().covers(&theirs) {
+                *self.compared.lock() = Some((term, process));
+            } else if theirs.term > term {
+                return self.check_rejection(own, Vote::new(theirs.term, self.member)).map(Some);
+            } else {
+                return Err(AskError::Refused("it has entries that the leader lacks".into()));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn summary(&self) -> Result<LogSummary, AskError> {
+        match self.call(Rpc::Summary, self.network.timing.request).await? {
+            Response::Summary(summary) => Ok(summary),
+            _ => Err(AskError::UNEXPECTED),
         }
     }
 
@@ -118,6 +147,10 @@ impl Peer {
     ) -> Result<AppendResult<TypeConfig>, AskError> {
         let (followers, has_entries) = (&self.network.followers, !request.entries.is_empty());
         let (vote, prev, last) = (request.vote, request.prev_log_id, last_of(&request));
+        if let Some(higher) = self.compare_logs(&vote).await? {
+            return Ok(Err(AppendError::HigherVote(higher)));
+        }
+
         // openraft purges nothing while it streams entries to a follower that is behind.
         if has_entries && prev.next_index() < followers.purged_before() {
             return Err(AskError::Refused("it is too far behind, and gets a snapshot".into()));
@@ -133,14 +166,16 @@ impl Peer {
         let measurement = has_entries.then(|| followers.appends(self.member).begin());
         let answer = self.call(Rpc::Append(append), within).await;
         drop(measurement);
-        let (response, condition) = match answer? {
+        let (mut response, condition) = match answer? {
             Response::Appended(response, condition) => (response, condition),
             Response::Full(condition) => return Err(self.on_full(condition, Refused::Entries)),
             _ => return Err(AskError::UNEXPECTED),
         };
-        match &response {
+        match &mut response {
             AppendEntriesResponse::Success => {}
-            AppendEntriesResponse::HigherVote(higher) => self.check_vote(&vote, higher)?,
+            AppendEntriesResponse::HigherVote(higher) => {
+                *higher = self.check_rejection(&vote, *higher)?
+            }
             AppendEntriesResponse::Conflict if prev.next_index() > matched.next_index() => {}
             AppendEntriesResponse::Conflict if prev.is_some() => {
                 return Err(self.on_reverted().await);
@@ -206,8 +241,15 @@ impl Peer {
 
     /// Checks the vote in the response to a request that had the vote `own`.
     fn check_vote(&self, own: &Vote, answered: &Vote) -> Result<(), AskError> {
-        let own = Own { member: self.network.me, term: own.leader_id.term, committed: None };
-        own.check_answered(answered).map_err(AskError::Invalid)
+        let own =
+            Own { member: self.network.store.member, term: own.leader_id.term, committed: None };
+        own.check_term(answered).map_err(AskError::Invalid)
+    }
+
+    /// Checks the vote for which the member has rejected this leader, and returns the vote to adopt.
+    fn check_rejection(&self, own: &Vote, answered: Vote) -> Result<Vote, AskError> {
+        self.check_vote(own, &answered)?;
+        Ok(answered_vote::of_rejection(own, answered, self.member))
     }
 
     async fn request_vote(
@@ -217,11 +259,30 @@ impl Peer {
     ) -> Result<VoteResponse<TypeConfig>, AskError> {
         let within =
             if matches!(rpc, Rpc::Vote(_)) { DISK_TIMEOUT } else { self.network.timing.request };
-        let Response::Voted(response) = self.call(rpc, within).await? else {
+        let Response::Voted(mut response) = self.call(rpc, within).await? else {
             return Err(AskError::UNEXPECTED);
         };
         self.check_vote(&own, &response.vote)?;
         check_log_id(response.last_log_id, &response.vote).map_err(AskError::Invalid)?;
+        response.vote = answered_vote::of_voter(&own, response.vote, self.member);
+        Ok(response)
+    }
+
+    /// Asks for a pre-vote, which counts only if this log covers the member's. Otherwise a single member with later terms
+    /// could depose a majority that has gone on without it, and has confirmed other entries.
+    async fn request_pre_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, AskError> {
+        let voting = self.request_vote(request.vote, Rpc::PreVote(request.into()));
+        if comparing_process(&self.network.node, self.node)?.is_none() {
+            return voting.await;
+        }
+
+        let (response, theirs) = join(voting, self.summary()).await;
+        let mut response = response?;
+        response.vote_granted =
+            response.vote_granted && self.network.store.summary().covers(&theirs?);
         Ok(response)
     }
 
@@ -231,6 +292,10 @@ impl Peer {
         vote: Vote,
         checkpoint: Arc<Checkpoint>,
     ) -> Result<Vote, AskError> {
+        if let Some(higher) = self.compare_logs(&vote).await? {
+            return Ok(higher);
+        }
+
         let (transfer, header) = (environment::unpredictable(), checkpoint.header.clone());
         let (last, size) = (header.applied, Outgoing::size_of(&checkpoint));
         let mut response =
@@ -246,7 +311,7 @@ impl Peer {
                 Ok(answered)
             }
             Response::Installed(answered) if answered > vote => {
-                self.check_vote(&vote, &answered).map(|()| answered)
+                self.check_rejection(&vote, answered)
             }
             Response::Full(condition) => Err(self.on_full(condition, Refused::Snapshot { size })),
             _ => Err(AskError::UNEXPECTED),
@@ -260,17 +325,27 @@ impl Peer {
         checkpoint: Arc<Checkpoint>,
     ) -> Result<u64, AskError> {
         let (disk, mut number) = (checkpoint.disk.clone(), 0);
+        if comparing_process(&self.network.node, self.node)?.is_some() {
+            let mut lineage = self.network.store.log.lineage();
+            lineage.truncate(checkpoint.header.applied);
+            self.send_part(transfer, number, Part::Lineage(lineage)).await?;
+            number += 1;
+        }
+
         let mut outgoing = read(&disk, move || Outgoing::new(checkpoint)).await?;
         loop {
             self.network.followers.on_part_taken(self.member);
             let (part, rest) = read(&disk, move || Ok((outgoing.next_part()?, outgoing))).await?;
             let Some(part) = part else { return Ok(number) };
-            let Response::Done =
-                self.call(Rpc::Part { transfer, number, part }, DISK_TIMEOUT).await?
-            else {
-                return Err(AskError::UNEXPECTED);
-            };
+            self.send_part(transfer, number, part).await?;
             (outgoing, number) = (rest, number + 1);
+        }
+    }
+
+    async fn send_part(&self, transfer: u64, number: u64, part: Part) -> Result<(), AskError> {
+        match self.call(Rpc::Part { transfer, number, part }, DISK_TIMEOUT).await? {
+            Response::Done => Ok(()),
+            _ => Err(AskError::UNEXPECTED),
         }
     }
 }
@@ -310,7 +385,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
-        observe(|| Step::Voted { member: self.network.me, term: request.vote.leader_id.term });
+        observe(|| Step::Voted {
+            member: self.network.store.member,
+            term: request.vote.leader_id.term,
+        });
         self.request_vote(request.vote, Rpc::Vote(request.into())).await.map_err(unreachable)
     }
 
@@ -319,10 +397,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Answer<VoteResponse<TypeConfig>> {
-        if self.network.election_hold.is_active(self.network.timing.election_min) {
+        if self.network.store.log.election_hold.is_active(self.network.timing.election_min) {
             return Err(unreachable(AskError::Refused("this member has only just voted".into())));
         }
-        self.request_vote(request.vote, Rpc::PreVote(request.into())).await.map_err(unreachable)
+        self.request_pre_vote(request).await.map_err(unreachable)
     }
 
     async fn full_snapshot(

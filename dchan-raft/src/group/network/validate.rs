@@ -21,7 +21,8 @@ const MAX_SKIPPED_TERMS: u64 = 1 << 24;
 /// The most voters and learners together.
 const MAX_MEMBERS: usize = 256;
 
-/// The violation of a leader whose majority has lost committed entries.
+/// The violation of a leader whose majority has lost committed entries. Only a leader of release 0.5 or earlier commits
+/// it: later ones compare the logs first.
 pub(crate) const CONTRADICTION: &str = "an entry that contradicts a committed one";
 
 /// The result of a check. The error describes the violation.
@@ -52,15 +53,13 @@ impl Own {
                 check_log_id(request.last_log_id().copied(), request.from_leader())
             }
             Rpc::Offer { vote, header, .. } => self.check_snapshot(vote, header),
-            Rpc::Begin | Rpc::Reverted | Rpc::Part { .. } | Rpc::Install { .. } => Ok(()),
+            Rpc::Begin
+            | Rpc::Reverted
+            | Rpc::Part { .. }
+            | Rpc::Install { .. }
+            | Rpc::Summary
+            | Rpc::Diverged => Ok(()),
         }
-    }
-
-    /// Checks the vote in a response. It must not make this member the leader of a term that it has not won.
-    pub(crate) fn check_answered(&self, vote: &Vote) -> Validity {
-        self.check_term(vote)?;
-        let is_made_up = vote.leader_id.voted_for == self.member && vote.leader_id.term > self.term;
-        if is_made_up { Err("a vote that this member has not asked for") } else { Ok(()) }
     }
 
     pub(crate) fn check_snapshot(&self, vote: &Vote, header: &Header) -> Validity {
@@ -119,7 +118,8 @@ impl Own {
         if vote.committed != committed { Err("a vote of the wrong kind") } else { Ok(()) }
     }
 
-    fn check_term(&self, vote: &Vote) -> Validity {
+    /// Checks the term of a vote in a request or in a response.
+    pub(crate) fn check_term(&self, vote: &Vote) -> Validity {
         let limit = TERM_LIMIT.min(self.term + MAX_SKIPPED_TERMS);
         if vote.leader_id.term >= limit { Err("a term that is out of range") } else { Ok(()) }
     }

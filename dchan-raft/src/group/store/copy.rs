@@ -14,20 +14,25 @@ use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{applied::Applied, log::Log, recent_blobs::RecentBlobs, transfer::Received};
-use crate::group::{
-    clock::Clock,
-    disk::{
-        Disk,
-        blobs::{BlobIndex, BlobReader, BlobWriter, Place},
-        checkpoint::{Checkpoint, CheckpointWriter, Contents, Header},
-        failure::damaged,
-        scan::Scan,
-        watermark::read_committed,
-        writer::LogWriter,
+use super::{
+    applied::Applied, lineage_file, log::Log, recent_blobs::RecentBlobs, transfer::Received,
+};
+use crate::{
+    group::{
+        clock::Clock,
+        disk::{
+            Disk,
+            blobs::{BlobIndex, BlobReader, BlobWriter, Place},
+            checkpoint::{Checkpoint, CheckpointWriter, Contents, Header},
+            failure::damaged,
+            scan::Scan,
+            watermark::read_committed,
+            writer::LogWriter,
+        },
+        state_machine::{Frozen, StateType},
+        types::{Entry, GroupId, LogId, MemberId, Output, batch_of},
     },
-    state_machine::{Frozen, StateType},
-    types::{Entry, GroupId, LogId, MemberId, Output, batch_of},
+    types::lineage::LogSummary,
 };
 
 /// The number of blobs that are looked at while the index is locked once.
@@ -125,11 +130,12 @@ impl Store {
         clock.resume(scan.mark.clocks);
         clock.raise(header.time);
         let committed = read_committed(&disk.path)?.max(header.applied);
+        let lineage = lineage_file::read(disk, &scan, header.applied)?;
         let store = Self {
             group: scan.meta.group,
             member: scan.meta.member,
             disk: disk.clone(),
-            log: Arc::new(Log::new(disk.clone(), clock.clone(), scan, writer)),
+            log: Arc::new(Log::new(disk.clone(), clock.clone(), scan, writer, lineage)),
             state_type,
             clock,
             writing: Mutex::new(()),
@@ -150,6 +156,15 @@ impl Store {
 
     pub(crate) fn checkpoint(&self) -> Option<Arc<Checkpoint>> {
         self.checkpoint.lock().clone()
+    }
+
+    /// Describes the log for a comparison with that of another member.
+    pub(crate) fn summary(&self) -> LogSummary {
+        // In this order, the lineage has the committed entry, and the term is not older than either.
+        let committed = self.applied.lock().header.applied.max(self.committed);
+        let lineage = self.log.lineage();
+        let term = self.log.vote().map_or(0, |vote| vote.leader_id.term);
+        LogSummary { lineage, committed, term }
     }
 
     /// Returns whether the copy has never had an entry of a leader.
@@ -308,6 +323,7 @@ impl Store {
         let (temporary, handle) = writer.finish()?;
         moved.iter().for_each(|(blob, place)| blobs.insert(*blob, *place));
         let checkpoint = Checkpoint::new(disk, handle, header, &blobs)?;
+        lineage_file::write(disk, self.log.lineage(), checkpoint.header.applied)?;
         Checkpoint::publish(disk, &temporary)?;
         Ok((Arc::new(checkpoint), moved))
     }
@@ -315,8 +331,18 @@ impl Store {
     /// Replaces the checkpoint and the state by those of a snapshot. Blocks.
     pub(crate) fn install(&self, received: Received) -> io::Result<()> {
         let _writing = self.writing.lock();
-        let Received { temporary, checkpoint, contents: Contents { header, state, blobs } } =
-            received;
+        let Received {
+            temporary,
+            checkpoint,
+            lineage,
+            contents: Contents { header, state, blobs },
+        } = received;
+        // A log that reaches the snapshot's last entry stays, as openraft has truncated it if it has differed.
+        let applied = checkpoint.header.applied;
+        if self.log.last().next_index() < applied.next_index() {
+            self.log.set_lineage(lineage);
+        }
+        lineage_file::write(&self.disk, self.log.lineage(), applied)?;
         Checkpoint::publish(&self.disk, &temporary)?;
         self.clock.raise(header.time);
         let mut applied = self.applied.lock();

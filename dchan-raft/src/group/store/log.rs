@@ -14,7 +14,10 @@ use crate::{
         latency::Measurement,
         types::{Entry, LogId, TypeConfig, Vote},
     },
-    types::election_hold::{ElectionHold, only_confirms},
+    types::{
+        election_hold::{ElectionHold, only_confirms},
+        lineage::Lineage,
+    },
 };
 
 pub(crate) struct Log {
@@ -52,8 +55,15 @@ struct Unflushed {
 }
 
 impl Log {
-    pub(crate) fn new(disk: Arc<Disk>, clock: Arc<Clock>, scan: Scan, writer: LogWriter) -> Self {
+    pub(crate) fn new(
+        disk: Arc<Disk>,
+        clock: Arc<Clock>,
+        scan: Scan,
+        writer: LogWriter,
+        lineage: Lineage,
+    ) -> Self {
         let mut index = LogIndex::default();
+        index.lineage = lineage;
         (index.vote, index.purged) = (writer.meta().vote, writer.meta().purged);
         (index.slots, index.segments) = (scan.slots, writer.segments());
         Self {
@@ -87,6 +97,15 @@ impl Log {
     /// Returns the id of the last entry, which may be purged.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.index.lock().last()
+    }
+
+    pub(crate) fn lineage(&self) -> Lineage {
+        self.index.lock().lineage.clone()
+    }
+
+    /// Takes the lineage of a snapshot that replaces the whole log.
+    pub(super) fn set_lineage(&self, lineage: Lineage) {
+        self.index.lock().lineage = lineage;
     }
 
     /// Returns the segments of the log, oldest first.
@@ -170,7 +189,9 @@ impl Log {
         self.disk.check()?;
         let is_congested = {
             let mut log = self.index.lock();
-            entries.iter().for_each(|entry| log.push(entry.clone()));
+            for entry in &entries {
+                log.push(entry.clone())?;
+            }
             log.is_congested()
         };
         self.submit([Change::Append(entries, callback, self.disk.writes.begin())]);

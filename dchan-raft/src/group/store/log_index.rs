@@ -1,12 +1,15 @@
 //! What is known of the log without reading it: where its entries are, and the latest entries themselves.
 
-use std::{collections::VecDeque, ops::Range, sync::Arc};
+use std::{collections::VecDeque, io, ops::Range, sync::Arc};
 
 use openraft::LogIdOptionExt;
 
-use crate::group::{
-    disk::{DataFile, record::Slot},
-    types::{Entry, LogId, Vote, batch_of, size_of_entry},
+use crate::{
+    group::{
+        disk::{DataFile, record::Slot},
+        types::{Entry, LogId, Vote, batch_of, size_of_entry},
+    },
+    types::lineage::Lineage,
 };
 
 /// The memory for entries that are on the disk already, in bytes.
@@ -20,6 +23,8 @@ pub(super) struct LogIndex {
     /// The entries that are fsynced, after those that are purged on the disk. Only the writer changes these.
     pub(super) slots: VecDeque<Slot>,
     pub(super) segments: Vec<Arc<DataFile>>,
+    /// It includes the purged entries, and those that are not fsynced yet.
+    pub(super) lineage: Lineage,
     /// The last entries, including all that are not fsynced yet.
     recent: VecDeque<Entry>,
     recent_bytes: usize,
@@ -32,9 +37,11 @@ impl LogIndex {
         last.filter(|last| last.index >= self.purged.next_index()).or(self.purged)
     }
 
-    pub(super) fn push(&mut self, entry: Entry) {
+    pub(super) fn push(&mut self, entry: Entry) -> io::Result<()> {
+        self.lineage.push(entry.log_id, || Ok(&entry))?;
         self.recent_bytes += memory_of(&entry);
         self.recent.push_back(entry);
+        Ok(())
     }
 
     /// Returns whether entries arrive much faster than the disk takes them.
@@ -57,6 +64,7 @@ impl LogIndex {
         self.slots.truncate(self.slot_position(from));
         let void = self.recent.drain(self.recent_position(from)..);
         self.recent_bytes -= void.map(|entry| memory_of(&entry)).sum::<usize>();
+        self.lineage.truncate(self.last());
     }
 
     pub(super) fn purge(&mut self, upto: LogId) {

@@ -3,6 +3,7 @@
 pub(crate) mod applied;
 pub(crate) mod compaction;
 mod copy;
+mod lineage_file;
 pub(crate) mod log;
 mod log_index;
 pub(crate) mod pinned;

@@ -9,14 +9,17 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::group::{
-    disk::{
-        DataFile, Disk,
-        blobs::{BlobReader, BlobWriter},
-        blocks::BlockReader,
-        checkpoint::{Checkpoint, CheckpointWriter, Contents, Header, PLACE_LEN, read_place},
+use crate::{
+    group::{
+        disk::{
+            DataFile, Disk,
+            blobs::{BlobReader, BlobWriter},
+            blocks::BlockReader,
+            checkpoint::{Checkpoint, CheckpointWriter, Contents, Header, PLACE_LEN, read_place},
+        },
+        state_machine::StateType,
     },
-    state_machine::StateType,
+    types::lineage::Lineage,
 };
 
 /// The size of a part in bytes, apart from its last blob.
@@ -27,6 +30,8 @@ pub(crate) enum Part {
     State(Bytes),
     /// Blobs in ascending order, each with its number and its checksum.
     Blobs(Vec<(u64, u32, Bytes)>),
+    /// The lineage up to the snapshot's last entry. Only a node that has announced the feature gets it.
+    Lineage(Lineage),
 }
 
 /// The sending end.
@@ -75,6 +80,7 @@ pub(crate) struct Incoming {
     header: Header,
     checkpoint: CheckpointWriter,
     blobs: BlobWriter,
+    lineage: Lineage,
     /// The lowest number that the next blob may have.
     next_blob: u64,
     /// The number of bytes that may still arrive.
@@ -84,6 +90,7 @@ pub(crate) struct Incoming {
 /// A snapshot that is on the disk and loaded, but not in effect.
 pub(crate) struct Received {
     pub(super) temporary: Arc<DataFile>,
+    pub(super) lineage: Lineage,
     pub(crate) checkpoint: Checkpoint,
     pub(super) contents: Contents,
 }
@@ -92,7 +99,16 @@ impl Incoming {
     pub(crate) fn new(disk: &Arc<Disk>, header: Header, size: u64) -> io::Result<Self> {
         let (checkpoint, blobs) =
             (CheckpointWriter::new(disk, &header)?, BlobWriter::new(disk.clone()));
-        Ok(Self { disk: disk.clone(), header, checkpoint, blobs, next_blob: 0, left: size })
+        let lineage = Lineage::after(header.applied);
+        Ok(Self {
+            disk: disk.clone(),
+            header,
+            checkpoint,
+            blobs,
+            lineage,
+            next_blob: 0,
+            left: size,
+        })
     }
 
     pub(crate) fn add(&mut self, part: &Part) -> io::Result<()> {
@@ -107,6 +123,11 @@ impl Incoming {
             Part::Blobs(blobs) => {
                 blobs.iter().try_for_each(|(blob, sum, bytes)| self.add_blob(*blob, *sum, bytes))
             }
+            Part::Lineage(lineage) if lineage.is_sound(self.header.applied) => {
+                self.lineage = lineage.clone();
+                Ok(())
+            }
+            Part::Lineage(_) => Err(invalid("a lineage that does not fit it")),
         }
     }
 
@@ -116,7 +137,7 @@ impl Incoming {
         let (temporary, handle) = self.checkpoint.finish()?;
         let contents = Contents::read(&self.disk, &handle, state_type)?;
         let checkpoint = Checkpoint::new(&self.disk, handle, self.header, &contents.blobs)?;
-        Ok(Received { temporary, checkpoint, contents })
+        Ok(Received { temporary, lineage: self.lineage, checkpoint, contents })
     }
 
     fn add_blob(&mut self, blob: u64, checksum: u32, bytes: &[u8]) -> io::Result<()> {

@@ -23,7 +23,7 @@ use super::{
     machine::{Machine, Process},
     toy::{Command, Toy, payload},
 };
-use crate::group::{FoundError, Group, GroupConfig, ReplicaState, Status, Term};
+use crate::group::{FoundError, Group, GroupConfig, LINEAGE_TAG, ReplicaState, Status, Term};
 
 pub(super) const WAIT: Wait = Wait::at_most(secs(60)).every(Duration::from_millis(20));
 pub(super) const DIR: &str = "/replicated";
@@ -43,6 +43,8 @@ pub(super) struct Cluster {
     pub(super) machines: BTreeMap<u64, Machine>,
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) segment: u64,
+    /// The machines whose nodes do not announce that they compare logs, like those of release 0.5.
+    pub(super) old: BTreeSet<u64>,
     /// The length of the payload of each key that is committed and not removed.
     pub(super) model: BTreeMap<u32, usize>,
     pub(super) added: u64,
@@ -80,6 +82,7 @@ impl Cluster {
             machines: (1..=9).map(|number| (number, Machine::new())).collect(),
             members: BTreeMap::new(),
             segment: SEGMENT,
+            old: BTreeSet::new(),
             model: BTreeMap::new(),
             added: 0,
             starts: 0,
@@ -125,6 +128,9 @@ impl Cluster {
         options.config.seed = fastrand::u64(..);
         options.config.limits.message = 16 << 10;
         options.tags.extend(has_dir.then(|| ("dchan.queues".to_owned(), "own".to_owned())));
+        if !self.old.contains(&number) {
+            options.tags.insert(LINEAGE_TAG.into(), "1".into());
+        }
         let start = Node::start(options, self.network.transport(&addr(number)), self.list.clone());
         (process.clone(), process.run(start).await.unwrap())
     }
@@ -309,7 +315,9 @@ impl Cluster {
     /// Asserts that no copy was set aside.
     pub(super) fn assert_none_set_aside(&self) {
         for (number, machine) in &self.machines {
-            assert!(!machine.has("/replicated/damaged-1"), "{number} has set its copy aside");
+            for name in ["damaged-1", "diverged-1", "foreign-1"] {
+                assert!(!machine.has(&format!("{DIR}/{name}")), "{number} has {name}");
+            }
         }
     }
 

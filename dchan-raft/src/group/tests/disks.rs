@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dchan_core::{NodeId, internal::fs};
+use dchan_core::NodeId;
 use dchan_test_support::Wait;
 use tokio::time::{Instant, sleep};
 
@@ -144,36 +144,6 @@ async fn a_salvage_skips_a_payload_that_cannot_be_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_copy_of_committed_entries_is_set_aside_after_a_rollback() {
-    let mut cluster = Cluster::running(3).await;
-    let (good, followers) = (cluster.leader().await.0, cluster.followers().await);
-    let (rolled_back, behind) = (followers[0], followers[1]);
-    let backup = cluster.machines[&rolled_back].files();
-    let (model, added) = (cluster.model.clone(), cluster.added);
-    cluster.kill(behind).await;
-    cluster.add(10..15, 10).await;
-    sleep(secs(3)).await;
-    cluster.kill(good).await;
-    cluster.kill(rolled_back).await;
-
-    cluster.machines[&rolled_back].set_files(backup);
-    (cluster.model, cluster.added) = (model, added);
-    cluster.start_all(followers).await;
-    cluster.add(20..22, 10).await;
-    cluster.start(good).await;
-    let path = WAIT.until("it reports its copy", || cluster.status(good).diverged).await;
-    assert!(path.ends_with("diverged-1"), "{path}");
-    cluster.check().await;
-
-    let machine = &cluster.machines[&good];
-    let is_kept = |bytes: &Vec<u8>| bytes.windows(10).any(|window| window == payload(14, 10));
-    assert!(machine.files().iter().any(|(at, bytes)| at.starts_with(&path) && is_kept(bytes)));
-    let remove = || fs::remove_dir_all(path.as_ref());
-    cluster.members[&good].process.enter(remove).unwrap();
-    WAIT.until("the report ends", || cluster.status(good).diverged.is_none()).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_copy_that_makes_no_progress_is_missing() {
     let mut cluster = Cluster::running(3).await;
     let (leader, stuck) = (cluster.leader().await.0, cluster.followers().await[0]);
@@ -187,6 +157,7 @@ async fn a_copy_that_makes_no_progress_is_missing() {
         }
     };
     WAIT.until("the copy is missing", is_missing).await;
+    assert_eq!(cluster.status(leader).stalled, [NodeId(stuck)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,7 +15,7 @@ use crate::{
         store::transfer::Part,
         types::{Entry, Host, LogId, Membership, StoredMembership, Vote, log_id},
     },
-    types::wire::VoteRequest,
+    types::{lineage::Lineage, wire::VoteRequest},
 };
 
 fn append(vote: Vote, prev: LogId, entries: Vec<Entry>, commit: Option<LogId>) -> Rpc {
@@ -64,6 +64,7 @@ async fn impossible_requests_are_refused() {
         (part(Part::State(vec![0; 101].into())), "more bytes"),
         (part(Part::Blobs(vec![(10, 0, Bytes::new())])), "out of order"),
         (part(Part::Blobs(vec![(1, 1, Bytes::new())])), "checksum"),
+        (part(Part::Lineage(Lineage::default())), "does not fit"),
         (Rpc::Install { transfer: 1, parts: 0 }, "state is not valid"),
     ];
     let cases =

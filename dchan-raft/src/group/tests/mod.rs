@@ -11,6 +11,7 @@ mod messages;
 mod power;
 mod recorded_tests;
 mod recovery;
+mod restores;
 mod space;
 mod suite;
 mod toy;

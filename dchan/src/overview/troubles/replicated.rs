@@ -4,7 +4,7 @@ use dchan_report::report::Report;
 
 use super::{CRITICAL, HINT, Trouble, WARNING, cluster::SILENT_SECONDS, list};
 use crate::overview::{
-    CopyRow, CopyState, Snapshot,
+    CopyRow, CopyState, NodeRow, Snapshot,
     parts::{ChannelParts, Parts},
     replicated::Replicated,
 };
@@ -29,19 +29,35 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         return troubles;
     };
     troubles.extend(leader.lack_of_room.as_deref().map(|reason| full(reason, &leader.copies)));
-    let is_explained =
-        |copy: &CopyRow| match parts.nodes.iter().find(|(node, _)| *node == copy.node) {
-            Some((_, said)) => said.uptime < START_SECONDS || fault_of(said).is_some(),
-            // A node that is starting or stopping sends no report.
-            None => snapshot
-                .nodes
-                .iter()
-                .any(|node| node.name == copy.node && node.votes && node.silent < SILENT_SECONDS),
-        };
-    let lost = leader.copies.iter().filter(|copy| is_missed(copy, &leader.copies));
+    for copy in &leader.copies {
+        let report = parts.nodes.iter().find(|(node, _)| *node == copy.node).map(|(_, said)| *said);
+        let is_stalled = leader.stalled.contains(&copy.node);
+        if is_missed(copy, &leader.copies)
+            && !is_explained(copy, is_stalled, report, &snapshot.nodes)
+        {
+            troubles.push(missing(copy, &leader.copies));
+        }
+    }
     troubles
-        .extend(lost.filter(|copy| !is_explained(copy)).map(|copy| missing(copy, &leader.copies)));
-    troubles
+}
+
+/// Returns whether a missing copy needs no trouble of its own: its node reports a fault, or is only just starting or
+/// stopping. That excuses no copy which is stalled.
+fn is_explained(
+    copy: &CopyRow,
+    is_stalled: bool,
+    report: Option<&Report>,
+    nodes: &[NodeRow],
+) -> bool {
+    match report {
+        Some(report) if fault_of(report).is_some() => true,
+        _ if is_stalled => false,
+        Some(report) => report.uptime < START_SECONDS,
+        // A node that is starting or stopping sends no report.
+        None => nodes
+            .iter()
+            .any(|node| node.name == copy.node && node.votes && node.silent < SILENT_SECONDS),
+    }
 }
 
 /// Names the queues whose jobs lie on one disk, if three founders could keep them.
@@ -227,6 +243,16 @@ mod tests {
             assert!(trouble.level == level && trouble.why.ends_with(ending), "{trouble:?}");
             assert_eq!(trouble.todo.contains("founders replace"), working > lost);
             assert_eq!(full("", &all).todo.contains("workers"), working > lost);
+        }
+    }
+
+    #[test]
+    fn a_founder_that_keeps_starting_is_not_excused_for_ever() {
+        let copy = voter("a", CopyState::Missing, true);
+        let nodes = [NodeRow { name: "a".into(), votes: true, ..NodeRow::default() }];
+        for report in [None, Some(&Report::default())] {
+            assert!(is_explained(&copy, false, report, &nodes));
+            assert!(!is_explained(&copy, true, report, &nodes));
         }
     }
 

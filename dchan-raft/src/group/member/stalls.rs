@@ -1,0 +1,69 @@
+//! Finds the founders that run, but whose copies are neither in step nor getting closer to that, for whatever reason.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use dchan_core::{Founder, NodeId};
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::group::{
+    network::followers::Followers,
+    status::ReplicaState,
+    types::{MemberId, TARGET},
+};
+
+/// For how long a founder may be behind without any progress.
+const MAX_STALL: Duration = Duration::from_secs(20);
+
+/// The founders that are in the view and not in step. A leader keeps them for one term.
+#[derive(Default)]
+pub(super) struct Stalls(BTreeMap<NodeId, Behind>);
+
+struct Behind {
+    /// When it has fallen behind, or has last made progress.
+    since: Instant,
+    is_stalled: bool,
+}
+
+impl Stalls {
+    /// Notes the state of a founder's copy. One that catches up without getting anywhere becomes missing.
+    pub(super) fn observe(
+        &mut self,
+        founder: &Founder,
+        member: Option<MemberId>,
+        state: &mut ReplicaState,
+        followers: &Followers,
+    ) {
+        // A founder that is not in the view is reported as down.
+        if *state == ReplicaState::InStep || !founder.listed {
+            self.0.remove(&founder.id);
+            return;
+        }
+
+        let new = Behind { since: Instant::now(), is_stalled: false };
+        let behind = self.0.entry(founder.id).or_insert(new);
+        let (progressed_at, error) = member.map(|it| followers.progress(it)).unwrap_or_default();
+        behind.since = progressed_at.map_or(behind.since, |at| at.max(behind.since));
+        let was_stalled = behind.is_stalled;
+        behind.is_stalled = behind.since.elapsed() >= MAX_STALL;
+        if !behind.is_stalled {
+            return;
+        }
+
+        if *state == ReplicaState::CatchingUp {
+            let cause = error.map(|error| format!(": {error}")).unwrap_or_default();
+            *state = ReplicaState::Missing(format!("it is behind, and makes no progress{cause}"));
+        }
+        if let ReplicaState::Missing(reason) = state
+            && !was_stalled
+        {
+            warn!(target: TARGET, founder = %founder.addr, %reason, "a founder's copy of the replicated queues has been neither in step nor making progress for {MAX_STALL:?}");
+        }
+    }
+
+    /// Returns those of these founders that are stalled, and forgets all other nodes.
+    pub(super) fn among(&mut self, founders: &[Founder]) -> Vec<NodeId> {
+        self.0.retain(|node, _| founders.iter().any(|founder| founder.id == *node));
+        self.0.iter().filter(|(_, behind)| behind.is_stalled).map(|(node, _)| *node).collect()
+    }
+}

@@ -1,0 +1,54 @@
+//! Keeps the lineage of a copy's log across checkpoints and snapshots.
+//!
+//! The file is replaced before each checkpoint, and has the lineage up to the checkpoint's last entry. The rest follows
+//! from the log. Releases up to 0.5 ignore the file, so it can be missing or behind. Less is known then, but nothing wrong.
+
+use std::io;
+
+use openraft::LogIdOptionExt;
+use tracing::warn;
+
+use crate::{
+    group::{
+        disk::{Disk, failure::split_damage, scan::Scan, small_file},
+        types::{LogId, TARGET},
+    },
+    types::lineage::Lineage,
+};
+
+const NAME: &str = "lineage";
+
+/// Stores the part of a lineage up to the committed entry `applied`. Blocks.
+pub(super) fn write(disk: &Disk, mut lineage: Lineage, applied: Option<LogId>) -> io::Result<()> {
+    lineage.truncate(applied);
+    small_file::write(&disk.path, NAME, &lineage, disk.fsync)
+}
+
+/// Returns the lineage of the whole log, whose checkpoint ends with `applied`. Blocks.
+pub(super) fn read(disk: &Disk, scan: &Scan, applied: Option<LogId>) -> io::Result<Lineage> {
+    let mut lineage = read_stored(disk)?;
+    if lineage.last().next_index() > applied.next_index() {
+        // The checkpoint or snapshot for which the file was written has not come into effect.
+        lineage.truncate(applied);
+    }
+    if lineage.last().next_index() < scan.meta.purged.next_index() {
+        lineage = Lineage::after(scan.meta.purged);
+    }
+
+    let first = lineage.last().next_index();
+    for slot in scan.slots.iter().filter(|slot| slot.id.index >= first) {
+        lineage.push(slot.id, || slot.decode(&slot.read(disk)?))?;
+    }
+    Ok(lineage)
+}
+
+/// Reads the file. Its loss costs no job, so that is no reason to give the copy up.
+fn read_stored(disk: &Disk) -> io::Result<Lineage> {
+    let stored = split_damage(small_file::read(&disk.path, NAME))?;
+    if let Err(error) = &stored
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        warn!(target: TARGET, %error, "a file of the replicated queues is damaged, and is written anew: check the disk");
+    }
+    Ok(stored.unwrap_or_default())
+}
