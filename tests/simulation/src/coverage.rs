@@ -121,6 +121,10 @@ goals! {
     "founders: refused for the quorum": Event::Operated("refused", why) if why.contains("would lose its quorum"),
     "founders: refused without a disk": Event::Operated("refused", why) if why.contains("no data directory"),
     "founders: recovered": Event::Operated("recovered", _),
+    "restores: cold": Event::Operated("cold restore", _),
+    "restores: live": Event::Operated("live restore", _),
+    "restores: diverged copy set aside": Event::CopyGivenUp(Disposal::SetAsideAsDiverged),
+    "restores: cloned copy set aside": Event::CopyGivenUp(Disposal::SetAsideAsForeign),
     "types: converted": Event::Converted(..),
     "types: refused": Event::ConversionRefused(_),
 }

@@ -10,6 +10,7 @@ mod operator;
 mod plan;
 mod program;
 mod random;
+mod restores;
 mod run;
 mod scenario;
 mod sweep;
@@ -17,5 +18,5 @@ mod world;
 
 pub use coverage::Coverage;
 pub use log::record_log;
-pub use run::{Report, operate, replicate, simulate, stress};
+pub use run::{Report, operate, replicate, restore, simulate, stress};
 pub use sweep::sweep;

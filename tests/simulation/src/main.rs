@@ -11,7 +11,7 @@ use std::{
 };
 
 use clap::{Parser, value_parser};
-use dchan_simulation::{Report, operate, record_log, replicate, simulate, stress, sweep};
+use dchan_simulation::{Report, operate, record_log, replicate, restore, simulate, stress, sweep};
 use tokio::time::Instant;
 use tracing::Level;
 
@@ -58,6 +58,9 @@ struct Args {
     /// Run only the scenario of replicated queues, with all that can happen to the founders
     #[arg(long, conflicts_with_all = ["stress", "operator"])]
     replicated: bool,
+    /// Run only the scenario of founders that are started from copies of their volumes
+    #[arg(long, conflicts_with_all = ["stress", "operator", "replicated"])]
+    restores: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
@@ -69,6 +72,7 @@ impl Args {
             Self { stress: true, .. } => stress,
             Self { operator: true, .. } => operate,
             Self { replicated: true, .. } => replicate,
+            Self { restores: true, .. } => restore,
             _ => simulate,
         }
     }

@@ -236,6 +236,8 @@ pub(crate) enum Focus {
     /// No command and no old setting destroys or splits the cluster. The [`operator`](crate::operator) replaces the
     /// program and the faults.
     Operator,
+    /// A restored majority is noticed. The scenario of [`restores`](crate::restores) replaces the program and the faults.
+    Restores,
 }
 
 #[derive(Debug)]
@@ -395,6 +397,14 @@ impl Plan {
                 (first.has_queue, first.has_workers) = (!first.has_replicated, true);
             }
             Focus::Replicated => {}
+            Focus::Restores => {
+                let machine =
+                    |_| MachinePlan { has_disk: true, is_keeper: false, has_strict_names: false };
+                self.founders = 3;
+                self.machines = (0..self.founders).map(machine).collect();
+                self.channels.clear();
+                self.faults.clear();
+            }
             Focus::Operator => {
                 let machine = |at| MachinePlan {
                     has_disk: at < NODES,

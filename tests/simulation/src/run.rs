@@ -20,7 +20,7 @@ use crate::{
     history::{Entry, Event},
     model, operator,
     plan::{Clock, Focus, Plan},
-    scenario,
+    restores, scenario,
     world::{Scheduler, World},
 };
 
@@ -61,6 +61,11 @@ pub fn operate(seed: u64) -> Report {
 /// Like [`simulate`], but the run always puts replicated queues through all that can happen to the founders.
 pub fn replicate(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Replicated))
+}
+
+/// Like [`simulate`], but the run is always that of founders that are started from copies of their volumes.
+pub fn restore(seed: u64) -> Report {
+    in_virtual_time(seed, Some(Focus::Restores))
 }
 
 fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
@@ -112,6 +117,7 @@ pub fn stress(seed: u64) -> Report {
 async fn play(world: &Arc<World>) -> Result<(), String> {
     let result = match world.plan.focus {
         Some(Focus::Operator) => world.simulator.run(operator::play(world.clone())).await,
+        Some(Focus::Restores) => world.simulator.run(restores::play(world.clone())).await,
         _ => world.simulator.run(scenario::play(world.clone())).await,
     };
     result.unwrap_or_else(|| Err("the simulator has panicked".into()))
@@ -156,7 +162,7 @@ impl Report {
         (0..world.machines.len()).filter_map(|at| world.process(at)).for_each(|left| left.stop());
         let history = world.history.take();
         let mut failures = model::check(&world.plan, &history, result.is_ok());
-        let is_operator = world.plan.focus == Some(Focus::Operator);
+        let is_operator = matches!(world.plan.focus, Some(Focus::Operator | Focus::Restores));
         let promise =
             if is_operator { "the cluster forgives its operator" } else { "all work ends" };
         failures.extend(result.err().map(|left| format!("{promise}: {left}")));

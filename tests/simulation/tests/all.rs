@@ -2,7 +2,7 @@
 
 use std::{ops::Range, process::Command};
 
-use dchan_simulation::{Coverage, Report, operate, replicate, simulate, stress, sweep};
+use dchan_simulation::{Coverage, Report, operate, replicate, restore, simulate, stress, sweep};
 
 /// These seeds always run.
 const SEEDS: Range<u64> = 0..60;
@@ -15,6 +15,8 @@ const REPLICATED_SEEDS: Range<u64> = 174..190;
 /// So do these, in which disks fill up or are rolled back, and pushes find no leader. Without them, most spare seeds
 /// would have to run.
 const DISK_SEEDS: Range<u64> = 7..23;
+/// These seeds always run with the scenario of restored volumes.
+const RESTORE_SEEDS: Range<u64> = 0..16;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
@@ -22,6 +24,7 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     coverage.add(&run(OPERATOR_SEEDS, operate));
     coverage.add(&run(REPLICATED_SEEDS, replicate));
     coverage.add(&run(DISK_SEEDS, replicate));
+    coverage.add(&run(RESTORE_SEEDS, restore));
     for first in SPARE_SEEDS.step_by(10) {
         if !coverage.unreached().is_empty() {
             coverage.add(&run(first..first + 10, simulate));
@@ -36,7 +39,7 @@ fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
     let coverage = sweep(seeds, 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
-    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated] --replay SEED";
+    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores] --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
     coverage
 }

@@ -297,6 +297,7 @@ pub(crate) enum Disposal {
     SetAsideAsDamaged,
     SetAsideAsSuperseded,
     SetAsideAsDiverged,
+    SetAsideAsForeign,
     Deleted,
 }
 

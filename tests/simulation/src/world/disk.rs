@@ -78,6 +78,29 @@ struct File {
     content: Arc<Mutex<Content>>,
 }
 
+impl Backup {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    /// Returns whether a file has these bytes.
+    pub(crate) fn contains(&self, wanted: &[u8]) -> bool {
+        let mut files = self.files.iter().filter_map(|(_, bytes)| bytes.as_ref());
+        files.any(|bytes| bytes.windows(wanted.len()).any(|window| window == wanted))
+    }
+
+    /// Returns the same files within another directory.
+    pub(crate) fn moved_to(mut self, dir: PathBuf) -> Self {
+        for (path, _) in &mut self.files {
+            *path = dir
+                .components()
+                .chain(path.components().skip(self.dir.components().count()))
+                .collect();
+        }
+        Self { dir, ..self }
+    }
+}
+
 impl Disk {
     /// Creates an empty disk of `total` bytes.
     pub(crate) fn new(total: u64) -> Self {

@@ -46,6 +46,13 @@ impl Invariants {
         self.members.retain(|_, promises| promises.machine != machine);
     }
 
+    /// Like [`on_files_changed`](Self::on_files_changed), for a machine that takes part in a majority with older files.
+    /// That elects earlier terms again.
+    pub(crate) fn on_restored(&mut self, machine: usize) {
+        self.on_files_changed(machine);
+        self.leases.clear();
+    }
+
     /// Returns the violation, if the step is one.
     pub(super) fn check(&mut self, process: ProcessId, step: Step) -> Option<String> {
         match step {

@@ -19,11 +19,12 @@ use dchan_core::Faults;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
-use self::{disk::Disk, invariants::Invariants};
 pub(crate) use self::{
+    disk::Backup,
     process::{Process, WALL_CLOCK_START},
     scheduler::Scheduler,
 };
+use self::{disk::Disk, invariants::Invariants};
 use crate::{
     history::{Event, History, ProcessId},
     plan::Plan,

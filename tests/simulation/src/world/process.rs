@@ -160,6 +160,7 @@ fn watch_copy(id: ProcessId, machine: &Machine, history: Arc<History>) -> Arc<On
             Some(("damaged", _)) => Disposal::SetAsideAsDamaged,
             Some(("superseded", _)) => Disposal::SetAsideAsSuperseded,
             Some(("diverged", _)) => Disposal::SetAsideAsDiverged,
+            Some(("foreign", _)) => Disposal::SetAsideAsForeign,
             _ => Disposal::Deleted,
         };
         if copy.starts_with(path) {

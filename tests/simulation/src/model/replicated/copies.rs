@@ -23,8 +23,8 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             Disposal::SetAsideAsDamaged => [FaultKind::CopyDamage, FaultKind::Rollback]
                 .into_iter()
                 .any(|kind| timeline.has_fault(kind, Some(machine), life.clone())),
-            // No plan rolls a majority back.
-            Disposal::SetAsideAsDiverged => false,
+            // An honest cluster never does that. The scenario of restored volumes has its own checks.
+            Disposal::SetAsideAsDiverged | Disposal::SetAsideAsForeign => false,
             Disposal::SetAsideAsSuperseded => {
                 timeline.has_fault(FaultKind::Disaster, None, life.clone())
                     && (!timeline.has_fault(FaultKind::Disaster, Some(machine), life)

@@ -23,7 +23,7 @@ use crate::{
 type Period = Range<Duration>;
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
-    if run.plan.focus != Some(Focus::Operator) {
+    if !matches!(run.plan.focus, Some(Focus::Operator | Focus::Restores)) {
         copies::check(run)?;
     }
     for channel in run.plan.channels.iter().filter(|channel| channel.has_replicated) {
