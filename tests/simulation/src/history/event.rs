@@ -305,6 +305,7 @@ pub(crate) enum Disposal {
     SetAsideAsDamaged,
     SetAsideAsSuperseded,
     SetAsideAsDiverged,
+    SetAsideAsForeign,
     Deleted,
 }
 
