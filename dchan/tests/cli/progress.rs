@@ -36,10 +36,15 @@ fn a_sender_says_how_long_the_rest_of_a_file_takes() {
     let lines = cluster.path("lines");
     // More than a receiver that takes nothing has room for.
     fs::write(&lines, "a line\n".repeat(3_000_000)).unwrap();
-    let _receiver = cluster.run(&["recv", "lines"], Stdio::null(), Stdio::piped()).ready();
+    let receiver = cluster.run(&["recv", "lines"], Stdio::null(), Stdio::piped()).ready();
     let (founder, lines) = (&cluster.founder, lines.display());
-    let script = format!("{PROGRAM} send lines --cluster test --peers {founder} <{lines}");
-    let Some(send) = cluster.on_terminal(&script) else { return };
+    let script = format!("exec {PROGRAM} send lines --cluster test --peers {founder} <{lines}");
+    let Some(mut send) = cluster.on_terminal(&script) else { return };
     until("the time is shown", || send.stderr().contains(" left\r"));
     assert!(send.stderr().contains(" messages, "), "{}", send.stderr());
+
+    // Ctrl-C. Closing the terminal would leave the sender running if the tests run under `nohup`.
+    send.child.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
+    drop(receiver);
+    send.ends_with(1);
 }
