@@ -1,7 +1,7 @@
-//! The requests and answers of the node services 40 to 42 and 47, and a leader's report to the overview, as release
-//! 0.4.0 writes them.
+//! The requests and answers of the node services 40 to 42 and 47, and a leader's report to the overview, as the
+//! releases write them. The files of 0.5.0 have what that release added.
 //!
-//! Each line of the files in `recorded-0.4.0` has bytes in hexadecimal, and then their value as JSON. Fields and variants
+//! Each line of the files in `recorded-*` has bytes in hexadecimal, and then their value as JSON. Fields and variants
 //! are matched by name, so they may be added, but not renamed or removed. If a test fails, fix the code and not the files.
 
 use dchan_core::replay;
@@ -42,6 +42,24 @@ fn recorded_requests_keep_their_services() {
     }
     assert_eq!(STATUS, 47);
     assert_eq!(WALL_CLOCK, 48);
+}
+
+#[test]
+fn recorded_additions_of_0_5_are_read_and_keep_their_services() {
+    let requests = include_str!("recorded-0.5.0/requests.txt");
+    assert_readable::<Request>(requests);
+    assert_readable::<Answer>(include_str!("recorded-0.5.0/answers.txt"));
+    assert_readable::<Status>(include_str!("recorded-0.5.0/status.txt"));
+    assert_readable::<Report>(include_str!("recorded-0.5.0/report.txt"));
+
+    for (_, value) in recordings(requests) {
+        let service = match value.as_object().unwrap().keys().next().unwrap().as_str() {
+            "Batch" | "Batch2" | "RestoreToken" => 40,
+            "Backup" => 41,
+            _ => 42,
+        };
+        assert_eq!(serde_json::from_value::<Request>(value).unwrap().service(), service);
+    }
 }
 
 fn assert_readable<T: Serialize + DeserializeOwned>(file: &str) {

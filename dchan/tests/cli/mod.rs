@@ -39,6 +39,8 @@ mod process;
 mod progress;
 mod promised;
 #[cfg(unix)]
+mod promised_fifth;
+#[cfg(unix)]
 mod promised_fourth;
 mod promised_second;
 #[cfg(unix)]

@@ -7,6 +7,7 @@ mod fourth_program;
 mod log_targets;
 mod program;
 mod second_program;
+mod sixth_program;
 mod third_program;
 
 /// Cargo does not look for tests here, so a file that is missing above would never run.

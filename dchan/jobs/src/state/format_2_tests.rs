@@ -1,4 +1,4 @@
-//! What format 2 adds to the state, and its bytes. Until it is released, those may grow.
+//! What format 2 adds to the state, and its bytes. If a test fails, fix the code and not the bytes.
 
 use std::time::Duration;
 

@@ -4,6 +4,8 @@
 //! Chosen entries for rare cases follow. Release 0.4.0 has applied them all, and has noted a checksum of its state after
 //! each. If a test fails, fix the code and not the bytes or the checksums.
 
+mod format_2;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use dchan_core::{JobId, Namespace};
