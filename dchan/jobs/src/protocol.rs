@@ -16,7 +16,7 @@ use crate::{
     entry::{
         BatchId, Cursor, Format, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions,
         Recurring, RestorePosition, Settings,
-        backup::{Head, Record},
+        backup::{Additions, Head, Record},
         millis,
     },
     info::JobPage,
@@ -36,6 +36,8 @@ pub(crate) const STATUS: u8 = 47;
 /// The service at which each such node tells the time on its wall clock, in milliseconds since 1970.
 pub(crate) const WALL_CLOCK: u8 = 48;
 pub(crate) const SERVICES: [u8; 3] = [COMMANDS, PARTS, QUERIES];
+
+const NEEDS_UPGRADE: &str = "this needs dchan";
 
 /// The maximum number of commands in a batch.
 pub(crate) const MAX_BATCH_COMMANDS: usize = 1024;
@@ -86,6 +88,8 @@ pub(crate) enum BackupRequest {
         backup: u64,
         index: u64,
     },
+    /// Like `Begin`, from a client that can write version 2. Release 0.5 cannot decode it.
+    Begin2,
 }
 
 /// A request for the lease of a singleton.
@@ -286,6 +290,7 @@ pub(crate) enum Answer {
     /// The request needs a format that cannot begin now, for this reason. It has changed nothing.
     NotYet(String),
     WhyUnfit(Option<String>),
+    BackupBegun2(Head, Additions),
 }
 
 /// Why some commands of a batch have the outcome [`Outcome::Full`].
@@ -528,7 +533,12 @@ fn format_of(commands: &[Command]) -> Format {
 
 /// Says why a request is refused that needs a later format than the founders with these addresses understand.
 pub(crate) fn needs_upgrade(format: Format, founders: &str) -> String {
-    format!("this needs dchan {} or later on all founders: upgrade {founders}", format.release())
+    format!("{NEEDS_UPGRADE} {} or later on all founders: upgrade {founders}", format.release())
+}
+
+/// Returns whether a refusal stems from [`needs_upgrade`].
+pub(crate) fn is_about_upgrade(refusal: &str) -> bool {
+    refusal.starts_with(NEEDS_UPGRADE)
 }
 
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {

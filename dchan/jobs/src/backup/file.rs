@@ -17,15 +17,14 @@ use tracing::warn;
 
 use super::BackupError;
 use crate::{
-    entry::backup::{Head, Section},
+    entry::backup::{Additions, Head, Section, encode},
     targets,
 };
 
 const MAGIC: &[u8] = b"dchan backup\n";
-const VERSION: u32 = 1;
 
 /// Exceeds the length of any frame.
-const MAX_FRAME_LEN: u32 = 2 << 20;
+const MAX_FRAME_LEN: u32 = 4 << 20;
 
 /// The file is fsynced after so many bytes. One large fsync would hold up a founder on the same disk.
 const SYNC_LEN: usize = 4 << 20;
@@ -51,10 +50,22 @@ impl Writer {
             Err(error) => return Err(error),
         };
         let dir = path.parent().ok_or_else(no_regular_file)?;
-        let mut file =
+        let file =
             tempfile::Builder::new().prefix("dchan-backup-").suffix(".part").tempfile_in(dir)?;
-        file.as_file_mut().write_all(&[MAGIC, &VERSION.to_le_bytes()].concat())?;
         Ok(Self { file, path, checksum: Hasher::new(), unsynced: 0 })
+    }
+
+    /// Writes all that precedes the records, in the earliest version that can hold it.
+    pub(super) fn write_head(&mut self, head: &Head, additions: &Additions) -> io::Result<()> {
+        let has_additions = *additions != Additions::default();
+        let version: u32 = if has_additions { 2 } else { 1 };
+        self.file.as_file_mut().write_all(&[MAGIC, &version.to_le_bytes()].concat())?;
+
+        self.write(&encode(head))?;
+        if has_additions {
+            self.write(&encode(additions))?;
+        }
+        Ok(())
     }
 
     pub(super) fn write(&mut self, frame: &[u8]) -> io::Result<()> {
@@ -100,8 +111,8 @@ impl Reader {
         Ok(Self { file: File::open(path)?, checksum: Hasher::new() })
     }
 
-    /// Goes to the start of the file, and reads its head.
-    pub(super) fn head(&mut self) -> Result<Head, BackupError> {
+    /// Goes to the start of the file, and reads all that precedes the records.
+    pub(super) fn head(&mut self) -> Result<(Head, Additions), BackupError> {
         self.file.rewind()?;
         self.checksum.reset();
         let mut magic = Vec::new();
@@ -112,9 +123,10 @@ impl Reader {
             ));
         }
         match self.number()? {
-            VERSION => self.frame(),
+            1 => Ok((self.frame()?, Additions::default())),
+            2 => Ok((self.frame()?, self.frame()?)),
             version => Err(BackupError::Invalid(format!(
-                "the backup has version {version}: expected {VERSION}. Upgrade dchan"
+                "the backup has version {version}: expected 1 or 2. Upgrade dchan"
             ))),
         }
     }

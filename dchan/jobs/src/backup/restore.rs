@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use dchan_core::{JobCounts, Namespace, internal::Erased};
+use dchan_core::{JobCounts, Namespace, Node, internal::Erased};
+use dchan_report::bytes::ByteSize;
 use futures::future::{join_all, try_join_all};
+use tracing::warn;
 
 use super::{
     Backup, BackupError, BackupSummary,
@@ -11,13 +13,16 @@ use super::{
 };
 use crate::{
     QueueError, QueueStatus,
+    budget::Budget,
     client::{Client, ClientError},
     entry::{
         Outcome, RestorePosition,
-        backup::{Head, Record, Section, encode},
+        backup::{Additions, Head, Record, Section, encode},
     },
+    limits::check_bound,
     protocol::{Action, Answer, Request, check_records},
-    state::MAX_QUEUES,
+    state::{MAX_QUEUES, usage::RestoredMemory},
+    targets,
 };
 
 /// The number of records for each queue.
@@ -27,23 +32,64 @@ type Counts = BTreeMap<Namespace, u64>;
 struct Checked {
     reader: Reader,
     head: Head,
-    /// These two cover only the queues that are to be restored.
+    additions: Additions,
+    /// These three cover only the queues that are to be restored.
     records: Counts,
+    /// What they will take on each founder, in bytes.
+    memory: u64,
     summary: BackupSummary,
 }
 
 pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     let client = backup.replicated.client();
     let file = open(backup.path.clone(), backup.only.clone()).await?;
-    for queue in queues(client).await?.iter().filter(|it| file.records.contains_key(&it.name)) {
-        check_queue(queue, &file.head)?;
+
+    let mut memory = file.memory;
+    for queue in queues(client).await? {
+        if file.records.contains_key(&queue.name) {
+            check_queue(&queue, &file.head)?;
+        } else {
+            memory += queue.memory;
+        }
     }
+    check_memory(&backup.replicated.node, memory).await?;
+
+    // Only these can need an upgrade of the founders, so they come before all other changes.
+    let bounds =
+        file.additions.bounds.iter().filter(|(queue, _)| file.records.contains_key(*queue));
+    try_join_all(bounds.map(|(queue, bound)| client.set_bound(queue, Some(*bound)))).await?;
+
     match client.ask(Request::RestoreToken(file.head.last_token)).await? {
         Answer::Committed => {}
         Answer::Full(reason) => return Err(ClientError::Full(reason).into()),
         _ => return Err(ClientError::unexpected().into()),
     }
     fill(&backup, file).await.map_err(|error| BackupError::Unfinished(Box::new(error)))
+}
+
+/// Compares the memory that all queues will take with the founders' budget.
+///
+/// A budget that nobody has set is only a guess, which must not stand between an operator and the only copy of the jobs.
+async fn check_memory(node: &Node, needed: u64) -> Result<(), QueueError> {
+    // A membership without votes has no founders.
+    let founders = node.founders().await.unwrap_or_default();
+    let budget = Budget::smallest(&founders, &node.view().borrow());
+    let Some(budget) = budget.filter(|budget| needed > budget.capacity()) else { return Ok(()) };
+
+    let problem = format!(
+        "the queues will take {} of memory, but {} may use {}, of which {} are for them",
+        ByteSize(needed),
+        budget.founder,
+        ByteSize(budget.limit),
+        ByteSize(budget.capacity())
+    );
+    if budget.is_set_by_hand {
+        return Err(QueueError::Refused(format!(
+            "{problem}: raise --max-memory, or restore fewer queues"
+        )));
+    }
+    warn!(target: targets::BACKUP, "{problem}: the founders may run out of memory during this restore");
+    Ok(())
 }
 
 /// Checks a whole backup as a restore of the queues `only`, or of all, would. Returns what that would restore, and the names
@@ -98,7 +144,15 @@ fn count_resumed(results: &[Result<(), QueueError>]) -> Result<usize, QueueError
 
 /// Reads the whole file. Blocks.
 fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<Checked, BackupError> {
-    let mut summary = BackupSummary::new(&reader.head()?);
+    let (head, additions) = reader.head()?;
+    additions
+        .bounds
+        .values()
+        .try_for_each(|bound| check_bound(Some(*bound)))
+        .map_err(BackupError::Invalid)?;
+
+    let mut summary = BackupSummary::new(&head);
+    let mut memory = RestoredMemory::default();
     let mut counts = Counts::new();
     while let Some(mut sections) = reader.sections()? {
         sections.retain(|section| only.is_empty() || only.contains(&section.queue));
@@ -109,6 +163,7 @@ fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<Checked, BackupE
             if is_first == counts.contains_key(&queue) || counts.len() > MAX_QUEUES {
                 return Err(BackupError::Invalid("the queues of the backup are malformed".into()));
             }
+            memory.add(&records);
             *counts.entry(queue).or_default() += records.len() as u64;
         }
     }
@@ -121,7 +176,8 @@ fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<Checked, BackupE
         .into());
     }
 
-    Ok(Checked { head: reader.head()?, reader, records: counts, summary })
+    reader.head()?;
+    Ok(Checked { reader, head, additions, records: counts, memory: memory.total(), summary })
 }
 
 const NOT_EMPTY: &str = "has jobs, and a restore fills only empty queues. To restore others and keep this one, name them with \
@@ -144,7 +200,7 @@ fn check_queue(queue: &QueueStatus, head: &Head) -> Result<(), QueueError> {
 }
 
 async fn fill(backup: &Backup, file: Checked) -> Result<BackupSummary, BackupError> {
-    let Checked { mut reader, head, records, summary: whole } = file;
+    let Checked { mut reader, head, records, summary: whole, .. } = file;
     let client = backup.replicated.client();
     let position = |record| RestorePosition { backup: head.id, record };
     let mut summary = BackupSummary::new(&head);

@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     QueueError,
-    client::ClientError,
-    entry::backup::{Section, encode},
-    protocol::{Answer, BackupRequest, Request},
+    client::{Client, ClientError},
+    entry::backup::{Additions, Head, Section},
+    protocol::{Answer, BackupRequest, Request, is_about_upgrade},
 };
 
 /// How often a backup begins. Only the leader that has taken a snapshot can read it.
@@ -36,10 +36,13 @@ async fn attempt(backup: &Backup) -> Result<Option<BackupSummary>, BackupError> 
     let ask = |request| backup.replicated.client().ask(Request::Backup(request));
     let path = backup.path.clone();
     let mut writer = blocking(move || Ok(Writer::create(&path)?)).await?;
-    let Answer::BackupBegun(head) = ask(BackupRequest::Begin).await? else {
-        return Err(ClientError::unexpected().into());
-    };
-    writer = write(writer, encode(&head)).await?;
+    let (head, additions) = begin(backup.replicated.client()).await?;
+    let own_head = head.clone();
+    writer = blocking(move || {
+        writer.write_head(&own_head, &additions)?;
+        Ok(writer)
+    })
+    .await?;
 
     let mut summary = BackupSummary::new(&head);
     for index in 0.. {
@@ -62,6 +65,21 @@ async fn attempt(backup: &Backup) -> Result<Option<BackupSummary>, BackupError> 
     }
     blocking(move || Ok(writer.finish()?)).await?;
     Ok(Some(summary))
+}
+
+async fn begin(client: &Client) -> Result<(Head, Additions), ClientError> {
+    let answer = match client.ask(Request::Backup(BackupRequest::Begin2)).await {
+        // A leader of release 0.5 knows only the earlier request, and its queues have nothing that version 1 lacks.
+        Err(ClientError::Refused(reason)) if is_about_upgrade(&reason) => {
+            client.ask(Request::Backup(BackupRequest::Begin)).await?
+        }
+        answer => answer?,
+    };
+    match answer {
+        Answer::BackupBegun2(head, additions) => Ok((head, additions)),
+        Answer::BackupBegun(head) => Ok((head, Additions::default())),
+        _ => Err(ClientError::unexpected()),
+    }
 }
 
 async fn write(mut writer: Writer, frame: Bytes) -> Result<Writer, BackupError> {

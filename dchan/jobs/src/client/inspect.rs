@@ -14,7 +14,7 @@ use crate::{
     info::{JobPage, truncated},
     listed::{FoundJob, JobList, Selection},
     members::has_members,
-    protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, STATUS},
+    protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, STATUS, is_about_upgrade},
     retry::Retries,
 };
 
@@ -125,7 +125,7 @@ impl Client {
             Ok(Answer::WhyUnfit(reason)) => Ok(reason),
             Ok(_) => Err(ClientError::unexpected()),
             // A leader of release 0.5 or before does not know the question.
-            Err(ClientError::Refused(_)) => Ok(None),
+            Err(ClientError::Refused(reason)) if is_about_upgrade(&reason) => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -17,7 +17,9 @@ use super::{
 };
 use crate::{
     entry::{BatchId, Format, Outcome},
-    protocol::{Action, Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Refusal, Request, STOPPING},
+    protocol::{
+        Action, Answer, Command, MAX_BATCH_COMMANDS, MAX_BATCH_WEIGHT, Refusal, Request, STOPPING,
+    },
 };
 
 /// How often the task yields without getting a command, before it gives up on the callers of its last batch.

@@ -1,7 +1,9 @@
-//! The contents of a backup, version 1. A restore puts the same records into the log.
+//! The contents of a backup. A restore puts the same records into the log.
 //!
 //! They are encoded by position, so no type here may change, nor any that they contain. Times are in milliseconds since
 //! 1970.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
@@ -23,6 +25,12 @@ pub(crate) struct Head {
     pub(crate) jobs: u64,
     /// The highest token that any singleton has had.
     pub(crate) last_token: i64,
+}
+
+/// What version 2 adds, in a frame after the head. A backup that has none of it keeps version 1.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Additions {
+    pub(crate) bounds: BTreeMap<Namespace, u64>,
 }
 
 /// The next records of one queue.

@@ -9,12 +9,14 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
+use tracing::warn;
 
 use super::Leader;
 use crate::{
-    entry::backup::encode,
+    entry::backup::{Additions, Head, encode},
     protocol::{Answer, BackupRequest},
     state::{Snapshot, group_time},
+    targets,
 };
 
 const MAX_BACKUPS: usize = 8;
@@ -31,9 +33,20 @@ pub(super) type Backups = Mutex<BTreeMap<u64, mpsc::Sender<Read>>>;
 /// Handles a request like [`Leader::answer`].
 pub(super) async fn answer(leader: &Arc<Leader>, request: BackupRequest) -> Option<Answer> {
     match request {
-        BackupRequest::Begin => {
+        BackupRequest::Begin | BackupRequest::Begin2 => {
             leader.term.confirm().await.ok()?;
-            Some(begin(leader).unwrap_or_else(Answer::Refused))
+            Some(match (begin(leader), request) {
+                (Err(reason), _) => Answer::Refused(reason),
+                (Ok((head, additions)), BackupRequest::Begin2) => {
+                    Answer::BackupBegun2(head, additions)
+                }
+                (Ok((head, additions)), _) => {
+                    if additions != Additions::default() {
+                        warn!(target: targets::BACKUP, "a program of dchan 0.5 takes a backup, which lacks the bounds of the queues: upgrade it");
+                    }
+                    Answer::BackupBegun(head)
+                }
+            })
         }
         BackupRequest::Frame { backup, index } => {
             Some(read(leader, backup, index).await.unwrap_or(Answer::BackupFrame(None)))
@@ -41,7 +54,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: BackupRequest) -> Opti
     }
 }
 
-fn begin(leader: &Arc<Leader>) -> Result<Answer, String> {
+fn begin(leader: &Arc<Leader>) -> Result<(Head, Additions), String> {
     let mut backups = leader.backups.lock();
     backups.retain(|_, task| !task.is_closed());
     if backups.len() >= MAX_BACKUPS {
@@ -51,6 +64,7 @@ fn begin(leader: &Arc<Leader>) -> Result<Answer, String> {
     }
     let snapshot = take(leader)?;
     let head = snapshot.head.clone();
+    let additions = snapshot.additions.clone();
     let (task, reads) = mpsc::channel(1);
     backups.insert(head.id, task);
     let term = leader.term.clone();
@@ -61,7 +75,7 @@ fn begin(leader: &Arc<Leader>) -> Result<Answer, String> {
             () = serve(snapshot, reads) => {}
         }
     }));
-    Ok(Answer::BackupBegun(head))
+    Ok((head, additions))
 }
 
 fn take(leader: &Leader) -> Result<Snapshot, String> {

@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{
     entry::{Millis, Op, Outcome},
-    protocol::{Answer, STOPPING},
-    state::{Applied, End, Phase, QueueNumber, State, Verdict, group_time},
+    protocol::Answer,
+    state::{Applied, Phase, QueueNumber, State, Verdict, group_time},
 };
 
 /// How often the proposer looks whether it has the room and the lease for a tick again, in milliseconds.
@@ -204,16 +204,10 @@ fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Appli
             Waiter::Fixed(answer) => answer,
             Waiter::Batch { queues, is_new } => match verdicts.next() {
                 Some(Verdict::Applied(mut outcomes)) => {
+                    count_refusals(agenda, state, &queues, &outcomes);
                     let refusals =
-                        refusals::explain(state, &proposal.reasons, &queues, &mut outcomes);
+                        refusals::explain(state, &proposal.reasons, &queues, &mut outcomes, is_new);
                     for (outcome, queue) in outcomes.iter_mut().zip(&queues) {
-                        if *outcome == Outcome::Full {
-                            count_refusal(agenda, state, queue);
-                        }
-                        if queue.is_some_and(|it| meets_cancelled(state, it, outcome, is_new)) {
-                            *outcome = Outcome::Full;
-                            full.get_or_insert_with(|| STOPPING.into());
-                        }
                         refine(agenda, state, queue, outcome);
                     }
                     Answer::Applied {
@@ -231,27 +225,14 @@ fn answer(agenda: &mut Agenda, state: &State, proposal: Proposal, applied: Appli
     }
 }
 
-fn count_refusal(agenda: &mut Agenda, state: &State, queue: &Namespace) {
-    if let Some(queue) = state.number_of(queue) {
-        agenda.queues.entry(queue).or_default().activity.pushes_failed += 1;
-    }
-}
-
-/// Returns whether a command has had no effect only because of a cancelled job, which stays in the state until its worker
-/// has stopped it. The outcome of a repeated batch is an old one, and that job may have left since.
-fn meets_cancelled(state: &State, queue: QueueNumber, outcome: &Outcome, is_new: bool) -> bool {
-    let jobs = state.jobs();
-    match *outcome {
-        Outcome::Known { id, state: Some(_) } => match jobs.by_id(queue, id) {
-            Some((number, _)) => jobs.options(number).is_cancelled,
-            None => !is_new && state.end_of(queue, id, 0) == Some(End::Cancelled),
-        },
-        Outcome::HasJobs => {
-            let mut all =
-                Phase::ALL.into_iter().flat_map(|it| jobs.in_phase(queue, it, 0)).peekable();
-            all.peek().is_some() && all.all(|job| jobs.options(job).is_cancelled)
+/// Counts the commands for which there was no room.
+fn count_refusals(agenda: &mut Agenda, state: &State, queues: &[Namespace], outcomes: &[Outcome]) {
+    for (queue, outcome) in queues.iter().zip(outcomes) {
+        if matches!(outcome, Outcome::Full | Outcome::AtBound)
+            && let Some(queue) = state.number_of(queue)
+        {
+            agenda.queues.entry(queue).or_default().activity.pushes_failed += 1;
         }
-        _ => false,
     }
 }
 

@@ -7,7 +7,11 @@ use std::collections::BTreeMap;
 use dchan_core::Namespace;
 
 use super::admission::Reasons;
-use crate::{entry::Outcome, protocol::Refusal, state::State};
+use crate::{
+    entry::Outcome,
+    protocol::{Refusal, STOPPING},
+    state::{End, Phase, State},
+};
 
 const RESTORING: &str = "the queue is being restored from a backup: finish that with `dchan restore FILE`, and then \
     `dchan restore --resume`";
@@ -16,11 +20,13 @@ const RESTORING: &str = "the queue is being restored from a backup: finish that 
 const MAX_SUMMARIZED: usize = 3;
 
 /// Finds the refusals among the outcomes of the commands for these queues, and turns their outcomes into `Full`.
+/// `is_new` tells whether the batch was applied just now, and is no repeat.
 pub(super) fn explain(
     state: &State,
     reasons: &Reasons,
     queues: &[Namespace],
     outcomes: &mut [Outcome],
+    is_new: bool,
 ) -> Vec<Refusal> {
     let mut refusals: BTreeMap<(&Namespace, Cause), Refusal> = BTreeMap::new();
     for (position, (outcome, queue)) in outcomes.iter_mut().zip(queues).enumerate() {
@@ -30,6 +36,11 @@ pub(super) fn explain(
             Outcome::Full => Cause::Founders,
             // The push had no payload, and was no duplicate after all.
             Outcome::PartsMissing if reasons.contains_key(queue) => Cause::Founders,
+            Outcome::Known { .. } | Outcome::HasJobs
+                if meets_cancelled(state, queue, outcome, is_new) =>
+            {
+                Cause::CancelledJob
+            }
             _ => continue,
         };
         *outcome = Outcome::Full;
@@ -44,6 +55,25 @@ pub(super) fn explain(
     refusals.into_values().collect()
 }
 
+/// Returns whether a command has had no effect only because of a cancelled job, which stays in the state until its worker
+/// has stopped it. The outcome of a repeated batch is an old one, and that job may have left since.
+fn meets_cancelled(state: &State, queue: &Namespace, outcome: &Outcome, is_new: bool) -> bool {
+    let jobs = state.jobs();
+    let Some(queue) = state.number_of(queue) else { return false };
+    match *outcome {
+        Outcome::Known { id, state: Some(_) } => match jobs.by_id(queue, id) {
+            Some((number, _)) => jobs.options(number).is_cancelled,
+            None => !is_new && state.end_of(queue, id, 0) == Some(End::Cancelled),
+        },
+        Outcome::HasJobs => {
+            let mut all =
+                Phase::ALL.into_iter().flat_map(|it| jobs.in_phase(queue, it, 0)).peekable();
+            all.peek().is_some() && all.all(|job| jobs.options(job).is_cancelled)
+        }
+        _ => false,
+    }
+}
+
 /// Returns one reason for all refusals, as the clients of release 0.5 and before take it.
 pub(super) fn summarize(refusals: &[Refusal]) -> Option<String> {
     let reasons: Vec<_> =
@@ -54,6 +84,7 @@ pub(super) fn summarize(refusals: &[Refusal]) -> Option<String> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Restore,
+    CancelledJob,
     Bound,
     /// Their memory or their disks.
     Founders,
@@ -64,6 +95,7 @@ impl Cause {
         let name = queue.as_str();
         match self {
             Self::Restore => RESTORING.into(),
+            Self::CancelledJob => STOPPING.into(),
             Self::Bound => {
                 let bound = state.number_of(queue).and_then(|queue| state.bound(queue));
                 let jobs = bound.map(|jobs| format!(" of {jobs} unfinished jobs")).unwrap_or_default();

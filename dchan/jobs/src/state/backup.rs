@@ -14,7 +14,7 @@ use crate::{
     JobState, content,
     entry::{
         JobNumber, Millis,
-        backup::{Head, Record, SavedJob, SavedQueue, SavedSchedule, Section},
+        backup::{Additions, Head, Record, SavedJob, SavedQueue, SavedSchedule, Section},
     },
     retry::Retries,
 };
@@ -28,6 +28,7 @@ const CUT_SHORT: &str =
 /// What is left to write. The large collections are copy-on-write, so it is quick to take, and needs little memory.
 pub(crate) struct Snapshot {
     pub(crate) head: Head,
+    pub(crate) additions: Additions,
     /// The time of the group at which it was taken.
     now: Millis,
     names: BTreeMap<QueueNumber, Namespace>,
@@ -74,6 +75,7 @@ impl Snapshot {
                 jobs: (total - jobs.cancelled().len()) as u64,
                 last_token: state.singletons.last_token,
             },
+            additions: Additions::default(),
             now,
             names: BTreeMap::new(),
             first: VecDeque::new(),
@@ -105,6 +107,9 @@ impl Snapshot {
                     .get(&number)
                     .map_or(queue.is_paused, |mark| mark.was_paused),
             };
+            if let Some(bound) = state.bound(number) {
+                self.additions.bounds.insert(queue.name.clone(), bound);
+            }
             self.names.insert(number, queue.name.clone());
             self.first.push_back((number, Record::Queue(Box::new(saved))));
         }

@@ -369,7 +369,7 @@ impl Jobs {
             .saturating_sub(self.tombstones.dead(queue, phase))
     }
 
-    pub(crate) fn total(&self, queue: QueueNumber) -> usize {
+    pub(super) fn total(&self, queue: QueueNumber) -> usize {
         Phase::ALL.into_iter().map(|phase| self.count(queue, phase)).sum()
     }
 

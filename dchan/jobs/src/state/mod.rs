@@ -147,7 +147,12 @@ impl State {
     }
 
     fn is_at_bound(&self, queue: QueueNumber) -> bool {
-        self.bound(queue).is_some_and(|bound| self.jobs.total(queue) as u64 >= bound)
+        let Some(bound) = self.bound(queue) else { return false };
+
+        // A cancelled job stays in the tables until its worker has stopped it, but counts no more.
+        let cancelled = self.jobs.cancelled().iter().filter_map(|job| self.jobs.get(*job));
+        let cancelled = cancelled.filter(|job| job.queue == queue).count();
+        self.jobs.total(queue).saturating_sub(cancelled) as u64 >= bound
     }
 
     /// Returns the limits and the bound of a queue in words.

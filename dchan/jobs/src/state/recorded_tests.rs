@@ -98,8 +98,8 @@ fn entry() -> Entry {
 fn recorded_entries_are_written_and_read() {
     assert_eq!(entry().encode(), ENTRY);
     assert_eq!(Entry::decode(ENTRY).unwrap(), entry());
-    let later = [&[3], &ENTRY[1..]].concat();
-    assert!(Entry::decode(&later).unwrap_err().to_string().contains("format 3"));
+    let later = [&[4], &ENTRY[1..]].concat();
+    assert!(Entry::decode(&later).unwrap_err().to_string().contains("format 4"));
 }
 
 #[test]

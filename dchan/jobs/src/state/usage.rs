@@ -4,12 +4,15 @@
 //! are derived from the state, and are no part of the format. A test holds them against the allocator's.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::{Add, Sub},
 };
 
 use super::{Job, Options, Phase, QueueNumber, details::Details};
-use crate::entry::{NewJob, PushOptions, Recurring, backup::Record};
+use crate::entry::{
+    NewJob, PushOptions, Recurring,
+    backup::{Record, SavedJob},
+};
 
 // Sizes in bytes, with the indexes and the usual slack of their trees and hash tables.
 const JOB: u64 = 84;
@@ -135,19 +138,45 @@ pub(crate) fn of_reason(reason: &str) -> u64 {
     DETAILS + TABLE_ENTRY + allocated(reason.len())
 }
 
-/// Returns the memory that a record of a backup takes once it is restored, without the reason of a job.
-pub(crate) fn of_record(record: &Record) -> u64 {
-    match record {
-        Record::Queue(_) | Record::Part(_) => 0,
-        Record::Schedule(schedule) => of_schedule(&schedule.name, &schedule.recurring),
-        Record::Remembered(..) => REMEMBERED_ID,
-        Record::Job(job, _) => {
-            let mut memory = of_id(job.remember > 0);
-            if job.group.is_some() || job.expires.is_some() {
-                memory += of_options(job.group.as_deref(), job.expires.is_some());
-            }
-            memory + job.unique.as_deref().map_or(0, |key| DETAILS + of_key(key))
+/// Estimates the memory that the records of a backup take once they are restored.
+#[derive(Default)]
+pub(crate) struct RestoredMemory {
+    total: u64,
+    /// The checksums of the reasons that jobs can share.
+    reasons: BTreeSet<u32>,
+}
+
+impl RestoredMemory {
+    pub(crate) fn add(&mut self, records: &[Record]) {
+        for record in records {
+            self.total += match record {
+                Record::Queue(_) | Record::Part(_) => 0,
+                Record::Schedule(schedule) => of_schedule(&schedule.name, &schedule.recurring),
+                Record::Remembered(..) => REMEMBERED_ID,
+                Record::Job(job, _) => self.of_job(job),
+            };
         }
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.total
+    }
+
+    fn of_job(&mut self, job: &SavedJob) -> u64 {
+        let mut memory = of_id(job.remember > 0);
+        if job.group.is_some() || job.expires.is_some() {
+            memory += of_options(job.group.as_deref(), job.expires.is_some());
+        }
+
+        let reason = job.reason.as_deref();
+        if let Some(key) = &job.unique {
+            memory += DETAILS + of_key(key) + reason.map_or(0, |reason| allocated(reason.len()));
+        } else if let Some(reason) = reason
+            && self.reasons.insert(crc32fast::hash(reason.as_bytes()))
+        {
+            memory += of_reason(reason);
+        }
+        memory
     }
 }
 

@@ -5,7 +5,10 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::anyhow;
 use dchan::{
     Addr, Builder, Health, Node, NotReady, ShutdownError, StartError,
-    core::{ErrorKind, internal::{DNS_LOOKUP, files::create_dir}},
+    core::{
+        ErrorKind,
+        internal::{DNS_LOOKUP, files::create_dir},
+    },
     overview::SHOWS_TAG,
     raft::{
         DataDirError, FounderError, MissingFounders, NewError, QuorumLoss, RaftConfig, StartStatus,

@@ -169,7 +169,7 @@ async fn no_damaged_file_restores_anything() {
         refusal(&flipped).await;
     }
     refusal(&RECORDED.repeat(2)).await;
-    assert!(refusal(b"dchan backup\n\x02\0\0\0").await.contains("version 2"));
+    assert!(refusal(b"dchan backup\n\x03\0\0\0").await.contains("version 3"));
     assert_eq!(crate::internal::has_replicated_queues(&node).await, Ok(false));
 }
 

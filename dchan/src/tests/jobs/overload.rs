@@ -190,3 +190,48 @@ async fn a_bound_holds_for_64_tasks_through_failovers() {
     node.jobs::<u32>("q").at_most(None).await.unwrap();
     queue.push(0).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_has_the_bounds_and_keeps_version_1_without_them() {
+    let (cluster, queue) = start().await;
+    let node = cluster.node(CLIENT);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
+    queue.push_all(0..3).await.unwrap();
+    node.jobs::<u32>("q").at_most(None).await.unwrap();
+    node.backup(&file).await.unwrap();
+    assert!(std::fs::read(&file).unwrap().starts_with(b"dchan backup\n\x01"));
+
+    node.jobs::<u32>("q").at_most(2).await.unwrap();
+    node.backup(&file).await.unwrap();
+    let (other, queue) = start().await;
+    assert_eq!(other.node(CLIENT).restore(&file).await.unwrap().jobs, 3);
+    assert_eq!(queue.counts().await.unwrap().waiting, 3);
+    assert!(matches!(queue.push(0).await, Err(PushError::Full { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_that_cannot_fit_is_refused_only_for_a_limit_that_was_set_by_hand() {
+    let (cluster, queue) = start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
+    for job in 0..150 {
+        heavy(&queue, job).await.unwrap();
+    }
+    cluster.node(CLIENT).backup(&file).await.unwrap();
+
+    let (other, queue) = start().await;
+    let node = other.node(0);
+    limit_memory(&other, 0).await;
+    let refusal = node.restore(&file).await.unwrap_err().to_string();
+    assert!(refusal.contains("will take 1.2 MiB of memory"), "{refusal}");
+    assert_eq!(queue.counts().await.unwrap().waiting, 0);
+
+    let detected = format!("{MAX_MEMORY} detected");
+    node.set_reserved_tag(MEMORY_TAG, Some(detected.clone()));
+    Wait::at_most(LONG)
+        .until("the limit is known", || !node.nodes_with(MEMORY_TAG, &detected).is_empty())
+        .await;
+    assert_eq!(node.restore(&file).await.unwrap().jobs, 150);
+    node.jobs::<u32>("small").await.unwrap().push(1).await.expect("small queues keep their share");
+}
