@@ -132,12 +132,13 @@ async fn a_full_queue_skips_its_ticks_and_counts_them() {
     let bounded = cluster.node(CLIENT).jobs::<u32>("bounded").at_most(1).await.unwrap();
     bounded.push(0).await.unwrap();
     limit_memory(&cluster, 0).await;
-    queue.schedule("s", every(LONG), 1).await.unwrap();
-    bounded.schedule("s", every(LONG), 1).await.unwrap();
+    let period = SECOND * 10;
+    queue.schedule("s", every(period), 1).await.unwrap();
+    bounded.schedule("s", every(period), 1).await.unwrap();
     let (jobs, _) = fill(&queue, 0).await;
 
-    queue.schedule("s", every(LONG), 1).await.expect("a program can still start");
-    sleep(LONG * 7 / 2).await;
+    queue.schedule("s", every(period), 1).await.expect("a program can still start");
+    sleep(period * 7 / 2).await;
     assert_eq!(queue.counts().await.unwrap().waiting, jobs as usize);
     assert_eq!(bounded.counts().await.unwrap().waiting, 1);
     assert!(
