@@ -32,7 +32,8 @@ pub(crate) fn variable(name: impl AsRef<OsStr>) -> Option<OsString> {
 
 /// Ignores the option's variable if it is blank. The help does not show its value, which may be a secret by mistake.
 fn adapt_variable(arg: Arg) -> Arg {
-    match arg.get_env().map(variable) {
+    let name = arg.get_env().filter(|name| std::env::var_os(name).is_some());
+    match name.map(variable) {
         None => arg,
         Some(None) => arg.env(None::<&str>),
         Some(Some(_)) => arg.hide_env_values(true),
