@@ -13,7 +13,7 @@ use crate::{
     history::{Ending, Event},
     program::describe,
     random::{chance, pick},
-    world::{Backup, Machine, World},
+    world::{Backup, Machine, Process, World},
 };
 
 const QUEUE: &str = "jobs";
@@ -82,6 +82,8 @@ impl Founders {
         let keeps_running = chance(0.25);
         if keeps_running {
             self.set_cut_off(survivor, true);
+            // If it leads, its lease ends before the others go back to an earlier term.
+            sleep(SETTLE_TIME).await;
         } else {
             self.kill(&[survivor]);
         }
@@ -209,20 +211,8 @@ impl Founders {
 
     fn start(&self, founders: &[usize]) {
         for at in founders {
-            let machine = &self.world.machines[*at];
-            let builder = self.world.builder(machine);
-            let process = self.world.boot(machine);
-            process.clone().spawn(async move {
-                // The port of the last process closes first.
-                sleep(POLL_INTERVAL).await;
-                match builder.start().await {
-                    Ok(node) => {
-                        process.record(Event::Started(node.id()));
-                        *process.node.lock() = process.is_alive().then_some(node);
-                    }
-                    Err(error) => process.record(Event::StartFailed(describe(&error))),
-                }
-            });
+            let process = self.world.boot(&self.world.machines[*at]);
+            process.spawn(start_node(self.world.clone(), process.clone()));
         }
     }
 
@@ -294,6 +284,26 @@ impl Founders {
 
     fn node(&self, at: usize) -> Option<Node> {
         self.world.process(at)?.node.lock().clone()
+    }
+}
+
+/// Starts the node of a process. A restored founder is refused while another one remembers a later run of it. Each attempt
+/// counts as a further run, so an init system gets it started.
+async fn start_node(world: Arc<World>, process: Arc<Process>) {
+    loop {
+        // The port of the last process closes first.
+        sleep(POLL_INTERVAL).await;
+        match world.builder(&process.machine).start().await.map_err(|error| describe(&error)) {
+            Ok(node) => {
+                process.record(Event::Started(node.id()));
+                *process.node.lock() = process.is_alive().then_some(node);
+                return;
+            }
+            Err(why) if why.contains("a later process of node") => {
+                process.record(Event::Operated("started again", why));
+            }
+            Err(why) => return process.record(Event::StartFailed(why)),
+        }
     }
 }
 
