@@ -54,7 +54,6 @@ mod secure;
 mod stopping;
 mod timeouts;
 mod top;
-mod upgrade;
 mod usage;
 mod version;
 mod votes;
