@@ -59,7 +59,6 @@ mod secure;
 mod stopping;
 mod timeouts;
 mod top;
-mod upgrade;
 mod usage;
 mod version;
 mod votes;
