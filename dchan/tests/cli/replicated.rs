@@ -263,6 +263,26 @@ fn a_remembered_id_is_not_pushed_again() {
     }
 }
 
+#[cfg(unix)]
+#[test]
+fn an_export_from_files_has_no_cancelled_job_and_repeats_no_last_attempt() {
+    let (cluster, node) = one();
+    ok(&cluster, "push q --replicated --attempts 1", "a\nb\n");
+    let script = "sleep 600";
+    let worker = work(&cluster, &["q", "--at-once", "2", "--", "sh", "-c", script], Stdio::null());
+    let running = || each(&json(&cluster, "jobs q --state running --json"), "id");
+    until("both run", || running().as_array().unwrap().len() == 2);
+    let ids = running();
+    // The worker must not report that it has stopped the job.
+    worker.signal("-STOP");
+    ok(&cluster, &format!("jobs q --cancel {}", ids[0].as_str().unwrap()), "");
+    drop(node);
+
+    let from_files = format!("jobs q --export --from {}", cluster.data(0).display());
+    let exported: Value = serde_json::from_str(&ok(&cluster, &from_files, "").out).unwrap();
+    assert_eq!([&exported["id"], &exported["state"]], [&ids[1], &json!("failed")]);
+}
+
 #[test]
 fn a_survivor_is_exported_and_recovered_with_its_jobs() {
     let (cluster, nodes) = three();

@@ -23,11 +23,8 @@ impl Nemesis {
             let Some(leader) = self.recovered_leader().await else { return };
             let machine = &world.machines[leader];
             match fastrand::u8(..10) {
-                0..5 if world.plan.are_failovers_planned => self.remove_leader(leader).await,
-                _ if world.plan.are_failovers_planned => {
-                    self.strike(FaultKind::Shutdown, machine).await;
-                }
                 0..3 => _ = self.strike(FaultKind::Shutdown, machine).await,
+                _ if world.plan.are_failovers_planned => self.remove_leader(leader).await,
                 3 => _ = self.strike(FaultKind::Freeze, machine).await,
                 4..6 => self.stop_followers(leader).await,
                 _ => {
