@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dchan_core::Membership;
 use tokio::time::sleep;
 use tracing::Level;
 
@@ -19,6 +20,9 @@ async fn log_of_failures(level: Level) -> LogCapture {
         nodes.remove(leader(&nodes, None).await).kill();
         sleep(Duration::from_secs(12)).await;
     }
+
+    // Its spans must close while their subscriber is still the current one.
+    let _no_quorum = nodes[0].raft.leave(Duration::from_secs(1)).await;
     log
 }
 

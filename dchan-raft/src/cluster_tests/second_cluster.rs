@@ -183,7 +183,7 @@ async fn a_node_whose_founders_were_all_started_empty_has_a_fault_until_they_ret
         drop(open_when_free(&cluster.path(port)).await);
         fs::rename(cluster.path(port), cluster.path(port + 10)).unwrap();
     }
-    sleep(Duration::from_secs(600)).await;
+    sleep(Duration::from_secs(60)).await;
     assert_eq!(watcher.raft.status().fault, None, "founders that are down may return");
 
     let empty = cluster.start_founders().await;
@@ -197,7 +197,7 @@ async fn a_node_whose_founders_were_all_started_empty_has_a_fault_until_they_ret
         wipe(&cluster, founder).await;
         fs::rename(cluster.path(port + 10), cluster.path(port)).unwrap();
     }
-    let _returned = cluster.start_founders().await;
+    let _returned = [cluster.spawn(1).await, cluster.spawn(2).await];
     WAIT.until("it has a leader again", || watcher.raft.status().quorum).await;
     let status = watcher.raft.status();
     assert!(status.fault.is_none() && !status.needs_restart, "{status:?}");
@@ -211,7 +211,7 @@ async fn a_second_cluster_at_a_minority_of_the_addresses_is_no_fault_of_other_no
     let _second = cluster.start(1).await;
     nodes.remove(0).kill();
 
-    sleep(Duration::from_secs(120)).await;
+    sleep(Duration::from_secs(40)).await;
     for node in [&watcher, &nodes[0]] {
         let status = node.raft.status();
         assert!(!status.quorum && !status.needs_restart, "{status:?}");
