@@ -27,7 +27,7 @@ pub(crate) enum Format {
     /// Adds retry options for single jobs, more than 15 attempts, operations on groups and schedules, singletons,
     /// and restores.
     Two = 2,
-    /// Adds the bounds of queues.
+    /// Adds the bounds of queues, and ends the delay of a job without a retry.
     Three = 3,
 }
 
@@ -229,6 +229,8 @@ pub(crate) enum Step {
     // Format 3.
     /// Creates a queue unless it exists, and sets or removes the number of unfinished jobs at which it refuses pushes.
     SetBound(Namespace, Option<u64>),
+    /// Makes a job ready if it is delayed, and changes nothing else.
+    RunNow(Namespace, JobId),
 }
 
 /// A place among the records that a backup has for one queue.
@@ -424,7 +426,7 @@ impl Step {
     /// Returns the first format that has this step.
     fn format(&self) -> Format {
         match self {
-            Self::SetBound(..) => Format::Three,
+            Self::SetBound(..) | Self::RunNow(..) => Format::Three,
             Self::PushWithRetries { .. }
             | Self::CancelGroup { .. }
             | Self::LimitWithGroupRate(..)

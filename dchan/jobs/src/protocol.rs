@@ -165,6 +165,8 @@ pub(crate) enum Action {
     ResumeRestored,
     /// Creates the queue unless it exists, and sets or removes its bound.
     SetBound(Option<u64>),
+    /// Makes a job ready if it is delayed, and changes nothing else.
+    RunNow(JobId),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -441,7 +443,7 @@ impl Action {
             | Self::Restore(..)
             | Self::Restored(_)
             | Self::ResumeRestored => Format::Two,
-            Self::SetBound(_) => Format::Three,
+            Self::SetBound(_) | Self::RunNow(_) => Format::Three,
             _ => Format::One,
         }
     }
@@ -579,6 +581,7 @@ impl Command {
             | Action::Change(..)
             | Action::Delete
             | Action::Cancel(_)
+            | Action::RunNow(_)
             | Action::Limit(..)
             | Action::LimitWithGroupRate(..)
             | Action::SetBound(_)

@@ -33,6 +33,9 @@ mod queues {
         if action.act == Act::Cancel {
             return cancel(client, &queue, action).await;
         }
+        if action.act == Act::RunNow {
+            return run_now(client, &queue, action).await;
+        }
         let change = change(action)?;
         let may_have = async |at| {
             let queues = QueueAt::new(node, at).try_status().await;
@@ -116,8 +119,7 @@ mod queues {
         queue: &Namespace,
         action: &Action,
     ) -> Result<String, ActError> {
-        let job = action.id.as_ref().and_then(|id| id.parse().ok());
-        let job = job.ok_or_else(|| ActError::NotFound("the action names no job".into()))?;
+        let job = single_job(action)?;
         if !client.is_in_use().await.map_err(no_answer)? {
             return Err(ActError::NotFound(
                 "only jobs of replicated queues can be cancelled".into(),
@@ -128,6 +130,23 @@ mod queues {
             JobStatus::Cancelled => Ok("Job cancelled.".into()),
             _ => Err(ActError::NotFound("no such job: it may be done already".into())),
         }
+    }
+
+    async fn run_now(
+        client: &Client,
+        queue: &Namespace,
+        action: &Action,
+    ) -> Result<String, ActError> {
+        if client.run_now(queue, single_job(action)?).await.map_err(no_answer)? {
+            Ok("The job is ready.".into())
+        } else {
+            Err(ActError::NotFound("no such delayed job: it may have begun already".into()))
+        }
+    }
+
+    fn single_job(action: &Action) -> Result<JobId, ActError> {
+        let job = action.id.as_ref().and_then(|id| id.parse().ok());
+        job.ok_or_else(|| ActError::NotFound("the action names no job".into()))
     }
 
     fn change(action: &Action) -> Result<QueueChange, ActError> {

@@ -229,7 +229,7 @@ pub struct Action {
     pub act: Act,
     /// The name of the queue.
     pub channel: String,
-    /// The id of a single job to retry, discard or cancel.
+    /// The id of a single job to retry, discard, cancel or run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Selects all jobs that failed for this reason.
@@ -268,6 +268,8 @@ pub enum Act {
     ResumeSchedule,
     /// Adds the job of a schedule now.
     RunSchedule,
+    /// Makes a delayed job of a replicated queue ready. Unlike a retry, this keeps its attempts and its expiry.
+    RunNow,
 }
 
 impl Action {
@@ -276,7 +278,7 @@ impl Action {
         Self::new(if is_paused { Act::Pause } else { Act::Resume }, channel)
     }
 
-    /// Creates an action that retries, discards or cancels one job.
+    /// Creates an action that retries, discards, cancels or runs one job.
     pub fn job(act: Act, channel: &str, id: &str) -> Self {
         Self { id: Some(id.into()), ..Self::new(act, channel) }
     }

@@ -239,6 +239,22 @@ impl Client {
         }
     }
 
+    /// Makes a delayed job ready, with the attempts and the expiry that it has. Returns whether there was such a job.
+    pub async fn run_now(&self, queue: &Namespace, id: JobId) -> Result<bool, ClientError> {
+        let view = self.find(Some(queue.clone()), id).await?.pop().and_then(|found| found.view);
+        let Some(job) = view.map(|view| view.job).filter(|job| job.state == JobState::Delayed)
+        else {
+            return Ok(false);
+        };
+
+        // A retry does the same for a job that has nothing to reset, and needs no later format.
+        let action = match (job.attempts, job.expires_in) {
+            (0, None) => Action::Change(QueueChange::Retry(Some(id)), None),
+            _ => Action::RunNow(id),
+        };
+        Ok(self.change_in_parts(queue, &|_| action.clone()).await?.is_some_and(|jobs| jobs > 0))
+    }
+
     pub(crate) async fn schedule(
         &self,
         queue: &Namespace,

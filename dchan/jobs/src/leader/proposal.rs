@@ -302,6 +302,7 @@ impl Builder<'_> {
             (Action::Restored(end), _) => Step::Restored(name, end),
             (Action::ResumeRestored, _) => Step::ResumeRestored(name),
             (Action::SetBound(bound), _) => Step::SetBound(name, bound),
+            (Action::RunNow(id), _) => Step::RunNow(name, id),
             (Action::Delete, _) => Step::Delete(name),
             (Action::Adopt(settings, pause), _) => Step::Adopt(name, settings, pause),
             (Action::Release(jobs, keep), _) => Step::Release(jobs, keep),

@@ -165,6 +165,7 @@ impl Applier<'_> {
             Step::Discard(jobs, rest) => {
                 Outcome::Changed { jobs: self.finish_all(&jobs, End::Cancelled), rest }
             }
+            Step::RunNow(queue, id) => self.run_now(&queue, id),
             Step::Delete(name) => self.delete(&name),
             Step::Answer(outcome) => outcome,
             Step::Adopt(name, settings, pause) => self.adopt(name, settings, pause),
@@ -783,6 +784,18 @@ impl Applier<'_> {
         });
         self.state.jobs.update_retries(number, |it| it.overflow = 0);
         true
+    }
+
+    fn run_now(&mut self, queue: &Namespace, id: JobId) -> Outcome {
+        let Some(queue) = self.state.number_of(queue) else { return Outcome::NoQueue };
+        let delayed =
+            self.state.jobs.by_id(queue, id).filter(|(_, job)| job.phase == Phase::Delayed);
+        let Some((number, _)) = delayed else { return Outcome::OK };
+
+        let now = self.state.now;
+        self.state.jobs.update(number, |job, _| schedule(job, now, 0));
+        self.mark_changed(queue);
+        Outcome::Changed { jobs: 1, rest: None }
     }
 
     /// Removes a job in any phase, as a worker that was considered lost can still complete it.

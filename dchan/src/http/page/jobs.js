@@ -45,7 +45,7 @@ function jobActions({ channel, id, state }) {
   const offer = (label, act, question) => ({ label, action: { act, channel, id }, question });
   const cancel = offer("Cancel", "cancel", "Confirm");
   if (state === "failed") return [offer("Retry", "retry"), offer("Discard", "discard", "Confirm")];
-  if (state === "delayed") return [offer("Run now", "retry"), cancel];
+  if (state === "delayed") return [offer("Run now", "run-now"), cancel];
   return STATES.includes(state) ? [cancel] : [];
 }
 

@@ -77,6 +77,29 @@ async fn the_overview_keeps_failed_jobs_during_an_election_and_retries_them_afte
 }
 
 #[tokio::test(start_paused = true)]
+async fn running_a_job_now_keeps_its_attempts_and_its_expiry() {
+    let (cluster, queue) = start().await;
+    let overview = cluster.node(CLIENT).overview();
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    let fresh = queue.push(0).after(HOUR).await.unwrap().id();
+    overview.act(&Action::job(Act::RunNow, "q", &fresh.to_string())).await.unwrap();
+    next(&mut worker).await.done();
+
+    let id = queue.push(1).expires_after(2 * HOUR).await.unwrap().id();
+    next(&mut worker).await.retry_in(HOUR);
+    reaches(&queue, id, JobStatus::Delayed).await;
+    let action = Action::job(Act::RunNow, "q", &id.to_string());
+    overview.act(&action).await.unwrap();
+    let job = next(&mut worker).await;
+    assert_eq!(job.attempt(), 2);
+    assert!(queue.jobs(JobState::Running, None, 1).await.unwrap()[0].expires_in.is_some());
+
+    job.refuse("no");
+    reaches(&queue, id, JobStatus::Failed).await;
+    assert!(overview.act(&action).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_majority_no_change_is_confirmed_and_no_queue_is_empty() {
     let (cluster, _queue) = start().await;
     for at in [0, 1] {
