@@ -57,7 +57,8 @@ fn read_boot_clock() -> Option<Duration> {
     None
 }
 
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
 

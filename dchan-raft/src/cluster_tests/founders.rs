@@ -286,10 +286,10 @@ async fn founders_that_are_far_apart_agree_with_times_for_that() {
 /// Otherwise the operator would search in vain for founders that are down.
 #[tokio::test(start_paused = true)]
 async fn a_watcher_tells_whether_founders_without_a_leader_answer() {
+    let (log, _guard) = LogCapture::start(Level::WARN);
     let cluster = Cluster::new(config(3));
     let all = cluster.start_founders().await;
     let _watcher = cluster.start(4).await;
-    let (log, _guard) = LogCapture::start(Level::WARN);
     let until_logged = async |text: &str| {
         let before = log.lines_with(text).len();
         let wait = Wait::at_most(Duration::from_secs(600)).every(Duration::from_secs(1));
@@ -305,10 +305,10 @@ async fn a_watcher_tells_whether_founders_without_a_leader_answer() {
 
 #[tokio::test(start_paused = true)]
 async fn an_old_leader_causes_a_warning_although_its_first_answer_is_lost() {
+    let (log, _guard) = LogCapture::start(Level::WARN);
     let cluster = Cluster::new(config(1));
     cluster.net.set_old([1]);
     let (_leader, node) = (cluster.start(1).await, cluster.start(2).await);
-    let (log, _guard) = LogCapture::start(Level::WARN);
     cluster.net.isolate(&node);
     let heal = async {
         sleep(Duration::from_millis(100)).await;
