@@ -70,7 +70,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The queue {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} cannot store jobs."
-          description: "Its disk is full or has failed."
+          description: "It is at its bound, the founders lack memory, or a disk is full or has failed. dchan top names the cause."
 
       # Each node with a copy raises this alert, as there is no leader that could.
       - alert: DchanQueuesNoLeader
@@ -120,13 +120,6 @@ groups:
         annotations:
           summary: "The queues that {{ $labels.instance }} leads take more than half of the {{ $labels.resource }} that they may."
           description: "From seven eighths on, the large queues refuse pushes. dchan top names them."
-
-      - alert: DchanPushesRefused
-        expr: increase(dchan_pushes_failed_total{replicated="true"}[5m]) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "The queue {{ or $labels.exported_namespace $labels.namespace }} refuses pushes."
-          description: "It is at its bound, or the founders lack memory or disk space. dchan top names the cause."
 
       - alert: DchanJobsWaiting
         expr: dchan_oldest_waiting_job_seconds > 600 and dchan_paused_queues == 0

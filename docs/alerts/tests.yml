@@ -116,7 +116,7 @@ tests:
           - exp_labels: {severity: critical, instance: a, namespace: mails}
             exp_annotations:
               summary: "The queue mails on a cannot store jobs."
-              description: "Its disk is full or has failed."
+              description: "It is at its bound, the founders lack memory, or a disk is full or has failed. dchan top names the cause."
 
   - interval: 1m
     input_series:
@@ -173,30 +173,6 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'dchan_replicas_used_bytes{instance="a",resource="memory"}', values: 600x60}
-      - {series: 'dchan_replicas_capacity_bytes{instance="a",resource="memory"}', values: 1000x60}
-      - {series: 'dchan_replicas_used_bytes{instance="a",resource="disk"}', values: 600x60}
-      - {series: 'dchan_replicas_capacity_bytes{instance="a",resource="disk"}', values: 2000x60}
-      - {series: 'dchan_pushes_failed_total{instance="a",namespace="stats",replicated="true"}', values: 0+1x60}
-      - {series: 'dchan_pushes_failed_total{instance="a",namespace="mails",replicated="true"}', values: 3x60}
-    alert_rule_test:
-      - eval_time: 30m
-        alertname: DchanRoomShort
-        exp_alerts:
-          - exp_labels: {severity: warning, instance: a, resource: memory}
-            exp_annotations:
-              summary: "The queues that a leads take more than half of the memory that they may."
-              description: "From seven eighths on, the large queues refuse pushes. dchan top names them."
-      - eval_time: 30m
-        alertname: DchanPushesRefused
-        exp_alerts:
-          - exp_labels: {severity: critical, instance: a, namespace: stats, replicated: "true"}
-            exp_annotations:
-              summary: "The queue stats refuses pushes."
-              description: "It is at its bound, or the founders lack memory or disk space. dchan top names the cause."
-
-  - interval: 1m
-    input_series:
       - {series: 'dchan_replicas_full{instance="a"}', values: 1x60}
       - {series: 'dchan_replicas_full{instance="b"}', values: 0x60}
     alert_rule_test:
@@ -207,6 +183,21 @@ tests:
             exp_annotations:
               summary: "The replicated queues that a leads refuse pushes for lack of disk space."
               description: "Workers go on, and make room. dchan top names the founders whose disks are too full."
+
+  - interval: 1m
+    input_series:
+      - {series: 'dchan_replicas_used_bytes{instance="a",resource="memory"}', values: 600x60}
+      - {series: 'dchan_replicas_capacity_bytes{instance="a",resource="memory"}', values: 1000x60}
+      - {series: 'dchan_replicas_used_bytes{instance="a",resource="disk"}', values: 600x60}
+      - {series: 'dchan_replicas_capacity_bytes{instance="a",resource="disk"}', values: 2000x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DchanRoomShort
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, resource: memory}
+            exp_annotations:
+              summary: "The queues that a leads take more than half of the memory that they may."
+              description: "From seven eighths on, the large queues refuse pushes. dchan top names them."
 
   - interval: 1m
     input_series:

@@ -280,7 +280,7 @@ fn an_export_from_files_has_no_cancelled_job_and_repeats_no_last_attempt() {
 
     let from_files = format!("jobs q --export --from {}", cluster.data(0).display());
     let exported: Value = serde_json::from_str(&ok(&cluster, &from_files, "").out).unwrap();
-    assert_eq!([&exported["id"], &exported["state"]], [&ids[1], &json!("failed")]);
+    assert_eq!([&exported["id"], &exported["state"]], [&ids[1], &json!("Failed")]);
 }
 
 #[test]

@@ -56,7 +56,7 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
 
     // Only these can need an upgrade of the founders, so they come before all other changes.
     let bounds =
-        file.additions.bounds.iter().filter(|(queue, _)| file.records.contains_key(*queue));
+        file.additions.bounds.iter().filter(|(queue, _)| file.records.contains_key(queue));
     try_join_all(bounds.map(|(queue, bound)| client.set_bound(queue, Some(*bound)))).await?;
 
     match client.ask(Request::RestoreToken(file.head.last_token)).await? {
@@ -147,8 +147,8 @@ fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<Checked, BackupE
     let (head, additions) = reader.head()?;
     additions
         .bounds
-        .values()
-        .try_for_each(|bound| check_bound(Some(*bound)))
+        .iter()
+        .try_for_each(|(_, bound)| check_bound(Some(*bound)))
         .map_err(BackupError::Invalid)?;
 
     let mut summary = BackupSummary::new(&head);

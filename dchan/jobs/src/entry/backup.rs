@@ -3,8 +3,6 @@
 //! They are encoded by position, so no type here may change, nor any that they contain. Times are in milliseconds since
 //! 1970.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 use serde::{Deserialize, Serialize};
@@ -30,7 +28,7 @@ pub(crate) struct Head {
 /// What version 2 adds, in a frame after the head. A backup that has none of it keeps version 1.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Additions {
-    pub(crate) bounds: BTreeMap<Namespace, u64>,
+    pub(crate) bounds: Vec<(Namespace, u64)>,
 }
 
 /// The next records of one queue.

@@ -108,7 +108,7 @@ impl Snapshot {
                     .map_or(queue.is_paused, |mark| mark.was_paused),
             };
             if let Some(bound) = state.bound(number) {
-                self.additions.bounds.insert(queue.name.clone(), bound);
+                self.additions.bounds.push((queue.name.clone(), bound));
             }
             self.names.insert(number, queue.name.clone());
             self.first.push_back((number, Record::Queue(Box::new(saved))));
