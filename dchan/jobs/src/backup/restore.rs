@@ -55,8 +55,7 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     check_memory(&backup.replicated.node, memory).await?;
 
     // Only these can need an upgrade of the founders, so they come before all other changes.
-    let bounds =
-        file.additions.bounds.iter().filter(|(queue, _)| file.records.contains_key(queue));
+    let bounds = file.additions.bounds.iter().filter(|(queue, _)| file.records.contains_key(queue));
     try_join_all(bounds.map(|(queue, bound)| client.set_bound(queue, Some(*bound)))).await?;
 
     match client.ask(Request::RestoreToken(file.head.last_token)).await? {

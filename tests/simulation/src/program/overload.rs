@@ -69,7 +69,8 @@ async fn push_and_discard(app: App) -> Option<()> {
         if push(&app, BOUNDED, id, queue.push(())).await == Admitted::Yes {
             app.pause(2000).await;
             app.record(Event::OverloadDiscarding(id));
-            if queue.discard(id).await.is_ok() {
+            // A new leader answers `false` for a job that is lent, until it knows that no worker has it.
+            if matches!(queue.discard(id).await, Ok(true)) {
                 app.record(Event::OverloadDiscarded(id));
             }
         }
