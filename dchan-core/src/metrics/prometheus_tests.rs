@@ -151,6 +151,7 @@ fn metrics() -> Metrics {
     let (id, namespace) =
         (ReceiverId { boot: Boot(1), counter: 7 }, Namespace::new("mails").unwrap());
     let activity = QueueActivity { waits: durations(), ..QueueActivity::default() };
+    let bounded = QueueActivity { at_most: Some(26), ..QueueActivity::default() };
     let runs = Some(durations());
     let worker =
         WorkerMetrics { id, namespace, slots: 4, running: 3, done: 2, attempts_failed: 1, runs };
@@ -179,8 +180,8 @@ fn metrics() -> Metrics {
         queue_faults: [(Namespace::new("bills").unwrap(), "it is damaged".into())].into(),
         replica: Some(crate::ReplicaMetrics {
             leader: Some(crate::QueueLeaderMetrics {
-                queue_activity: [(Namespace::new("videos").unwrap(), QueueActivity::default())]
-                    .into(),
+                queue_activity: [(Namespace::new("videos").unwrap(), bounded)].into(),
+                memory_capacity: Some(27),
                 ..Default::default()
             }),
             ..Default::default()
