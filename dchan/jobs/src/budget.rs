@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use dchan_core::{Addr, Founder, Node, NodeEntry, NodeId, View};
 use tokio::sync::watch;
 
-/// Its value is the limit in bytes, followed by [`DETECTED`] unless the user has set it.
+/// Its value is the limit in bytes, followed by `" detected"` unless the user has set it.
 pub const MEMORY_TAG: &str = "dchan.memory";
 const DETECTED: &str = " detected";
 
