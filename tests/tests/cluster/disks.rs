@@ -32,6 +32,14 @@ dchan_conformance::cluster_tests![
     a_founder_whose_disk_fails_keeps_its_channels,
 ];
 
+/// Only a writer with a thread of its own waits for room, and paused time allows no such thread.
+mod real_time {
+    use super::a_founder_whose_disk_is_full_goes_on_by_itself;
+
+    dchan_conformance::stream_tests![a_founder_whose_disk_is_full_goes_on_by_itself];
+    dchan_conformance::datagram_tests![a_founder_whose_disk_is_full_goes_on_by_itself];
+}
+
 /// Three founders, each with a directory that outlives it.
 struct Founders {
     cluster: Arc<Cluster>,
@@ -268,6 +276,36 @@ async fn two_of_three_wiped_found_no_other_cluster(cluster: Arc<Cluster>) {
     stop_all(vec![joined, left]).await;
 }
 
+/// A node whose disk is full says so, and needs no restart once there is room again.
+async fn a_founder_whose_disk_is_full_goes_on_by_itself(cluster: Arc<Cluster>) {
+    let founders = Founders::patient(&cluster);
+    let disk = Disk::default();
+    let first = async {
+        let (dir, spots) = (open(&founders.path(0)).await, &founders.spots);
+        start_on(&disk, &cluster, (&spots[0], spots), dir, founders.set).await
+    };
+    let (a, b, c) = tokio::join!(first, founders.start(1), founders.start(2));
+    let (full, others) = (a.unwrap(), [b.unwrap(), c.unwrap()]);
+    let flow = Flow::between(&full, &others[0]).await;
+
+    disk.fail(io::ErrorKind::StorageFull);
+    drop(others[0].receiver::<Message>("late").await.unwrap());
+    leader(&others).await;
+    let fault = || {
+        let reasons = full.health().reasons;
+        reasons.iter().any(|reason| matches!(reason, NotReady::Fault { .. }))
+    };
+    until("it says that its disk is full", fault).await;
+    flow.goes_on().await;
+
+    disk.mend();
+    until("it is ready again", || full.health().ready).await;
+    flow.end().await;
+
+    let [b, c] = others;
+    stop_all(vec![full, b, c]).await;
+}
+
 /// A node cannot write any more: it says so and has no vote, until it is started again with a disk that
 /// works.
 async fn a_founder_whose_disk_fails_keeps_its_channels(cluster: Arc<Cluster>) {
@@ -279,8 +317,7 @@ async fn a_founder_whose_disk_fails_keeps_its_channels(cluster: Arc<Cluster>) {
     };
     let (a, b, c) = tokio::join!(first(), founders.start(1), founders.start(2));
     let (mut failing, others) = (a.unwrap(), [b.unwrap(), c.unwrap()]);
-    for how in [io::ErrorKind::StorageFull, io::ErrorKind::ReadOnlyFilesystem, io::ErrorKind::Other]
-    {
+    for how in [io::ErrorKind::ReadOnlyFilesystem, io::ErrorKind::Other] {
         let flow = Flow::between(&failing, &others[0]).await;
         disk.fail(how);
         // Whether it led or not, the others decide without it.
