@@ -48,6 +48,10 @@ impl fmt::Display for Point {
             write!(f, " {case}")?;
         }
         write!(f, ", {contender}")?;
-        if workload.has_sizes() { write!(f, ", {size} bytes") } else { Ok(()) }
+        if workload.has_sizes() {
+            write!(f, ", {size} bytes")
+        } else {
+            Ok(())
+        }
     }
 }

@@ -11,7 +11,10 @@ async fn every_contender_carries_everything_that_it_can() {
     for name in contenders.names() {
         let contenders = contenders.clone();
         trials.spawn(async move {
-            contenders.try_out(name).await.unwrap_or_else(|error| panic!("{name}: {error:#}"));
+            contenders
+                .try_out(name)
+                .await
+                .unwrap_or_else(|error| panic!("{name}: {error:#}"));
         });
     }
     trials.join_all().await;

@@ -94,7 +94,9 @@ async fn receive(mut side: impl Side, setup: &Setup, all: &Count) -> anyhow::Res
             message = side.recv() => message?,
             () = none => continue,
         };
-        let Some(Msg { id, body }) = message else { return side.end().await };
+        let Some(Msg { id, body }) = message else {
+            return side.end().await;
+        };
         let sender = *body.first().context("an empty message")?;
         let next = next.entry(sender).or_insert(0);
         let fits = if setup.to_all { id == *next } else { id >= *next };

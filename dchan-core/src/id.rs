@@ -294,7 +294,9 @@ impl de::Visitor<'_> for NameVisitor {
             Some(last) if last.as_str() == name => Ok(last.clone()),
             last => Ok(last.insert(Namespace::new(name)?).clone()),
         });
-        shared.unwrap_or_else(|_thread_is_exiting| Namespace::new(name)).map_err(E::custom)
+        shared
+            .unwrap_or_else(|_thread_is_exiting| Namespace::new(name))
+            .map_err(E::custom)
     }
 
     fn visit_bytes<E: de::Error>(self, name: &[u8]) -> Result<Namespace, E> {
@@ -331,8 +333,13 @@ pub(crate) fn printable(text: &str) -> Cow<'_, str> {
     if !text.contains(controls) {
         return text.into();
     }
-    let escape =
-        |char: char| if controls(char) { char.escape_default().to_string() } else { char.into() };
+    let escape = |char: char| {
+        if controls(char) {
+            char.escape_default().to_string()
+        } else {
+            char.into()
+        }
+    };
     text.chars().map(escape).collect()
 }
 

@@ -86,7 +86,9 @@ where
     /// Polls the future unless another thread is doing so, and returns its output if it has completed. This is meant
     /// for the [scheduled](Schedule) task that awaits the output. The output is returned only once.
     pub fn poll_output(self: &Arc<Self>) -> Poll<F::Output> {
-        let Some(mut guard) = PollGuard::begin(self) else { return Poll::Pending };
+        let Some(mut guard) = PollGuard::begin(self) else {
+            return Poll::Pending;
+        };
         guard.poll();
         guard.take_output().map_or(Poll::Pending, Poll::Ready)
     }
@@ -141,10 +143,14 @@ where
 
     /// Polls the future once, unless it has ended. Events during the poll are handled when the guard is dropped.
     fn poll(&mut self) {
-        let Some(state) = self.state.as_deref_mut() else { return };
+        let Some(state) = self.state.as_deref_mut() else {
+            return;
+        };
         // Events until here are covered by this poll.
         self.future.has_event.swap(false, SeqCst);
-        let State::Running(future) = state else { return };
+        let State::Running(future) = state else {
+            return;
+        };
         let waker = waker_ref(self.future);
         if let Poll::Ready(output) = Pin::new(future).poll(&mut Context::from_waker(&waker)) {
             *state = State::Ended(output);

@@ -133,7 +133,8 @@ impl Requests {
     /// This method is cancel safe. The connection may still be established after the future is dropped.
     pub async fn identify(&self, at: &Addr, within: Duration) -> Result<PeerInfo, RequestError> {
         let at = at.clone();
-        self.call(within, |deadline, reply| Call::Identify(Identify { at, deadline, reply })).await
+        self.call(within, |deadline, reply| Call::Identify(Identify { at, deadline, reply }))
+            .await
     }
 
     /// Sends a request to the node `to`, and waits up to `within` for the reply.
@@ -159,7 +160,8 @@ impl Requests {
             return Err(RequestError::TooLarge { len: body.len() });
         }
         let at = at.clone();
-        self.call(within, |deadline, reply| Call::Ask(Ask { to, at, body, deadline, reply })).await
+        self.call(within, |deadline, reply| Call::Ask(Ask { to, at, body, deadline, reply }))
+            .await
     }
 
     /// Queues a call for this node to make over its connections, and waits up to `within` for the result.
@@ -171,7 +173,10 @@ impl Requests {
         let deadline = Instant::now() + within;
         let (reply, answer) = oneshot::channel();
         let asked = async {
-            self.calls.send(call(deadline, reply)).await.map_err(|_| RequestError::Stopped)?;
+            self.calls
+                .send(call(deadline, reply))
+                .await
+                .map_err(|_| RequestError::Stopped)?;
             answer.await.map_err(|_| RequestError::Stopped)?
         };
         timeout_at(deadline, asked).await.map_err(|_| RequestError::TimedOut)?

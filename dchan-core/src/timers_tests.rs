@@ -69,7 +69,9 @@ async fn those_who_sleep_until_nearly_the_same_time_are_woken_at_one() {
     let at = Instant::now() + 50 * MILLI;
     let sleeps = (0..100).map(|n| timers.sleep_until(at + Duration::from_micros(n)));
     let times = join_all(sleeps.map(|sleep| async {
-        let Kind::TimerDriver(entry) = &sleep.0 else { panic!("{sleep:?}") };
+        let Kind::TimerDriver(entry) = &sleep.0 else {
+            panic!("{sleep:?}")
+        };
         let deadline = entry.deadline();
         sleep.await;
         deadline

@@ -40,7 +40,10 @@ pub(crate) async fn start_call(
         .header(CONTENT_TYPE, GRPC_CONTENT_TYPE)
         .body(())
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
-    connection.run_until(poll_fn(|cx| requests.poll_ready(cx))).await.map_err(broken)?;
+    connection
+        .run_until(poll_fn(|cx| requests.poll_ready(cx)))
+        .await
+        .map_err(broken)?;
     let (response, outgoing) = requests.send_request(request, false).map_err(broken)?;
     // Once the request handle is dropped, the connection closes with its last stream.
     drop(requests);

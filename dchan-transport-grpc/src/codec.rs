@@ -69,8 +69,16 @@ pub(crate) fn encode(batch: &mut FrameBatch) -> Rope {
 /// The length of a `Frame` in protobuf, without its tag and length.
 fn encoded_len(frame: &Frame) -> usize {
     let payload = frame.payload.len();
-    let lane = if frame.lane.0 == 0 { 0 } else { 1 + encoded_len_varint(frame.lane.0) };
-    let bytes = if payload == 0 { 0 } else { 1 + encoded_len_varint(payload as u64) + payload };
+    let lane = if frame.lane.0 == 0 {
+        0
+    } else {
+        1 + encoded_len_varint(frame.lane.0)
+    };
+    let bytes = if payload == 0 {
+        0
+    } else {
+        1 + encoded_len_varint(payload as u64) + payload
+    };
     lane + bytes + if frame.last { 2 } else { 0 }
 }
 
@@ -139,7 +147,9 @@ impl Decoder {
         if self.expected.is_none() && self.has_bytes(PREFIX_LEN) {
             self.expected = Some(decode_prefix(&mut self.arrived)?);
         }
-        let Some(len) = self.expected.filter(|len| self.has_bytes(*len)) else { return Ok(false) };
+        let Some(len) = self.expected.filter(|len| self.has_bytes(*len)) else {
+            return Ok(false);
+        };
         self.expected = None;
         if self.arrived.chunk().len() >= len {
             // The usual case: payloads are slices of one piece.

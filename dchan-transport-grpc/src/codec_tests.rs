@@ -66,7 +66,12 @@ fn messages_are_those_of_the_published_protocol() {
 
     let files = protox::compile(["dchan.proto"], ["proto"]).unwrap();
     let pool = DescriptorPool::from_file_descriptor_set(files).unwrap();
-    let link = pool.get_service_by_name("dchan.v1.Transport").unwrap().methods().next().unwrap();
+    let link = pool
+        .get_service_by_name("dchan.v1.Transport")
+        .unwrap()
+        .methods()
+        .next()
+        .unwrap();
     assert_eq!(
         crate::call::LINK_PATH,
         format!("/{}/{}", link.parent_service().full_name(), link.name())

@@ -48,7 +48,11 @@ impl Events {
         let poll_noticed = |cx: &mut Context<'_>| {
             self.stream.register(cx.waker());
             let noticed = self.noticed.load(SeqCst);
-            if noticed > known { Poll::Ready(noticed) } else { Poll::Pending }
+            if noticed > known {
+                Poll::Ready(noticed)
+            } else {
+                Poll::Pending
+            }
         };
         let poll = |cx: &mut Context<'_>| match poll_noticed(cx) {
             Poll::Ready(noticed) => Poll::Ready(noticed),

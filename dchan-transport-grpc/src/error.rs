@@ -48,7 +48,9 @@ pub(crate) fn http_error(
 /// a starting node treats as a configuration error. The exception is a dial that finds a certificate that is not valid
 /// yet. Its kind is `Unreachable`, because this machine's clock may not have been set yet.
 pub(crate) fn tls_error(operation: &'static str, peer: &Addr, error: io::Error) -> TransportError {
-    let Some(why) = tls_refusal(&error) else { return TransportError::io(operation, peer, error) };
+    let Some(why) = tls_refusal(&error) else {
+        return TransportError::io(operation, peer, error);
+    };
     let kind = match rustls_error(&error) {
         // The clock of this machine may not be set yet: a dialler tries again.
         Some(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext {

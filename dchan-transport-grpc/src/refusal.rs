@@ -68,7 +68,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RefusalDetector<S> {
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
-        let Poll::Ready(Err(error)) = &written else { return written };
+        let Poll::Ready(Err(error)) = &written else {
+            return written;
+        };
         let is_closed = matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset);
         if is_closed && !self.has_read {
             // The runtime may not have noticed yet that the socket is readable. It will, because the socket is closed.

@@ -52,7 +52,10 @@ impl Buf for Rope {
     fn chunks_vectored<'a>(&'a self, out: &mut [IoSlice<'a>]) -> usize {
         let pieces =
             std::iter::once(&self.front).chain(&self.rest).filter(|piece| !piece.is_empty());
-        out.iter_mut().zip(pieces).map(|(slot, piece)| *slot = IoSlice::new(piece)).count()
+        out.iter_mut()
+            .zip(pieces)
+            .map(|(slot, piece)| *slot = IoSlice::new(piece))
+            .count()
     }
 
     fn advance(&mut self, mut count: usize) {

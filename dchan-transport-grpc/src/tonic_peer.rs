@@ -77,5 +77,7 @@ pub(crate) async fn call_link(
     outgoing: impl Stream<Item = Frames> + Send + 'static,
 ) -> Result<Response<Streaming<Frames>>, Status> {
     let path = PathAndQuery::from_static("/dchan.v1.Transport/Link");
-    client.streaming(outgoing.into_streaming_request(), path, Codec::default()).await
+    client
+        .streaming(outgoing.into_streaming_request(), path, Codec::default())
+        .await
 }

@@ -86,7 +86,11 @@ impl Controller for CloseBypass {
     }
 
     fn window(&self) -> u64 {
-        if self.closing.load(Relaxed) { u64::MAX } else { self.inner.window() }
+        if self.closing.load(Relaxed) {
+            u64::MAX
+        } else {
+            self.inner.window()
+        }
     }
 
     fn metrics(&self) -> ControllerMetrics {

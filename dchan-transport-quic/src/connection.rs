@@ -54,14 +54,19 @@ impl Drop for QuicConnection {
     /// Closes the connection, with a code that tells the peer whether both directions had ended.
     fn drop(&mut self) {
         let is_done = *self.send_closed.get_mut() && *self.receive_closed.get_mut();
-        let (code, reason) =
-            if is_done { (CODE_DONE, &b"done"[..]) } else { (CODE_ABORTED, &b"aborted"[..]) };
+        let (code, reason) = if is_done {
+            (CODE_DONE, &b"done"[..])
+        } else {
+            (CODE_ABORTED, &b"aborted"[..])
+        };
         close_connection(&self.quinn, code, reason);
     }
 }
 
 impl fmt::Debug for QuicConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QuicConnection").field("peer", &self.peer).finish_non_exhaustive()
+        f.debug_struct("QuicConnection")
+            .field("peer", &self.peer)
+            .finish_non_exhaustive()
     }
 }

@@ -46,7 +46,9 @@ async fn connect_to(
     sockets: &Sockets,
     config: ClientConfig,
 ) -> Result<(Arc<QuicConnection>, RecvStream), TransportError> {
-    let socket = sockets.for_dialling(at).map_err(|error| TransportError::io("dial", to, error))?;
+    let socket = sockets
+        .for_dialling(at)
+        .map_err(|error| TransportError::io("dial", to, error))?;
     let (connecting, driver) =
         Driver::spawned_by(|| socket.endpoint.connect_with(config, at, to.host()));
     let connecting = connecting

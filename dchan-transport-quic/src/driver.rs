@@ -45,7 +45,9 @@ impl Driver {
     /// Runs `write`, and then polls the driver to transmit what was written. If another thread is polling the driver,
     /// its task does that instead.
     pub(crate) fn poll_after<T>(&self, write: impl FnOnce() -> T) -> T {
-        let Some(inline) = self.0.upgrade() else { return write() };
+        let Some(inline) = self.0.upgrade() else {
+            return write();
+        };
         let _entered = inline.scheduler().runtime.enter();
         inline.poll_after(write)
     }

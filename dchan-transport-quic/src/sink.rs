@@ -94,7 +94,11 @@ impl QuicSink {
         while let Some(frame) = batch.take_where(|frame| self.is_writable(frame.lane)) {
             self.write_frame(cx, frame)?;
         }
-        if batch.len() < before { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if batch.len() < before {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
     }
 
     /// Whether the sink takes a frame of the lane now. `false` if the lane's stream is blocked or, for a data lane, if
@@ -120,7 +124,9 @@ impl QuicSink {
             LaneId::REQUESTS => self.requests.push_frame(frame),
             lane => {
                 let id = self.stream_for(lane);
-                let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
+                let Some(stream) = self.streams.get_mut(&id) else {
+                    return Ok(());
+                };
                 stream.push_frame(frame);
                 if last {
                     self.lanes.remove(&lane);
@@ -171,7 +177,9 @@ impl QuicSink {
     /// Writes what a stream has buffered. Then adds the stream to `blocked` if some of it is left, or moves it to
     /// `unacknowledged` if the stream is finished.
     fn write(&mut self, cx: &mut Context<'_>, id: StreamId) -> Result<(), WriteError> {
-        let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Ok(());
+        };
         let written = stream.poll_write(cx);
         let (before, now) = stream.count_buffered();
         self.blocked_bytes = self.blocked_bytes + now - before;
@@ -210,7 +218,11 @@ impl QuicSink {
     /// Ready when QUIC has taken everything that the sink has.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), WriteError>> {
         self.write_blocked(cx)?;
-        if self.is_flushed() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if self.is_flushed() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
     }
 
     /// Writes what is buffered and [`End`](unit::Unit::End), finishes all streams, and waits until the peer has
@@ -263,6 +275,8 @@ impl FrameSink for QuicSink {
 
 impl fmt::Debug for QuicSink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QuicSink").field("peer", &self.connection.peer).finish_non_exhaustive()
+        f.debug_struct("QuicSink")
+            .field("peer", &self.connection.peer)
+            .finish_non_exhaustive()
     }
 }

@@ -149,7 +149,9 @@ impl Sockets {
     /// a listener of this transport still uses the address.
     fn reuse_listening(&self, at: SocketAddr) -> io::Result<Option<ListeningSocket>> {
         let mut map = self.listening.lock();
-        let Some(socket) = map.get(&at).and_then(Weak::upgrade) else { return Ok(None) };
+        let Some(socket) = map.get(&at).and_then(Weak::upgrade) else {
+            return Ok(None);
+        };
         let refuse_task = socket.refuse_task.lock().take();
         match refuse_task {
             Some(refuse_task) => {

@@ -242,6 +242,8 @@ impl FrameStream for QuicStream {
 
 impl fmt::Debug for QuicStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QuicStream").field("peer", &self.connection.peer).finish_non_exhaustive()
+        f.debug_struct("QuicStream")
+            .field("peer", &self.connection.peer)
+            .finish_non_exhaustive()
     }
 }

@@ -68,7 +68,9 @@ impl StreamReader {
         let mut chunks: [Bytes; MAX_CHUNKS] = array::from_fn(|_| Bytes::new());
         // Cancel-safe: a future that is dropped while it is pending has read nothing.
         let read = ready!(pin!(self.stream.read_chunks(&mut chunks)).poll(cx))?;
-        let Some(read) = read else { return Poll::Ready(Ok(false)) };
+        let Some(read) = read else {
+            return Poll::Ready(Ok(false));
+        };
         chunks[..read].iter().for_each(|chunk| self.decoder.push(chunk));
         Poll::Ready(Ok(true))
     }
@@ -88,7 +90,9 @@ impl Future for PendingRead {
     type Output = (StreamReader, Result<bool, ReadError>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Some(stream) = &mut self.0 else { return Poll::Pending };
+        let Some(stream) = &mut self.0 else {
+            return Poll::Pending;
+        };
         let read = ready!(stream.poll_read(cx));
         self.0.take().map_or(Poll::Pending, |stream| Poll::Ready((stream, read)))
     }

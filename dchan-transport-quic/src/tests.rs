@@ -329,7 +329,10 @@ async fn a_blocked_stream_of_many_lanes_does_not_block_the_others() {
             .unwrap()
             .unwrap();
     }
-    timeout(DEADLINE, ours.sink.send(&mut batch([frame(16, 10)]))).await.unwrap().unwrap();
+    timeout(DEADLINE, ours.sink.send(&mut batch([frame(16, 10)])))
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 #[tokio::test]

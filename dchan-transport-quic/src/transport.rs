@@ -76,6 +76,8 @@ impl Transport for QuicTransport {
     }
 
     async fn dial(&self, to: &Addr) -> Result<Connection, TransportError> {
-        dial::dial(to, &self.sockets, &self.security).await.map_err(TransportError::before_it_stood)
+        dial::dial(to, &self.sockets, &self.security)
+            .await
+            .map_err(TransportError::before_it_stood)
     }
 }

@@ -138,7 +138,10 @@ mod tests {
             _: &mut [RecvMeta],
         ) -> Poll<io::Result<usize>> {
             Poll::Ready(
-                self.0.lock().pop().map_or(Ok(1), |code| Err(io::Error::from_raw_os_error(code))),
+                self.0
+                    .lock()
+                    .pop()
+                    .map_or(Ok(1), |code| Err(io::Error::from_raw_os_error(code))),
             )
         }
 

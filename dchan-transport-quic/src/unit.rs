@@ -182,7 +182,9 @@ mod tests {
         let (frame, _) = encode_frame(Frame::new(LaneId(16), vec![7; MAX_COPIED_BYTES].into()));
         decoder.push(&frame);
         decoder.push(&[FRAME]);
-        let Ok(Some(Unit::Frame(frame))) = decoder.next() else { panic!("the frame is complete") };
+        let Ok(Some(Unit::Frame(frame))) = decoder.next() else {
+            panic!("the frame is complete")
+        };
         assert_eq!(decoder.next(), Ok(None));
         decoder.release_if_empty();
         assert_eq!(

@@ -87,5 +87,9 @@ async fn shrink(picture: &Picture) -> Result<(), Error> {
     if !picture.name.ends_with(".png") {
         return Err(Error::new(ErrorKind::InvalidData, "this is no picture"));
     }
-    if fastrand::u8(..) < 20 { Err(Error::other("out of memory")) } else { Ok(()) }
+    if fastrand::u8(..) < 20 {
+        Err(Error::other("out of memory"))
+    } else {
+        Ok(())
+    }
 }

@@ -49,7 +49,11 @@ async fn main() -> Result<(), BoxError> {
     let mut next_or = |default: &str| args.next().unwrap_or_else(|| default.into());
     let data = next_or("target/videos/alone");
     let listener = TcpListener::bind(next_or("127.0.0.1:8081")).await?;
-    let node = Node::builder(next_or("127.0.0.1:0")).founders(args).data_dir(data).start().await?;
+    let node = Node::builder(next_or("127.0.0.1:0"))
+        .founders(args)
+        .data_dir(data)
+        .start()
+        .await?;
 
     let app = Router::new()
         .route("/tenants/{tenant}/videos", post(add_video).delete(cancel_tenant))
@@ -72,7 +76,9 @@ async fn main() -> Result<(), BoxError> {
 /// The tenants take turns, and each has its own limits. A video is retried for about two weeks.
 async fn open(node: &Node) -> Result<Videos, BoxError> {
     let reports = node.jobs::<()>("reports").await?;
-    reports.schedule("nightly", Cron::new("0 3 * * *")?.zone("Europe/Berlin")?, ()).await?;
+    reports
+        .schedule("nightly", Cron::new("0 3 * * *")?.zone("Europe/Berlin")?, ())
+        .await?;
     let videos = node.jobs("videos").at_once_per_group(2).rate_per_group(60, MINUTE);
     Ok(videos.attempts(25).retry_after(MINUTE..=DAY).await?)
 }
@@ -175,7 +181,8 @@ async fn cancel_tenant(State(videos): State<Videos>, Path(tenant): Path<String>)
 }
 
 fn parse(id: &str) -> Result<JobId, (StatusCode, String)> {
-    id.parse().map_err(|_| (StatusCode::BAD_REQUEST, "expected the id of a job\n".into()))
+    id.parse()
+        .map_err(|_| (StatusCode::BAD_REQUEST, "expected the id of a job\n".into()))
 }
 
 fn unavailable(error: impl Display) -> (StatusCode, String) {

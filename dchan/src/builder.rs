@@ -103,7 +103,9 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn builder_for(founders: impl IntoIterator<Item = impl ToString>) -> Builder {
-        Builder { listen: None, ..Builder::new(String::new()) }.founders(founders).join()
+        Builder { listen: None, ..Builder::new(String::new()) }
+            .founders(founders)
+            .join()
     }
 }
 
@@ -458,7 +460,9 @@ impl Builder {
         #[cfg(feature = "queue")]
         {
             replica.into_iter().for_each(|config| {
-                node.queues().replicated().keep(config, dchan_jobs::wall_clock::WallClock::System)
+                node.queues()
+                    .replicated()
+                    .keep(config, dchan_jobs::wall_clock::WallClock::System)
             });
             if self.keeps_queues {
                 node.queues().keep_all().await;

@@ -274,7 +274,9 @@ impl Node {
         name: &Namespace,
         change: QueueChange,
     ) -> Vec<(NodeId, Result<usize, QueueError>)> {
-        change_everywhere(&self.core, self.queues.replicated().client(), name, &change).await.nodes
+        change_everywhere(&self.core, self.queues.replicated().client(), name, &change)
+            .await
+            .nodes
     }
 
     /// Adds, removes or replaces a founder (Raft voter), like [`dchan_core::Node::change_founders`], and waits until

@@ -32,7 +32,10 @@ pub fn delay(text: &str) -> Result<Duration, String> {
     // humantime would read `1 30m` as `130m`.
     let is_number = |char: char| char.is_ascii_digit() || char == '.';
     let words: Vec<_> = text.split_whitespace().collect();
-    if words.windows(2).any(|pair| pair[0].ends_with(is_number) && pair[1].starts_with(is_number)) {
+    if words
+        .windows(2)
+        .any(|pair| pair[0].ends_with(is_number) && pair[1].starts_with(is_number))
+    {
         return Err(format!("each number needs a unit: {EXPECTED}"));
     }
     let unit = if text.chars().all(is_number) { "s" } else { "" };
@@ -52,7 +55,8 @@ fn from_iso(period: &str) -> Result<String, String> {
         return Err("years and months differ in length: write days, as in P30D".into());
     }
     let is_valid = |part: &str, units: &str| {
-        part.chars().all(|char| char.is_ascii_digit() || char == '.' || units.contains(char))
+        part.chars()
+            .all(|char| char.is_ascii_digit() || char == '.' || units.contains(char))
             && part.chars().last().is_none_or(|last| units.contains(last))
     };
     if !is_valid(days, "WD") || !is_valid(time, "HMS") {
@@ -92,7 +96,11 @@ pub fn rate(text: &str) -> Result<(u32, Duration), String> {
     let expected = "expected a number above 0 and a time, such as 10/s or 500/15m";
     let (jobs, per) = text.split_once('/').ok_or(expected)?;
     let jobs = positive(jobs).map_err(|_| expected)?;
-    let one = if per.trim_start().starts_with(char::is_alphabetic) { "1" } else { "" };
+    let one = if per.trim_start().starts_with(char::is_alphabetic) {
+        "1"
+    } else {
+        ""
+    };
     Ok((jobs, duration(&format!("{one}{per}"))?))
 }
 

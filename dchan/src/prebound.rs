@@ -97,7 +97,11 @@ impl Listener for LentListener {
     }
 
     async fn accept(&mut self) -> Result<Incoming, Error> {
-        self.listener.as_mut().expect("it is taken only when this is dropped").accept().await
+        self.listener
+            .as_mut()
+            .expect("it is taken only when this is dropped")
+            .accept()
+            .await
     }
 }
 

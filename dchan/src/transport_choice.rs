@@ -63,7 +63,11 @@ mod built_in {
                 ($transport:expr) => {{
                     let transport = $transport;
                     let transport = if insecure { transport.insecure() } else { transport };
-                    Arc::new(if let Some(tls) = tls { transport.tls(tls) } else { transport })
+                    Arc::new(if let Some(tls) = tls {
+                        transport.tls(tls)
+                    } else {
+                        transport
+                    })
                 }};
             }
             match self {

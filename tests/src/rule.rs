@@ -68,7 +68,9 @@ pub async fn check(name: &str, seed: u64, check: impl Future<Output = Outcome>) 
 
 fn words_of(panic: &(dyn Any + Send)) -> &str {
     let owned = panic.downcast_ref::<String>().map(String::as_str);
-    owned.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without words")
+    owned
+        .or_else(|| panic.downcast_ref::<&str>().copied())
+        .unwrap_or("without words")
 }
 
 /// Returns the id and text of each rule in `docs/contract.md`, for transports (`T-…`) and memberships (`M-…`).

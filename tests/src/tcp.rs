@@ -138,7 +138,9 @@ impl FrameSink for Sink {
         let error = |error| TransportError::io("send to", &self.peer, error);
         self.out.write_to(&mut self.socket).await.map_err(error)?;
         while self.out.bytes < CHUNK {
-            let Some(frame) = batch.pop() else { break };
+            let Some(frame) = batch.pop() else {
+                break;
+            };
             self.out.push(frame);
         }
         self.out.write_to(&mut self.socket).await.map_err(error)

@@ -39,7 +39,9 @@ impl Credit {
 
     /// Counts a message that was taken. Returns what the receiver is to report then, if anything.
     pub(crate) fn take(&mut self) -> Option<String> {
-        let Self::Given { receiver, taken, step } = self else { return None };
+        let Self::Given { receiver, taken, step } = self else {
+            return None;
+        };
         *taken += 1;
         if *taken < *step {
             return None;
@@ -50,7 +52,9 @@ impl Credit {
 
     /// Whether a message may be sent. If so, it is counted.
     pub(crate) fn spend(&mut self) -> bool {
-        let Self::Used { left, .. } = self else { return true };
+        let Self::Used { left, .. } = self else {
+            return true;
+        };
         let may = left.iter().all(|left| *left > 0);
         if may {
             left.iter_mut().for_each(|left| *left -= 1);
@@ -60,7 +64,9 @@ impl Credit {
 
     /// Adds what a receiver has reported.
     pub(crate) fn add(&mut self, report: &[u8]) -> anyhow::Result<()> {
-        let Self::Used { left, step } = self else { anyhow::bail!("this side does not send") };
+        let Self::Used { left, step } = self else {
+            anyhow::bail!("this side does not send")
+        };
         let receiver: usize = std::str::from_utf8(report)?.parse()?;
         *left.get_mut(receiver).context("there is no such receiver")? += *step;
         Ok(())

@@ -54,7 +54,10 @@ mod tests {
     use super::contenders;
 
     async fn try_out(name: &str) {
-        contenders().try_out(name).await.unwrap_or_else(|error| panic!("{name}: {error:#}"));
+        contenders()
+            .try_out(name)
+            .await
+            .unwrap_or_else(|error| panic!("{name}: {error:#}"));
     }
 
     #[cfg(feature = "broadcast")]

@@ -89,8 +89,9 @@ impl End {
         }
         channel.basic_qos(PREFETCH, BasicQosOptions::default()).await?;
         let options = BasicConsumeOptions::default();
-        let incoming =
-            channel.basic_consume(from.into(), "".into(), options, FieldTable::default()).await?;
+        let incoming = channel
+            .basic_consume(from.into(), "".into(), options, FieldTable::default())
+            .await?;
         Ok(Self { server, connection, channel, out, incoming, last: None, taken: 0 })
     }
 
@@ -106,7 +107,10 @@ impl End {
 /// Answered when the server has all that the channel said before.
 async fn declare(channel: &Channel, queue: &str) -> lapin::Result<()> {
     let options = QueueDeclareOptions::default();
-    channel.queue_declare(queue.into(), options, FieldTable::default()).await.map(drop)
+    channel
+        .queue_declare(queue.into(), options, FieldTable::default())
+        .await
+        .map(drop)
 }
 
 async fn publish(channel: &Channel, queue: &str, message: Msg) -> anyhow::Result<()> {

@@ -176,8 +176,11 @@ impl Contenders {
 
     fn add_channel(&mut self, channel: Over) {
         let channel = Arc::new(channel);
-        let calls: Option<Arc<dyn CallPlayer>> =
-            if channel.in_one_process() { None } else { Some(channel.clone()) };
+        let calls: Option<Arc<dyn CallPlayer>> = if channel.in_one_process() {
+            None
+        } else {
+            Some(channel.clone())
+        };
         self.push(Known { channel: Some(channel.clone()), calls, ..Known::of(channel) });
     }
 

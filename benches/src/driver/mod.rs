@@ -30,8 +30,11 @@ pub(crate) fn run(plan: &Plan, contenders: &Contenders) -> anyhow::Result<()> {
 
 /// Each repetition goes through all points, so that those of one point are spread over the whole run.
 fn measure_all(plan: &Plan, contenders: &Contenders) -> anyhow::Result<Outcome> {
-    let mut rows: Vec<_> =
-        plan.points(contenders)?.into_iter().map(|point| Row { point, runs: Vec::new() }).collect();
+    let mut rows: Vec<_> = plan
+        .points(contenders)?
+        .into_iter()
+        .map(|point| Row { point, runs: Vec::new() })
+        .collect();
     // Hidden where it is no terminal.
     let bar = ProgressBar::new((rows.len() * plan.reps) as u64).with_style(style()?);
     for _ in 0..plan.reps {

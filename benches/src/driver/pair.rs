@@ -35,7 +35,11 @@ pub(super) fn first_message(stage: &Stage, point: &Point) -> anyhow::Result<f64>
 }
 
 fn figures(point: &Point, sent: &Report, received: &Report) -> Run {
-    let counted = if point.workload.counts_round_trips() { sent } else { received };
+    let counted = if point.workload.counts_round_trips() {
+        sent
+    } else {
+        received
+    };
     let (count, rate) = (counted.count as f64, counted.count as f64 / counted.secs);
     let run = Run::default()
         .with(Figure::Cpu, (sent.cpu + received.cpu) / count * 1e6)
@@ -43,9 +47,13 @@ fn figures(point: &Point, sent: &Report, received: &Report) -> Run {
         .with(Figure::ReceiverPeak, received.peak);
     if point.workload.counts_round_trips() {
         let [p50, p99, p999] = counted.percentiles;
-        let run =
-            if point.workload == Workload::Calls { run.with(Figure::Rate, rate) } else { run };
+        let run = if point.workload == Workload::Calls {
+            run.with(Figure::Rate, rate)
+        } else {
+            run
+        };
         return run.with(Figure::P50, p50).with(Figure::P99, p99).with(Figure::P999, p999);
     }
-    run.with(Figure::Rate, rate).with(Figure::Megabytes, rate * point.size as f64 / 1e6)
+    run.with(Figure::Rate, rate)
+        .with(Figure::Megabytes, rate * point.size as f64 / 1e6)
 }

@@ -153,5 +153,9 @@ fn figures(point: &Point, rates: &[f64], sent: &[Report], received: &[Report]) -
         .with(Figure::Cpu, cpu / count as f64 * 1e6)
         .with(Figure::SenderPeak, peak(sent))
         .with(Figure::ReceiverPeak, peak(received));
-    if rates.len() > 1 { run.with(Figure::Uneven, uneven * 100.0) } else { run }
+    if rates.len() > 1 {
+        run.with(Figure::Uneven, uneven * 100.0)
+    } else {
+        run
+    }
 }

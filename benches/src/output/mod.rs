@@ -79,6 +79,8 @@ impl Row {
     /// Repetition by repetition, how many times as much it is as of the other row.
     fn ratios(&self, first: &Row, figure: Figure) -> Vec<f64> {
         let pairs = self.runs.iter().zip(&first.runs);
-        pairs.filter_map(|(run, first)| Some(run.get(figure)? / first.get(figure)?)).collect()
+        pairs
+            .filter_map(|(run, first)| Some(run.get(figure)? / first.get(figure)?))
+            .collect()
     }
 }

@@ -60,7 +60,10 @@ fn draw_panel(area: &Area<'_>, rows: &[Row]) -> anyhow::Result<()> {
         .x_label_area_size(30)
         .build_cartesian_2d(0.0..most.max(f64::MIN_POSITIVE) * 1.05, 0.0..rows.len() as f64)?;
     let mut mesh = chart.configure_mesh();
-    mesh.disable_y_mesh().max_light_lines(1).x_label_formatter(&|x| short(*x)).draw()?;
+    mesh.disable_y_mesh()
+        .max_light_lines(1)
+        .x_label_formatter(&|x| short(*x))
+        .draw()?;
     for (from_above, row) in (1..).zip(rows) {
         draw_row(&mut chart, (rows.len() - from_above) as f64, row, figure)?;
     }

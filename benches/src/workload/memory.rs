@@ -54,7 +54,8 @@ pub(crate) async fn measure(channel: &Over, point: &Point) -> anyhow::Result<Mem
     let before = usage::resident()?;
     for (at, node) in nodes.iter().enumerate() {
         for (peer, receiver) in zip(&nodes, &mut receivers).skip(at + 1) {
-            kept.greet(node, &format!("to.{}", peer.id()), std::slice::from_mut(receiver)).await?;
+            kept.greet(node, &format!("to.{}", peer.id()), std::slice::from_mut(receiver))
+                .await?;
         }
     }
     let pairs = NODES * (NODES - 1) / 2;
@@ -169,7 +170,9 @@ impl Kept {
                 sender.send(message).await.map_err(|error| error.without_value())?;
             }
             let taken = take(&mut without);
-            timeout(node::PEER_TIMEOUT, taken).await.context("some messages do not come")??;
+            timeout(node::PEER_TIMEOUT, taken)
+                .await
+                .context("some messages do not come")??;
         }
         sender.flush().await?;
         let ledger = sender.ledger();

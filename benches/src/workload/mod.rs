@@ -62,7 +62,9 @@ pub(crate) enum Workload {
 impl Workload {
     /// What it is called on the command line.
     pub(crate) fn word(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value()
+            .map(|value| value.get_name().to_owned())
+            .unwrap_or_default()
     }
 
     /// The variants of it that are measured side by side, each beside the first.

@@ -85,7 +85,9 @@ impl Msg {
         let Some(len) = bytes.first_chunk().map(|len| u32::from_le_bytes(*len) as usize) else {
             return Ok(None);
         };
-        let Some(body) = bytes.get(4..4 + len) else { return Ok(None) };
+        let Some(body) = bytes.get(4..4 + len) else {
+            return Ok(None);
+        };
         let message = Self::decode(body)?;
         from.advance(4 + len);
         Ok(Some(message))

@@ -14,7 +14,9 @@ use super::{Order, Source};
 use crate::{Msg, Point, Ready, clock, contender::Over, node, report::Report};
 
 fn names(point: &Point) -> anyhow::Result<Vec<String>> {
-    Ok((0..point.case.parse()?).map(|number: u32| format!("in.turn.{number}")).collect())
+    Ok((0..point.case.parse()?)
+        .map(|number: u32| format!("in.turn.{number}"))
+        .collect())
 }
 
 pub(crate) async fn receive(point: &Point, channel: &Over, ready: Ready) -> anyhow::Result<Report> {
@@ -52,7 +54,9 @@ async fn take(
     let mut order = Order::default();
     loop {
         let message = receiver.recv().await?;
-        let Some(message) = message else { anyhow::bail!("the receiver was closed") };
+        let Some(message) = message else {
+            anyhow::bail!("the receiver was closed")
+        };
         if !order.accept(&message)? {
             return Ok((order.next - 1, receiver));
         }

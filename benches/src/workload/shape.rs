@@ -105,7 +105,9 @@ impl Orders {
     fn accept(&mut self, message: &Msg) -> anyhow::Result<()> {
         let (sender, number) = (message.id >> SENDER_SHIFT, message.id & ((1 << SENDER_SHIFT) - 1));
         let next = self.next.get_mut(sender as usize);
-        let Some(next) = next else { anyhow::bail!("a message of sender {sender}") };
+        let Some(next) = next else {
+            anyhow::bail!("a message of sender {sender}")
+        };
         let fits = if self.all { number == *next } else { number >= *next };
         anyhow::ensure!(fits, "expected {next} of sender {sender}, found {number}");
         *next = number + 1;

@@ -35,7 +35,11 @@ impl Deadline {
 
 fn since_boot() -> Option<Duration> {
     // A simulation must not depend on the real time.
-    if environment::current().is_some() { None } else { read_boot_clock() }
+    if environment::current().is_some() {
+        None
+    } else {
+        read_boot_clock()
+    }
 }
 
 #[cfg(unix)]

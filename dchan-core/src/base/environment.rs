@@ -171,7 +171,9 @@ fn spawn_after<T: Send + 'static>(
     latency: fn(&dyn Environment) -> Duration,
     work: Box<dyn FnOnce() -> T + Send>,
 ) -> JoinHandle<T> {
-    let Some(environment) = current() else { return tokio::task::spawn_blocking(work) };
+    let Some(environment) = current() else {
+        return tokio::task::spawn_blocking(work);
+    };
     let latency = latency(&*environment);
     let working = async move {
         sleep(latency).await;

@@ -126,7 +126,11 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// while those that exist keep their modes.
 pub fn create_dir(path: &Path) -> io::Result<()> {
     if fs::try_exists(path)? {
-        return if fs::is_dir(path) { Ok(()) } else { Err(io::ErrorKind::NotADirectory.into()) };
+        return if fs::is_dir(path) {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::NotADirectory.into())
+        };
     }
 
     create_dir(parent(path))?;
@@ -137,7 +141,9 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 }
 
 fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

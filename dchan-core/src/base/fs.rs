@@ -157,7 +157,9 @@ pub fn try_exists(path: &Path) -> io::Result<bool> {
     }
 
     // With a slash at its end, the path would stand for the target.
-    let Ok(target) = fs::read_link(path.components().as_path()) else { return Ok(false) };
+    let Ok(target) = fs::read_link(path.components().as_path()) else {
+        return Ok(false);
+    };
     Err(io::Error::other(format!(
         "{} is a link to {}, which does not exist: is its volume mounted?",
         path.display(),
@@ -229,7 +231,13 @@ pub fn remove_dir_all(path: &Path) -> io::Result<()> {
 /// in it.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     // Not every system can open a directory.
-    let real = || if cfg!(unix) { fs::File::open(path)?.sync_all() } else { Ok(()) };
+    let real = || {
+        if cfg!(unix) {
+            fs::File::open(path)?.sync_all()
+        } else {
+            Ok(())
+        }
+    };
     simulated(|disk| disk.sync_dir(path)).unwrap_or_else(real)
 }
 

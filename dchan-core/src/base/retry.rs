@@ -92,7 +92,9 @@ impl ExponentialBackoff {
         if self.first.is_zero() && failures > 1 {
             return Self { first: DELAY_AFTER_ZERO, ..self }.after(failures - 1);
         }
-        self.first.saturating_mul(1 << failures.saturating_sub(1).min(30)).min(self.longest)
+        self.first
+            .saturating_mul(1 << failures.saturating_sub(1).min(30))
+            .min(self.longest)
     }
 }
 

@@ -11,7 +11,11 @@ const MIN_TOKEN_LEN: usize = 32;
 
 /// Returns the text, or [`HIDDEN`] if it may contain a secret.
 pub fn shown(text: &str) -> &str {
-    if is_key(text) || is_token(text) || has_password(text) { HIDDEN } else { text }
+    if is_key(text) || is_token(text) || has_password(text) {
+        HIDDEN
+    } else {
+        text
+    }
 }
 
 /// Returns whether a text is the content of a key or identity file: in PEM, without its labels, or encoded once more

@@ -57,8 +57,11 @@ impl Allowance {
     /// minimum keeps up to one spare block, unless other lanes wait for memory.
     pub(crate) fn on_less(&mut self, held: u64) {
         let needed = held.saturating_sub(Self::MINIMUM);
-        let spare =
-            if needed == 0 || self.reservation.budget.is_contended() { 0 } else { BLOCK_BYTES };
+        let spare = if needed == 0 || self.reservation.budget.is_contended() {
+            0
+        } else {
+            BLOCK_BYTES
+        };
         self.reservation.shrink_to(needed + spare);
     }
 

@@ -92,7 +92,9 @@ fn deliver(calls: &Calls, batch: Batch) {
             Some(announced_type) => EncodedResponse::read_as(announced_type, message),
             None => EncodedResponse::read(message),
         };
-        let Some(response) = response else { continue };
+        let Some(response) = response else {
+            continue;
+        };
         let unverified = announced_type.as_deref().map(|announced| UnverifiedType {
             announced,
             number,

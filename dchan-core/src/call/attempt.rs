@@ -50,10 +50,12 @@ impl CallSettings {
     ) -> Self {
         let context = CallContext::current();
         let left = context.as_ref().and_then(CallContext::remaining).unwrap_or(NO_TIMEOUT);
-        let within =
-            within.unwrap_or(if left < NO_TIMEOUT { left } else { DEFAULT_TIMEOUT }).min(left);
-        let trace =
-            trace.map(|parent| TraceContext::new(parent, None)).or_else(trace_context::current);
+        let within = within
+            .unwrap_or(if left < NO_TIMEOUT { left } else { DEFAULT_TIMEOUT })
+            .min(left);
+        let trace = trace
+            .map(|parent| TraceContext::new(parent, None))
+            .or_else(trace_context::current);
         let deadline = Instant::now() + within;
         Self { deadline, within, to_completion, trace, is_enough: None }
     }
@@ -128,11 +130,15 @@ impl<'a> OpenRequest<'a> {
     /// Returns whether a handler may have started or may still start. Does nothing and returns `false` if the call has
     /// already ended or no lane accepted its request.
     pub(super) fn cancel(&mut self) -> bool {
-        let Some(open) = self.open.take() else { return false };
+        let Some(open) = self.open.take() else {
+            return false;
+        };
         if self.attempt.may_finish() {
             return true;
         }
-        let Some(server) = self.router.withdraw(&self.receipt, open.target) else { return false };
+        let Some(server) = self.router.withdraw(&self.receipt, open.target) else {
+            return false;
+        };
         self.calls.cancel(server.node, server.receiver.boot, self.waiting.id);
         true
     }

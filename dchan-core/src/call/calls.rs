@@ -128,7 +128,9 @@ impl Calls {
 
     fn open_receiver(self: &Arc<Self>, limit: SizeLimit) {
         let shared = &self.peers.shared;
-        let Some((name, id)) = answer_receiver(shared.me.boot, limit) else { return };
+        let Some((name, id)) = answer_receiver(shared.me.boot, limit) else {
+            return;
+        };
         let max_message = limit.bytes(shared.config.limits.message);
         let inbox = Inbox::new(id, name, ANSWER_CAPACITY, max_message, false, Arc::default());
         inbox.with(|core| core.keep_half_free());
@@ -204,7 +206,9 @@ impl Calls {
         if process == self.peers.shared.me.boot {
             return self.running.cancel((server, id));
         }
-        let Some(router) = self.router_to(server, process, SizeLimit::Configured) else { return };
+        let Some(router) = self.router_to(server, process, SizeLimit::Configured) else {
+            return;
+        };
         let response = Response::<()> { id, status: Status::Cancelled, body: None };
         let mut message = Outgoing::new(response, Flags::default(), None);
         // A call can be dropped anywhere, even while its runtime shuts down, so any waiting is left to a task of the
@@ -231,13 +235,19 @@ impl Calls {
 
     /// Keeps the sender `id` until the outcome of the message is known, even if the passed sender arrives earlier.
     pub(crate) fn keep_until_outcome(&self, id: u64) {
-        self.kept.lock().get_mut(&id).into_iter().for_each(|kept| kept.may_come_again = true);
+        self.kept
+            .lock()
+            .get_mut(&id)
+            .into_iter()
+            .for_each(|kept| kept.may_come_again = true);
     }
 
     /// Records that the passed sender has arrived. Drops the kept sender, unless the message can still be redelivered.
     pub(crate) fn on_arrival(&self, id: u64) {
         let mut kept = self.kept.lock();
-        let Some(known) = kept.get_mut(&id) else { return };
+        let Some(known) = kept.get_mut(&id) else {
+            return;
+        };
         known.has_arrived = true;
         let arrived = if known.may_come_again { None } else { kept.remove(&id) };
         // Drop the sender only after releasing the lock.
@@ -252,7 +262,9 @@ impl Calls {
     /// kept any more.
     pub(crate) fn on_outcome(&self, id: u64) -> Result<Arc<dyn Send + Sync>, bool> {
         let mut kept = self.kept.lock();
-        let Some(known) = kept.get_mut(&id) else { return Err(false) };
+        let Some(known) = kept.get_mut(&id) else {
+            return Err(false);
+        };
         known.may_come_again = false;
         let arrived = if known.has_arrived { kept.remove(&id) } else { None };
         arrived.map(|kept| kept.sender).ok_or(true)
@@ -395,8 +407,9 @@ impl Calls {
         if self.is_closed.load(Ordering::Relaxed) {
             return None;
         }
-        let (kept, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            std::mem::take(&mut *routers).into_iter().partition(|(_, router)| router.has_lanes());
+        let (kept, gone): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(&mut *routers)
+            .into_iter()
+            .partition(|(_, router)| router.has_lanes());
         *routers = kept;
         let (name, receiver) = answer_receiver(process, limit)?;
         let router = Router::with_choice(name, Choice::for_service(limit), self.peers.clone());

@@ -63,7 +63,9 @@ impl<Req, Resp> Clone for Client<Req, Resp> {
 
 impl<Req, Resp> fmt::Debug for Client<Req, Resp> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("name", &self.service.name).finish_non_exhaustive()
+        f.debug_struct("Client")
+            .field("name", &self.service.name)
+            .finish_non_exhaustive()
     }
 }
 

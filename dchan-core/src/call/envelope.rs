@@ -139,14 +139,22 @@ pub(super) fn answers_of(process: Boot) -> Option<(Namespace, ReceiverId)> {
 /// `limits.message` still holds for the others.
 pub(super) fn answer_receiver(process: Boot, limit: SizeLimit) -> Option<(Namespace, ReceiverId)> {
     let (name, id) = answers_of(process)?;
-    let counter = if limit == SizeLimit::Large { u64::MAX - 257 } else { id.counter };
+    let counter = if limit == SizeLimit::Large {
+        u64::MAX - 257
+    } else {
+        id.counter
+    };
     Some((name, ReceiverId { counter, ..id }))
 }
 
 /// Returns the limit for the requests to a server, and for its answers. It is large for the node services 32 to 255.
 pub(crate) fn size_limit_of(server: ReceiverId) -> SizeLimit {
     let is_large = (u64::MAX - 256..=u64::MAX - 33).contains(&server.counter);
-    if is_large { SizeLimit::Large } else { SizeLimit::Configured }
+    if is_large {
+        SizeLimit::Large
+    } else {
+        SizeLimit::Configured
+    }
 }
 
 #[cfg(test)]

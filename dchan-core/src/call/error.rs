@@ -104,7 +104,9 @@ impl CallError {
     /// Combines the errors of two attempts of one call. Returns `other` if it is the only one whose handler may have
     /// run, and `self` otherwise.
     pub(crate) fn or_begun(self, other: Option<Self>) -> Self {
-        other.filter(|other| other.may_have_run() && !self.may_have_run()).unwrap_or(self)
+        other
+            .filter(|other| other.may_have_run() && !self.may_have_run())
+            .unwrap_or(self)
     }
 
     /// Returns whether another server might have answered. Such errors count towards the server's circuit breaker.

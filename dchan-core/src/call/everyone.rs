@@ -38,7 +38,9 @@ pub struct Answers<Resp> {
 
 impl<Resp> fmt::Debug for Answers<Resp> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Answers").field("servers", &self.targets.len()).finish_non_exhaustive()
+        f.debug_struct("Answers")
+            .field("servers", &self.targets.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -155,7 +157,9 @@ impl<Resp: Send + 'static> Answers<Resp> {
 
     /// Creates the calls to all servers, unless they already exist. They are sent when `asked` is polled.
     fn start(&mut self) {
-        let Some(ask) = self.ask.take() else { return };
+        let Some(ask) = self.ask.take() else {
+            return;
+        };
         let mut attempt = CallSettings::new(self.within, false, None);
         attempt.is_enough = Some(self.is_enough.clone());
         for target in &self.targets {

@@ -121,7 +121,11 @@ impl WaitingCalls {
         // The table must be unlocked here: if the call is gone, this drops a value of the application.
         if let Some(WaitingCall { end, rejects, .. }) = waiting {
             let is_wrong = unverified.is_some_and(|unverified| rejects(&unverified));
-            let _gone = end.send(if is_wrong { End::WrongType } else { End::Answer(answer()) });
+            let _gone = end.send(if is_wrong {
+                End::WrongType
+            } else {
+                End::Answer(answer())
+            });
         }
     }
 

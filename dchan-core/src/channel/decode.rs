@@ -169,7 +169,9 @@ impl DecodedBatch {
     /// end of the batch, and for a broadcast copy with metadata.
     #[inline]
     pub(super) fn next_record(&mut self) -> Option<NextRecord<'_>> {
-        let Items::Records(records) = &mut self.items else { return None };
+        let Items::Records(records) = &mut self.items else {
+            return None;
+        };
         let (flags, len) = records.peek()?;
         let may_have_mark = flags.has(Flags::HEADERS) && flags.is_copy();
         (!may_have_mark).then_some(NextRecord { records, flags, len })
@@ -285,7 +287,9 @@ impl DecodedBatch {
 
     /// Returns the empty queue of values for reuse. `None` if there is none, or if it is too large.
     pub(super) fn into_spare(self) -> Option<Box<dyn ErasedQueue>> {
-        let Items::Values(queue) = self.items else { return None };
+        let Items::Values(queue) = self.items else {
+            return None;
+        };
         (queue.allocated() <= MAX_SPARE_QUEUE_BYTES).then_some(queue)
     }
 
@@ -319,7 +323,11 @@ impl NextRecord<'_> {
     ) -> Item {
         let Self { records, flags, len } = self;
         let body = records.take(len);
-        let value = if flags.has(Flags::HEADERS) { skip_block(body, headers) } else { body };
+        let value = if flags.has(Flags::HEADERS) {
+            skip_block(body, headers)
+        } else {
+            body
+        };
         Item { is_decoded: super::decode(slot, value, host), flags, bytes: len as u64, meta: None }
     }
 }
@@ -370,7 +378,9 @@ impl ReassemblyBuffer {
 /// Returns the value behind the block of a message. Stores the block's headers if `headers` is `Some`.
 #[inline]
 fn skip_block<'a>(message: &'a [u8], headers: &mut Option<Headers>) -> &'a [u8] {
-    let Some((block, value)) = HeaderBlock::split_checked(message) else { return message };
+    let Some((block, value)) = HeaderBlock::split_checked(message) else {
+        return message;
+    };
     if let Some(headers) = headers {
         (*headers, _) = block.entries();
     }

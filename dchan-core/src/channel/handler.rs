@@ -99,7 +99,9 @@ async fn attempt<T, Fut, E>(
 
 /// Returns the limit once it has passed, and never without one.
 async fn elapsed(deadline: Option<(Duration, Sleep)>) -> Duration {
-    let Some((limit, timer)) = deadline else { return pending().await };
+    let Some((limit, timer)) = deadline else {
+        return pending().await;
+    };
     timer.await;
     limit
 }

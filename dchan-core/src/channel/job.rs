@@ -198,7 +198,9 @@ impl<T: Send + 'static> Job<T> {
             Some(((self.id, stamp), cancelled))
         });
         async move {
-            let Some((loan, mut cancelled)) = watched else { return pending().await };
+            let Some((loan, mut cancelled)) = watched else {
+                return pending().await;
+            };
             if cancelled.wait_for(|jobs| jobs.contains(&loan)).await.is_err() {
                 pending().await
             }
@@ -334,16 +336,25 @@ impl<T: Send + 'static> Job<T> {
     /// not kept a copy.
     fn nack(&mut self, why: NackReason) {
         self.nack_as(
-            if thread::panicking() { FailureKind::Panic } else { FailureKind::Error },
+            if thread::panicking() {
+                FailureKind::Panic
+            } else {
+                FailureKind::Error
+            },
             why,
         );
     }
 
     fn nack_as(&mut self, kind: FailureKind, why: NackReason) {
         // An attempt that was told to stop says nothing about the job or its worker.
-        let why =
-            if self.cancelled().now_or_never().is_some() { NackReason::Returned } else { why };
-        let Some(value) = self.value.take() else { return };
+        let why = if self.cancelled().now_or_never().is_some() {
+            NackReason::Returned
+        } else {
+            why
+        };
+        let Some(value) = self.value.take() else {
+            return;
+        };
         if let Some(hook) = &self.worker().on_failure {
             hook.report(self.envelope(), &why, kind);
         }
@@ -504,7 +515,10 @@ impl<T: Send + 'static> Deref for Job<T> {
 
 impl<T: fmt::Debug + Send + 'static> fmt::Debug for Job<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Job").field("value", &self.value).field("attempt", &self.attempt()).finish()
+        f.debug_struct("Job")
+            .field("value", &self.value)
+            .field("attempt", &self.attempt())
+            .finish()
     }
 }
 
@@ -517,8 +531,11 @@ impl<T: Send + 'static> Drop for Job<T> {
             // If the runner is gone, the job comes back, and fails as it is dropped.
             return drop(runner.send(self.take()));
         }
-        let reason =
-            if thread::panicking() { "its worker panicked" } else { "its worker dropped it" };
+        let reason = if thread::panicking() {
+            "its worker panicked"
+        } else {
+            "its worker dropped it"
+        };
         self.nack(NackReason::Failed(reason.into()));
     }
 }

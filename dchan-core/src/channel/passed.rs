@@ -121,8 +121,9 @@ impl<'de, T> Deserialize<'de> for Sender<T> {
             LACKS_HOST.set(true);
             return Err(de::Error::custom("a Sender can only come in a message of dchan"));
         };
-        let router =
-            host.open_passed(&passed).ok_or_else(|| de::Error::custom("the node has stopped"))?;
+        let router = host
+            .open_passed(&passed)
+            .ok_or_else(|| de::Error::custom("the node has stopped"))?;
         Ok(Self::new(router, host, passed.at_least_once))
     }
 }

@@ -145,6 +145,8 @@ impl<T> fmt::Debug for Permit<'_, T> {
 
 impl<T> fmt::Debug for OwnedPermit<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OwnedPermit").field("sender", &self.sender).finish_non_exhaustive()
+        f.debug_struct("OwnedPermit")
+            .field("sender", &self.sender)
+            .finish_non_exhaustive()
     }
 }

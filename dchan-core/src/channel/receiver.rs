@@ -286,7 +286,9 @@ impl<T: DeserializeOwned + Send + 'static> Receiver<T> {
         if limit == 0 {
             return Ok(0);
         }
-        let Some(first) = self.recv().await? else { return Ok(0) };
+        let Some(first) = self.recv().await? else {
+            return Ok(0);
+        };
         buffer.push(first);
         let before = buffer.len() - 1;
         if self.raw.skips_unreadable() {

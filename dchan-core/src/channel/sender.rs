@@ -94,7 +94,11 @@ impl<T> fmt::Debug for Sender<T> {
 impl<T> Sender<T> {
     /// Creates a sender. The caller must have called [`Router::hold`] for it.
     pub(crate) fn new(router: Arc<Router>, node: Arc<dyn HostNode>, at_least_once: bool) -> Self {
-        let flags = if at_least_once { Flags::AT_LEAST_ONCE } else { Flags::default() };
+        let flags = if at_least_once {
+            Flags::AT_LEAST_ONCE
+        } else {
+            Flags::default()
+        };
         let failures = FailureCursor::of(&router.ledger());
         let guard =
             Arc::new(SenderGuard { router: router.clone(), node, failures: failures.clone() });
@@ -458,7 +462,11 @@ impl<T: Serialize + Send + 'static> Sender<T> {
         let span = message.begin_span("send", self.name());
         let copy = self.router.copy_for_taps(&message);
         self.find_key(&mut message);
-        let keyed = if message.fault.is_some() { Err(Unassigned::Faulty) } else { Ok(()) };
+        let keyed = if message.fault.is_some() {
+            Err(Unassigned::Faulty)
+        } else {
+            Ok(())
+        };
         let sent = keyed.and_then(|()| self.router().send_reserved(reserved, &mut message));
         if sent.is_ok() {
             self.router.send_to_taps(copy);
@@ -491,7 +499,9 @@ impl<T: Serialize + Send + 'static> Sender<T> {
             let mut tried = None;
             self.find_key(&mut message);
             if message.fault.is_none() && !trace_context::is_used() && !router.is_tapped() {
-                let Err(why) = router.assign_inlined(&mut message) else { return Ok(()) };
+                let Err(why) = router.assign_inlined(&mut message) else {
+                    return Ok(());
+                };
                 tried = Some(why);
             }
             if route(router, &mut message, tried).await {

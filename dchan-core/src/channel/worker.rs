@@ -65,8 +65,11 @@ impl<T: Send + 'static> Worker<T> {
         places: u64,
         on_failure: Option<FailureHook>,
     ) -> Self {
-        let most_ready =
-            if places > BATCHING_THRESHOLD as u64 { BATCHING_THRESHOLD / 2 } else { 1 };
+        let most_ready = if places > BATCHING_THRESHOLD as u64 {
+            BATCHING_THRESHOLD / 2
+        } else {
+            1
+        };
         Self {
             shared: Arc::new(WorkerShared { inbox, node, on_failure }),
             ready: VecDeque::new(),

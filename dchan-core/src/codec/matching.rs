@@ -72,7 +72,11 @@ struct MatchedType {
 impl FieldMatching {
     /// If `is_strict` is set, fields are matched by name only.
     pub(crate) fn new(is_strict: bool) -> Self {
-        let allowed = if is_strict { Matching::Name } else { Matching::NameOrPosition };
+        let allowed = if is_strict {
+            Matching::Name
+        } else {
+            Matching::NameOrPosition
+        };
         Self { allowed, channels: Mutex::default() }
     }
 

@@ -58,7 +58,9 @@ fn messages(input: &mut Input<'_>) {
                 assert!(have < total && total <= max, "{have} of {total}, at most {max}");
             }
             Ok(Some(Some(arrival))) => {
-                let ArrivalBody::Large { pieces, .. } = arrival.body else { panic!() };
+                let ArrivalBody::Large { pieces, .. } = arrival.body else {
+                    panic!()
+                };
                 let whole = pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
                 assert_eq!((whole, whole <= max), (have + len, true));
                 (frame_no, seq, have) = (frame_no + 1, seq + 1, 0);
@@ -107,7 +109,9 @@ enum Value {
 
 /// A value that was decoded must encode to the same value.
 fn value(bytes: &[u8]) {
-    let Some(value) = codec::decode::<Value>(bytes) else { return };
+    let Some(value) = codec::decode::<Value>(bytes) else {
+        return;
+    };
     let encode = |value: &Value| {
         codec::encode(value, postcard::ser_flavors::StdVec::new()).expect("as deep as it came")
     };

@@ -12,7 +12,9 @@ impl<'a> Input<'a> {
     }
 
     pub fn byte(&mut self) -> u8 {
-        let Some((first, rest)) = self.0.split_first() else { return 0 };
+        let Some((first, rest)) = self.0.split_first() else {
+            return 0;
+        };
         self.0 = rest;
         *first
     }
@@ -50,6 +52,8 @@ impl<'a> Input<'a> {
         if size >= 0xf0 {
             return u64::MAX - u64::from(size & 0xf);
         }
-        self.bytes(usize::from(size % 9)).iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+        self.bytes(usize::from(size % 9))
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
     }
 }

@@ -24,7 +24,11 @@ const LANES: usize = 6;
 /// Feeds in frames to a receiver on this node, or control messages for a lane of this node.
 pub fn lane_events(data: &[u8]) {
     let mut input = Input::new(data);
-    if input.flag() { Receiving::new(&mut input).run(&mut input) } else { sending(&mut input) }
+    if input.flag() {
+        Receiving::new(&mut input).run(&mut input)
+    } else {
+        sending(&mut input)
+    }
 }
 
 pub(super) fn namespace() -> Namespace {

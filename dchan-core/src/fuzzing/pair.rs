@@ -146,7 +146,9 @@ impl Pair {
                 self.sender.on_credit(EPOCH, &credit).expect("an honest answer");
                 return None;
             };
-            let Body::Records(records) = batch.body else { unreachable!("no large ones") };
+            let Body::Records(records) = batch.body else {
+                unreachable!("no large ones")
+            };
             self.present = records;
         }
     }

@@ -89,7 +89,9 @@ pub fn schemas(data: &[u8]) {
 
 /// Reads a message that begins with its schema: as such, and after that schema was announced twice.
 fn any_schema(described: &[u8]) {
-    let Ok((schema, message)) = split_described(described) else { return };
+    let Ok((schema, message)) = split_described(described) else {
+        return;
+    };
     let (schema, message, described) = (schema.repeat(2), [message.to_vec()], [described.to_vec()]);
     read_damaged::<Changed>(&schema, &message, &described);
     read_damaged::<Bytes>(&schema, &message, &described);
@@ -104,7 +106,10 @@ fn changed_and_damaged(mut input: Input<'_>) {
     let count = 1 + usize::from(input.byte() % 4);
     let orders: Vec<_> = (0..count).map(|_| order(&mut input, 3)).collect();
     let encode = |schema: &SentSchema| -> Vec<Described> {
-        orders.iter().map(|order| Described::new(order, schema).expect("encodable")).collect()
+        orders
+            .iter()
+            .map(|order| Described::new(order, schema).expect("encodable"))
+            .collect()
     };
     let (messages, with_names) = (encode(&plain), encode(&named));
     let schema = plain.log_from(0);
@@ -115,8 +120,10 @@ fn changed_and_damaged(mut input: Input<'_>) {
     let mut damaged = schema;
     damage(&mut damaged, &mut input);
     bytes.iter_mut().for_each(|message| damage(message, &mut input));
-    let mut whole: Vec<_> =
-        with_names.into_iter().map(|sent| [sent.prefix(), sent.message].concat()).collect();
+    let mut whole: Vec<_> = with_names
+        .into_iter()
+        .map(|sent| [sent.prefix(), sent.message].concat())
+        .collect();
     whole.iter_mut().for_each(|message| damage(message, &mut input));
     read_damaged::<Changed>(&damaged, &bytes, &whole);
     read_damaged::<Any>(&damaged, &bytes, &whole);

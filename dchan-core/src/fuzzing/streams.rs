@@ -16,7 +16,11 @@ const STREAM: StreamId = StreamId { origin: NodeId(0), number: 1 };
 /// Feeds parts and references to a follower's log, and any reports of followers to a plan.
 pub fn streams(data: &[u8]) {
     let mut input = Input::new(data);
-    if input.flag() { reports(&mut input) } else { parts(&mut input) }
+    if input.flag() {
+        reports(&mut input)
+    } else {
+        parts(&mut input)
+    }
 }
 
 /// Whatever the relay does, a follower whose hash the origin accepts has the origin's bytes.
@@ -32,7 +36,11 @@ fn parts(input: &mut Input<'_>) {
             }
             2 => {
                 let forged = Part::new(STREAM, input.near(follower.head()), input.bytes(len));
-                match Part::decode(if input.flag() { input.bytes(len) } else { forged.payload() }) {
+                match Part::decode(if input.flag() {
+                    input.bytes(len)
+                } else {
+                    forged.payload()
+                }) {
                     Ok(part) => follower.push(part),
                     Err(error) => check_error(&error),
                 }

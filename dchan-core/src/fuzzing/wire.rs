@@ -29,7 +29,9 @@ enum Value {
 
 /// Feeds any bytes as a frame of the control lane or of a data lane.
 pub fn wire(data: &[u8]) {
-    let Some((kind, payload)) = data.split_first() else { return };
+    let Some((kind, payload)) = data.split_first() else {
+        return;
+    };
     let payload = Bytes::copy_from_slice(&payload[..payload.len().min(Frame::MAX)]);
     if kind & 1 == 0 { control(payload) } else { lane(payload) }
 }

@@ -278,10 +278,14 @@ impl AnnouncedType {
     /// Whether the answer `message` has another type than `T`, according to its trace. Logs that when it is found, as no
     /// receiver counts and logs answers.
     pub(crate) fn rejects<T: DeserializeOwned>(&self, number: u64, message: &[u8]) -> bool {
-        let DescribedBy::Trace(traced) = &self.described else { return false };
+        let DescribedBy::Trace(traced) = &self.described else {
+            return false;
+        };
         let was_compared = traced.compared.get().is_some();
         traced.compare(&None::<T>, number, message);
-        let Err(why) = traced.renamed() else { return false };
+        let Err(why) = traced.renamed() else {
+            return false;
+        };
         if !was_compared {
             log_difference(&self.namespace, self.from, &why);
         }
@@ -380,7 +384,9 @@ pub(crate) fn report_renamed(
 
 impl fmt::Debug for AnnouncedType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AnnouncedType").field("from", &self.from).finish_non_exhaustive()
+        f.debug_struct("AnnouncedType")
+            .field("from", &self.from)
+            .finish_non_exhaustive()
     }
 }
 

@@ -107,7 +107,11 @@ impl Fence {
     /// Returns the outcomes of those of these jobs that have ended here.
     pub(crate) fn find(&self, asked: &BTreeSet<(JobId, u64)>) -> Vec<Ended> {
         let state = self.state.lock();
-        state.all().filter(|it| asked.contains(&(it.id, it.stamp))).map(Remembered::ended).collect()
+        state
+            .all()
+            .filter(|it| asked.contains(&(it.id, it.stamp)))
+            .map(Remembered::ended)
+            .collect()
     }
 
     /// Returns the newest outcomes, oldest first.
@@ -115,7 +119,10 @@ impl Fence {
         let state = self.state.lock();
         let mut all: Vec<_> = state.all().collect();
         all.sort_by_key(|outcome| outcome.number);
-        all[all.len().saturating_sub(most)..].iter().map(|outcome| outcome.ended()).collect()
+        all[all.len().saturating_sub(most)..]
+            .iter()
+            .map(|outcome| outcome.ended())
+            .collect()
     }
 }
 

@@ -41,7 +41,11 @@ impl InPlace {
     /// Returns a chunk of a large message for storage. It stays in place if it is large, which usually holds for all
     /// chunks but the last, and is copied otherwise. Copying all chunks would not speed up large messages.
     pub(super) fn put_piece(piece: Bytes) -> Bytes {
-        if piece.len() < LARGE_FRAME_BYTES { Bytes::copy_from_slice(&piece) } else { piece }
+        if piece.len() < LARGE_FRAME_BYTES {
+            Bytes::copy_from_slice(&piece)
+        } else {
+            piece
+        }
     }
 
     /// How many frames stay in place though they are not large. Each may keep a whole read buffer in memory.

@@ -121,7 +121,10 @@ pub(crate) enum Body {
 
 impl fmt::Debug for Inbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Inbox").field("id", &self.id).field("namespace", &self.namespace).finish()
+        f.debug_struct("Inbox")
+            .field("id", &self.id)
+            .field("namespace", &self.namespace)
+            .finish()
     }
 }
 
@@ -255,7 +258,8 @@ impl Inbox {
 
     /// Waits until the inbox is closed and no message is left in it, or until the node has stopped.
     pub(crate) async fn is_closed(&self) {
-        self.wait_until(|core| matches!(core.state(), State::Closed | State::Stopped)).await;
+        self.wait_until(|core| matches!(core.state(), State::Closed | State::Stopped))
+            .await;
     }
 
     /// Waits until `is` returns `true`. It is called under the lock, after each change.

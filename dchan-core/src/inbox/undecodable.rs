@@ -46,7 +46,9 @@ impl Inbox {
     /// caller settles the message.
     pub(crate) fn on_undecodable(&self, peer: NodeId, why: &DecodeError) {
         self.undecodable.count.fetch_add(1, Ordering::Relaxed);
-        let Some(held) = self.undecodable.log.pass("undecodable") else { return };
+        let Some(held) = self.undecodable.log.pass("undecodable") else {
+            return;
+        };
         let (namespace, suppressed) = (&self.namespace, held.lines());
         self.core.lock().on_unreadable(why.to_string().into());
         let text = match why {

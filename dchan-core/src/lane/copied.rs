@@ -25,6 +25,10 @@ impl Copied {
 
     /// Returns the number that follows the last message other than a copy, in a lane that has `accepted` messages.
     pub(crate) fn end_of_others(&self, accepted: u64) -> u64 {
-        if accepted > self.end.messages { accepted } else { self.start.min(accepted) }
+        if accepted > self.end.messages {
+            accepted
+        } else {
+            self.start.min(accepted)
+        }
     }
 }

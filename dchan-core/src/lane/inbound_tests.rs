@@ -36,8 +36,10 @@ fn attached() -> Inbound {
 #[test]
 fn messages_come_in_order_and_are_counted() {
     let mut inbound = attached();
-    let (arrival, bytes) =
-        inbound.on_data(1, &header(0, 0, 2), records(&[b"ab", b"c"]), free).unwrap().unwrap();
+    let (arrival, bytes) = inbound
+        .on_data(1, &header(0, 0, 2), records(&[b"ab", b"c"]), free)
+        .unwrap()
+        .unwrap();
     assert_eq!((arrival.count, bytes), (2, 3));
     assert!(inbound.on_data(1, &header(1, 2, 1), records(&[b""]), free).unwrap().is_some());
     assert_eq!((inbound.received(), inbound.next_frame(), inbound.settled()), (3, 2, 0));
@@ -49,7 +51,9 @@ fn messages_come_in_order_and_are_counted() {
 fn what_does_not_follow_is_a_fault() {
     let mut inbound = attached();
     let data = |inbound: &mut Inbound, header| {
-        inbound.on_data(1, &header, records(&[b"a"]), free).map(|arrival| arrival.is_some())
+        inbound
+            .on_data(1, &header, records(&[b"a"]), free)
+            .map(|arrival| arrival.is_some())
     };
     let found = data(&mut inbound, header(1, 0, 1));
     assert_eq!(found, Err(LaneFault::Frame { expected: 0, found: 1 }));
@@ -72,7 +76,10 @@ fn what_does_not_follow_is_a_fault() {
 fn only_the_present_connection_counts_and_there_is_no_way_back() {
     let mut inbound = attached();
     let one = |inbound: &mut Inbound, epoch| {
-        inbound.on_data(epoch, &header(0, 0, 1), records(&[b"a"]), free).unwrap().is_some()
+        inbound
+            .on_data(epoch, &header(0, 0, 1), records(&[b"a"]), free)
+            .unwrap()
+            .is_some()
     };
     inbound.detach();
     assert!(!one(&mut inbound, 1) && !inbound.is_attached(1) && !inbound.is_attached(0));
@@ -100,8 +107,10 @@ fn a_large_message_is_put_together() {
     let total = 2 * CHUNK as u64 + 5;
     for (at, last, len) in [(0, false, CHUNK), (1, false, CHUNK), (2, true, 5)] {
         let part = chunk(at == 0, last, total, len);
-        let done =
-            inbound.on_chunk(1, &header(at, 0, u32::from(last)), part, MAX, free).unwrap().unwrap();
+        let done = inbound
+            .on_chunk(1, &header(at, 0, u32::from(last)), part, MAX, free)
+            .unwrap()
+            .unwrap();
         assert_eq!(done.is_some(), last);
         let Some(Arrival { count: 1, body: ArrivalBody::Large { flags, pieces } }) = done else {
             continue;
@@ -128,7 +137,13 @@ fn a_large_message_that_is_cut_begins_anew() {
         assert_eq!((inbound.next_frame(), inbound.received()), (1, 1));
         assert!(inbound.on_chunk(2, &header(1, 1, 0), first(), MAX, free).is_ok());
         let last = chunk(false, true, total, CHUNK);
-        assert!(inbound.on_chunk(2, &header(2, 1, 1), last, MAX, free).unwrap().unwrap().is_some());
+        assert!(
+            inbound
+                .on_chunk(2, &header(2, 1, 1), last, MAX, free)
+                .unwrap()
+                .unwrap()
+                .is_some()
+        );
     }
 }
 
@@ -150,7 +165,9 @@ fn parts_that_do_not_fit_are_faults() {
 
     let mut inbound = attached();
     assert!(
-        inbound.on_chunk(1, &header(0, 0, 0), chunk(true, false, total, len), MAX, free).is_ok()
+        inbound
+            .on_chunk(1, &header(0, 0, 0), chunk(true, false, total, len), MAX, free)
+            .is_ok()
     );
     assert!(inbound.on_data(1, &header(1, 0, 1), records(&[b"a"]), free).is_err(), "in the midst");
     let another = LaneFault::Part("another one has begun");
@@ -160,14 +177,20 @@ fn parts_that_do_not_fit_are_faults() {
         inbound.on_chunk(1, &header(1, 0, 0), chunk(false, false, total + 1, len), MAX, free);
     assert_eq!(found.map(|_| ()), Err(another), "of another length");
     assert!(
-        inbound.on_chunk(1, &header(1, 0, 1), chunk(false, true, total, len), MAX, free).is_ok()
+        inbound
+            .on_chunk(1, &header(1, 0, 1), chunk(false, true, total, len), MAX, free)
+            .is_ok()
     );
 }
 
 #[test]
 fn what_was_skipped_is_told_until_the_sender_knows() {
     let mut inbound = attached();
-    assert!(inbound.on_data(1, &header(0, 0, 4), records(&[b"a", b"b", b"c", b"d"]), free).is_ok());
+    assert!(
+        inbound
+            .on_data(1, &header(0, 0, 4), records(&[b"a", b"b", b"c", b"d"]), free)
+            .is_ok()
+    );
     inbound.take(1);
     inbound.skip();
     inbound.take(1);

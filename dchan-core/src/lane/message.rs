@@ -61,20 +61,30 @@ impl Message {
 
     /// Returns the key that decides the receiver. If that receiver cannot decode the message, any other may try.
     pub(crate) fn routing_key(&self) -> Option<Key> {
-        self.meta.key.filter(|_| !matches!(self.meta.destination, Destination::Unreadable(_)))
+        self.meta
+            .key
+            .filter(|_| !matches!(self.meta.destination, Destination::Unreadable(_)))
     }
 
     /// Returns the outcome of the message if no other receiver gets it. It is unknown for a redelivered message, because
     /// an earlier receiver may have taken it.
     pub(crate) fn outcome_if_dropped(&self) -> Outcome {
-        if self.flags.has(Flags::REDELIVERED) { Outcome::Unknown } else { Outcome::NoReceiver }
+        if self.flags.has(Flags::REDELIVERED) {
+            Outcome::Unknown
+        } else {
+            Outcome::NoReceiver
+        }
     }
 
     /// Returns the bytes that the message counts towards memory limits: its encoded size plus a record header, even if
     /// it is not encoded. For a keyed message the size of this struct counts too, because millions of small messages may
     /// queue behind one job.
     pub(crate) fn held(&self) -> u64 {
-        let overhead = if self.meta.key.is_some() { size_of::<Self>() as u64 } else { 0 };
+        let overhead = if self.meta.key.is_some() {
+            size_of::<Self>() as u64
+        } else {
+            0
+        };
         overhead + RECORD_HEADER as u64 + self.size()
     }
 

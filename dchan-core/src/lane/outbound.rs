@@ -166,7 +166,11 @@ impl Outbound {
 
     /// Returns the kind of receiver, or `None` until it has responded.
     pub(crate) fn kind(&self) -> Option<ReceiverKind> {
-        let kind = if self.leads_to_worker() { Some(ReceiverKind::Worker) } else { self.kind };
+        let kind = if self.leads_to_worker() {
+            Some(ReceiverKind::Worker)
+        } else {
+            self.kind
+        };
         kind.filter(|_| self.largest().is_some())
     }
 

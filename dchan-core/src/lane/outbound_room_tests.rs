@@ -25,14 +25,18 @@ fn credit_that_permits_hold_goes_back_with_the_last_one() {
     let (first, second) = (lane.reserve(), lane.reserve());
     assert!(lane.on_reclaim(1));
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Want(want)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Want(want)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert_eq!((want.returned_messages, want.returned_bytes, want.wanting), (3, 0, false));
     assert!(!lane.unreserve(first) && !lane.has_frames_for(1));
     assert!(lane.unreserve(second) && lane.has_frames_for(1));
     // The last permit is used, so that only the rest of its credit is returned.
     send(&mut lane, b"abc");
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert_eq!((want.returned_messages, want.returned_bytes), (4, 97));
     assert!(lane.credit() == 0 && !lane.has_frames_for(1));
 }
@@ -43,7 +47,9 @@ fn a_permit_keeps_the_room_of_one_message_and_no_more() {
     lane.reserve();
     assert!(lane.on_reclaim(1));
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Want(want)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Want(want)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert_eq!((want.returned_messages, want.returned_bytes), (4, (1 << 20) - CHUNK as u64));
 }
 
@@ -66,7 +72,9 @@ fn credit_is_asked_for_and_given_back() {
     assert!(!lane.request_credit(), "it wants already");
     assert!(lane.on_reclaim(1));
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert_eq!((want.returned_messages, want.returned_bytes, want.wanting), (4, 97, true));
     assert!(lane.on_reclaim(1), "nothing was sent since");
     assert!(matches!(polled(&mut lane, 1)[..], [LaneFrame::Want(Want { wanting: false, .. })]));
@@ -170,7 +178,9 @@ fn a_large_message_waits_until_all_of_it_is_granted() {
     send(&mut lane, b"small");
     send(&mut lane, &vec![1; len as usize]);
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert_eq!((want.need_bytes, want.wanting), (5 + len, true));
     lane.on_credit(1, &credit(0, 5, 5 + len - 1)).unwrap();
     assert!(polled(&mut lane, 1).is_empty(), "not asked twice");
@@ -178,7 +188,9 @@ fn a_large_message_waits_until_all_of_it_is_granted() {
     let frames = polled(&mut lane, 1);
     assert_eq!(frames.len(), 3);
     for (at, frame) in frames.iter().enumerate() {
-        let LaneFrame::Chunk(header, chunk) = frame else { panic!("{frame:?}") };
+        let LaneFrame::Chunk(header, chunk) = frame else {
+            panic!("{frame:?}")
+        };
         assert_eq!((header.frame_no, header.first_seq), (1 + at as u64, 1));
         assert_eq!((chunk.first, chunk.last, chunk.total), (at == 0, at == 2, len));
     }
@@ -240,6 +252,8 @@ fn what_permits_have_sent_asks_for_room_if_they_kept_too_little() {
         send(&mut lane, &vec![0; CHUNK - 100]);
     }
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert!(want.wanting);
 }

@@ -103,7 +103,9 @@ fn a_lane_introduces_itself_once_in_each_connection() {
     let mut lane = lane();
     assert!(lane.has_frames_for(1) && lane.credit() == 0);
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Attach(attach)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Attach(attach)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert!(attach.fresh && attach.wanting && attach.settled == 0);
     assert!(!lane.has_frames_for(1) && polled(&mut lane, 1).is_empty());
     lane.on_resumed(1, &wire::Resumed { largest: MAX, next_frame: 0, credit: credit(0, 5, 100) })
@@ -113,7 +115,9 @@ fn a_lane_introduces_itself_once_in_each_connection() {
     assert_eq!(polled(&mut lane, 1).len(), 1);
     lane.on_credit(1, &credit(1, 5, 100)).unwrap();
     let frames = polled(&mut lane, 2);
-    let [LaneFrame::Attach(attach)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Attach(attach)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert!(!attach.fresh && attach.settled == 1);
     assert!(!lane.has_frames_for(1) && polled(&mut lane, 1).is_empty(), "no way back");
     lane.detach();
@@ -265,7 +269,9 @@ fn frames_that_did_not_arrive_go_again() {
     }
     resume(&mut lane, 2, 1, credit(1, 2, 100)).unwrap();
     let frames = polled(&mut lane, 2);
-    let [LaneFrame::Data(header, records)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Data(header, records)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     assert_eq!((header.frame_no, header.first_seq, header.count, header.settled), (1, 1, 1, 1));
     assert_eq!(records.clone().next().unwrap().body, &b"b"[..]);
     assert!(!lane.has_frames_for(2), "the other waits for credit");
@@ -325,7 +331,11 @@ impl ErasedValue for Text {
     fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError> {
         writer.write(self.0.as_bytes());
         let encoded = Encoded { shape: 1, passed: None };
-        if self.0.is_empty() { Err(EncodeError::Panicked) } else { Ok(encoded) }
+        if self.0.is_empty() {
+            Err(EncodeError::Panicked)
+        } else {
+            Ok(encoded)
+        }
     }
     fn needs(&self, _: u64) -> Result<usize, EncodeError> {
         unreachable!("the receiver gets no schemas")
@@ -360,7 +370,9 @@ fn a_value_is_adopted_or_leaves_no_trace() {
     );
     assert_eq!(lane.ledger().in_flight, 1);
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Data(_, records)] = &frames[..] else { panic!("{frames:?}") };
+    let [LaneFrame::Data(_, records)] = &frames[..] else {
+        panic!("{frames:?}")
+    };
     let flags: Vec<_> = records.clone().map(|record| record.flags).collect();
     assert_eq!(flags, [Flags::REROUTED.with(Flags::TRACKED)]);
 }
@@ -383,7 +395,8 @@ fn what_is_larger_than_the_receiver_takes_is_refused_and_leaves_no_trace() {
     let (mut lane, small) = (lane(), CHUNK as u64 + 10);
     polled(&mut lane, 1);
     let credit = credit(0, 9, 9 << 20);
-    lane.on_resumed(1, &wire::Resumed { next_frame: 0, largest: small, credit }).unwrap();
+    lane.on_resumed(1, &wire::Resumed { next_frame: 0, largest: small, credit })
+        .unwrap();
     let body = vec![7; small as usize + 1];
     let mut accept = |body: &[u8]| {
         lane.accept(Flags::default(), None, MAX, |writer| {

@@ -15,7 +15,9 @@ fn sent(lane: &mut Outbound, epoch: Epoch) -> Vec<(Vec<u8>, bool)> {
         LaneFrame::Data(_, records) => records.collect(),
         _ => Vec::new(),
     });
-    records.map(|record| (record.body.to_vec(), record.flags.is_withdrawn())).collect()
+    records
+        .map(|record| (record.body.to_vec(), record.flags.is_withdrawn()))
+        .collect()
 }
 
 #[test]

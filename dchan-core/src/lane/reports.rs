@@ -159,7 +159,11 @@ impl Reports {
     /// Returns an error if the sending node has left more reports unconfirmed than a correct one can.
     pub(crate) fn check_unconfirmed(&self) -> Result<(), LaneFault> {
         let (expected, found) = (MAX_UNACKED, self.sent.len() as u64);
-        if found > expected { Err(LaneFault::Unconfirmed { expected, found }) } else { Ok(()) }
+        if found > expected {
+            Err(LaneFault::Unconfirmed { expected, found })
+        } else {
+            Ok(())
+        }
     }
 
     /// Removes all reports up to that number, which the sending node has confirmed. `counted`: it still knows the lane,

@@ -87,7 +87,11 @@ impl UnsentFrame {
             return None;
         }
         let shared = self.shared.as_mut().map(|slice| slice.split_to(at - HEADER));
-        let buf = if shared.is_some() { BytesMut::new() } else { self.split_buffer(at) };
+        let buf = if shared.is_some() {
+            BytesMut::new()
+        } else {
+            self.split_buffer(at)
+        };
         (self.count, self.bytes) = (self.count - count, self.bytes - bytes);
         let type_frame = self.type_frame.take();
         Some(UnsentFrame { buf, shared, count, bytes, chunk: None, type_frame })
@@ -288,14 +292,18 @@ impl SendBuffer {
 
     /// Whether the oldest frame continues a large message whose first part was sent.
     pub(super) fn is_mid_large_message(&self) -> bool {
-        self.frames.front().is_some_and(|frame| frame.chunk.is_some_and(|chunk| !chunk.first))
+        self.frames
+            .front()
+            .is_some_and(|frame| frame.chunk.is_some_and(|chunk| !chunk.first))
     }
 
     /// The bytes that are left of the large message at the front.
     pub(super) fn large_message_bytes(&self) -> u64 {
         let mut bytes = 0;
         for frame in &self.frames {
-            let Some(chunk) = frame.chunk else { break };
+            let Some(chunk) = frame.chunk else {
+                break;
+            };
             bytes += frame.bytes;
             if chunk.last {
                 break;
@@ -373,9 +381,13 @@ impl SendBuffer {
     /// run it. Returns `false` if a part of it was sent before.
     fn withdraw_large(&mut self, last: usize) -> bool {
         let begins = |at: &usize| self.frames[*at].chunk.is_some_and(|chunk| chunk.first);
-        let Some(first) = (0..=last).rev().find(begins) else { return false };
+        let Some(first) = (0..=last).rev().find(begins) else {
+            return false;
+        };
         for frame in self.frames.range_mut(first..=last) {
-            let Some(chunk) = &mut frame.chunk else { continue };
+            let Some(chunk) = &mut frame.chunk else {
+                continue;
+            };
             chunk.flags = chunk.flags.withdrawn();
             let at = &mut frame.buf[HEADER..];
             Chunk::put(at, chunk.first, chunk.last, chunk.flags, chunk.total);

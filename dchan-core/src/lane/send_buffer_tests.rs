@@ -34,7 +34,8 @@ fn bodies(buffer: &mut SendBuffer) -> Vec<Vec<u8>> {
 fn messages_come_out_as_they_went_in() {
     let mut buffer = SendBuffer::default();
     let sent: Vec<Vec<u8>> = (0..500u32).map(|n| vec![n as u8; n as usize * 7 % 900]).collect();
-    sent.iter().for_each(|body| assert_eq!(put(&mut buffer, body), Ok(body.len() as u64)));
+    sent.iter()
+        .for_each(|body| assert_eq!(put(&mut buffer, body), Ok(body.len() as u64)));
     assert_eq!(buffer.messages(), 500);
     assert_eq!(bodies(&mut buffer), sent);
     assert!(buffer.is_empty() && buffer.messages() == 0);

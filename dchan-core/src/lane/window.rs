@@ -184,7 +184,11 @@ impl Window {
                 });
             } else {
                 slot.received = received;
-                slot.partial = if volume.messages == 0 { slot.partial + volume.bytes } else { 0 };
+                slot.partial = if volume.messages == 0 {
+                    slot.partial + volume.bytes
+                } else {
+                    0
+                };
                 slot.active = tick;
             }
         });
@@ -203,7 +207,9 @@ impl Window {
     /// the limit in bytes, with a message that had another receiver before.
     #[inline]
     pub(crate) fn on_received_local(&mut self, id: SlotId, volume: Volume) {
-        let Some(slot) = self.slots.get_mut(&id) else { return };
+        let Some(slot) = self.slots.get_mut(&id) else {
+            return;
+        };
         // Within its limit, the lane only uses credit that was counted as used when it was granted.
         self.used += (slot.received + volume).saturating_sub(slot.reach());
         slot.received += volume;
@@ -284,7 +290,11 @@ impl Window {
                 // A waiting job is about to use one slot and its bytes. If two lanes gave these up, the worker would
                 // move them from one to the other without end.
                 let spare = given.messages.min(slot.unused().messages.saturating_sub(1));
-                given = if spare > 0 { Volume::new(spare, given.bytes) } else { Volume::default() };
+                given = if spare > 0 {
+                    Volume::new(spare, given.bytes)
+                } else {
+                    Volume::default()
+                };
             }
             slot.returned += given;
             slot.reclaiming = false;
@@ -365,7 +375,9 @@ impl Window {
     /// Records whether a lane wants credit, which changes the shares of all lanes.
     fn set_wanting(&mut self, id: SlotId, wanting: bool) {
         let tick = self.tick;
-        let Some(slot) = self.slots.get_mut(&id) else { return };
+        let Some(slot) = self.slots.get_mut(&id) else {
+            return;
+        };
         if slot.wanting != wanting {
             slot.wanting = wanting;
             slot.active = tick;
@@ -388,7 +400,9 @@ impl Window {
 
     /// Changes a slot, and updates the sum of what all lanes use. If that falls, lanes may be asked for credit again.
     fn change(&mut self, id: SlotId, change: impl FnOnce(&mut Slot)) {
-        let Some(slot) = self.slots.get_mut(&id) else { return };
+        let Some(slot) = self.slots.get_mut(&id) else {
+            return;
+        };
         let before = slot.used();
         change(slot);
         let after = slot.used();
@@ -417,7 +431,9 @@ impl Window {
     /// The credit that a lane was granted, counted from its beginning and with what it has returned in this connection.
     /// The caller sends it together with a report of the messages that were taken, which count as reported from now on.
     pub(crate) fn announce_limit(&mut self, id: SlotId) -> Volume {
-        let Some(slot) = self.slots.get_mut(&id) else { return Volume::default() };
+        let Some(slot) = self.slots.get_mut(&id) else {
+            return Volume::default();
+        };
         slot.acked = slot.taken;
         slot.granted
     }

@@ -50,7 +50,9 @@ impl World {
     }
 
     fn free(&self, at: usize) -> u64 {
-        self.window.unused(self.senders[at].id).saturating_sub(self.senders[at].reserved)
+        self.window
+            .unused(self.senders[at].id)
+            .saturating_sub(self.senders[at].reserved)
     }
 
     fn apply(&mut self, at: usize, step: &Step) {
@@ -88,7 +90,9 @@ impl World {
                 self.window.attach(id, self.senders[at].is_waiting);
             }
             Step::Take => {
-                let Some((id, volume)) = self.inbox.pop_front() else { return };
+                let Some((id, volume)) = self.inbox.pop_front() else {
+                    return;
+                };
                 self.window.on_taken(id, volume);
                 self.distribute();
                 // A sender in the receiver's process is notified, and requests credit again.
@@ -110,7 +114,9 @@ impl World {
         if is_local {
             self.window.request_credit(id);
         } else if self.free(at) == 0 {
-            self.window.on_want(id, &want(self.window.slots[&id].returned, true, 0)).unwrap();
+            self.window
+                .on_want(id, &want(self.window.slots[&id].returned, true, 0))
+                .unwrap();
         }
     }
 
@@ -178,7 +184,9 @@ impl World {
 
     fn answer_all(&mut self) {
         for _ in 0..10 * self.senders.len() {
-            let Some(at) = self.senders.iter().position(|sender| sender.is_asked) else { return };
+            let Some(at) = self.senders.iter().position(|sender| sender.is_asked) else {
+                return;
+            };
             self.apply(at, &Step::Answer);
         }
         panic!("they are asked for ever: {:#?}", self.window);

@@ -46,7 +46,11 @@ impl<L> FairQueue<L> {
 
     /// Adds a lane that has something to send.
     pub(super) fn push(&mut self, lane: L) {
-        let queue = if self.ahead > 0 { &mut self.fresh } else { &mut self.others };
+        let queue = if self.ahead > 0 {
+            &mut self.fresh
+        } else {
+            &mut self.others
+        };
         queue.push_back(lane);
     }
 

@@ -61,7 +61,11 @@ impl HeartbeatSchedule {
     async fn next_or_answer(&self, heard: &Notify) -> bool {
         // Longer than a period, so that the timer is moved before it expires: tokio's timers wake the runtime up to 64
         // ms early.
-        let wait = if self.answered { self.period * 5 / 4 } else { self.period };
+        let wait = if self.answered {
+            self.period * 5 / 4
+        } else {
+            self.period
+        };
         let mut until = self.last + wait;
         loop {
             tokio::select! {

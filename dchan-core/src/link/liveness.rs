@@ -35,8 +35,11 @@ impl Liveness {
     /// period. With `is_idle`, periods are longer, and two of them without a frame make the peer suspect.
     pub(crate) fn on_heartbeat(&mut self, heard: bool, is_idle: bool) -> PeerHealth {
         self.quiet = if heard { 0 } else { self.quiet + 1 };
-        let (suspect_after, dead_after) =
-            if is_idle { (2, 3) } else { (self.suspect_after, self.dead_after) };
+        let (suspect_after, dead_after) = if is_idle {
+            (2, 3)
+        } else {
+            (self.suspect_after, self.dead_after)
+        };
         match self.quiet {
             quiet if quiet >= dead_after => PeerHealth::Dead,
             quiet if quiet >= suspect_after => PeerHealth::Suspect,

@@ -194,7 +194,11 @@ impl Session {
         let mut health = PeerHealth::Alive;
         loop {
             let is_idle = self.endpoint.is_idle();
-            schedule.set_period(if is_idle { period * IDLE_HEARTBEAT_FACTOR } else { period });
+            schedule.set_period(if is_idle {
+                period * IDLE_HEARTBEAT_FACTOR
+            } else {
+                period
+            });
             let is_used = tokio::select! {
                 biased;
                 () = schedule.next(&self.activity.again, health != PeerHealth::Alive) => false,
@@ -260,7 +264,9 @@ impl Session {
         batch.push(control_frame(&Control::Heartbeat(self.endpoint.heartbeat())));
         let mut turns = 0;
         loop {
-            self.counters.sent.add_messages(self.outbox.fill(&mut control_queue, &mut batch));
+            self.counters
+                .sent
+                .add_messages(self.outbox.fill(&mut control_queue, &mut batch));
             self.put_in_front(&mut control_queue, &mut batch);
             if !batch.is_empty() {
                 self.send(sink, &mut batch, &mut control_queue).await?;
@@ -326,7 +332,8 @@ impl Session {
         }
         control_queue.credit_due.sort_unstable();
         control_queue.credit_due.dedup();
-        self.endpoint.credit(self.epoch, &control_queue.credit_due, &mut control_queue.controls);
+        self.endpoint
+            .credit(self.epoch, &control_queue.credit_due, &mut control_queue.controls);
         // Behind control frames that are still in the batch, as the control lane is ordered.
         let mut frames = Vec::new();
         while let Some(frame) = batch.take_where(|frame| frame.lane == LaneId::CONTROL) {

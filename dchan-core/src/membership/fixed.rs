@@ -52,8 +52,13 @@ impl Membership for Member {
         let (boot, incarnation) = (me.boot, me.incarnation);
         let entry = NodeEntry { addr: me.addr, boot, incarnation, tags: me.tags };
         self.list.change(&[Change::Node { id: me.id, entry }]);
-        let listed =
-            self.list.list.borrow().nodes.get(&me.id).map(|node| (node.boot, node.incarnation));
+        let listed = self
+            .list
+            .list
+            .borrow()
+            .nodes
+            .get(&me.id)
+            .map(|node| (node.boot, node.incarnation));
         if listed != Some((boot, incarnation)) {
             let reason =
                 format!("node {} is listed with a higher incarnation than {incarnation}", me.id);

@@ -199,7 +199,9 @@ mod tests {
     }
 
     fn names(view: &View, name: &str) -> Vec<u64> {
-        view.receivers_of(&Namespace::new(name).unwrap()).map(|(id, _)| id.counter).collect()
+        view.receivers_of(&Namespace::new(name).unwrap())
+            .map(|(id, _)| id.counter)
+            .collect()
     }
 
     #[test]

@@ -164,7 +164,9 @@ impl State {
         let mut kept = Vec::new();
         let mut taken = false;
         while !self.severed[side] {
-            let Some(frame) = batch.pop() else { break };
+            let Some(frame) = batch.pop() else {
+                break;
+            };
             if !only_blocked && blocked(&frame) {
                 kept.push(frame);
             } else if self.pipes[side].admits(&frame, limit) {

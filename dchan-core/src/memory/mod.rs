@@ -205,7 +205,11 @@ impl MemoryNetwork {
     /// Registers a listener. Returns its address, with the port that was chosen for port 0, and its new connections.
     fn bind(&self, at: &Addr) -> Result<(Addr, mpsc::Receiver<Arc<End>>), TransportError> {
         let mut state = self.shared.state.lock();
-        let at = if at.port() == 0 { state.free_port(at)? } else { at.clone() };
+        let at = if at.port() == 0 {
+            state.free_port(at)?
+        } else {
+            at.clone()
+        };
         if state.listeners.contains_key(&at) {
             return Err(TransportError::new(ErrorKind::InUse, "listen at", &at));
         }
@@ -310,5 +314,9 @@ fn nobody_listens(at: &Addr) -> TransportError {
 
 /// Returns both addresses in ascending order, so that both directions have the same pair.
 fn pair(a: &Addr, b: &Addr) -> (Addr, Addr) {
-    if a <= b { (a.clone(), b.clone()) } else { (b.clone(), a.clone()) }
+    if a <= b {
+        (a.clone(), b.clone())
+    } else {
+        (b.clone(), a.clone())
+    }
 }

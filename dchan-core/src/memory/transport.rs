@@ -112,7 +112,9 @@ impl FrameSink for MemorySink {
     }
 
     async fn close(self: Box<Self>) -> Result<(), TransportError> {
-        self.0.close().map_err(|kind| TransportError::new(kind, "close to", self.0.peer()))
+        self.0
+            .close()
+            .map_err(|kind| TransportError::new(kind, "close to", self.0.peer()))
     }
 }
 

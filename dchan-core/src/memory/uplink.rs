@@ -30,10 +30,16 @@ impl Uplink {
     /// Queues a frame, and returns when it has left. A frame of the control lane takes its share of the bandwidth, but
     /// overtakes the queue, as a small packet would on a link that treats its connections fairly.
     pub(super) fn send(&self, frame: &Frame, now: Instant) -> Instant {
-        let Some(limit) = &mut *self.0.lock() else { return now };
+        let Some(limit) = &mut *self.0.lock() else {
+            return now;
+        };
         let bytes = frame.payload.len() + Self::FRAME_OVERHEAD;
         let time = Duration::from_secs_f64(bytes as f64 / limit.bytes_per_second as f64);
         limit.free_at = limit.free_at.max(now) + time;
-        if frame.lane == LaneId::CONTROL { now + time } else { limit.free_at }
+        if frame.lane == LaneId::CONTROL {
+            now + time
+        } else {
+            limit.free_at
+        }
     }
 }

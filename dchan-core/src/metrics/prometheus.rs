@@ -158,7 +158,11 @@ impl Text {
         let mut last = "";
         for Sample { name, help, label, value } in samples {
             if *name != last {
-                let kind = if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
+                let kind = if name.ends_with("_total") {
+                    Kind::Counter
+                } else {
+                    Kind::Gauge
+                };
                 self.family(name, kind, help);
                 last = name;
             }

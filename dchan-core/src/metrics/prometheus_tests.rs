@@ -36,8 +36,11 @@ fn read(text: &str) -> BTreeMap<String, Family> {
         } else {
             let (name, labels, value) = sample(line);
             let family = families.get_mut(&open).expect("a type comes first");
-            let suffixes: &[&str] =
-                if family.kind == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
+            let suffixes: &[&str] = if family.kind == "histogram" {
+                &["_bucket", "_sum", "_count"]
+            } else {
+                &[""]
+            };
             let fits = suffixes.iter().any(|suffix| name == format!("{open}{suffix}"));
             assert!(fits, "{name} stands among {open}");
             assert!(series.insert((name.clone(), labels.clone())), "{line} comes twice");

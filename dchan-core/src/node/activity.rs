@@ -83,7 +83,13 @@ pub fn outages(node: &Node) -> BTreeMap<NodeId, Outage> {
 
 /// Returns the peers to which a node has lost its direct connection, and which it now reaches through a relay.
 pub fn detours(node: &Node) -> BTreeSet<NodeId> {
-    node.inner().peers.all().iter().filter(|peer| peer.is_detoured()).map(|peer| peer.id).collect()
+    node.inner()
+        .peers
+        .all()
+        .iter()
+        .filter(|peer| peer.is_detoured())
+        .map(|peer| peer.id)
+        .collect()
 }
 
 /// Returns the nodes that have recently slowed down a node's broadcasts as relays, each with the channel.

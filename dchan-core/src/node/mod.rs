@@ -293,7 +293,9 @@ impl Node {
     ///
     /// The counters reset to zero once the channel's last sender on this node is dropped and all messages are settled.
     pub fn ledger(&self, namespace: &str) -> Ledger {
-        let Ok(name) = Namespace::new(namespace) else { return Ledger::default() };
+        let Ok(name) = Namespace::new(namespace) else {
+            return Ledger::default();
+        };
         let mut sum = Ledger::default();
         self.inner().routers_of(&name).iter().for_each(|router| sum += router.ledger());
         sum

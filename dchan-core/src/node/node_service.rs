@@ -255,7 +255,11 @@ impl Inner {
         match answer {
             // The channel has ended: the other node does not know it, or its process was lost.
             Err(CallError::NodeStopped { may_have_run }) if !self.is_closing() => {
-                Err(if may_have_run { CallError::ServerLost } else { no_server(to) })
+                Err(if may_have_run {
+                    CallError::ServerLost
+                } else {
+                    no_server(to)
+                })
             }
             answer => answer,
         }

@@ -135,5 +135,9 @@ impl JobCounters {
 }
 
 fn read_all<T>(sources: &Sources<T>) -> BTreeMap<Namespace, T> {
-    sources.lock().iter().filter_map(|(queue, read)| Some((queue.clone(), read()?))).collect()
+    sources
+        .lock()
+        .iter()
+        .filter_map(|(queue, read)| Some((queue.clone(), read()?)))
+        .collect()
 }

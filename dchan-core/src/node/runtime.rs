@@ -36,7 +36,9 @@ struct StopWithRuntime {
 
 impl Drop for StopWithRuntime {
     fn drop(&mut self) {
-        let Some(inner) = self.inner.upgrade() else { return };
+        let Some(inner) = self.inner.upgrade() else {
+            return;
+        };
         // A panic of the task is reported by the node's health instead.
         if !inner.shared.stopping.is_cancelled() && !std::thread::panicking() {
             let me = &inner.shared.me;
@@ -53,7 +55,10 @@ impl Inner {
         let me = Arc::downgrade(&self);
         let _watch = RuntimeWatch::start(self.shared.span.clone(), move || {
             let peers = me.upgrade().map(|inner| inner.peers.all()).unwrap_or_default();
-            peers.iter().filter_map(|peer| peer.outbox()).for_each(|outbox| outbox.send_waiting());
+            peers
+                .iter()
+                .filter_map(|peer| peer.outbox())
+                .for_each(|outbox| outbox.send_waiting());
         });
         let _guard = StopWithRuntime { inner: Arc::downgrade(&self), _watch };
         drop(self);

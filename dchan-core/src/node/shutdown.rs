@@ -61,7 +61,9 @@ impl QueueHost<'_> {
         time: Option<Duration>,
         farewells: Vec<Farewell>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
-        self.0.clone().shutdown_boxed(time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT), farewells)
+        self.0
+            .clone()
+            .shutdown_boxed(time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT), farewells)
     }
 }
 
@@ -216,7 +218,10 @@ impl Inner {
             let name = &router.namespace;
             router.choice.for_queue || name.is_service() && name.is_unlisted()
         };
-        self.all_routers().into_iter().filter(is_left).for_each(|router| router.leave_jobs());
+        self.all_routers()
+            .into_iter()
+            .filter(is_left)
+            .for_each(|router| router.leave_jobs());
     }
 
     /// Closes all senders, and ends the calls that are waiting for a reply. No channel can be opened afterwards.

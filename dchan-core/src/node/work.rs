@@ -51,7 +51,10 @@ pub struct TimedWorker<T> {
 
 impl<T> fmt::Debug for TimedWorker<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TimedWorker").field("open", &self.open).field("limit", &self.limit).finish()
+        f.debug_struct("TimedWorker")
+            .field("open", &self.open)
+            .field("limit", &self.limit)
+            .finish()
     }
 }
 
@@ -168,7 +171,10 @@ impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
         E: fmt::Display + 'static,
     {
         let at_once = self.capacity.messages as usize;
-        self.await?.run(handler, at_once, limit).await.map_err(|_| OpenError::NodeStopped)
+        self.await?
+            .run(handler, at_once, limit)
+            .await
+            .map_err(|_| OpenError::NodeStopped)
     }
 }
 

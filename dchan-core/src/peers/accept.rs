@@ -210,7 +210,9 @@ mod tests {
     #[async_trait]
     impl FrameStream for Rude {
         async fn recv(&mut self, batch: &mut FrameBatch) -> Result<Received, TransportError> {
-            let Some(frame) = self.0.take() else { return std::future::pending().await };
+            let Some(frame) = self.0.take() else {
+                return std::future::pending().await;
+            };
             batch.push(frame);
             Ok(Received::Frames)
         }

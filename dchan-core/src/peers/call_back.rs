@@ -98,7 +98,9 @@ impl Peer {
     /// Asks connected nodes, one after the other, to have the peer dial this node or else to relay the connection. If
     /// none of them succeeds, connects to the remaining founders for the next attempt.
     async fn ask_for_call_back_once(self: &Arc<Self>) {
-        let Some(peers) = self.others.upgrade() else { return };
+        let Some(peers) = self.others.upgrade() else {
+            return;
+        };
         let mut forwarder = None;
         for through in peers.possible_relays(self.id, MAX_FORWARDERS) {
             if !through.request_call_back(CallBackRequest::Forward(self.id)).await {
@@ -130,7 +132,9 @@ impl Peer {
         }
         let until = Instant::now() + self.shared.config.times.handshake;
         for id in founders.into_iter().filter(|id| *id != self.shared.me.id) {
-            let Some(at) = self.shared.listed_at(id) else { continue };
+            let Some(at) = self.shared.listed_at(id) else {
+                continue;
+            };
             let founder = peers.get_or_insert(id);
             if !founder.is_up() {
                 founder.set_addr(&at);
@@ -226,7 +230,9 @@ impl Peer {
         request: CallBackRequest,
         reply: oneshot::Sender<Bytes>,
     ) {
-        let Some(peers) = self.others.upgrade() else { return };
+        let Some(peers) = self.others.upgrade() else {
+            return;
+        };
         let from = self.id;
         match request {
             CallBackRequest::Forward(to) => {

@@ -121,8 +121,11 @@ impl Peer {
         self.counters.dials_failed.count(reason);
         let mut state = self.state.lock();
         let before = state.dial_failed.replace(reason);
-        let lanes =
-            if before.is_none() { state.outs.values().cloned().collect() } else { Vec::new() };
+        let lanes = if before.is_none() {
+            state.outs.values().cloned().collect()
+        } else {
+            Vec::new()
+        };
         drop(state);
         lanes.iter().for_each(|lane| {
             lane.owner().inspect(|owner| owner.unreachable(lane));
@@ -256,7 +259,11 @@ fn dial_error(error: HandshakeError, transport: &str) -> DialError {
                 Found::Node(hello)
             });
             // Tells the caller whether another attempt may succeed.
-            let kind = if transient { ErrorKind::Broken } else { ErrorKind::Refused };
+            let kind = if transient {
+                ErrorKind::Broken
+            } else {
+                ErrorKind::Refused
+            };
             DialError { kind, word, reason, transient, found }
         }
     }

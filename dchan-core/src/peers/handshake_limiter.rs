@@ -63,7 +63,9 @@ impl HandshakeLimiter {
         }
         let number = state.next;
         state.next += 1;
-        state.active.push_back(ActiveHandshake { number, since: now, cancel: cancel.clone() });
+        state
+            .active
+            .push_back(ActiveHandshake { number, since: now, cancel: cancel.clone() });
         Some(HandshakeSlot { limiter: self.clone(), number, cancel })
     }
 }

@@ -194,7 +194,9 @@ impl InLanes {
             return self.add_request(epoch, id, PendingRequest::Nothing);
         }
         let asked = self.asked.get_mut(&id).filter(|asked| asked.epoch == epoch);
-        let Some(asked) = asked else { return };
+        let Some(asked) = asked else {
+            return;
+        };
         match (frame, asked.request) {
             (LaneFrame::Want(_), PendingRequest::Credit) => {
                 self.asked.remove(&id);

@@ -42,14 +42,16 @@ impl Peer {
     /// still delivered.
     pub(super) fn end_retired(&self, live: Vec<(Arc<Inbox>, SlotId)>) {
         self.fewer_lanes.notify_waiters();
-        live.into_iter().for_each(|(inbox, slot)| inbox.with(|core| core.sender_lost(slot, false)));
+        live.into_iter()
+            .for_each(|(inbox, slot)| inbox.with(|core| core.sender_lost(slot, false)));
     }
 
     /// Ends all lanes from the peer, because it was unreachable for too long or this node is stopping. Tombstones are
     /// kept, because the peer may reconnect and ask for them.
     pub(super) fn abandon_incoming(&self) {
         let live = self.incoming.lock().live();
-        live.into_iter().for_each(|(inbox, slot)| inbox.with(|core| core.sender_lost(slot, true)));
+        live.into_iter()
+            .for_each(|(inbox, slot)| inbox.with(|core| core.sender_lost(slot, true)));
     }
 
     /// Handles a frame of a data lane. Returns the number of messages that end in it.
@@ -63,7 +65,9 @@ impl Peer {
         let mut frame = LaneFrame::decode(payload)?;
         if let Some(reference) = reference {
             let is_chunk = matches!(frame, LaneFrame::Chunk(..));
-            let Some(body) = self.resolve(epoch, &reference, is_chunk)? else { return Ok(0) };
+            let Some(body) = self.resolve(epoch, &reference, is_chunk)? else {
+                return Ok(0);
+            };
             frame.fill(body);
         }
         let messages = frame.messages();
@@ -254,7 +258,9 @@ impl Peer {
                     core.attach(slot, epoch, attach);
                     return true;
                 }
-                let Some(slot) = core.open(source, epoch, attach) else { return false };
+                let Some(slot) = core.open(source, epoch, attach) else {
+                    return false;
+                };
                 core.set_job_origin(slot, sender);
                 // Before another task can learn of the lane or end it.
                 if !self.incoming.lock().begin(epoch, id, inbox.clone(), slot) {
@@ -287,7 +293,9 @@ impl Peer {
     /// Tells the workers of this node the features of the peer, which determine how jobs from the peer are settled.
     pub(super) fn announce_features(&self, epoch: Epoch) {
         self.repeat_all_late(epoch);
-        let Some(by_number) = self.settles_by_number(epoch) else { return };
+        let Some(by_number) = self.settles_by_number(epoch) else {
+            return;
+        };
         let live = self.incoming.lock().live();
         for (inbox, slot) in live {
             inbox.with(|core| {

@@ -122,14 +122,17 @@ async fn what_still_comes_of_a_process_that_is_gone_is_nothing_to_the_next() {
         let payload = Control::Bye.encode(Vec::new()).into();
         peer.on_frame(epoch, Frame::new(LaneId::CONTROL, payload)).unwrap();
     };
-    peer.on_lane_frame(2, LANE, LaneFrame::Attach(attach_new).encode_plain().unwrap()).unwrap();
+    peer.on_lane_frame(2, LANE, LaneFrame::Attach(attach_new).encode_plain().unwrap())
+        .unwrap();
     assert_eq!(old.recv().await.unwrap(), Some(1));
     goodbye(1);
     peer.closed(1, closed());
     peer.stop(1, LANE);
-    peer.on_lane_frame(1, LANE, LaneFrame::ClosedAck.encode_plain().unwrap()).unwrap();
+    peer.on_lane_frame(1, LANE, LaneFrame::ClosedAck.encode_plain().unwrap())
+        .unwrap();
     let given_up = Attach { settled: Attach::GIVEN_UP, ..attach_old };
-    peer.on_lane_frame(1, LANE, LaneFrame::Attach(given_up).encode_plain().unwrap()).unwrap();
+    peer.on_lane_frame(1, LANE, LaneFrame::Attach(given_up).encode_plain().unwrap())
+        .unwrap();
     assert_eq!(peer.incoming.lock().count(), (1, 0), "the new lane goes on");
     assert_eq!(outbox.metrics().control, 1, "its answer, and nothing of the old one");
     peer.on_lane_frame(2, LANE, frame(0, 0, &[2])).unwrap();
@@ -266,7 +269,9 @@ async fn credit_never_goes_backwards_while_places_are_reclaimed() {
     peer.open_incoming(1, OTHER, &attach);
     let ((inbox, slot), (_, other)) = (live(&peer, LANE), live(&peer, OTHER));
     inbox.with(|core| core.on_want(slot, 1, &want)).unwrap();
-    inbox.with(|core| core.on_want(slot, 1, &Want { wanting: false, ..want })).unwrap();
+    inbox
+        .with(|core| core.on_want(slot, 1, &Want { wanting: false, ..want }))
+        .unwrap();
     written(&peer, &[]);
 
     // The first lane has all places, the other one asks for some, and a job arrives.

@@ -106,7 +106,10 @@ pub(crate) struct OutLaneState {
 
 impl fmt::Debug for OutLane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OutLane").field("id", &self.id).field("node", &self.node).finish()
+        f.debug_struct("OutLane")
+            .field("id", &self.id)
+            .field("node", &self.node)
+            .finish()
     }
 }
 
@@ -306,7 +309,9 @@ impl OutLane {
 
     /// Releases the spare memory of an idle lane. Returns `false` if the lane is busy with encoding.
     pub(super) fn release_memory(&self) -> bool {
-        let Some(mut state) = self.lock_unless_encoding() else { return false };
+        let Some(mut state) = self.lock_unless_encoding() else {
+            return false;
+        };
         state.resting = false;
         state.lane.release_memory();
         true
@@ -325,7 +330,9 @@ impl OutLane {
     #[inline(never)]
     fn queue_or_write(self: &Arc<Self>, mut state: MutexGuard<'_, OutLaneState>) {
         let unsent = state.lane.unsent_bytes();
-        let Some(outbox) = state.slot.queue(unsent) else { return };
+        let Some(outbox) = state.slot.queue(unsent) else {
+            return;
+        };
         let writes = outbox.ready_from_sender(self.clone(), state.lane.has_few_unsettled());
         drop(state);
         if writes {

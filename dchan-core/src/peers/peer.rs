@@ -417,7 +417,11 @@ impl Peer {
         // The state of closed lanes is kept for a process that may ask for it. A peer that was unreachable for so long
         // has given its lanes up, too.
         let incoming = self.incoming.lock();
-        let remembered = if lost { incoming.count().0 > 0 } else { !incoming.is_empty() };
+        let remembered = if lost {
+            incoming.count().0 > 0
+        } else {
+            !incoming.is_empty()
+        };
         drop(incoming);
         used || remembered || self.requests.lock().has_waiting()
     }
@@ -425,7 +429,9 @@ impl Peer {
     /// Asks the writer to send everything, then `Bye`, and to close the connection. Nothing may be sent in it after
     /// this. Returns the epoch of the connection, or 0 without one.
     pub(crate) fn finish(&self) -> Epoch {
-        let Some(outbox) = self.outbox() else { return 0 };
+        let Some(outbox) = self.outbox() else {
+            return 0;
+        };
         outbox.finish();
         outbox.epoch
     }
@@ -446,7 +452,9 @@ impl Peer {
     /// Publishes the state of the connection to the membership, if the peer was ever connected.
     pub(super) fn publish(&self) {
         let state = self.state.lock();
-        let Some(hello) = &state.hello else { return };
+        let Some(hello) = &state.hello else {
+            return;
+        };
         let link = LinkState {
             boot: hello.boot,
             alive: state.connection.is_some() && !state.suspect,
@@ -472,7 +480,10 @@ impl Peer {
     /// to all sending nodes.
     pub(super) fn flush_inboxes(&self) {
         let inboxes_to_flush = std::mem::take(&mut *self.inboxes_to_flush.lock());
-        inboxes_to_flush.iter().filter_map(Weak::upgrade).for_each(|inbox| inbox.flush_acks());
+        inboxes_to_flush
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|inbox| inbox.flush_acks());
     }
 }
 

@@ -83,8 +83,10 @@ impl Peers {
     pub(crate) fn admit(&self, id: NodeId) -> Option<Arc<Peer>> {
         let view = self.shared.view.borrow().clone();
         let mut map = self.map.lock();
-        let strangers =
-            || map.iter().filter(|entry: &(&NodeId, &Arc<Peer>)| !view.nodes.contains_key(entry.0));
+        let strangers = || {
+            map.iter()
+                .filter(|entry: &(&NodeId, &Arc<Peer>)| !view.nodes.contains_key(entry.0))
+        };
         let most = self.shared.config.limits.strangers;
         if map.contains_key(&id) || view.nodes.contains_key(&id) || strangers().count() < most {
             drop(map);
@@ -115,7 +117,9 @@ impl Peers {
 
     /// Whether `process` is the last process of its node that this node was connected to, and is presumed gone.
     pub(crate) fn is_presumed_gone(&self, node: NodeId, process: Boot) -> bool {
-        let Some(peer) = self.known(node) else { return false };
+        let Some(peer) = self.known(node) else {
+            return false;
+        };
         peer.is_presumed_gone() && peer.info().is_some_and(|info| info.boot == process)
     }
 
@@ -125,7 +129,8 @@ impl Peers {
             peer.info().is_some_and(|info| info.boot != process || peer.is_presumed_gone())
         };
         let peer = || self.map.lock().get(&node).cloned();
-        self.until(|| process != self.shared.me.boot && peer().is_some_and(is_gone)).await;
+        self.until(|| process != self.shared.me.boot && peer().is_some_and(is_gone))
+            .await;
     }
 
     /// Waits until this exact process is presumed gone. Unlike [`replaced_or_gone`](Self::replaced_or_gone), it keeps
@@ -244,7 +249,9 @@ impl OtherPeers for Peers {
     }
 
     fn accept_relayed(&self, connection: Connection, from: NodeId, through: Arc<Peer>) {
-        let Some(peers) = self.me.upgrade() else { return };
+        let Some(peers) = self.me.upgrade() else {
+            return;
+        };
         self.shared.spawn_until_stopped(async move {
             peers.handshake_relayed(connection, from).await;
             if let Some(peer) = peers.known(from).filter(|peer| peer.is_up()) {

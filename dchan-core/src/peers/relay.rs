@@ -112,7 +112,9 @@ impl Peer {
     async fn request_relay(self: &Arc<Self>, request: RelayRequest) -> bool {
         let has_feature =
             self.outbox().is_some_and(|outbox| outbox.features().has(Features::RELAY));
-        let Some(at) = self.addr().filter(|_| has_feature) else { return false };
+        let Some(at) = self.addr().filter(|_| has_feature) else {
+            return false;
+        };
         let (reply, answered) = oneshot::channel();
         let deadline = Instant::now() + self.shared.config.times.lane;
         self.send_request(Ask { to: self.id, at, body: request.encode(), deadline, reply });
@@ -129,7 +131,9 @@ impl Peer {
     /// Connects to this peer through another one. Returns whether there is a connection then.
     pub(super) async fn connect_through(self: &Arc<Self>, through: &Arc<Self>) -> bool {
         let listed = self.shared.listed_at(self.id).filter(|_| through.may_relay());
-        let (Some(addr), Some(peers)) = (listed, self.others.upgrade()) else { return false };
+        let (Some(addr), Some(peers)) = (listed, self.others.upgrade()) else {
+            return false;
+        };
         let id = CircuitId { dialler: self.shared.me.id, number: self.shared.random().u64(..) };
         let (circuit, connection) = connect(id, self.id, &addr, through.clone());
         peers.circuits().add(id, &circuit);
@@ -147,7 +151,9 @@ impl Peer {
             _ => return self.is_up(),
         };
         let rank = Rank { attempt, dialler: self.shared.me.id };
-        let Ok(installed) = self.establish(&hello, rank) else { return self.is_up() };
+        let Ok(installed) = self.establish(&hello, rank) else {
+            return self.is_up();
+        };
         // This node still cannot dial the peer: that its port is closed shows nothing.
         self.state.lock().port = Port::Unreachable;
         self.on_relayed(&installed);
@@ -196,10 +202,14 @@ impl Peer {
         request: RelayRequest,
         reply: oneshot::Sender<Bytes>,
     ) {
-        let Some(peers) = self.others.upgrade() else { return };
+        let Some(peers) = self.others.upgrade() else {
+            return;
+        };
         match request {
             RelayRequest::Forward(to, parcel) => {
-                let Some(place) = self.relaying.clone().try_acquire_owned().ok() else { return };
+                let Some(place) = self.relaying.clone().try_acquire_owned().ok() else {
+                    return;
+                };
                 let from = self.id;
                 self.shared.spawn_until_stopped(async move {
                     let delivered = match peers.get(to) {

@@ -133,7 +133,9 @@ impl Peer {
     /// Sends the requests that wait for a connection, if there is one now.
     pub(super) fn send_waiting(&self) {
         let mut requests = self.requests.lock();
-        let Some(outbox) = self.outbox() else { return };
+        let Some(outbox) = self.outbox() else {
+            return;
+        };
         for ask in std::mem::take(&mut requests.waiting) {
             let id = requests.next;
             requests.next += 1;
@@ -157,7 +159,9 @@ impl Peer {
         let id = id.try_into().map(u64::from_le_bytes).unwrap_or_default();
         let mut requests = self.requests.lock();
         // Parts that arrive late from an older connection must not mix with those of this one.
-        let Some(outbox) = self.outbox_of(epoch) else { return Ok(()) };
+        let Some(outbox) = self.outbox_of(epoch) else {
+            return Ok(());
+        };
         requests.recent += 1;
         let Some(body) = requests.reassemble(id, kind, payload.slice(HEADER..))? else {
             return Ok(());

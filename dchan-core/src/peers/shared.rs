@@ -190,7 +190,8 @@ impl Shared {
         span: &Span,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.tasks.spawn_on(environment::task(task.instrument(span.clone())), &self.runtime)
+        self.tasks
+            .spawn_on(environment::task(task.instrument(span.clone())), &self.runtime)
     }
 
     /// Spawns a task that the node cannot work without. If it ends or panics before the node stops, the node is not

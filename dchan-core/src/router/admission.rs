@@ -227,7 +227,9 @@ impl Router {
         let mut found = None;
         let is_over = || {
             // The receiver may have another lane by now.
-            let Some(route) = lane().filter(|_| !self.is_closed()) else { return true };
+            let Some(route) = lane().filter(|_| !self.is_closed()) else {
+                return true;
+            };
             if self.has_turn(route.ahead()) {
                 found = put(&route);
             }
@@ -242,7 +244,9 @@ impl Router {
 
     /// Records that one of these messages has gone ahead. The next one waits until the first in line had a turn.
     pub(super) fn on_ahead(&self, ahead: &Ahead) {
-        ahead.line_served.store(self.line_served.load(Ordering::SeqCst), Ordering::SeqCst);
+        ahead
+            .line_served
+            .store(self.line_served.load(Ordering::SeqCst), Ordering::SeqCst);
     }
 
     /// Whether the next of these messages may go ahead: no sender waits in line, or one was served since the last time.

@@ -120,7 +120,9 @@ impl Breaker {
     /// Forgets the failures of a receiver that has succeeded since. `done`: the number of its jobs, if it is a worker.
     fn on_success(&self, receiver: ReceiverId, done: Option<u64>) {
         let mut failing = self.failing.lock();
-        let Some(record) = failing.receivers.get_mut(&receiver) else { return };
+        let Some(record) = failing.receivers.get_mut(&receiver) else {
+            return;
+        };
         if let Some(done) = done.filter(|done| *done <= record.done) {
             record.done = done;
             return;
@@ -156,7 +158,9 @@ impl Router {
         if !has_failed && !self.has_failures() {
             return;
         }
-        let Some(Target { receiver, .. }) = receipt.target() else { return };
+        let Some(Target { receiver, .. }) = receipt.target() else {
+            return;
+        };
         if has_failed {
             self.change(|dispatch| dispatch.on_failures(receiver, 1, 0));
         } else {
@@ -202,7 +206,8 @@ impl Router {
         let is_other = |id| receivers.get(id).is_none_or(|record| record.pauses == 0);
         *has_others = answered.iter().any(is_other);
         self.breaker.any.store(!receivers.is_empty(), Relaxed);
-        self.has_pauses.store(receivers.values().any(|record| record.pauses > 0), Relaxed);
+        self.has_pauses
+            .store(receivers.values().any(|record| record.pauses > 0), Relaxed);
         let paused = || receivers.iter().filter(|(_, record)| record.is_paused(now));
         let alone = paused().filter(|_| *has_others).map(|(receiver, _)| *receiver).collect();
         let has_changed = std::mem::replace(left_alone, alone) != *left_alone;
@@ -226,12 +231,18 @@ impl Router {
 
     #[cold]
     fn begin_trial(&self, receiver: ReceiverId) {
-        self.breaker.on_used(receiver, Instant::now()).inspect(|end| self.dispatch_at(*end));
+        self.breaker
+            .on_used(receiver, Instant::now())
+            .inspect(|end| self.dispatch_at(*end));
     }
 
     /// Records that a message which had another lane before goes to this one.
     pub(super) fn on_moved(&self, message: &Message, to: &Route) {
-        message.meta.receipt.iter().for_each(|receipt| receipt.on_moved(self.target(to)));
+        message
+            .meta
+            .receipt
+            .iter()
+            .for_each(|receipt| receipt.on_moved(self.target(to)));
         self.on_used(to.receiver());
     }
 
@@ -263,7 +274,11 @@ impl Router {
     ) -> Option<R> {
         let usable = self.usable(routes);
         let has_others = self.breaker.failing.lock().has_others;
-        let usual = if self.namespace.is_service() { Pick::LeastBusy } else { Pick::RoundRobin };
+        let usual = if self.namespace.is_service() {
+            Pick::LeastBusy
+        } else {
+            Pick::RoundRobin
+        };
         match &*usable {
             several @ [_, _, ..] if has_others => {
                 self.visit_picked(self.pick.unwrap_or(usual), several, visit)

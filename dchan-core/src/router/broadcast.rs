@@ -221,7 +221,9 @@ impl Router {
         shared: Option<&SharedCopy>,
         mark: Option<CopyMark>,
     ) -> bool {
-        let Some(value) = message.value.get() else { return false };
+        let Some(value) = message.value.get() else {
+            return false;
+        };
         let copied = lane.update(|out| {
             if !out.lane.is_open() {
                 return Ok(false);
@@ -250,7 +252,8 @@ impl Router {
 
     /// How many receivers in this process there were a moment ago.
     fn local_receivers(&self) -> usize {
-        self.routes.look(|routes| routes.iter().filter(|route| route.is_local_receiver()).count())
+        self.routes
+            .look(|routes| routes.iter().filter(|route| route.is_local_receiver()).count())
     }
 
     // ---- the retained message ----
@@ -278,7 +281,9 @@ impl Router {
                 let state = self.state.lock();
                 (state.kept.clone(), state.ready_for_kept().count())
             };
-            let Some(kept) = kept.filter(|_| count > 0) else { break };
+            let Some(kept) = kept.filter(|_| count > 0) else {
+                break;
+            };
             let mut copies: Vec<_> = (0..count).map(|_| kept.copy()).collect();
             // Dropped after the lock is released, because the `Drop` of a user's value may send messages.
             let mut spent = Vec::new();
@@ -288,7 +293,9 @@ impl Router {
             }
             let lacking: Vec<_> = state.ready_for_kept().cloned().collect();
             for route in lacking {
-                let Some(copy) = copies.pop() else { break };
+                let Some(copy) = copies.pop() else {
+                    break;
+                };
                 let (is_put, rest) = self.put_kept(&route, copy);
                 spent.extend(rest);
                 if is_put {
@@ -390,7 +397,9 @@ impl State {
 
     /// Returns the lanes that lack the retained broadcast and can accept it now. Lanes without credit request some.
     fn ready_for_kept(&self) -> impl Iterator<Item = &Route> {
-        self.lanes.values().filter(|route| self.lacks_kept(route) && route.admit_kept_or_ask())
+        self.lanes
+            .values()
+            .filter(|route| self.lacks_kept(route) && route.admit_kept_or_ask())
     }
 
     /// Whether the lane leads to a receiver that has answered, and has had neither the kept broadcast nor a later one.
@@ -511,7 +520,8 @@ fn marked(message: &Outgoing, mark: Option<CopyMark>) -> Option<Meta> {
 
 /// The time in microseconds since 1970.
 fn now() -> u64 {
-    let time =
-        crate::base::environment::wall_clock().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let time = crate::base::environment::wall_clock()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     time.as_micros().try_into().unwrap_or(u64::MAX)
 }

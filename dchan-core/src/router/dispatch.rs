@@ -634,7 +634,10 @@ impl Effects {
     /// `needs_credit`: messages without a key are left in the backlog.
     fn run(self, router: &Router, needs_credit: bool) {
         self.stopped.iter().for_each(Route::stop);
-        self.opened.iter().chain(&*router.routes.load()).for_each(Route::run_deferred_effects);
+        self.opened
+            .iter()
+            .chain(&*router.routes.load())
+            .for_each(Route::run_deferred_effects);
         if needs_credit {
             router.ask_for_credit();
         }

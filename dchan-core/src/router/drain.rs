@@ -23,7 +23,8 @@ impl Router {
         let look_again = self.peers.shared.config.times.heartbeat;
         while self.ledger().in_flight > 0 {
             self.settle_early();
-            self.wait_for_settling(look_again, |router| router.ledger().in_flight == 0).await;
+            self.wait_for_settling(look_again, |router| router.ledger().in_flight == 0)
+                .await;
         }
     }
 
@@ -41,7 +42,8 @@ impl Router {
                 return;
             }
             self.settle_early();
-            self.wait_for_settling(look_again, |router| router.ledger().in_flight == 0).await;
+            self.wait_for_settling(look_again, |router| router.ledger().in_flight == 0)
+                .await;
         }
     }
 

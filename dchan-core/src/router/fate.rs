@@ -189,7 +189,9 @@ impl Reason {
 
     /// Settles the receipt of a message that is given up for this reason.
     pub(super) fn settle(&self, message: &Message) {
-        let Some(receipt) = &message.meta.receipt else { return };
+        let Some(receipt) = &message.meta.receipt else {
+            return;
+        };
         match self {
             Self::NoReceiver | Self::Left => receipt.settle(message.outcome_if_dropped()),
             Self::Failed(failure) => receipt.fail(failure.clone()),

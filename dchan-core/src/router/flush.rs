@@ -81,7 +81,12 @@ impl FlushGuard<'_> {
 
 impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
-        self.router.state.lock().flushes.0.retain(|flush| !Arc::ptr_eq(flush, &self.flush));
+        self.router
+            .state
+            .lock()
+            .flushes
+            .0
+            .retain(|flush| !Arc::ptr_eq(flush, &self.flush));
     }
 }
 

@@ -127,7 +127,9 @@ impl Router {
             dispatch.accept(message.take_message(bytes).ok_or(Unassigned::Full)?);
             Ok(None)
         })?;
-        let Some((lane, slot)) = lane.zip(self.keys.slot(key)) else { return Ok(()) };
+        let Some((lane, slot)) = lane.zip(self.keys.slot(key)) else {
+            return Ok(());
+        };
         match self.put_in_slot(&lane, message, Claim::Beyond(self.credit_needed()), Some(slot)) {
             None => self.assign_under_lock(key, message, false),
             put => message.result(put),
@@ -167,7 +169,11 @@ impl Keys {
 
     /// Removes the keys whose blocking jobs have been settled.
     pub(super) fn take_settled(&self) -> Vec<Key> {
-        if self.settled.exist() { self.settled.take() } else { Vec::new() }
+        if self.settled.exist() {
+            self.settled.take()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Records that a message from the backlog has entered the lane to a plain receiver.
@@ -392,7 +398,9 @@ impl Route {
     /// Whether the lane leads to a worker whose process is presumed gone. Its keys can move at once, because the backlog
     /// keeps the order of jobs.
     fn is_gone_worker(&self) -> bool {
-        let Self::Remote(lane) = self else { return false };
+        let Self::Remote(lane) = self else {
+            return false;
+        };
         self.leads_to_worker() && lane.peer().is_some_and(|peer| peer.is_presumed_gone())
     }
 

@@ -139,13 +139,15 @@ impl LocalLane {
         if !self.is_open() {
             return 0;
         }
-        core.local_credit(self.slot).saturating_sub(self.reserved.load(Ordering::Acquire))
+        core.local_credit(self.slot)
+            .saturating_sub(self.reserved.load(Ordering::Acquire))
     }
 
     /// Whether the lane may accept a message that only this receiver may get. If not, requests credit. The caller holds
     /// the lock of the router's state, and calls [`run_deferred_effects`](Self::run_deferred_effects) once that is free.
     pub(super) fn may_put_ahead_or_ask(&self) -> bool {
-        self.inbox.with_deferred_effects(|core| self.may_claim_in(core, Claim::OneAhead))
+        self.inbox
+            .with_deferred_effects(|core| self.may_claim_in(core, Claim::OneAhead))
     }
 
     /// Whether a sender may use credit of the lane now, according to its claim. If the lane has none, requests some.
@@ -230,7 +232,11 @@ impl LocalLane {
                 }
                 let Outgoing { value, flags, meta, .. } = message;
                 let flags = meta.as_ref().map_or(*flags, |meta| meta.flags(*flags));
-                let meta = if meta.is_some() { meta.take().map(Box::new) } else { None };
+                let meta = if meta.is_some() {
+                    meta.take().map(Box::new)
+                } else {
+                    None
+                };
                 self.append(core, value, LocalItem { value: (), bytes, flags, meta });
                 if let Some(slot) = slot {
                     let mut account = self.account();
@@ -247,7 +253,8 @@ impl LocalLane {
     fn append(&self, core: &mut Core, value: &mut dyn Payload, item: LocalItem<()>) {
         let receipt = item.meta.as_ref().and_then(|meta| meta.receipt.as_ref());
         if receipt.is_none() && !self.leads_to_worker() {
-            self.appended.store(self.appended.load(Ordering::Relaxed) + 1, Ordering::Release);
+            self.appended
+                .store(self.appended.load(Ordering::Relaxed) + 1, Ordering::Release);
         } else {
             let mut account = self.account();
             account.ledger.accepted += 1;
@@ -399,7 +406,9 @@ impl LocalLane {
     /// Records the final outcome of a job, which no other worker gets, and settles its receipt.
     fn finish_job(&self, number: u64, outcome: Outcome) {
         let mut account = self.account();
-        let Some(receipt) = account.settle_job(number) else { return };
+        let Some(receipt) = account.settle_job(number) else {
+            return;
+        };
         match outcome {
             Outcome::Taken => account.ledger.taken += 1,
             Outcome::Undecodable => account.ledger.dropped.decode += 1,
@@ -506,7 +515,11 @@ impl LocalLane {
 
 /// Converts a message to the form in which an inbox stores it.
 fn into_body(Message { flags, content, meta }: Message) -> Body {
-    let flags = if content.needs_schemas() { flags.with(Flags::DESCRIBED) } else { flags };
+    let flags = if content.needs_schemas() {
+        flags.with(Flags::DESCRIBED)
+    } else {
+        flags
+    };
     match content {
         Content::Encoded { pieces, .. } => Body::Single { flags, pieces, meta: meta.into_boxed() },
         Content::Value(value) => Body::Values(value.into_queue(flags, meta.into_boxed())),
@@ -519,7 +532,11 @@ fn into_messages(body: Body) -> Vec<Message> {
         Body::Values(queue) => queue.into_messages(),
         Body::Single { flags, pieces, meta } => {
             let is_described = flags.has(Flags::DESCRIBED);
-            let encoding = if is_described { Encoding::SelfDescribing } else { Encoding::Unknown };
+            let encoding = if is_described {
+                Encoding::SelfDescribing
+            } else {
+                Encoding::Unknown
+            };
             let (flags, meta) = (flags.without(Flags::DESCRIBED), Meta::from_boxed(meta));
             let mut message = Message::encoded(flags, pieces, encoding, meta);
             message.content.detach_schema();

@@ -27,7 +27,11 @@ impl Router {
         let after_attempt = |flags: Flags, _| flags.with(Flags::REDELIVERED).after_attempt();
         let attempts = 0..earlier.min(RetryPolicy::MAX_ATTEMPTS);
         let flags = attempts.fold(Flags::AT_LEAST_ONCE, after_attempt);
-        let flags = if may_have_run { flags.with(Flags::REDELIVERED) } else { flags };
+        let flags = if may_have_run {
+            flags.with(Flags::REDELIVERED)
+        } else {
+            flags
+        };
         let pieces = vec![Bytes::from(message)];
         let copy = self.is_tapped().then(|| TapCopy::new(pieces.clone(), Some(&meta)));
         let job = Message::encoded(flags, pieces, Encoding::SelfDescribing, meta);

@@ -174,7 +174,9 @@ impl Router {
     pub(crate) fn give_up_local(&self) {
         self.change(|dispatch| {
             for route in dispatch.state.all().cloned().collect::<Vec<_>>() {
-                let Route::Local(lane) = &route else { continue };
+                let Route::Local(lane) = &route else {
+                    continue;
+                };
                 dispatch.remove_lane(&route);
                 let (ledger, given_up) = lane.give_up();
                 dispatch.state.retired += ledger;
@@ -341,7 +343,9 @@ impl Route {
 pub(crate) async fn follow_round_trips(router: Weak<Router>, shared: &Shared) {
     let mut links = shared.links.subscribe();
     while links.changed().await.is_ok() {
-        let Some(router) = router.upgrade() else { return };
+        let Some(router) = router.upgrade() else {
+            return;
+        };
         router.reorder();
         drop(router);
         sleep(REORDER_INTERVAL).await;

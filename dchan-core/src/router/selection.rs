@@ -39,7 +39,11 @@ impl Router {
     /// closed, or if no lane can accept the message.
     pub(crate) async fn assign_in_line(&self, message: &mut Outgoing) -> Result<(), Unassigned> {
         let found = self.first_lane_in_line(|route, claim| self.put(route, message, claim)).await;
-        if found.is_none() { Err(Unassigned::Closed) } else { message.result(found) }
+        if found.is_none() {
+            Err(Unassigned::Closed)
+        } else {
+            message.result(found)
+        }
     }
 
     /// As [`assign`](Self::assign), for a sender that does not wait in line if it gets [`Unassigned::Full`]. Then also
@@ -72,9 +76,10 @@ impl Router {
                 || self.has_pauses.load(Ordering::Relaxed)
                 || *destination != Destination::Any;
             let idle = if has_own_choice { None } else { self.less_busy(routes) };
-            idle.and_then(|route| self.put_to(destination, route, message, claim)).or_else(|| {
-                self.visit(routes, |route| self.put_to(destination, route, message, claim))
-            })
+            idle.and_then(|route| self.put_to(destination, route, message, claim))
+                .or_else(|| {
+                    self.visit(routes, |route| self.put_to(destination, route, message, claim))
+                })
         });
         message.result(found)
     }
@@ -93,7 +98,11 @@ impl Router {
         let second =
             (first + 1 + self.next.load(Ordering::Relaxed) / routes.len() % others) % routes.len();
         let [first, second] = [&routes[first], &routes[second]];
-        Some(if second.open_calls() < first.open_calls() { second } else { first })
+        Some(if second.open_calls() < first.open_calls() {
+            second
+        } else {
+            first
+        })
     }
 
     /// Waits until a receiver of `destination` has credit, and puts a request into its lane. The call counts as open

@@ -65,7 +65,9 @@ impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
     }
 
     fn first(&self) -> Option<&dyn Encodable> {
-        let Some(item) = self.0.front() else { return None };
+        let Some(item) = self.0.front() else {
+            return None;
+        };
         Some(&item.value)
     }
 
@@ -82,7 +84,9 @@ impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
     }
 
     fn pop(&mut self) -> Option<(Flags, Box<dyn ErasedQueue>)> {
-        let Some(item) = self.0.pop_front() else { return None };
+        let Some(item) = self.0.pop_front() else {
+            return None;
+        };
         Some((item.flags, Self::with_one(item)))
     }
 
@@ -95,7 +99,9 @@ impl<T: Serialize + Send + 'static> ErasedQueue for Values<T> {
     }
 
     fn meta(&self) -> Option<&Meta> {
-        let Some(item) = self.0.front() else { return None };
+        let Some(item) = self.0.front() else {
+            return None;
+        };
         item.meta.as_deref()
     }
 }
@@ -119,7 +125,9 @@ pub(crate) trait Payload: Send {
 
 impl<T: Serialize + Send + 'static> Payload for Option<T> {
     fn get(&self) -> Option<&dyn Encodable> {
-        let Some(value) = self else { return None };
+        let Some(value) = self else {
+            return None;
+        };
         Some(value)
     }
 
@@ -130,7 +138,9 @@ impl<T: Serialize + Send + 'static> Payload for Option<T> {
         last: Option<&mut dyn ErasedQueue>,
         spare: &mut Option<Box<dyn ErasedQueue>>,
     ) -> Option<Box<dyn ErasedQueue>> {
-        let Some(value) = self.take() else { unreachable!("a value goes into one lane only") };
+        let Some(value) = self.take() else {
+            unreachable!("a value goes into one lane only")
+        };
         let item = LocalItem { value, bytes, flags, meta };
         if let Some(last) = last
             && let Some(Values(values)) = Values::of_mut(last)
@@ -148,7 +158,9 @@ impl<T: Serialize + Send + 'static> Payload for Option<T> {
     }
 
     fn take_erased(&mut self, bytes: u32) -> Option<Box<dyn ErasedValue>> {
-        let Some(value) = self.take() else { return None };
+        let Some(value) = self.take() else {
+            return None;
+        };
         Some(erase(value, bytes))
     }
 }

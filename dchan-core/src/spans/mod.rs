@@ -123,7 +123,9 @@ fn service(channel: &Namespace) -> Option<&str> {
 /// Starts a child of the current span, and passes its context to `set`. If a filter disables the child, passes the
 /// context of the current span instead. Returns no span if neither has a context.
 fn begin_child(span: impl FnOnce() -> Span, set: impl FnOnce(Arc<TraceContext>)) -> OpenSpan {
-    let Some(propagator) = propagator() else { return OpenSpan::default() };
+    let Some(propagator) = propagator() else {
+        return OpenSpan::default();
+    };
     let current = Span::current();
     if current.is_none() {
         return OpenSpan::default();
@@ -146,7 +148,9 @@ fn begin_child(span: impl FnOnce() -> Span, set: impl FnOnce(Arc<TraceContext>))
 /// Creates a span for processing a message with these headers. The span is linked to the sender's span, which is also
 /// its parent unless this task is inside another span.
 pub(crate) fn processing(channel: &Namespace, headers: &Headers) -> Span {
-    let Some(propagator) = propagator() else { return Span::none() };
+    let Some(propagator) = propagator() else {
+        return Span::none();
+    };
     let is_root = Span::current().is_none();
     let span = message_span("consumer", "process", "process", channel);
     if let Some(traceparent) = trace_context::parent_of(headers) {

@@ -189,7 +189,9 @@ impl SleepEntry {
 
 impl Drop for SleepEntry {
     fn drop(&mut self) {
-        let Some(key) = self.key else { return };
+        let Some(key) = self.key else {
+            return;
+        };
         self.driver.state.change(|sleepers| {
             sleepers.wakers.remove(&key);
             BTreeMap::new()

@@ -36,7 +36,9 @@ pub struct Issued {
 impl fmt::Debug for Issued {
     /// Leaves the key out.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issued").field("certificate", &self.certificate).finish_non_exhaustive()
+        f.debug_struct("Issued")
+            .field("certificate", &self.certificate)
+            .finish_non_exhaustive()
     }
 }
 
@@ -75,8 +77,10 @@ impl Authority {
             key.map_err(|error| unusable("key")(rcgen::Error::PemError(error.to_string())))?;
         let key = KeyPair::try_from(&key).map_err(unusable("key"))?;
         let text = Pem { what: "the authority", bytes: certificate.as_bytes() };
-        let own =
-            text.certificates()?.into_iter().find(|certificate| is_for_key(certificate, &key));
+        let own = text
+            .certificates()?
+            .into_iter()
+            .find(|certificate| is_for_key(certificate, &key));
         let own = own.ok_or(AuthorityError::OtherKey)?;
         let validity = Validity::of_authority(&own)?;
         validity.check_end(UnixTime::now())?;

@@ -17,8 +17,11 @@ use crate::{
 };
 
 /// The minimum interval between two checks for changed files.
-const RELOAD_CHECK_INTERVAL: Duration =
-    if cfg!(test) { Duration::ZERO } else { Duration::from_secs(5) };
+const RELOAD_CHECK_INTERVAL: Duration = if cfg!(test) {
+    Duration::ZERO
+} else {
+    Duration::from_secs(5)
+};
 
 /// The mutual TLS configuration of a node: its certificate, its private key, and the certificate authorities (CAs) that
 /// it trusts.
@@ -144,7 +147,9 @@ impl Tls {
     ///
     /// Returns the same errors as [`from_files`](Self::from_files). The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let Some(files) = &self.shared.files else { return Ok(()) };
+        let Some(files) = &self.shared.files else {
+            return Ok(());
+        };
         let read = files.read()?;
         let material = Arc::new(read.material()?);
         material.log("certificates renewed");
@@ -176,7 +181,12 @@ impl Tls {
     /// Returns the hosts in the node's certificate: DNS names and IP addresses.
     pub fn names(&self) -> Vec<String> {
         let material = self.material();
-        material.names.iter().filter(|name| any_host::cluster_in(name).is_none()).cloned().collect()
+        material
+            .names
+            .iter()
+            .filter(|name| any_host::cluster_in(name).is_none())
+            .cloned()
+            .collect()
     }
 
     /// Returns the clusters in which the node's certificate is valid [for any host](Self::is_for_any_host). The names
@@ -233,7 +243,9 @@ impl Tls {
     /// Returns the current certificates. Checks the files first if that was not done recently.
     fn material(&self) -> Arc<Material> {
         let mut state = self.shared.state.lock();
-        let Some(files) = &self.shared.files else { return state.material.clone() };
+        let Some(files) = &self.shared.files else {
+            return state.material.clone();
+        };
         if state.looked.elapsed() < RELOAD_CHECK_INTERVAL {
             return state.material.clone();
         }
@@ -300,7 +312,9 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("names", &self.shared.state.lock().material.names).finish()
+        f.debug_struct("Tls")
+            .field("names", &self.shared.state.lock().material.names)
+            .finish()
     }
 }
 

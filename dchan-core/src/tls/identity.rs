@@ -16,8 +16,12 @@ pub fn identity_of(chain: &[CertificateDer<'_>]) -> Option<Identity> {
 /// Returns the DNS names and IP addresses in a certificate, and the URIs that make it valid for any host. Empty if it
 /// cannot be parsed.
 pub(super) fn names_of(certificate: &CertificateDer<'_>) -> Vec<String> {
-    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Vec::new() };
-    let Ok(Some(names)) = parsed.subject_alternative_name() else { return Vec::new() };
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+        return Vec::new();
+    };
+    let Ok(Some(names)) = parsed.subject_alternative_name() else {
+        return Vec::new();
+    };
     let name = |name: &GeneralName<'_>| match name {
         // Only a URI is the mark. Another CA may put any text into a DNS name.
         GeneralName::DNSName(name) if !is_mark(name) => Some((*name).to_owned()),

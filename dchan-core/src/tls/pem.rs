@@ -78,7 +78,9 @@ impl Pem<'_> {
 
     /// Returns the number of private keys, including those that cannot be read.
     pub(super) fn count_keys(self) -> usize {
-        blocks(&self.text()).filter(|block| block.label().ends_with("PRIVATE KEY")).count()
+        blocks(&self.text())
+            .filter(|block| block.label().ends_with("PRIVATE KEY"))
+            .count()
     }
 
     /// Returns the error for an input that lacks the `expected` content.
@@ -151,7 +153,11 @@ impl Block<'_> {
         // If the dashes and the line break are missing, the key itself follows the label.
         let words = &label[..end];
         let is_label = words.iter().all(|c| matches!(c, b'A'..=b'Z' | b'0'..=b'9' | b' '));
-        if is_label { str::from_utf8(&words[..end.min(64)]).unwrap_or("?") } else { "?" }
+        if is_label {
+            str::from_utf8(&words[..end.min(64)]).unwrap_or("?")
+        } else {
+            "?"
+        }
     }
 
     /// Whether the label is that of a private key, or of the curve parameters that some tools write before one. Such a

@@ -80,7 +80,9 @@ impl Trusted {
 
     /// The authorities whose own certificates are valid at that time.
     fn valid_roots(&self, now: UnixTime) -> impl Iterator<Item = &Root> {
-        self.authorities.iter().filter(move |authority| authority.validity.contains(now))
+        self.authorities
+            .iter()
+            .filter(move |authority| authority.validity.contains(now))
     }
 
     /// Returns the authorities that are valid at that time, or why there is none.

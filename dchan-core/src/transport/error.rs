@@ -143,7 +143,8 @@ impl TransportError {
     /// The method looks for an [`io::Error`] of the kind [`ConnectionRefused`](io::ErrorKind::ConnectionRefused) in the
     /// chain of causes. Transports that use [`io`](Self::io) and [`Addr::reach`] provide one.
     pub fn is_port_closed(&self) -> bool {
-        self.io_cause().is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        self.io_cause()
+            .is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// Returns whether a dial got no response at all, neither from the peer's host nor from a node, proxy or other

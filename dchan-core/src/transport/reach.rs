@@ -127,7 +127,11 @@ mod tests {
         {
             let addresses = (0..2).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
             let connect = async |at: SocketAddr| {
-                let error = if at.port() == closed { ConnectionRefused.into() } else { missing() };
+                let error = if at.port() == closed {
+                    ConnectionRefused.into()
+                } else {
+                    missing()
+                };
                 Err::<(), _>(TransportError::io("dial", &to, error))
             };
             let failed = first(addresses, connect, weight).await.unwrap().unwrap_err();

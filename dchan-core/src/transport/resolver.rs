@@ -102,7 +102,9 @@ impl Resolver {
         // A runtime would wait for a blocking task when it shuts down, and other runtimes may need the answer.
         let resolver = self.clone();
         let addr = addr.clone();
-        thread::Builder::new().name("dchan-dns".into()).spawn(move || resolver.run_lookup(addr))?;
+        thread::Builder::new()
+            .name("dchan-dns".into())
+            .spawn(move || resolver.run_lookup(addr))?;
         Ok((name.running.insert(Arc::default()).clone(), last))
     }
 

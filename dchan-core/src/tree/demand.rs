@@ -101,7 +101,11 @@ impl Demand {
         let (needed, patience) = (self.needed(load), self.rules.patience);
         if needed > self.mode {
             let is_back = self.ended_at.is_some_and(|at| now.saturating_sub(at) < 4 * patience);
-            self.hold = if is_back { (2 * self.hold).min(8 * patience) } else { patience / 8 };
+            self.hold = if is_back {
+                (2 * self.hold).min(8 * patience)
+            } else {
+                patience / 8
+            };
             self.began_at = now;
         }
         // A mode that was needed for long also outlasts a pause, such as the wait for a receiver that was killed.
@@ -116,8 +120,16 @@ impl Demand {
     }
 
     fn needed(&self, load: &Load) -> Mode {
-        let tree = if self.mode == Mode::Tree { TREE_ENDS } else { TREE_BEGINS };
-        let saves = if self.mode == Mode::Direct { STREAM_SAVES.0 } else { STREAM_SAVES.1 };
+        let tree = if self.mode == Mode::Tree {
+            TREE_ENDS
+        } else {
+            TREE_BEGINS
+        };
+        let saves = if self.mode == Mode::Direct {
+            STREAM_SAVES.0
+        } else {
+            STREAM_SAVES.1
+        };
         let is_eager = self.rules.is_eager;
         let has_nodes = self.rules.min_nodes.is_some_and(|least| load.nodes.len() >= least);
         if load.waiting == 0 {

@@ -132,7 +132,9 @@ mod tests {
     #[test]
     fn a_part_that_does_not_continue_the_log_is_ignored() {
         let mut log = log_of(&[b"abc"]);
-        [10, 12, 14].into_iter().for_each(|offset| log.push(Part::new(STREAM, offset, b"x")));
+        [10, 12, 14]
+            .into_iter()
+            .for_each(|offset| log.push(Part::new(STREAM, offset, b"x")));
         assert_eq!((log.head(), log.digest()), (13, log_of(&[b"abc"]).digest()));
     }
 

@@ -148,7 +148,9 @@ impl Plan {
 
     /// Removes a follower. After a failure, it may join again only with backoff, and then as a leaf.
     pub(crate) fn remove(&mut self, node: NodeId, exit: Exit, now: Duration) {
-        let Some(follower) = self.followers.remove(&node) else { return };
+        let Some(follower) = self.followers.remove(&node) else {
+            return;
+        };
         if let Some(at) = self.heap.iter().position(|other| *other == node) {
             self.heap.swap_remove(at);
         }
@@ -176,7 +178,9 @@ impl Plan {
 
     /// Whether any follower gets the stream from another one.
     pub(crate) fn has_relays(&self) -> bool {
-        self.followers.values().any(|it| it.parent.is_some_and(|parent| parent != self.origin))
+        self.followers
+            .values()
+            .any(|it| it.parent.is_some_and(|parent| parent != self.origin))
     }
 
     /// The offset up to which all followers have confirmed the stream. `None` without followers.
@@ -220,7 +224,9 @@ impl Plan {
             let node = self.heap[at];
             let relay = has_relays.then(|| self.relay_for(at, now)).flatten();
             let parent = relay.unwrap_or(self.origin);
-            let Some(follower) = self.followers.get_mut(&node) else { continue };
+            let Some(follower) = self.followers.get_mut(&node) else {
+                continue;
+            };
             let before = follower.parent.replace(parent);
             if before != Some(parent) {
                 follower.progress.on_new_parent(now);
@@ -241,7 +247,9 @@ impl Plan {
             let relays = (at + 1..self.heap.len()).filter(|it| self.may_relay(self.heap[*it], now));
             // One that has joined late lacks what its children need next.
             let has_all = |it: &usize| self.followers[&self.heap[*it]].from <= floor;
-            let Some(relay) = relays.max_by_key(has_all) else { return };
+            let Some(relay) = relays.max_by_key(has_all) else {
+                return;
+            };
             self.heap.swap(at, relay);
         }
     }
@@ -265,6 +273,10 @@ impl Plan {
 
     /// Keeps a node from relaying for a while.
     fn demote(&mut self, node: NodeId, now: Duration) {
-        self.penalties.entry(node).or_default().demoted.impose(40 * self.rules.patience, now);
+        self.penalties
+            .entry(node)
+            .or_default()
+            .demoted
+            .impose(40 * self.rules.patience, now);
     }
 }

@@ -108,7 +108,9 @@ mod tests {
         let (mut sent, mut received) = (SentReferences::new(0), ReceivedReferences::default());
         for below in [10, 20, 30] {
             let late = sent.count();
-            let Some(Order::Trim { references, .. }) = sent.trim(below) else { panic!("no trim") };
+            let Some(Order::Trim { references, .. }) = sent.trim(below) else {
+                panic!("no trim")
+            };
             assert_eq!(sent.trim(below + 5), None, "the last one is not applied yet");
             received.count(sent.count());
             received.on_trim(below, references);
@@ -118,7 +120,9 @@ mod tests {
             sent.on_trimmed();
         }
         let late = sent.count();
-        let Order::Leave { references } = sent.leave() else { panic!("no leave") };
+        let Order::Leave { references } = sent.leave() else {
+            panic!("no leave")
+        };
         received.on_leave(references);
         assert!(!received.is_over());
         received.count(late);

@@ -191,7 +191,11 @@ impl Chunk {
         };
         let body = from.split_off(CHUNK_FIELDS);
         let (first, last) = (part & 1 != 0, part & 2 != 0);
-        let headers = if part & 4 != 0 { Flags::HEADERS } else { Flags::default() };
+        let headers = if part & 4 != 0 {
+            Flags::HEADERS
+        } else {
+            Flags::default()
+        };
         Ok(Self { first, last, flags: Flags::of_byte(flags).with(headers), total, body })
     }
 }
@@ -207,7 +211,9 @@ impl Reference {
     /// Removes the reference from a frame of a data lane, if it has one. The rest is then a frame without its body.
     #[inline]
     pub(crate) fn split(payload: Bytes) -> Result<(Option<Self>, Bytes), WireError> {
-        let Some((&REFERENCE, rest)) = payload.split_first() else { return Ok((None, payload)) };
+        let Some((&REFERENCE, rest)) = payload.split_first() else {
+            return Ok((None, payload));
+        };
         let damaged = WireError::Undecodable { what: "reference", len: payload.len() };
         let (reference, rest) = postcard::take_from_bytes::<Self>(rest).or(Err(damaged.clone()))?;
         let is_bare = match rest.first() {

@@ -94,7 +94,9 @@ impl Part {
     /// Creates a part with a copy of `body`, which has 1 to [`MAX`](Self::MAX) bytes.
     pub(crate) fn new(stream: StreamId, offset: u64, body: &[u8]) -> Self {
         let mut payload = BytesMut::with_capacity(Self::HEADER + body.len());
-        [stream.origin.0, stream.number, offset].into_iter().for_each(|it| payload.put_u64_le(it));
+        [stream.origin.0, stream.number, offset]
+            .into_iter()
+            .for_each(|it| payload.put_u64_le(it));
         payload.extend_from_slice(body);
         Self { stream, offset, payload: payload.freeze() }
     }
@@ -105,7 +107,9 @@ impl Part {
         let Some((header, body @ [_, ..])) = payload.split_at_checked(Self::HEADER) else {
             return Err(short);
         };
-        let (&[origin, number, offset], _) = header.as_chunks() else { return Err(short) };
+        let (&[origin, number, offset], _) = header.as_chunks() else {
+            return Err(short);
+        };
         let [origin, number, offset] = [origin, number, offset].map(u64::from_le_bytes);
         if body.len() > Self::MAX {
             return Err(WireError::TooLarge {

@@ -221,7 +221,9 @@ async fn standing(
     let Some(profile) = shared.peers.profile_of(founder.id, addr, timeout(shared)).await? else {
         return Ok(Standing::Unknown);
     };
-    let PastVoters::Known(past) = &profile.past_voters else { return Ok(Standing::Established) };
+    let PastVoters::Known(past) = &profile.past_voters else {
+        return Ok(Standing::Established);
+    };
     let has_voted = |addr: &&Addr| profile.voters.contains(addr) || past.contains(addr);
     let listed = founders.iter().filter(has_voted).count();
     Ok(if is_majority(listed) {

@@ -159,7 +159,9 @@ async fn a_node_can_join_though_it_first_asks_a_leader_without_a_quorum() {
     cluster.net.disconnect(&nodes[first], &nodes[2]);
     leader(&nodes, Some(nodes[first].id())).await;
     let late = cluster.start(4).await;
-    nodes[0].wait_for_view("the new node", |view| view.nodes.contains_key(&late.id())).await;
+    nodes[0]
+        .wait_for_view("the new node", |view| view.nodes.contains_key(&late.id()))
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -217,7 +219,8 @@ async fn a_founder_that_lost_its_data_directory_is_replaced() {
     cluster.wipe(3);
     let new = cluster.start(3).await;
     assert_ne!(new.id(), old);
-    new.wait_for_view("the old node removed", |view| !view.nodes.contains_key(&old)).await;
+    new.wait_for_view("the old node removed", |view| !view.nodes.contains_key(&old))
+        .await;
     assert_eq!(new.view().cluster, nodes[0].view().cluster);
     // With another founder down, a change needs the vote of the new one.
     nodes.pop().unwrap().kill();

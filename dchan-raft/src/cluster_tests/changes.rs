@@ -35,8 +35,12 @@ async fn a_burst_of_changes_becomes_few_entries_and_keeps_the_leader() {
     for done in join_all(calls).await {
         done.unwrap();
     }
-    let entries =
-        nodes[0].wait_for_view("all", |view| receiver_count(view) == 1000).await.version.0 - before;
+    let entries = nodes[0]
+        .wait_for_view("all", |view| receiver_count(view) == 1000)
+        .await
+        .version
+        .0
+        - before;
     println!("1,000 calls from three nodes became {entries} entries");
     assert!(entries <= 20, "{entries}");
     assert_eq!(leader(&nodes, None).await, leading);
@@ -80,7 +84,9 @@ async fn changes_of_a_node_are_applied_in_order_while_the_leader_changes() {
     for round in 0..5 {
         let old = leader(&nodes, None).await;
         let node = &nodes[(old + 1) % 3];
-        let Change::Receiver { namespace, id, .. } = node.receiver(round) else { unreachable!() };
+        let Change::Receiver { namespace, id, .. } = node.receiver(round) else {
+            unreachable!()
+        };
         let added = node.raft.apply(vec![node.receiver(round)]);
         let removed = node.raft.apply(vec![Change::ReceiverGone { namespace, id }]);
         let isolate_leader = async {
@@ -128,7 +134,9 @@ async fn a_learner_cannot_change_the_entries_of_other_nodes() {
         assert!(matches!(refused, Err(MembershipError::Refused(_))), "{refused:?}");
     }
     node.raft.apply(vec![node.receiver(1)]).await.unwrap();
-    let after = founders[0].wait_for_view("both receivers", |view| receiver_count(view) == 2).await;
+    let after = founders[0]
+        .wait_for_view("both receivers", |view| receiver_count(view) == 2)
+        .await;
     assert_eq!(after.nodes, before.nodes);
 }
 

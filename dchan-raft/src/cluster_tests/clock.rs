@@ -50,7 +50,9 @@ async fn a_node_that_was_suspended_alone_is_removed_and_registers_again() {
     let suspended = cluster.start(4).await;
     let (id, before) = (suspended.id(), suspended.me.incarnation);
     cluster.net.isolate(&suspended);
-    nodes[0].wait_for_view("the node removed", |view| !view.nodes.contains_key(&id)).await;
+    nodes[0]
+        .wait_for_view("the node removed", |view| !view.nodes.contains_key(&id))
+        .await;
     sleep(Duration::from_secs(120)).await;
     cluster.net.heal();
     let is_back = |view: &dchan_core::View| {

@@ -64,7 +64,8 @@ async fn of_two_founders_with_the_same_identity_only_the_later_one_votes() {
         let older = nodes.remove(at);
         let (boot, newer_boot) = (older.me.boot, newer.me.boot);
         let wait = Wait::at_most(Duration::from_secs(3600)).every(Duration::from_millis(100));
-        wait.until("the older one has a fault", || older.raft.status().fault.is_some()).await;
+        wait.until("the older one has a fault", || older.raft.status().fault.is_some())
+            .await;
         let refused = older.raft.apply(vec![older.receiver(1)]).await;
         assert!(matches!(refused, Err(MembershipError::Refused(_))), "{refused:?}");
         nodes.insert(at, newer);
@@ -149,7 +150,9 @@ async fn founders_wiped_one_after_another_are_replaced_while_a_majority_is_healt
         old.kill();
         cluster.wipe(port);
         let new = cluster.start(port).await;
-        learner.wait_for_view("the old node removed", |view| !view.nodes.contains_key(&id)).await;
+        learner
+            .wait_for_view("the old node removed", |view| !view.nodes.contains_key(&id))
+            .await;
         assert_eq!(new.view().cluster, before.cluster);
         nodes.push(new);
         // With another founder down, a change needs the vote of the new one.
@@ -171,7 +174,9 @@ async fn a_node_that_is_ahead_of_restored_founders_says_what_to_do() {
     for counter in 0..50 {
         founder.raft.apply(vec![founder.receiver(counter)]).await.unwrap();
     }
-    watcher.wait_for_view("it has the changes", |view| receiver_count(view) == 50).await;
+    watcher
+        .wait_for_view("it has the changes", |view| receiver_count(view) == 50)
+        .await;
     founder.kill();
     drop(open_when_free(&cluster.path(1)).await);
     cluster.wipe(1);
@@ -240,8 +245,9 @@ async fn the_survivor_of_a_restored_majority_takes_its_log() {
             kill_all(&cluster, vec![first]).await;
 
             let second = cluster.start(survivor).await;
-            let view =
-                nodes[0].wait_for_view(&case, |view| view.version == second.view().version).await;
+            let view = nodes[0]
+                .wait_for_view(&case, |view| view.version == second.view().version)
+                .await;
             assert_eq!(
                 (&view.nodes, &view.receivers),
                 (&second.view().nodes, &second.view().receivers)

@@ -18,7 +18,13 @@ use crate::{
 
 /// The ports of the founders, as a node knows them.
 pub(super) async fn founders(node: &Node) -> Vec<u16> {
-    node.raft.founders().await.unwrap().iter().map(|founder| founder.addr.port()).collect()
+    node.raft
+        .founders()
+        .await
+        .unwrap()
+        .iter()
+        .map(|founder| founder.addr.port())
+        .collect()
 }
 
 pub(super) async fn change(node: &Node, change: FounderChange) -> Result<(), MembershipError> {
@@ -34,7 +40,9 @@ async fn the_node_that_changes_the_founders_knows_the_new_ones() {
     let leading = &all[leader(&all, None).await];
     let source = || *watcher.raft.shared().unwrap().state.watching.source.lock();
     let follows_another = || source() != Some(leading.id());
-    WAIT.every(Duration::from_millis(100)).until("it follows another", follows_another).await;
+    WAIT.every(Duration::from_millis(100))
+        .until("it follows another", follows_another)
+        .await;
     // The founder that tells the watcher of changes does not hear of these.
     let behind = all.iter().find(|founder| Some(founder.id()) == source()).unwrap();
     cluster.net.disconnect(behind, leading);
@@ -69,7 +77,9 @@ async fn one_founder_becomes_three_and_then_fails() {
     for node in [&first, &second, &third] {
         assert_eq!(founders(node).await, [1, 2, 3]);
     }
-    other.wait_for_view("all its receivers", |view| receiver_count(view) == 200).await;
+    other
+        .wait_for_view("all its receivers", |view| receiver_count(view) == 200)
+        .await;
     first.kill();
     for node in [&second, &third, &other] {
         node.raft.apply(vec![node.receiver(1000)]).await.unwrap();
@@ -96,7 +106,11 @@ async fn each_founder_can_be_replaced_also_the_leader() {
         WAIT.soon("its change", gone.raft.apply(vec![gone.receiver(1)])).await.unwrap();
         gone.raft.leave(Duration::from_secs(5)).await.unwrap();
         gone.kill();
-        watcher.raft.apply(vec![watcher.receiver(u64::from(node.addr.port()))]).await.unwrap();
+        watcher
+            .raft
+            .apply(vec![watcher.receiver(u64::from(node.addr.port()))])
+            .await
+            .unwrap();
     }
     assert_eq!(founders(&watcher).await, [4, 5, 6]);
     leader(&new, None).await;
@@ -179,7 +193,9 @@ async fn a_change_that_would_lose_the_quorum_is_refused() {
             "{text}"
         );
     }
-    WAIT.soon("there is a quorum", live.raft.apply(vec![live.receiver(1)])).await.unwrap();
+    WAIT.soon("there is a quorum", live.raft.apply(vec![live.receiver(1)]))
+        .await
+        .unwrap();
     assert_eq!(founders(&leading).await, [1, 2, 3]);
     change(&live, FounderChange::remove(dead_addr)).await.unwrap();
 }
@@ -233,8 +249,11 @@ async fn a_watcher_that_has_missed_all_replacements_finds_the_new_founders() {
     old.kill();
     new.wait_for_view("only itself", |view| view.nodes.len() == 1).await;
     cluster.net.heal();
-    watcher.wait_for_view("the new founder leads", |view| view.leader == Some(new.id())).await;
-    new.wait_for_view("the watcher", |view| view.nodes.contains_key(&watcher.id())).await;
+    watcher
+        .wait_for_view("the new founder leads", |view| view.leader == Some(new.id()))
+        .await;
+    new.wait_for_view("the watcher", |view| view.nodes.contains_key(&watcher.id()))
+        .await;
     assert_eq!(founders(&watcher).await, [2]);
 }
 

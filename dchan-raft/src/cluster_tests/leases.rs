@@ -45,8 +45,9 @@ async fn remove_and_reconnect(cluster: &Cluster, others: &[Node], node: &Node) {
     cluster.net.isolate(node);
     let isolated = Instant::now();
     let id = node.id();
-    let view =
-        others[0].wait_for_view("the node removed", |view| !view.nodes.contains_key(&id)).await;
+    let view = others[0]
+        .wait_for_view("the node removed", |view| !view.nodes.contains_key(&id))
+        .await;
     let took = isolated.elapsed();
     println!("removed after {took:?}");
     assert!(took > Duration::from_secs(8) && took < Duration::from_secs(16), "{took:?}");
@@ -129,8 +130,9 @@ async fn the_other_nodes_stay_when_a_leader_fails() {
         let old = nodes.remove(leading);
         let id = old.id();
         old.kill();
-        let view =
-            nodes[0].wait_for_view("the node removed", |view| !view.nodes.contains_key(&id)).await;
+        let view = nodes[0]
+            .wait_for_view("the node removed", |view| !view.nodes.contains_key(&id))
+            .await;
         assert_eq!(view.nodes, others.without(&id), "seed {seed}");
     }
 }
@@ -157,7 +159,9 @@ async fn a_node_that_leaves_is_removed_and_all_its_tasks_end() {
     assert!(tasks() > before);
     learner.raft.leave(Duration::from_secs(5)).await.unwrap();
     let id = learner.id();
-    nodes[0].wait_for_view("the node removed", |view| !view.nodes.contains_key(&id)).await;
+    nodes[0]
+        .wait_for_view("the node removed", |view| !view.nodes.contains_key(&id))
+        .await;
     learner.raft.leave(Duration::from_secs(5)).await.unwrap();
     let after = learner.raft.apply(vec![learner.receiver(1)]).await;
     assert!(matches!(after, Err(MembershipError::Stopped)));
@@ -181,7 +185,9 @@ async fn a_removed_node_needs_no_other_node_to_finish_leaving() {
     let leaving = learner.raft.clone();
     let leaving = tokio::spawn(async move { leaving.leave(Duration::from_secs(5)).await });
     // An operator may stop the leader as soon as its view has no other node.
-    founder.wait_for_view("only the leader", |view| view.nodes.keys().eq([&id])).await;
+    founder
+        .wait_for_view("only the leader", |view| view.nodes.keys().eq([&id]))
+        .await;
     founder.raft.leave(Duration::from_secs(5)).await.unwrap();
     founder.kill();
     leaving.await.unwrap().unwrap();
@@ -259,7 +265,9 @@ async fn a_node_that_restarts_without_its_data_is_replaced_before_its_lease_expi
     let start = Instant::now();
     let new = cluster.start(4).await;
     assert_ne!(new.id(), id);
-    nodes[0].wait_for_view("the old node removed", |view| !view.nodes.contains_key(&id)).await;
+    nodes[0]
+        .wait_for_view("the old node removed", |view| !view.nodes.contains_key(&id))
+        .await;
     println!("the old node was removed after {:?}", start.elapsed());
     assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
     assert!(nodes[0].view().nodes.contains_key(&new.id()));

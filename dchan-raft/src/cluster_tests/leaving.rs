@@ -71,7 +71,8 @@ async fn all_nodes_can_leave_one_after_the_other() {
             assert!(took < Duration::from_secs(2), "seed {seed}: {took:?}");
             let founders = nodes.iter().filter(|node| node.addr.port() <= 3).count();
             for node in nodes.iter().filter(|_| founders >= 2) {
-                node.wait_for_view("the node removed", |view| !view.nodes.contains_key(&id)).await;
+                node.wait_for_view("the node removed", |view| !view.nodes.contains_key(&id))
+                    .await;
             }
         }
     }

@@ -118,7 +118,11 @@ impl Net {
     /// Disconnects the node at a port, which need not run yet, from those at other ports.
     pub(crate) fn part(&self, port: u16, others: impl IntoIterator<Item = u16>) {
         let both = |other| [(addr(port), addr(other)), (addr(other), addr(port))];
-        self.state.lock().unwrap().disconnected.extend(others.into_iter().flat_map(both));
+        self.state
+            .lock()
+            .unwrap()
+            .disconnected
+            .extend(others.into_iter().flat_map(both));
     }
 
     /// Sends any bytes to a node as a request. `None` if there is no response.
@@ -145,7 +149,10 @@ impl Net {
         let mut others: Vec<_> = advertising.filter(|(listening, _)| *listening != from).collect();
         others.sort_by_key(|(_, node)| node.me.id);
         let mut others = others.into_iter().map(|(listening, _)| listening);
-        others.find(|listening| state.is_connected(from, listening)).unwrap_or(at).clone()
+        others
+            .find(|listening| state.is_connected(from, listening))
+            .unwrap_or(at)
+            .clone()
     }
 
     fn identify(&self, from: &Addr, call: Identify) {
@@ -444,7 +451,9 @@ pub(crate) async fn leader(nodes: &[Node], except: Option<NodeId>) -> usize {
         }
         Err(format!("{leaders:?}"))
     };
-    WAIT.every(Duration::from_millis(5)).until("all agree on a leader", agreed).await
+    WAIT.every(Duration::from_millis(5))
+        .until("all agree on a leader", agreed)
+        .await
 }
 
 pub(crate) fn receiver_count(view: &View) -> usize {

@@ -22,7 +22,9 @@ async fn recover(cluster: &Cluster, port: u16) -> Node {
 }
 
 async fn add_receiver(node: &Node, counter: u64) {
-    WAIT.soon("the change", node.raft.apply(vec![node.receiver(counter)])).await.unwrap();
+    WAIT.soon("the change", node.raft.apply(vec![node.receiver(counter)]))
+        .await
+        .unwrap();
 }
 
 /// Waits until all nodes follow this leader in a recovered cluster, and checks that each can change its view.
@@ -99,7 +101,9 @@ async fn former_founders_that_have_a_leader_give_up_their_votes() {
         let shared = node.raft.shared().unwrap();
         shared.peers.epoch().max(Epoch::of(shared.term())).is_recovered()
     };
-    WAIT.every(Duration::from_millis(1)).until("they meet", || former.iter().any(has_met)).await;
+    WAIT.every(Duration::from_millis(1))
+        .until("they meet", || former.iter().any(has_met))
+        .await;
     cluster.net.isolate(&survivor);
     let changed =
         timeout(Duration::from_secs(30), former[0].raft.apply(vec![former[0].receiver(2)]));

@@ -27,7 +27,10 @@ async fn wait_for(status: &mut watch::Receiver<StartStatus>, expected: StartStat
 
 fn unreachable(ports: &[u16]) -> MissingFounders {
     let error = |at| format!("cannot reach {at}: unreachable: no node at this address");
-    ports.iter().map(|port| (addr(*port), FounderError::Unreachable(error(addr(*port))))).collect()
+    ports
+        .iter()
+        .map(|port| (addr(*port), FounderError::Unreachable(error(addr(*port)))))
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]

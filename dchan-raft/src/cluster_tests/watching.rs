@@ -89,7 +89,8 @@ async fn a_watcher_goes_on_with_another_founder() {
     gone.kill();
     let other = &founders[0];
     other.raft.apply(vec![other.receiver(2)]).await.unwrap();
-    node.wait_for_view("the second receiver", |view| receiver_count(view) == 2).await;
+    node.wait_for_view("the second receiver", |view| receiver_count(view) == 2)
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -146,9 +147,12 @@ async fn a_learner_that_is_upgraded_leaves_raft_and_stays_in_the_cluster() {
     // The founders are upgraded, too.
     cluster.net.set_old([]);
     let new = cluster.start(4).await;
-    WAIT.until("Raft no longer replicates to it", || replicated(&founders[0]) <= 3).await;
+    WAIT.until("Raft no longer replicates to it", || replicated(&founders[0]) <= 3)
+        .await;
     new.raft.apply(vec![new.receiver(1)]).await.unwrap();
-    founders[0].wait_for_view("its receiver", |view| receiver_count(view) == 1).await;
+    founders[0]
+        .wait_for_view("its receiver", |view| receiver_count(view) == 1)
+        .await;
 }
 
 /// As while founders are upgraded one after the other.
@@ -255,7 +259,8 @@ async fn start_many(cluster: &Cluster, count: u16) -> Vec<Node> {
     let mut nodes = join_all((4..4 + count).map(|port| cluster.spawn(port))).await;
     join_all(nodes.iter_mut().map(Node::wait_until_started)).await;
     for node in &nodes {
-        node.wait_for_view("all nodes", |view| view.nodes.len() == usize::from(count) + 3).await;
+        node.wait_for_view("all nodes", |view| view.nodes.len() == usize::from(count) + 3)
+            .await;
     }
     nodes
 }
@@ -298,7 +303,9 @@ async fn many_nodes_survive_restarts_of_all_founders_and_partitions() {
         founders.push(cluster.start(port).await);
         // Some nodes are cut off for longer than a lease, and others are replaced.
         rng.shuffle(&mut nodes);
-        nodes[..usize::from(count) / 10].iter().for_each(|node| cluster.net.isolate(node));
+        nodes[..usize::from(count) / 10]
+            .iter()
+            .for_each(|node| cluster.net.isolate(node));
         for _ in 0..count / 20 {
             nodes.pop().unwrap().kill();
         }
@@ -335,6 +342,10 @@ async fn only_the_source_can_change_the_view_of_a_watcher() {
     };
     let request = crate::network::Request::ViewChanged(update);
     let envelope = crate::network::Envelope { cluster: before.cluster, request };
-    cluster.net.send_raw(&node, envelope.encode().unwrap().into()).await.expect("a response");
+    cluster
+        .net
+        .send_raw(&node, envelope.encode().unwrap().into())
+        .await
+        .expect("a response");
     assert_eq!(node.view(), before);
 }

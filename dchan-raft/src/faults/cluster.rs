@@ -161,7 +161,10 @@ async fn interrupt_bootstrap(victim: usize, after: u64, all: bool, power: bool) 
     let clusters: Vec<_> = founders.nodes.iter().map(|node| node.view().cluster).collect();
     assert!(clusters[0].is_some() && clusters.iter().all(|one| *one == clusters[0]), "{case}");
     let node = &founders.nodes[victim];
-    node.raft.apply(vec![node.receiver(1)]).await.unwrap_or_else(|e| panic!("{case}: {e}"));
+    node.raft
+        .apply(vec![node.receiver(1)])
+        .await
+        .unwrap_or_else(|e| panic!("{case}: {e}"));
     is_interrupted
 }
 

@@ -37,7 +37,9 @@ struct StoredState {
 fn read_files(dir: &Path) -> Files {
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     let files = files.filter(|entry| entry.file_name() != "lock");
-    files.map(|entry| (entry.file_name().into(), fs::read(entry.path()).unwrap())).collect()
+    files
+        .map(|entry| (entry.file_name().into(), fs::read(entry.path()).unwrap()))
+        .collect()
 }
 
 /// Opens a data directory with these files.

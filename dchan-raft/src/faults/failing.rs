@@ -22,7 +22,11 @@ async fn disk_fails(of_leader: bool, error: io::ErrorKind) {
     let leading = leader(&founders.nodes, None).await;
     let at = if of_leader { leading } else { (leading + 1) % 3 };
     let id = founders.nodes[at].id();
-    founders.nodes[at].raft.apply(vec![founders.nodes[at].receiver(1)]).await.unwrap();
+    founders.nodes[at]
+        .raft
+        .apply(vec![founders.nodes[at].receiver(1)])
+        .await
+        .unwrap();
     assert_eq!(founders.nodes[at].raft.status().fault, None);
     founders.disks[at].fail_after(3, error);
     // The other two founders are a quorum.
@@ -74,7 +78,9 @@ async fn a_node_whose_disk_has_failed_can_leave() {
     let id = failed.id();
     assert!(failed.raft.apply(vec![failed.receiver(1)]).await.is_err());
     failed.raft.leave(Duration::from_secs(10)).await.unwrap();
-    founders.nodes[1].wait_for_view("the node removed", |view| !view.nodes.contains_key(&id)).await;
+    founders.nodes[1]
+        .wait_for_view("the node removed", |view| !view.nodes.contains_key(&id))
+        .await;
 }
 
 /// In real time, as another thread waits for the disk.
@@ -123,7 +129,9 @@ async fn a_founder_goes_on_by_itself_when_its_full_disk_has_room_again() {
     let other = &nodes[(at + 1) % 3];
     disks[at].fail_after(0, io::ErrorKind::StorageFull);
     for counter in 0..3 {
-        WAIT.soon("a change", other.raft.apply(vec![other.receiver(counter)])).await.unwrap();
+        WAIT.soon("a change", other.raft.apply(vec![other.receiver(counter)]))
+            .await
+            .unwrap();
     }
     let fault = WAIT.until("it reports the disk", || full.raft.status().fault).await;
     assert!(fault.contains("is full") && !full.raft.status().needs_restart, "{fault}");
@@ -165,7 +173,9 @@ async fn a_removed_node_whose_disk_has_failed_does_not_report_a_lost_quorum() {
     let id = failed.id();
     assert!(failed.raft.apply(vec![failed.receiver(1)]).await.is_err());
     founders.cluster.net.isolate(failed);
-    founders.nodes[1].wait_for_view("the node removed", |view| !view.nodes.contains_key(&id)).await;
+    founders.nodes[1]
+        .wait_for_view("the node removed", |view| !view.nodes.contains_key(&id))
+        .await;
     founders.cluster.net.heal();
     WAIT.until("the leader answers", || failed.raft.status().quorum).await;
     let (log, _guard) = LogCapture::start(Level::WARN);

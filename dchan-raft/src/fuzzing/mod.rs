@@ -64,7 +64,9 @@ pub fn raft_payloads(data: &[u8]) {
 
 /// Checks what the code relies on once a request is validated.
 fn check_request(bytes: &[u8]) {
-    let Some(Envelope { request, .. }) = round_trip::<Envelope>(bytes) else { return };
+    let Some(Envelope { request, .. }) = round_trip::<Envelope>(bytes) else {
+        return;
+    };
     let from = NodeId(1);
     if validate::request(from, &request, validate::TERM_AND_INDEX_LIMIT).is_err() {
         return;
@@ -95,7 +97,9 @@ fn check_request(bytes: &[u8]) {
 fn check_update(update: &ViewUpdate) {
     let mut view = Arc::new(View::of_cluster(CLUSTER));
     let whole = update.whole.as_ref().map(|whole| &whole.data[..]);
-    let Ok(decoded) = DecodedUpdate::decode(Some(CLUSTER), update, whole) else { return };
+    let Ok(decoded) = DecodedUpdate::decode(Some(CLUSTER), update, whole) else {
+        return;
+    };
     let is_new = decoded.apply_to(&mut view);
     assert!(view.is_sound() && (view.version > Version(0)) == is_new);
 }

@@ -54,8 +54,9 @@ fn requests() -> [Request; 14] {
         EntryPayload::Normal(command()),
         EntryPayload::Membership(member.clone()),
     ];
-    let entries =
-        (4..).zip(payloads).map(|(index, payload)| Entry { log_id: log_id(index), payload });
+    let entries = (4..)
+        .zip(payloads)
+        .map(|(index, payload)| Entry { log_id: log_id(index), payload });
     let append = AppendEntriesRequest {
         vote,
         prev_log_id: Some(log_id(3)),

@@ -58,7 +58,9 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 fn check_summary(summary: LogSummary) {
     let _any_verdict = summary.covers(&summary);
     let mut lineage = summary.lineage;
-    let Some(last) = lineage.last().filter(|last| last.index < u64::MAX - 1) else { return };
+    let Some(last) = lineage.last().filter(|last| last.index < u64::MAX - 1) else {
+        return;
+    };
     if lineage.is_sound(Some(last)) {
         let next = log_id(last.leader_id.term, last.index + 1);
         lineage.push(next, || Ok(())).expect("nothing is read");

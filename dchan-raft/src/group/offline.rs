@@ -90,7 +90,9 @@ impl<S: StateMachine> StoppedCopy<S> {
     /// Fails if the blob is damaged or cannot be read. Other blobs may still be intact.
     pub fn read_blob(&self, blob: u64) -> io::Result<Option<Bytes>> {
         let Replayed { blobs, disk, .. } = &self.replayed;
-        let Some(place) = blobs.places().get(blob) else { return Ok(None) };
+        let Some(place) = blobs.places().get(blob) else {
+            return Ok(None);
+        };
         Ok(Some(place.read(disk, &*disk.file(place.file)?)?.into()))
     }
 
@@ -235,7 +237,9 @@ impl GroupRecovery {
     /// The copy moves to the epoch first, and from then on it does not run until the membership is in that epoch too.
     /// So the membership must be recovered afterwards, and it is safe to repeat both after a crash.
     pub(crate) fn run(&self, epoch: u32, node: NodeId, addr: &Addr) -> io::Result<()> {
-        let SurvivingQueues::Intact { last_term, .. } = self.found else { return Ok(()) };
+        let SurvivingQueues::Intact { last_term, .. } = self.found else {
+            return Ok(());
+        };
         self.home.prepare()?;
         let disk = self.home.disk();
         let mut stored = Stored::read(&disk, StateType::of::<Skipped>())?;

@@ -121,7 +121,9 @@ impl dyn AnyState {
     }
 
     pub(crate) fn typed_mut<S: StateMachine>(&mut self) -> &mut S {
-        (self as &mut dyn Any).downcast_mut().expect("the state has the type of its group")
+        (self as &mut dyn Any)
+            .downcast_mut()
+            .expect("the state has the type of its group")
     }
 }
 

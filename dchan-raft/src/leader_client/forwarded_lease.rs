@@ -12,8 +12,10 @@ use crate::{
 /// Asks a founder other than the leader to pass this node's lease renewal on. Returns the leader's answer, if any.
 pub(crate) async fn renew_through_founder(shared: &Shared) -> Option<LeaseStatus> {
     let leader = shared.leader().map(|(id, _)| id);
-    let others =
-        shared.voters().into_iter().filter(|(id, _)| *id != shared.me.id && Some(*id) != leader);
+    let others = shared
+        .voters()
+        .into_iter()
+        .filter(|(id, _)| *id != shared.me.id && Some(*id) != leader);
     let listed = others.filter_map(|(id, _)| Some((id, shared.peers.addr_of(id)?)));
     let (id, addr) =
         listed.min_by_key(|(id, _)| (!shared.is_linked(*id), shared.state.rng.lock().u64(..)))?;
@@ -30,7 +32,9 @@ pub(crate) async fn renew_through_founder(shared: &Shared) -> Option<LeaseStatus
 
 /// Handles a [`Request::ForwardLease`] of the node `from`.
 pub(crate) async fn forward_lease(shared: &Shared, from: NodeId) -> Response {
-    let Some((id, addr)) = shared.leader() else { return Response::NotLeader(None) };
+    let Some((id, addr)) = shared.leader() else {
+        return Response::NotLeader(None);
+    };
     let (request, within) = (Request::RenewLeaseOf(from), shared.config.times.request);
     if id == shared.me.id {
         return leadership::handle_request(shared, id, request).await;

@@ -81,7 +81,9 @@ pub(crate) async fn send_proposals(shared: Arc<Shared>, mut queue: mpsc::Receive
             Some(first) => Some(first),
             None => queue.recv().await,
         };
-        let Some(first) = first else { return };
+        let Some(first) = first else {
+            return;
+        };
         let (batch, rest) = take_batch(first, &mut queue, max);
         next = rest;
         sequence += 1;

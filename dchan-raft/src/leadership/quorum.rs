@@ -15,5 +15,9 @@ pub(crate) fn has_quorum(shared: &Shared, raft: &Raft) -> bool {
 /// for a single voter, which is its own majority.
 pub(super) fn time_since_quorum_ack(metrics: &Metrics) -> Option<Duration> {
     let is_single = metrics.membership_config.voter_ids().nth(1).is_none();
-    if is_single { Some(Duration::ZERO) } else { Some(metrics.last_quorum_acked?.elapsed()) }
+    if is_single {
+        Some(Duration::ZERO)
+    } else {
+        Some(metrics.last_quorum_acked?.elapsed())
+    }
 }

@@ -34,7 +34,9 @@ impl QuorumLossReporter {
     /// first call.
     pub(crate) async fn report_if_due(&mut self, shared: &Shared) {
         let backoff = self.backoff.get_or_insert_with(|| LogBackoff::new(FIRST_REPORT_DELAY));
-        let Some(silent) = backoff.due() else { return };
+        let Some(silent) = backoff.due() else {
+            return;
+        };
         let loss = match shared.other_cluster() {
             Some(known) => known,
             None => diagnose(shared).await,

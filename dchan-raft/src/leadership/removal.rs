@@ -87,7 +87,9 @@ pub(super) async fn commit_removal(
         first_incarnation: 0,
         sequence: CommandId::NOT_RETRIED,
     };
-    let Ok(command) = Command::new(id, &changes) else { return false };
+    let Ok(command) = Command::new(id, &changes) else {
+        return false;
+    };
     matches!(timeout(shared.config.times.request, raft.client_write(command)).await, Ok(Ok(_)))
 }
 
@@ -114,7 +116,9 @@ async fn replaced_nodes(
             time.is_some_and(|time| time > times.lease * 2)
         };
         let (mut late, live): (Vec<_>, Vec<_>) = ids.into_iter().partition(is_late);
-        let [live] = live[..] else { continue };
+        let [live] = live[..] else {
+            continue;
+        };
         let may_be_replaced = |id| shared.state.leases.lock().may_be_replaced(id, live);
         late.retain(|id| !voters.contains(id) && may_be_replaced(*id));
         if !late.is_empty() && shared.peers.is_at(live, addr, times.request).await {

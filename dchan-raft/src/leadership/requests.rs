@@ -127,7 +127,11 @@ fn renew_lease(shared: &Shared, raft: &Raft, from: NodeId) -> Response {
     // A new leader will have its quorum shortly. A leader that has lost its quorum may have been replaced, so the node
     // should look for the successor.
     let had_quorum = raft.metrics().borrow_watched().last_quorum_acked.is_some();
-    if had_quorum { Response::NotLeader(None) } else { Response::Retry }
+    if had_quorum {
+        Response::NotLeader(None)
+    } else {
+        Response::Retry
+    }
 }
 
 /// How the node `from` is registered with this leader. From this the node decides whether it must join or register

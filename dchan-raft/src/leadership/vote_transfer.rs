@@ -43,7 +43,10 @@ pub(super) async fn move_vote(shared: &Shared, raft: &Raft, metrics: &Metrics) {
     voters.remove(&from);
     voters.insert(to);
     let change =
-        shared.state.member_changes.replace_voters(raft, &metrics.membership_config, voters);
+        shared
+            .state
+            .member_changes
+            .replace_voters(raft, &metrics.membership_config, voters);
     // If the time runs out, the next round finds out whether the vote has moved.
     if !matches!(timeout(shared.config.times.request, change).await, Ok(true)) {
         return;
@@ -78,8 +81,10 @@ async fn next_move(shared: &Shared, metrics: &Metrics) -> Option<VoteMove> {
 /// vote. A founder that was added later returns as a watcher, because its settings do not name it as a founder.
 async fn recruit_successor(shared: &Shared, raft: &Raft, metrics: &Metrics) {
     let (members, view) = (metrics.membership_config.membership(), shared.view());
-    let voters: Vec<_> =
-        members.voter_ids().filter_map(|id| Some((id, members.get_node(&id)?))).collect();
+    let voters: Vec<_> = members
+        .voter_ids()
+        .filter_map(|id| Some((id, members.get_node(&id)?)))
+        .collect();
     let successor = view.nodes.iter().find(|(id, node)| {
         let has_left = |(from, voter): &(u64, &BasicNode)| {
             voter.addr == node.addr.as_str()
@@ -87,7 +92,9 @@ async fn recruit_successor(shared: &Shared, raft: &Raft, metrics: &Metrics) {
         };
         members.get_node(&id.0).is_none() && voters.iter().any(has_left)
     });
-    let Some((id, node)) = successor else { return };
+    let Some((id, node)) = successor else {
+        return;
+    };
     let within = shared.config.times.request / 4;
     let profile = shared.peers.profile_of(*id, &node.addr, within).await;
     if matches!(profile, Ok(Some(its)) if shared.is_as_durable(&its)) {
@@ -103,7 +110,11 @@ fn has_ended(shared: &Shared, next: &VoteMove) -> bool {
     let (old, new, times) = (NodeId(next.from), NodeId(next.to), &shared.config.times);
     let leases = shared.state.leases.lock();
     let is_replaced = leases.may_be_replaced(old, new);
-    let limit = if is_replaced { times.lease * 2 } else { times.removal_after };
+    let limit = if is_replaced {
+        times.lease * 2
+    } else {
+        times.removal_after
+    };
     leases.time_since_renewal(old, Instant::now()).is_some_and(|time| time > limit)
 }
 

@@ -61,7 +61,9 @@ async fn try_change(
 ) -> Result<(), Obstacle> {
     let members = settled_members(raft).await?;
     let before: Voters = members.voter_ids().collect();
-    let Some((after, new)) = plan(shared, raft, &before, change).await? else { return Ok(()) };
+    let Some((after, new)) = plan(shared, raft, &before, change).await? else {
+        return Ok(());
+    };
     if !change.forced {
         refuse_if_old_nodes(shared, raft).await?;
     }
@@ -80,7 +82,9 @@ async fn try_change(
 /// Returns the Raft membership if no change is in progress. An earlier attempt at the same change, at this leader or a
 /// previous one, has then either taken effect or never will.
 async fn settled_members(raft: &Raft) -> Result<Arc<StoredMembership>, Obstacle> {
-    raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(|_| Obstacle::Passing)?;
+    raft.ensure_linearizable(ReadPolicy::ReadIndex)
+        .await
+        .map_err(|_| Obstacle::Passing)?;
     let settled = raft.with_raft_state(|state| {
         let (committed, last) =
             (state.membership_state.committed(), state.membership_state.effective());
@@ -142,7 +146,10 @@ fn answer_timeout(shared: &Shared) -> Duration {
 
 /// The address of a node in the view or, if it is not there, in the Raft membership.
 fn addr_of(shared: &Shared, raft: &Raft, id: u64) -> Option<Addr> {
-    shared.peers.addr_of(NodeId(id)).or_else(|| replication_addr(raft, NodeId(id))?.parse().ok())
+    shared
+        .peers
+        .addr_of(NodeId(id))
+        .or_else(|| replication_addr(raft, NodeId(id))?.parse().ok())
 }
 
 /// Returns the id of the node that is to become a voter.
@@ -216,8 +223,11 @@ async fn prepare_voter(
         )));
     }
     // Nodes of release 0.2 or earlier are learners in any case.
-    let started =
-        if serves_views { start_replication(shared, raft, id, addr, within).await } else { Ok(()) };
+    let started = if serves_views {
+        start_replication(shared, raft, id, addr, within).await
+    } else {
+        Ok(())
+    };
     match started {
         Ok(()) => {}
         Err(CallError::Refused(reason)) => return Err(Obstacle::Lasting(reason)),

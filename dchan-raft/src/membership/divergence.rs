@@ -93,14 +93,20 @@ pub(super) async fn keep_comparing(shared: Arc<Shared>) {
 
 /// Has this node give up its log, if that of the leader does not cover it. Returns whether it does so.
 pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
-    let Some((leader, addr)) = shared.leader() else { return false };
+    let Some((leader, addr)) = shared.leader() else {
+        return false;
+    };
     if leader == shared.me.id || shared.current_raft().is_none() || !is_voter(shared, leader) {
         return false;
     }
 
-    let Ok(own) = shared.store.summary() else { return false };
+    let Ok(own) = shared.store.summary() else {
+        return false;
+    };
     let asking = shared.peers.summary_of(leader, &addr, shared.config.times.request);
-    let Some(theirs) = asking.await else { return false };
+    let Some(theirs) = asking.await else {
+        return false;
+    };
     // A leader of an earlier term may have been deposed. If not, it steps down when this node rejects it.
     let has_diverged = theirs.leads && theirs.log.term >= own.term && !theirs.log.covers(&own);
     if has_diverged {

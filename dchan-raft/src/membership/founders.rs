@@ -105,7 +105,9 @@ async fn is_leader_current(
 
 /// Waits until this node's [`list`] reflects a change that the leader has committed.
 async fn learn(shared: &Shared, VoterChange { added, removed, .. }: &VoterChange) {
-    let Some(raft) = shared.raft.get() else { return views::fetch_voters(shared).await };
+    let Some(raft) = shared.raft.get() else {
+        return views::fetch_voters(shared).await;
+    };
     let votes = |addr: &Addr| list(shared).iter().any(|founder| founder.addr == *addr);
     let is_known = || added.iter().all(votes) && (removed == added || !removed.iter().any(votes));
     let mut metrics = raft.metrics();

@@ -138,7 +138,9 @@ async fn transfer_leadership(shared: &Shared, raft: &Raft) {
         if now.current_leader != Some(shared.me.id.0) {
             return;
         }
-        let Some(successor) = successor(shared, &now) else { return };
+        let Some(successor) = successor(shared, &now) else {
+            return;
+        };
         tracing::info!(target: targets::LEAVE, to = %successor, "transfers leadership");
         if raft.trigger().transfer_leader(successor.0).await.is_err() {
             return;

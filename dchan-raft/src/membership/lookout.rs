@@ -119,8 +119,10 @@ async fn notify_former_founders(shared: &Shared) {
 /// Asks some nodes of the view for the leader, because all founders that this node knows may have been replaced.
 async fn ask_neighbours(shared: &Shared) {
     let (view, me, known) = (shared.view(), shared.me.id, shared.known_founders());
-    let ring =
-        view.nodes.range((Bound::Excluded(me), Bound::Unbounded)).chain(view.nodes.range(..me));
+    let ring = view
+        .nodes
+        .range((Bound::Excluded(me), Bound::Unbounded))
+        .chain(view.nodes.range(..me));
     let neighbours = ring.filter(|(_, node)| !known.contains(&node.addr)).take(MAX_NEIGHBOURS);
     let ask = async |id: NodeId, addr: Addr| {
         let request = Request::RenewLease(shared.instance());

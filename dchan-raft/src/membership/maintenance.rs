@@ -76,8 +76,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
 /// a reason is already recorded.
 fn report_failure(shared: &Shared, last: &Metrics) {
     let error = last.running_state.as_ref().err().unwrap_or(&Fatal::Stopped);
-    let advice =
-        if matches!(error, Fatal::StorageError(_)) { ". Check its disk first" } else { "" };
+    let advice = if matches!(error, Fatal::StorageError(_)) {
+        ". Check its disk first"
+    } else {
+        ""
+    };
     let fault = format!(
         "Raft has failed, so this node has no vote and opens no channels until it is restarted{advice}: {error}"
     );
@@ -91,7 +94,9 @@ fn report_failure(shared: &Shared, last: &Metrics) {
 /// Returns whether this node can take part in elections. A removed voter still can, until its removal is committed.
 fn may_vote(metrics: &Metrics) -> bool {
     let effective = metrics.membership_config.voter_ids();
-    effective.chain(metrics.committed_membership_config.voter_ids()).any(|id| id == metrics.id)
+    effective
+        .chain(metrics.committed_membership_config.voter_ids())
+        .any(|id| id == metrics.id)
 }
 
 /// Triggers a new snapshot without waiting for it, and purges the log entries up to `upto` that a finished snapshot

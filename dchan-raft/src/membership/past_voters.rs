@@ -15,7 +15,9 @@ pub(super) async fn record(shared: Arc<Shared>) {
             break past;
         }
         if shared.leader().is_none() {
-            let Ok(()) = metrics.changed().await else { return };
+            let Ok(()) = metrics.changed().await else {
+                return;
+            };
         } else if let Some(past) = ask_leader(&shared).await {
             break past;
         } else {
@@ -29,7 +31,9 @@ pub(super) async fn record(shared: Arc<Shared>) {
             tracing::warn!(target: targets::MEMBERSHIP, %error, "cannot record that the founders have changed");
         }
         while *metrics.borrow_watched().membership_config.log_id() == seen {
-            let Ok(()) = metrics.changed().await else { return };
+            let Ok(()) = metrics.changed().await else {
+                return;
+            };
         }
     }
 }

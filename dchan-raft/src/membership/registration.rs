@@ -125,8 +125,9 @@ fn warn_if_due(shared: &Shared, no_vote: &mut LogBackoff) {
 async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     let instance = shared.instance();
     let seen = shared.view().version;
-    let status =
-        request_renewal(shared, instance).await.inspect_err(|_| shared.set_ahead(false))?;
+    let status = request_renewal(shared, instance)
+        .await
+        .inspect_err(|_| shared.set_ahead(false))?;
     shared.set_ahead(shared.watches() && status.version < seen);
     if let Some(fault) = shared.ahead_fault()
         && shared.telemetry().log_limit.pass("ahead").is_some()
@@ -146,8 +147,11 @@ async fn request_renewal(
     shared: &Shared,
     instance: ProcessInstance,
 ) -> Result<LeaseStatus, CallError> {
-    let is_listed =
-        shared.view().nodes.get(&shared.me.id).is_some_and(|entry| entry.boot == instance.boot);
+    let is_listed = shared
+        .view()
+        .nodes
+        .get(&shared.me.id)
+        .is_some_and(|entry| entry.boot == instance.boot);
     let hedge = async {
         // Almost half of a watcher's lease may have passed already, and the detour must fit into the rest.
         let times = &shared.config.times;

@@ -44,7 +44,9 @@ async fn may_run(shared: &Shared, id: NodeId, configured_addr: Option<&Addr>) ->
     }
     // A node that has just joined has an empty view, and relies on the addresses in the Raft membership.
     let configured_addr = configured_addr.filter(|_| shared.view().nodes.is_empty()).cloned();
-    let Some(addr) = shared.peers.addr_of(id).or(configured_addr) else { return false };
+    let Some(addr) = shared.peers.addr_of(id).or(configured_addr) else {
+        return false;
+    };
     match shared.peers.requests.identify(&addr, shared.config.times.election_min).await {
         Ok(found) => found.id == id,
         Err(RequestError::Unreachable { kind, .. }) => kind != ErrorKind::Unreachable,

@@ -99,7 +99,9 @@ async fn respond(
         request if !divergence::admit(&shared, from, &request) => None,
         request => handle_request(&shared, from, request).await,
     };
-    let Some(response) = response else { return };
+    let Some(response) = response else {
+        return;
+    };
     match encode(&response) {
         // An error means that the sender no longer waits.
         Ok(bytes) => drop(reply.send(bytes)),
@@ -297,7 +299,10 @@ async fn snapshot_error(shared: &Shared, raft: &Raft, snapshot: &Snapshot) -> Op
         last > committed && last.map(|last| last.index) <= committed.map(|last| last.index)
     });
     // An error means that openraft has ended already.
-    contradicts.await.unwrap_or(false).then_some("a snapshot that contradicts committed entries")
+    contradicts
+        .await
+        .unwrap_or(false)
+        .then_some("a snapshot that contradicts committed entries")
 }
 
 #[cfg(test)]

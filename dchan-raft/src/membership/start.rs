@@ -27,7 +27,9 @@ pub(super) async fn start_raft(
     shared: &Arc<Shared>,
     stored: StoredCluster,
 ) -> Result<(), MembershipError> {
-    let Some(cluster) = stored.id else { return Err(MembershipError::Stopped) };
+    let Some(cluster) = stored.id else {
+        return Err(MembershipError::Stopped);
+    };
     publish_cluster_id(shared, cluster);
     let config = shared.config.for_openraft().map_err(storage_error)?;
     let tracker = &shared.tasks.tracker;
@@ -95,7 +97,10 @@ async fn start_raft_if_needed(shared: Arc<Shared>) {
 
 /// Sets the cluster id in the view of this node. The view gets its nodes later, when openraft applies the log.
 fn publish_cluster_id(shared: &Shared, cluster: ClusterId) {
-    shared.peers.view.send_modify(|view| Arc::make_mut(view).cluster = Some(cluster));
+    shared
+        .peers
+        .view
+        .send_modify(|view| Arc::make_mut(view).cluster = Some(cluster));
 }
 
 /// Waits until the view contains this process in its current incarnation. Fails if openraft stops first.

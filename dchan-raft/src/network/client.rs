@@ -42,7 +42,9 @@ impl PeerClient {
     /// Returns the lowest term that this node refuses from the node `from`. A voter may use any term that openraft can
     /// handle, and so may every node until this node knows the voters.
     pub(crate) fn term_limit(&self, from: NodeId) -> u64 {
-        let Some(raft) = self.raft.get() else { return validate::TERM_AND_INDEX_LIMIT };
+        let Some(raft) = self.raft.get() else {
+            return validate::TERM_AND_INDEX_LIMIT;
+        };
         let mut voters = raft.voter_ids().peekable();
         if voters.peek().is_none() || voters.any(|id| id == from.0) {
             return validate::TERM_AND_INDEX_LIMIT;

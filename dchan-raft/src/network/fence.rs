@@ -19,7 +19,9 @@ impl PeerClient {
 
     /// Whether this node has a log of an earlier epoch. It must then neither vote nor lead, nor serve its view.
     pub(crate) fn is_fenced(&self) -> bool {
-        let Some(raft) = self.raft.get() else { return false };
+        let Some(raft) = self.raft.get() else {
+            return false;
+        };
         let last = raft.metrics().borrow_watched().last_log_index;
         Epoch::of(last.unwrap_or(0)) < self.epoch()
     }

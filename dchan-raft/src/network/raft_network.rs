@@ -85,13 +85,19 @@ impl RaftPeer {
         let own = rpc.vote;
         // A late heartbeat is useless, but entries may take longer on a slow link.
         let has_entries = !rpc.entries.is_empty();
-        let timeout = if has_entries { self.network.data_timeout } else { option.hard_ttl() };
+        let timeout = if has_entries {
+            self.network.data_timeout
+        } else {
+            option.hard_ttl()
+        };
         match self.call(Request::Append(rpc), timeout).await.map_err(rpc_error)? {
             Response::Append(mut response) => {
                 if let AppendEntriesResponse::HigherVote(higher) = &mut response {
                     *higher = answered_vote::of_rejection(&own, *higher, self.id.0);
                 }
-                response.for_openraft(prev, last).ok_or_else(|| rpc_error(CallError::Unexpected))
+                response
+                    .for_openraft(prev, last)
+                    .ok_or_else(|| rpc_error(CallError::Unexpected))
             }
             _ => Err(rpc_error(CallError::Unexpected)),
         }
@@ -112,7 +118,9 @@ impl RaftPeer {
     /// Returns whether this node's log is known to lack something that the other node must keep.
     async fn lacks_its_entries(&self, timeout: Duration) -> bool {
         let peers = &self.network.peers;
-        let Some(addr) = self.addr() else { return false };
+        let Some(addr) = self.addr() else {
+            return false;
+        };
         let asking = peers.summary_of(self.id, &addr, timeout);
         let Some(Some(theirs)) = self.network.stopped.run_until_cancelled(asking).await else {
             return false;

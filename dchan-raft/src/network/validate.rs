@@ -24,7 +24,9 @@ type Validity = Result<(), &'static str>;
 /// Every term up to half of [`TERM_AND_INDEX_LIMIT`] is accepted. Elections never get that far, so a node is never
 /// refused for having been offline. Exhausting the remaining terms takes 2⁴⁵ messages.
 pub(crate) fn term_limit_without_vote(own: u64) -> u64 {
-    (TERM_AND_INDEX_LIMIT / 2).max(own.saturating_add(MAX_SKIPPED_TERMS)).min(TERM_AND_INDEX_LIMIT)
+    (TERM_AND_INDEX_LIMIT / 2)
+        .max(own.saturating_add(MAX_SKIPPED_TERMS))
+        .min(TERM_AND_INDEX_LIMIT)
 }
 
 /// Checks that a request of openraft on the node `from` is possible: its vote is the sender's, of a term less than
@@ -67,7 +69,11 @@ pub(crate) fn response(response: &Response, term_limit: u64) -> Validity {
 
 /// Checks that an epoch leaves room for further recoveries.
 fn check_epoch(notice: &RecoveryNotice) -> Validity {
-    if notice.epoch > Epoch::MAX_ANNOUNCED { Err("an epoch that is out of range") } else { Ok(()) }
+    if notice.epoch > Epoch::MAX_ANNOUNCED {
+        Err("an epoch that is out of range")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks log entries or a heartbeat of the leader `from`: the entries must follow each other without a gap, and none
@@ -96,7 +102,11 @@ fn check_order(last: Option<&LogId>, entry: &Entry) -> Validity {
         return Err("an entry that does not follow the last one");
     }
     let is_older = last.is_some_and(|last| entry.log_id.leader_id.term < last.leader_id.term);
-    if is_older { Err("an entry of an older term than the last one") } else { Ok(()) }
+    if is_older {
+        Err("an entry of an older term than the last one")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks the metadata of a snapshot of the leader `from`. [`SnapshotAssembly`](super::SnapshotAssembly) checks the
@@ -118,22 +128,36 @@ fn check_vote(vote: &Vote, from: NodeId, committed: bool, term_limit: u64) -> Va
     if from.0 != vote.leader_id.voted_for {
         return Err("the vote of another node");
     }
-    if vote.committed != committed { Err("a vote of the wrong kind") } else { Ok(()) }
+    if vote.committed != committed {
+        Err("a vote of the wrong kind")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that the term of a vote is less than `limit`.
 fn check_term(vote: &Vote, limit: u64) -> Validity {
-    if vote.leader_id.term >= limit { Err("a term that is out of range") } else { Ok(()) }
+    if vote.leader_id.term >= limit {
+        Err("a term that is out of range")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that a node in this term can have an entry with this id: the entry's term is not later, and its index is less
 /// than [`TERM_AND_INDEX_LIMIT`]. `None` passes.
 fn check_log_id(id: Option<&LogId>, term: u64) -> Validity {
-    let Some(id) = id else { return Ok(()) };
+    let Some(id) = id else {
+        return Ok(());
+    };
     if id.index >= TERM_AND_INDEX_LIMIT {
         return Err("a log index that is out of range");
     }
-    if id.leader_id.term > term { Err("an entry of a later term") } else { Ok(()) }
+    if id.leader_id.term > term {
+        Err("an entry of a later term")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks that there are voters, and that the address of each is known.
@@ -143,7 +167,11 @@ fn check_membership(found: &StoredMembership) -> Validity {
         return Err("a membership without voters");
     }
     let is_known = |id: &u64| found.get_node(id).is_some();
-    if configs.iter().flatten().all(is_known) { Ok(()) } else { Err("a voter without an address") }
+    if configs.iter().flatten().all(is_known) {
+        Ok(())
+    } else {
+        Err("a voter without an address")
+    }
 }
 
 #[cfg(test)]

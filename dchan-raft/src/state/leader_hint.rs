@@ -23,7 +23,9 @@ impl LeaderHint {
             *self = Self { reported: id, founders_asked: self.founders_asked, ..Self::default() };
         }
         let unresponsive = self.unresponsive;
-        self.leader.take().or_else(|| reported.filter(|(id, _)| Some(*id) != unresponsive))
+        self.leader
+            .take()
+            .or_else(|| reported.filter(|(id, _)| Some(*id) != unresponsive))
     }
 
     /// Returns the last node that responded as the leader or was named as the leader, unless a request to it is in

@@ -66,7 +66,9 @@ impl MemberChanges {
         seen: &StoredMembership,
         voters: BTreeSet<u64>,
     ) -> bool {
-        let Some(_guard) = self.lock(raft).await else { return false };
+        let Some(_guard) = self.lock(raft).await else {
+            return false;
+        };
         // Learners may have come and gone in the meantime.
         let last = raft.metrics().borrow_watched().membership_config.clone();
         if last.membership().get_joint_config() != seen.membership().get_joint_config() {
@@ -118,13 +120,15 @@ async fn commit(raft: &Raft, changes: &[PendingChange]) -> bool {
         // This is the only way to change addresses in openraft, and it cannot include other changes. Their callers will
         // retry.
         return match raft.change_membership(ChangeMembers::SetNodes(new_addrs), true).await {
-            Ok(_) => {
-                changes.iter().all(|change| change.addr.is_some() && known(&change.id).is_some())
-            }
+            Ok(_) => changes
+                .iter()
+                .all(|change| change.addr.is_some() && known(&change.id).is_some()),
             Err(error) => log_failure(&error),
         };
     }
-    let Some(after) = changed_membership(&before, changes) else { return true };
+    let Some(after) = changed_membership(&before, changes) else {
+        return true;
+    };
     // Unlike `change_membership`, this logs no error if the node no longer leads.
     let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *before.log_id() };
     match raft.append_membership(after, EntryPayload::Blank, [unchanged]).await {

@@ -302,7 +302,8 @@ impl Shared {
 
     /// The last term that this node knows, or 0.
     pub(crate) fn term(&self) -> u64 {
-        self.metrics().map_or_else(|| self.state.watching.term(), |metrics| metrics.current_term)
+        self.metrics()
+            .map_or_else(|| self.state.watching.term(), |metrics| metrics.current_term)
     }
 
     /// The leader and its address, as far as this node knows.
@@ -344,7 +345,11 @@ impl Shared {
     /// The addresses of the voters, or of the configured founders until this node knows the voters.
     pub(crate) fn expected_voter_addrs(&self) -> Vec<Addr> {
         let known = self.voter_addrs();
-        if known.is_empty() { self.config.founders.clone() } else { known }
+        if known.is_empty() {
+            self.config.founders.clone()
+        } else {
+            known
+        }
     }
 
     /// The addresses that have had a vote. `None` if this node has to ask the leader for them.
@@ -354,7 +359,9 @@ impl Shared {
         }
         let leads = || self.leader().is_some_and(|(id, _)| id == self.me.id);
         let should_know = || self.store.cluster().initial.is_some() || leads();
-        self.store.past_voters().or_else(|| should_know().then_some(PastVoters::Unrecorded))
+        self.store
+            .past_voters()
+            .or_else(|| should_know().then_some(PastVoters::Unrecorded))
     }
 
     /// Whether this node has no vote, although its settings name it among more founders than the cluster has.
@@ -415,7 +422,9 @@ impl Shared {
 
     /// Logs the new leader, or that there is none. The number of these lines is limited.
     fn log_leader(&self, leader: Option<NodeId>, term: u64) {
-        let Some(held) = self.telemetry().log_limit.pass("leader") else { return };
+        let Some(held) = self.telemetry().log_limit.pass("leader") else {
+            return;
+        };
         let suppressed = held.lines();
         match leader {
             Some(leader) => {
@@ -463,7 +472,9 @@ impl Shared {
 
     /// Logs that `what` waits for a leader, if a line is due.
     pub(crate) fn log_waiting(&self, log_backoff: &mut LogBackoff, what: &str) {
-        let Some(time) = log_backoff.due() else { return };
+        let Some(time) = log_backoff.due() else {
+            return;
+        };
         let founders = &self.config.founders;
         tracing::warn!(target: targets::WAITING, ?founders, ?time, "{what} waits for a majority of the founders");
     }

@@ -60,8 +60,9 @@ impl Watchers {
     /// [`on_told`](Self::on_told) is called.
     pub(crate) fn take_late(&self, now: Known) -> Vec<Notification> {
         let mut all = self.all.lock();
-        let late =
-            all.iter_mut().filter(|(_, watcher)| watcher.told.is_none() && watcher.lacks(now));
+        let late = all
+            .iter_mut()
+            .filter(|(_, watcher)| watcher.told.is_none() && watcher.lacks(now));
         late.map(|(id, watcher)| {
             let number = *watcher.told.insert(self.notifications.fetch_add(1, Relaxed));
             Notification { watcher: *id, since: watcher.known.version, number }

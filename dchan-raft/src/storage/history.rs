@@ -34,7 +34,9 @@ impl History {
         self.bytes += changes.len();
         self.changes.push_back(changes);
         while self.changes.len() > MAX_VERSIONS || self.bytes > MAX_BYTES {
-            let Some(oldest) = self.changes.pop_front() else { return };
+            let Some(oldest) = self.changes.pop_front() else {
+                return;
+            };
             self.bytes -= oldest.len();
             self.start.0 += 1;
         }
@@ -87,7 +89,10 @@ impl History {
 
 /// Returns the changes that build this view from an empty one.
 fn changes_to(view: &View) -> Vec<Change> {
-    let nodes = view.nodes.iter().map(|(id, entry)| Change::Node { id: *id, entry: entry.clone() });
+    let nodes = view
+        .nodes
+        .iter()
+        .map(|(id, entry)| Change::Node { id: *id, entry: entry.clone() });
     let receivers = view.receivers.iter().map(|((namespace, id), node)| Change::Receiver {
         namespace: namespace.clone(),
         id: *id,

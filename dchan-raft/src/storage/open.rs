@@ -119,7 +119,11 @@ pub(super) fn open(
 /// Opens the watermark file. Also returns the number in it: that of the last acknowledged transaction.
 fn open_watermark(dir: &DataDir) -> Result<(AckWatermark, u64)> {
     let path = dir.path().join(files::WATERMARK);
-    let open = if dir.is_read_only { AckWatermark::open_to_read } else { AckWatermark::open };
+    let open = if dir.is_read_only {
+        AckWatermark::open_to_read
+    } else {
+        AckWatermark::open
+    };
     let (watermark, last) = open(dir.path()).map_err(DataDirError::io(&path))?;
     let last =
         last.ok_or_else(|| DataDirError::damaged(&path, "expected a number with a checksum"))?;
@@ -178,7 +182,9 @@ fn get<T: DeserializeOwned>(
 ) -> Result<Option<T>> {
     let found = table.get(name);
     let found = found.map_err(|error| DataDirError::from_database(path, error.into()))?;
-    let Some(found) = found else { return Ok(None) };
+    let Some(found) = found else {
+        return Ok(None);
+    };
     let value = verify_value(name, found.value()).and_then(|bytes| decode(bytes).ok());
     value.map(Some).ok_or_else(|| {
         DataDirError::damaged(path, format!("the record `{name}` does not match its checksum"))

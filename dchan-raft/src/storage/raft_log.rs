@@ -63,7 +63,9 @@ impl RaftLogStorage<TypeConfig> for Store {
         if only_confirms(vote, stored) {
             writer.queue(WriteOp::PutUnsynced(VOTE, encoded)).await?;
         } else {
-            self.election_hold().during(writer.write(WriteOp::Put(vec![(VOTE, encoded)]))).await?;
+            self.election_hold()
+                .during(writer.write(WriteOp::Put(vec![(VOTE, encoded)])))
+                .await?;
         }
         self.inner.contents.lock().vote = Some(*vote);
         Ok(())
@@ -98,7 +100,9 @@ impl RaftLogStorage<TypeConfig> for Store {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |last| last.index + 1);
         self.inner.contents.lock().remove(from..);
-        self.election_hold().during(self.inner.writer.write(WriteOp::Truncate(from))).await
+        self.election_hold()
+            .during(self.inner.writer.write(WriteOp::Truncate(from)))
+            .await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {

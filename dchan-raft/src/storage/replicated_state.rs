@@ -55,7 +55,8 @@ impl ReplicatedState {
         self.view.apply(&changes);
         let CommandId { node, boot, first_incarnation, sequence } = command.id;
         if sequence != CommandId::NOT_RETRIED {
-            self.last_commands.insert(node, LastCommand { first_incarnation, boot, sequence });
+            self.last_commands
+                .insert(node, LastCommand { first_incarnation, boot, sequence });
         }
         for change in &changes {
             if let Change::NodeGone { id, .. } = change {

@@ -95,7 +95,9 @@ impl SnapshotStore {
 
     /// Removes the file of the snapshot, if there is one.
     pub(super) async fn remove(&self) -> io::Result<()> {
-        let Location::Disk { dir, saved, .. } = self.location.clone() else { return Ok(()) };
+        let Location::Disk { dir, saved, .. } = self.location.clone() else {
+            return Ok(());
+        };
         self.run_blocking(move || {
             let _writing = saved.lock();
             match fs::remove_file(&dir.path().join(files::SNAPSHOT)) {

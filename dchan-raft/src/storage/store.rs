@@ -196,7 +196,9 @@ impl Store {
         ids: impl IntoIterator<Item = LogId>,
     ) -> bool {
         let contents = self.inner.contents.lock();
-        let Some(committed) = contents.committed.max(contents.purged) else { return false };
+        let Some(committed) = contents.committed.max(contents.purged) else {
+            return false;
+        };
         let voted_in = contents.vote.map_or(0, |vote| vote.leader_id.term);
         let is_current = leader.leader_id.term >= voted_in.max(committed.leader_id.term);
         // Within one log, later entries never have earlier terms.
@@ -255,7 +257,10 @@ impl Store {
     pub(crate) async fn record_voters(&self, mut voters: Vec<Addr>) -> io::Result<()> {
         voters.sort();
         if self.recorded_voters() != voters {
-            self.inner.writer.write(WriteOp::Put(vec![(VOTERS, encode_value(&voters)?)])).await?;
+            self.inner
+                .writer
+                .write(WriteOp::Put(vec![(VOTERS, encode_value(&voters)?)]))
+                .await?;
             self.inner.contents.lock().voters = voters;
         }
         Ok(())
@@ -270,7 +275,10 @@ impl Store {
     /// that, so it must not return from a crash as a watcher.
     pub(crate) async fn record_promotion(&self) -> io::Result<()> {
         if !self.is_promoted() {
-            self.inner.writer.write(WriteOp::Put(vec![(PROMOTED, encode_value(&true)?)])).await?;
+            self.inner
+                .writer
+                .write(WriteOp::Put(vec![(PROMOTED, encode_value(&true)?)]))
+                .await?;
             self.inner.contents.lock().is_promoted = true;
         }
         Ok(())
@@ -307,7 +315,10 @@ impl Store {
             }
             contents.epoch = epoch;
         }
-        self.inner.writer.write(WriteOp::Put(vec![(EPOCH, encode_value(&epoch)?)])).await
+        self.inner
+            .writer
+            .write(WriteOp::Put(vec![(EPOCH, encode_value(&epoch)?)]))
+            .await
     }
 
     /// Records the cluster that this node joins, unless one is recorded already. Returns the recorded one.
@@ -321,7 +332,8 @@ impl Store {
         &self,
         initial: InitialCluster,
     ) -> io::Result<StoredCluster> {
-        self.record_once(StoredCluster { id: Some(initial.cluster), initial: Some(initial) }).await
+        self.record_once(StoredCluster { id: Some(initial.cluster), initial: Some(initial) })
+            .await
     }
 
     /// Writes the cluster to disk, unless one is recorded already, and returns the recorded one. Concurrent calls wait

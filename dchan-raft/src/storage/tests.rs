@@ -57,12 +57,16 @@ fn state_machine(store: &Store, token: Option<TaskTrackerToken>) -> StateMachine
 
 #[tokio::test]
 async fn the_suite_passes_with_a_thread() {
-    runtime::scope(1, Timers::default(), Suite::test_all(OnDisk(Writes::Thread))).await.unwrap();
+    runtime::scope(1, Timers::default(), Suite::test_all(OnDisk(Writes::Thread)))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
 async fn the_suite_passes_inline() {
-    runtime::scope(1, Timers::default(), Suite::test_all(OnDisk(Writes::Inline))).await.unwrap();
+    runtime::scope(1, Timers::default(), Suite::test_all(OnDisk(Writes::Inline)))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

@@ -150,7 +150,9 @@ impl Writer {
 
     /// For how long the current transaction has been waiting for the disk.
     pub(super) fn busy_for(&self) -> Option<Duration> {
-        let Target::Thread { busy_since, .. } = &self.0 else { return None };
+        let Target::Thread { busy_since, .. } = &self.0 else {
+            return None;
+        };
         busy_since.lock().map(|since| since.elapsed())
     }
 
@@ -345,7 +347,9 @@ fn perform(transaction: &WriteTransaction, op: &WriteOp) -> Result<(), redb::Err
 
 /// Writes a value to the table `META`, with its checksum.
 fn put(transaction: &WriteTransaction, name: &str, value: &[u8]) -> Result<(), redb::Error> {
-    transaction.open_table(META)?.insert(name, value_with_checksum(name, value).as_slice())?;
+    transaction
+        .open_table(META)?
+        .insert(name, value_with_checksum(name, value).as_slice())?;
     Ok(())
 }
 

@@ -10,7 +10,11 @@ use super::Vote;
 pub(crate) fn of_voter(own: &Vote, answered: Vote, from: u64) -> Vote {
     let is_forgotten = answered.leader_id.voted_for == own.leader_id.voted_for
         && answered.leader_id.term > own.leader_id.term;
-    if is_forgotten { Vote::new(answered.leader_id.term, from) } else { answered }
+    if is_forgotten {
+        Vote::new(answered.leader_id.term, from)
+    } else {
+        answered
+    }
 }
 
 /// Returns the vote for which the follower `from` has rejected the leader with the vote `own`. It has a later term.

@@ -105,7 +105,9 @@ impl Lineage {
 
     /// Returns whether the log has an entry with this id, or may have had it before the terms that are known.
     fn may_have(&self, id: LogId) -> bool {
-        let Some(last) = self.last.filter(|last| id.index <= last.index) else { return false };
+        let Some(last) = self.last.filter(|last| id.index <= last.index) else {
+            return false;
+        };
         if let Some(term) = self.terms.iter().rfind(|term| term.first.index <= id.index) {
             return term.first.leader_id == id.leader_id;
         }

@@ -25,7 +25,9 @@ impl PastVoters {
 
     /// Adds the current voters. Beyond the limit, it forgets the addresses that have been without a vote for longest.
     pub(crate) fn extend(&mut self, voters: Vec<Addr>) {
-        let Self::Known(past) = self else { return };
+        let Self::Known(past) = self else {
+            return;
+        };
         let was_recorded = voters.iter().all(|voter| past.contains(voter));
         if !was_recorded {
             past.retain(|addr| !voters.contains(addr));

@@ -30,7 +30,9 @@ pub(crate) fn answer(shared: &Shared, from: NodeId, request: ViewRequest) -> Res
         (update.after, update.changes) = (since, changes);
     } else {
         let whole = history.whole(&view, request.part.map(|(version, _)| version));
-        let Ok((version, data)) = whole else { return Response::Retry };
+        let Ok((version, data)) = whole else {
+            return Response::Retry;
+        };
         // Restart the transfer if the requested version is no longer cached.
         let offset = request.part.filter(|(pinned, _)| *pinned == version);
         let offset = offset.map_or(0, |(_, offset)| offset as usize).min(data.len());

@@ -56,7 +56,9 @@ pub(crate) fn on_changed(shared: &Shared, from: NodeId, changed: &ViewUpdate) ->
 
 /// Fetches the voters from the last known leader, because this node's source may not know of a change yet.
 pub(crate) async fn fetch_voters(shared: &Shared) {
-    let Some(leader) = shared.state.leader_hint.lock().leader() else { return };
+    let Some(leader) = shared.state.leader_hint.lock().leader() else {
+        return;
+    };
     if let Err(error) = fetch(shared, &leader, Version(0), false).await {
         tracing::debug!(target: targets::VIEWS, peer = %leader.0, %error, "no voters from the leader");
     }
@@ -140,7 +142,9 @@ async fn follow(shared: &Shared) {
         if has_failed && failed.is_empty() {
             failed.extend(watching.source.lock().map(|source| (source, 1)));
         }
-        let Some(source) = choose_source(shared, &failed) else { continue };
+        let Some(source) = choose_source(shared, &failed) else {
+            continue;
+        };
         match fetch(shared, &source, Version(0), true).await {
             Ok(()) => {
                 pause = RESYNC_INTERVAL;
@@ -190,8 +194,9 @@ async fn lags(shared: &Shared, named: &mut Receiver<Version>) {
     let mut view = shared.peers.view.subscribe();
     loop {
         let version = *named.borrow_and_update();
-        let is_late =
-            timeout(MAX_VIEW_LAG, view.wait_for(|view| view.version >= version)).await.is_err();
+        let is_late = timeout(MAX_VIEW_LAG, view.wait_for(|view| view.version >= version))
+            .await
+            .is_err();
         if is_late {
             return;
         }
@@ -251,8 +256,12 @@ async fn fetch_parts(
         let since = (known > Version(0) && !is_in_doubt).then_some(known);
         let request = ViewRequest { since, until, part, follows };
         let response =
-            shared.peers.call(*id, addr, Request::View(request), shared.config.times.request);
-        let Response::View(update) = response.await? else { return Err(CallError::Unexpected) };
+            shared
+                .peers
+                .call(*id, addr, Request::View(request), shared.config.times.request);
+        let Response::View(update) = response.await? else {
+            return Err(CallError::Unexpected);
+        };
         let complete = match &update.whole {
             None => None,
             Some(new) => {

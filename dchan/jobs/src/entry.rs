@@ -463,7 +463,11 @@ impl Settings {
 
     /// Returns the first format whose leaders follow these settings.
     pub(crate) fn format(&self) -> Format {
-        if self.attempts > Some(RetryPolicy::MAX_ATTEMPTS) { Format::Two } else { Format::One }
+        if self.attempts > Some(RetryPolicy::MAX_ATTEMPTS) {
+            Format::Two
+        } else {
+            Format::One
+        }
     }
 
     /// Returns the policy for a job with these options of its own.

@@ -48,6 +48,10 @@ impl<'de, const CHARS: usize> Deserialize<'de> for Shown<CHARS> {
             return Ok(Self(String::from_utf8_lossy(&bytes[..most]).into()));
         }
         // A long value ends with an error, but its start has been written by then.
-        if json.is_empty() { written.map(|()| Self(json)) } else { Ok(Self(json)) }
+        if json.is_empty() {
+            written.map(|()| Self(json))
+        } else {
+            Ok(Self(json))
+        }
     }
 }

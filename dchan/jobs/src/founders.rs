@@ -27,7 +27,9 @@ pub fn change_founders<'a>(
         // While most founders are silent, the change waits for them. They are asked again after it.
         let is_in_use = client.is_in_use().await == Ok(true);
         if is_in_use {
-            check(node, client, &change).await.map_err(MembershipError::FoundersNotChanged)?;
+            check(node, client, &change)
+                .await
+                .map_err(MembershipError::FoundersNotChanged)?;
         }
         // A membership without founders refuses the change itself.
         let before = node.founders().await.unwrap_or_default().iter().map(|one| one.id).collect();
@@ -47,7 +49,9 @@ pub fn change_founders<'a>(
 async fn check(node: &Node, client: &Client, change: &FounderChange) -> Result<(), String> {
     let mut added = None;
     if let Some(addr) = &change.added {
-        let id = find_new(node, client, addr).await.map_err(|reason| cannot_keep(addr, &reason))?;
+        let id = find_new(node, client, addr)
+            .await
+            .map_err(|reason| cannot_keep(addr, &reason))?;
         added = Some((addr, id));
     }
 

@@ -36,7 +36,9 @@ pub fn queue_requests(data: &[u8]) {
         drop(decode::<Answer>(message));
         let proposed = decode(message)
             .and_then(|request| propose(&member.state, request, step > 240, member.now));
-        let Some((command, payloads)) = proposed else { continue };
+        let Some((command, payloads)) = proposed else {
+            continue;
+        };
         assert!(command.len() + payloads.iter().map(Bytes::len).sum::<usize>() <= MAX_ENTRY);
         payloads.iter().for_each(|payload| drop(content::decode(payload)));
         assert!(member.apply(&command, payloads.len()), "the leader's own entry is malformed");
@@ -50,7 +52,9 @@ pub fn queue_entries(data: &[u8]) {
     let (mut input, mut member) = (Input::new(data), Member::recorded());
     if input.flag() {
         // The jobs of a snapshot may name any blobs, so only what follows from it must not panic.
-        let Ok(state) = State::load(&mut input.rest()) else { return };
+        let Ok(state) = State::load(&mut input.rest()) else {
+            return;
+        };
         (member.state, member.blobs.live) = (state, None);
         member.apply(ENTRY, 4);
     } else {

@@ -110,5 +110,8 @@ fn most_frequent(jobs: &[QueueJob]) -> Option<(String, usize)> {
 
 /// Returns the time since a job was pushed, in seconds.
 pub fn age(pushed_at: SystemTime) -> f64 {
-    environment::wall_clock().duration_since(pushed_at).unwrap_or_default().as_secs_f64()
+    environment::wall_clock()
+        .duration_since(pushed_at)
+        .unwrap_or_default()
+        .as_secs_f64()
 }

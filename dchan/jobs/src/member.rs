@@ -136,7 +136,9 @@ impl Member {
                 }
             }
         }
-        let Some(leader) = self.leader() else { return self.redirect() };
+        let Some(leader) = self.leader() else {
+            return self.redirect();
+        };
         leader.answer(request).await.unwrap_or_else(|| {
             let reason = wait_for_copies(&self.group.status().borrow().copies)
                 .unwrap_or_else(|| "no majority of the founders follows it".into());

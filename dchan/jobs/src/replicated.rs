@@ -67,7 +67,9 @@ impl Replicated {
 
     /// Returns whether this node has not yet read whether it has a replica.
     pub fn is_reading(&self) -> bool {
-        self.member.get().is_some_and(|member| !member.group().status().borrow().has_read)
+        self.member
+            .get()
+            .is_some_and(|member| !member.group().status().borrow().has_read)
     }
 
     /// Begins a graceful shutdown: stops the singletons, and hands the leadership to another founder at once.

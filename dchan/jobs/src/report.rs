@@ -48,12 +48,16 @@ impl Replicated {
 
     /// Returns whether this node knows that the cluster has replicated queues.
     pub fn is_known_here(&self) -> bool {
-        self.member.get().is_some_and(|member| member.group().status().borrow().is_known)
+        self.member
+            .get()
+            .is_some_and(|member| member.group().status().borrow().is_known)
     }
 
     /// Waits until this node knows that the cluster has replicated queues. Returns `false` if it never will.
     pub async fn known_here(&self) -> bool {
-        let Some(member) = self.member.get() else { return false };
+        let Some(member) = self.member.get() else {
+            return false;
+        };
         let mut status = member.group().status();
         status.wait_for(|status| status.is_known).await.is_ok()
     }
@@ -88,8 +92,10 @@ impl Member {
     /// Returns whether this node has a copy, even one that it cannot use.
     fn has_copy(&self, status: &Status) -> bool {
         let view = self.node.view().borrow().clone();
-        let is_listed =
-            view.nodes.get(&self.node.id()).is_some_and(|me| me.tags.contains_key(MEMBER_TAG));
+        let is_listed = view
+            .nodes
+            .get(&self.node.id())
+            .is_some_and(|me| me.tags.contains_key(MEMBER_TAG));
         is_listed || status.fault.is_some() || self.leader().is_some()
     }
 }
@@ -128,7 +134,10 @@ pub fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
 
 fn stalled_names(status: &Status) -> Vec<String> {
     let founders = status.copies.iter().filter(|copy| copy.is_founder);
-    founders.filter(|copy| status.stalled.contains(&copy.node)).map(name_of).collect()
+    founders
+        .filter(|copy| status.stalled.contains(&copy.node))
+        .map(name_of)
+        .collect()
 }
 
 fn name_of(copy: &Replica) -> String {

@@ -154,7 +154,11 @@ impl Singleton {
                     continue;
                 }
             }
-            ends = if began.elapsed() > BACKOFF.longest { 1 } else { ends.saturating_add(1) };
+            ends = if began.elapsed() > BACKOFF.longest {
+                1
+            } else {
+                ends.saturating_add(1)
+            };
             sleep(BACKOFF.after(ends)).await;
         }
     }
@@ -190,7 +194,11 @@ impl Lease {
     async fn guard(&self, task: Task<'_>) -> Option<Result<(), String>> {
         let mut task = AssertUnwindSafe(task).catch_unwind();
         let polling = poll_fn(|cx| {
-            if self.is_valid() { task.poll_unpin(cx).map(Some) } else { Poll::Ready(None) }
+            if self.is_valid() {
+                task.poll_unpin(cx).map(Some)
+            } else {
+                Poll::Ready(None)
+            }
         });
         Some(polling.await?.unwrap_or_else(|panic| Err(describe_panic(&*panic))))
     }

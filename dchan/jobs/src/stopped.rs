@@ -100,7 +100,11 @@ impl StoppedQueues {
             .ok_or_else(|| io::Error::other("its content is malformed"))?;
         let state = self.0.state();
         let is_last = job.phase == Phase::Lent && state.is_last_attempt(number, job);
-        let shown = if is_last { JobState::Running } else { job.phase.idle_state() };
+        let shown = if is_last {
+            JobState::Running
+        } else {
+            job.phase.idle_state()
+        };
         Ok(ExportedJob::new(
             describe_for_export(state, number, job, shown, group_time(self.0.now())),
             self.0.state().jobs().retries(number).clone(),

@@ -100,7 +100,9 @@ impl Queues {
         queue: &Namespace,
         read: impl FnOnce(&Home) -> Result<Option<T>, StoreError> + Send + 'static,
     ) -> Result<Option<T>, String> {
-        let Some(home) = self.find_intact(queue)? else { return Ok(None) };
+        let Some(home) = self.find_intact(queue)? else {
+            return Ok(None);
+        };
         home.read_off_runtime(read).await.map_err(|error| error.to_string())
     }
 
@@ -115,7 +117,8 @@ impl Queues {
     ) -> impl Future<Output = Result<PushOutcome, Refusal>> + use<> {
         let (this, key, age) = (self.clone(), (job.queue().clone(), job.id), job.age);
         let is_repeat = age.is_some_and(|age| !age.is_zero());
-        self.recent.run(key, is_repeat, self.runtime(), move |turn| this.push_in_turn(job, turn))
+        self.recent
+            .run(key, is_repeat, self.runtime(), move |turn| this.push_in_turn(job, turn))
     }
 
     async fn push_in_turn(
@@ -175,7 +178,9 @@ impl Queues {
             opened.map_err(|error| error.to_string())?;
         }
         self.opened().await;
-        let Some(home) = self.find_intact(&queue)? else { return Ok(0) };
+        let Some(home) = self.find_intact(&queue)? else {
+            return Ok(0);
+        };
         let changed = environment::spawn_blocking(move || home.change(&change)).await;
         changed.map_err(|error| error.to_string())?
     }

@@ -264,7 +264,10 @@ impl QueueAt {
     /// Returns [`QueueError::Refused`] if workers have jobs of the queue, if the node's own program
     /// has opened the queue, or if the queue is damaged.
     pub async fn delete(&self, queue: &Namespace) -> Result<usize, QueueError> {
-        match self.ask_current(|| Request::Delete { queue: queue.clone() }, BULK_TIMEOUTS).await {
+        match self
+            .ask_current(|| Request::Delete { queue: queue.clone() }, BULK_TIMEOUTS)
+            .await
+        {
             Ok(Answer::Changed(jobs)) => Ok(jobs),
             Ok(_) | Err(QueueError::Unsupported) => {
                 let has_it = self.try_status().await?.iter().any(|status| status.name == *queue);
@@ -368,7 +371,9 @@ impl QueueAt {
 
     /// Returns the client of the replicated queues if they count as queues of the node.
     async fn client_if_leader(&self) -> Result<Option<&Client>, QueueError> {
-        let Scope::OwnAndLed(replicated) = &self.scope else { return Ok(None) };
+        let Scope::OwnAndLed(replicated) = &self.scope else {
+            return Ok(None);
+        };
         Ok(replicated.client().is_leader(self.at).await?.then(|| replicated.client()))
     }
 
@@ -376,7 +381,9 @@ impl QueueAt {
     /// while it starts or stops.
     fn may_lack_service(&self) -> bool {
         let view = self.node.view().borrow().clone();
-        view.nodes.get(&self.at).is_some_and(|entry| !entry.has_tag(QUEUES_TAG, FOR_ALL))
+        view.nodes
+            .get(&self.at)
+            .is_some_and(|entry| !entry.has_tag(QUEUES_TAG, FOR_ALL))
     }
 
     fn or_default<T: Default>(&self, answer: Result<T, QueueError>) -> T {

@@ -69,7 +69,9 @@ impl<'a> Export<'a> {
         let Answer::Whole(whole) = self.at.ask_bulk(request).await? else {
             return Err(QueueError::Unsupported);
         };
-        let Some(whole) = whole else { return Ok(None) };
+        let Some(whole) = whole else {
+            return Ok(None);
+        };
         let malformed = || QueueError::Unreadable("its headers are malformed".into());
         let (headers, message) = content::decode(&whole).ok_or_else(malformed)?;
         let retries = self.retries.iter().find(|(number, _)| *number == job.number);

@@ -50,7 +50,11 @@ pub(crate) enum DirState {
 impl DirState {
     /// Blocks.
     pub(crate) fn read(dir: &Path) -> Self {
-        if fs::exists(dir) { Self::Modified(fs::modified(dir)) } else { Self::Missing }
+        if fs::exists(dir) {
+            Self::Modified(fs::modified(dir))
+        } else {
+            Self::Missing
+        }
     }
 }
 
@@ -98,7 +102,10 @@ impl Faults {
 
     /// Like [`reason`](Self::reason), but returns `None` if another attempt is due.
     pub(crate) fn recent_reason(&self, name: &Namespace) -> Option<String> {
-        self.closed.get(name).filter(|closed| !closed.is_due()).map(|closed| closed.reason.clone())
+        self.closed
+            .get(name)
+            .filter(|closed| !closed.is_due())
+            .map(|closed| closed.reason.clone())
     }
 
     /// Returns the queues for which another attempt is due.
@@ -140,7 +147,11 @@ impl Faults {
                 && stuck.get(&name) != Some(&fault)
             {
                 let is_closed = self.closed.contains_key(&name);
-                let line = if is_closed { "cannot open a queue" } else { "a queue is damaged" };
+                let line = if is_closed {
+                    "cannot open a queue"
+                } else {
+                    "a queue is damaged"
+                };
                 error!(target: targets::QUEUES, queue = %name, error = fault, "{line}");
             }
         }

@@ -60,7 +60,11 @@ impl Hang {
 
 /// Blocks while a test lets this file hang.
 pub(crate) fn wait_for_disk(file: &Path) {
-    let hang = HANGS.lock().iter().filter_map(Weak::upgrade).find(|it| file.starts_with(&it.dir));
+    let hang = HANGS
+        .lock()
+        .iter()
+        .filter_map(Weak::upgrade)
+        .find(|it| file.starts_with(&it.dir));
     if let Some(hang) = hang {
         let mut state = hang.state.lock();
         state.is_reached = true;
@@ -101,7 +105,10 @@ impl World {
 }
 
 async fn open(queues: &Arc<Queues>, name: &str) -> Arc<Home> {
-    queues.open_here(Namespace::new(name).unwrap(), Settings::default()).await.unwrap()
+    queues
+        .open_here(Namespace::new(name).unwrap(), Settings::default())
+        .await
+        .unwrap()
 }
 
 fn job(id: u128) -> Unstored {

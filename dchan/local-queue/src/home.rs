@@ -279,7 +279,10 @@ impl Home {
 
     /// Reads the headers and the message of a job. Blocks.
     pub(crate) fn read(&self, job: JobId) -> Result<Option<(Headers, StoredMessage)>, StoreError> {
-        Ok(self.store.read(job.0)?.and_then(|begun| split_headers(begun.schema, begun.body)))
+        Ok(self
+            .store
+            .read(job.0)?
+            .and_then(|begun| split_headers(begun.schema, begun.body)))
     }
 
     pub(crate) fn retry(&self, job: JobId) -> bool {
@@ -449,7 +452,9 @@ pub(crate) fn read_settings(dir: &Path) -> io::Result<Settings> {
     };
     let (schema, value) =
         postcard::from_bytes::<(Vec<u8>, Vec<u8>)>(&bytes).map_err(io::Error::other)?;
-    StoredMessage { schema: schema.into(), value: value.into() }.read().map_err(io::Error::other)
+    StoredMessage { schema: schema.into(), value: value.into() }
+        .read()
+        .map_err(io::Error::other)
 }
 
 pub(crate) fn write_settings(dir: &Path, settings: &Settings) -> io::Result<()> {

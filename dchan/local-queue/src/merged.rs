@@ -88,11 +88,19 @@ pub(crate) fn merge(
         Ok(match (request, own) {
             (_, Some(found @ (Answer::Read(Some(_)) | Answer::Excerpt(Some(_))))) => found,
             (Request::Status, own) => {
-                let own = if let Some(Answer::Status(queues)) = own { queues } else { Vec::new() };
+                let own = if let Some(Answer::Status(queues)) = own {
+                    queues
+                } else {
+                    Vec::new()
+                };
                 Answer::Status([own, client.queues().await?].concat())
             }
             (Request::Jobs { queue, state, after, most }, own) => {
-                let own = if let Some(Answer::Jobs(jobs)) = own { jobs } else { Vec::new() };
+                let own = if let Some(Answer::Jobs(jobs)) = own {
+                    jobs
+                } else {
+                    Vec::new()
+                };
                 let most = most.min(MAX_LISTED).saturating_sub(own.len());
                 Answer::Jobs([own, jobs(client, &queue, state, after, most).await?].concat())
             }

@@ -69,7 +69,9 @@ impl<T> OpenReplicatedQueue<T> {
 
 impl<T> fmt::Debug for OpenReplicatedQueue<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenReplicatedQueue").field("name", &self.0.name()).finish_non_exhaustive()
+        f.debug_struct("OpenReplicatedQueue")
+            .field("name", &self.0.name())
+            .finish_non_exhaustive()
     }
 }
 

@@ -173,7 +173,9 @@ impl Queues {
         if let Some(reason) = self.faults.lock().recent_reason(name) {
             return Err(reason);
         }
-        self.open_here(name.clone(), settings.clone()).await.map_err(|error| describe(&error))
+        self.open_here(name.clone(), settings.clone())
+            .await
+            .map_err(|error| describe(&error))
     }
 
     async fn open_by_task(
@@ -318,7 +320,9 @@ impl Queues {
     }
 
     async fn dir_state(&self, name: &Namespace) -> DirState {
-        let Ok(dir) = self.dir_of(name) else { return DirState::Missing };
+        let Ok(dir) = self.dir_of(name) else {
+            return DirState::Missing;
+        };
         self.offload.read(move || DirState::read(&dir)).await
     }
 
@@ -461,7 +465,9 @@ impl Queues {
 
     async fn delete_by_task(&self, name: Namespace) -> Result<usize, String> {
         let _opening = self.opening.lock().await;
-        let Some(home) = self.find_intact(&name)? else { return Ok(0) };
+        let Some(home) = self.find_intact(&name)? else {
+            return Ok(0);
+        };
         if home.is_used_here.load(Ordering::SeqCst) {
             return Err("its program has opened the queue: discard the jobs instead".into());
         }

@@ -150,7 +150,8 @@ impl Home {
 
     /// Returns the excerpt of a job, or the error if the job cannot be read.
     fn text(&self, job: u128) -> String {
-        self.excerpt(JobId(job)).map_or_else(|error| error.to_string(), Option::unwrap_or_default)
+        self.excerpt(JobId(job))
+            .map_or_else(|error| error.to_string(), Option::unwrap_or_default)
     }
 }
 

@@ -55,7 +55,11 @@ impl<'a> JsonWriter<'a> {
 
     fn put<E: Error>(self, value: impl std::fmt::Display) -> Result<(), E> {
         write!(self.to, "{value}").map_err(E::custom)?;
-        if self.to.len() <= self.limit { Ok(()) } else { Err(E::custom("too long as JSON")) }
+        if self.to.len() <= self.limit {
+            Ok(())
+        } else {
+            Err(E::custom("too long as JSON"))
+        }
     }
 
     /// Writes text that is already JSON, on a single line.
@@ -239,7 +243,9 @@ fn write_printed(to: &mut impl Write, char: char) -> std::fmt::Result {
     if is_printed(char) {
         return to.write_char(char);
     }
-    char.encode_utf16(&mut [0; 2]).iter().try_for_each(|unit| write!(to, "\\u{unit:04x}"))
+    char.encode_utf16(&mut [0; 2])
+        .iter()
+        .try_for_each(|unit| write!(to, "\\u{unit:04x}"))
 }
 
 /// Returns whether a character is printable when it follows another character, as combining marks do.

@@ -99,7 +99,11 @@ impl<'a> Template<'a> {
 
     fn text(&self) -> String {
         let variables = self.variables.iter().copied().chain([""]);
-        self.fixed.iter().zip(variables).flat_map(|(fixed, variable)| [*fixed, variable]).collect()
+        self.fixed
+            .iter()
+            .zip(variables)
+            .flat_map(|(fixed, variable)| [*fixed, variable])
+            .collect()
     }
 }
 

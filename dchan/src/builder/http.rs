@@ -83,8 +83,10 @@ impl Builder {
         #[cfg(not(any(feature = "grpc", feature = "quic")))]
         let tls = None;
         let is_behind_proxy = self.http.is_behind_proxy;
-        let token =
-            self.http.token.or(is_behind_proxy.then_some(Err("a server behind a proxy needs one")));
+        let token = self
+            .http
+            .token
+            .or(is_behind_proxy.then_some(Err("a server behind a proxy needs one")));
         let token = token.transpose().map_err(|reason| StartError::HttpToken { reason })?;
         let auth = token.map(|token| Auth { token, is_behind_proxy });
         Ok(ServerToStart {
@@ -104,7 +106,9 @@ impl ServerToStart {
         self,
         starting: impl Future<Output = Result<Node, StartError>>,
     ) -> Result<Node, StartError> {
-        let Some(at) = self.at else { return starting.await };
+        let Some(at) = self.at else {
+            return starting.await;
+        };
         let server =
             Server::listen(&at, self.tls, self.cluster, self.auth, self.connections).await?;
         let stop_if_dropped = server.stop_if_dropped();

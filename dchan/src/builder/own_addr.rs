@@ -52,7 +52,11 @@ impl Resolved {
         let own = found.filter(|at| is_local(*at)).min_by_key(|at| at.ip().is_loopback())?;
         // Many systems resolve their own name to a loopback address, while other machines resolve it to a real one.
         let is_shadowed = own.ip().is_loopback() && !self.founder.is_loopback();
-        Some(if is_shadowed { SocketAddr::new(unspecified(own), own.port()) } else { own })
+        Some(if is_shadowed {
+            SocketAddr::new(unspecified(own), own.port())
+        } else {
+            own
+        })
     }
 }
 
@@ -114,7 +118,11 @@ fn route(from: IpAddr, to: SocketAddr) -> io::Result<IpAddr> {
 
 /// Returns the wildcard address of the same IP version.
 fn unspecified(like: SocketAddr) -> IpAddr {
-    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+    if like.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    }
 }
 
 #[cfg(test)]

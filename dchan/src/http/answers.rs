@@ -108,7 +108,14 @@ impl Site {
     fn probe(&self, path: &str) -> Answer {
         let (live, ready, health) = self.health();
         let is_fine = if path == "/live" { live } else { ready };
-        text(if is_fine { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, health)
+        text(
+            if is_fine {
+                StatusCode::OK
+            } else {
+                StatusCode::SERVICE_UNAVAILABLE
+            },
+            health,
+        )
     }
 
     /// Like `/ready`, but also waits for this node's replica of the queues.
@@ -148,7 +155,9 @@ pub(super) async fn read_body(
         let mut whole = Vec::new();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
-            let Some(data) = frame.data_ref() else { continue };
+            let Some(data) = frame.data_ref() else {
+                continue;
+            };
             if whole.len() + data.len() > limit {
                 return Err(too_large());
             }

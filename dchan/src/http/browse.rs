@@ -39,7 +39,9 @@ impl Question {
                 Self::Content => content(client, params).await,
             }
         };
-        answering.await.map_or_else(Problem::into_answer, |body| json(StatusCode::OK, &body))
+        answering
+            .await
+            .map_or_else(Problem::into_answer, |body| json(StatusCode::OK, &body))
     }
 }
 

@@ -92,7 +92,9 @@ impl Connections {
 impl Exchange {
     /// Makes the connection busy. Returns `false` if too many are.
     pub(super) fn admit(&self) -> bool {
-        let Ok(permit) = self.0.permits.clone().try_acquire_owned() else { return false };
+        let Ok(permit) = self.0.permits.clone().try_acquire_owned() else {
+            return false;
+        };
         *self.0.state.lock() = State::Busy { _permit: permit };
         true
     }

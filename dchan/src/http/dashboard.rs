@@ -178,7 +178,9 @@ where
 
 impl fmt::Debug for Dashboard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Dashboard").field("has_actions", &self.has_actions).finish_non_exhaustive()
+        f.debug_struct("Dashboard")
+            .field("has_actions", &self.has_actions)
+            .finish_non_exhaustive()
     }
 }
 

@@ -24,7 +24,9 @@ impl Events {
         loop {
             self.has_browser.notified().await;
             while self.latest.receiver_count() > 0 {
-                let Some(snapshot) = snapshots.next().await else { return };
+                let Some(snapshot) = snapshots.next().await else {
+                    return;
+                };
                 self.latest.send_replace(event(&snapshot));
             }
             // The next browser may come much later.

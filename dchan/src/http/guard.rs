@@ -78,7 +78,11 @@ pub(super) fn check_own_origin(headers: &HeaderMap) -> Result<(), Refusal> {
     let host = only(headers, HOST);
     let is_own = |origin: &str| origin.split_once("://").map(|(_, host)| host) == host;
     let is_own_origin = !headers.contains_key(ORIGIN) || only(headers, ORIGIN).is_some_and(is_own);
-    if is_own_site && is_own_origin { Ok(()) } else { Err("the request comes from another page") }
+    if is_own_site && is_own_origin {
+        Ok(())
+    } else {
+        Err("the request comes from another page")
+    }
 }
 
 /// Like [`check_own_origin`], behind proxies that may have changed the `Host` header.

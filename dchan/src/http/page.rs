@@ -77,7 +77,11 @@ impl Route {
 /// Returns a refusal unless the request posts an action, or gets anything else.
 pub(super) fn refuse_method<B>(request: &Request<B>) -> Option<Answer> {
     let is_action = Route::of(request.uri().path()) == Some(Route::Act);
-    let allowed = if is_action { &[Method::POST][..] } else { &[Method::GET, Method::HEAD] };
+    let allowed = if is_action {
+        &[Method::POST][..]
+    } else {
+        &[Method::GET, Method::HEAD]
+    };
     let refusal = || allowing(allowed, text(StatusCode::METHOD_NOT_ALLOWED, WRONG_METHOD));
     (!allowed.contains(request.method())).then(refusal)
 }
@@ -88,7 +92,8 @@ pub(super) fn page(has_actions: bool) -> Answer {
         .replace("{style}", STYLE)
         .replace("{script}", SCRIPT);
     let mut page = ok("text/html; charset=utf-8", html.into());
-    page.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    page.headers_mut()
+        .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     page
 }
 
@@ -105,7 +110,9 @@ pub(super) async fn act(overview: Option<&Overview>, request: Request<RequestBod
         Ok(action) => action,
         Err(error) => return text(StatusCode::BAD_REQUEST, error.to_string()),
     };
-    let Some(overview) = overview else { return starting() };
+    let Some(overview) = overview else {
+        return starting();
+    };
     match overview.act(&action).await {
         Ok(done) => text(StatusCode::OK, done),
         Err(error @ ActError::NotFound(_)) => text(StatusCode::NOT_FOUND, error.to_string()),

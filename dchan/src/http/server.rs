@@ -181,8 +181,11 @@ async fn serve(site: Arc<Site>, socket: TcpStream, connection: Arc<Connection>) 
         let access = site.access_without_tls();
         return answer_requests(site, socket, access, connection).await;
     }
-    let config =
-        if site.api.auth.is_some() { tls.open_server(PROTOCOL) } else { tls.server(PROTOCOL) };
+    let config = if site.api.auth.is_some() {
+        tls.open_server(PROTOCOL)
+    } else {
+        tls.server(PROTOCOL)
+    };
     let accepting = TlsAcceptor::from(Arc::new(config)).accept(socket);
     let socket = timeout(HEAD_TIMEOUT, accepting).await??;
     let client = socket.get_ref().1.peer_certificates().and_then(identity_of);
@@ -203,9 +206,15 @@ async fn answer_requests(
         Ok::<_, Infallible>(answer.map(|body| Keeping { body, _kept: exchange }))
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(MAX_HEAD_SIZE);
-    http.serve_connection(TokioIo::new(&mut socket), answer).await.map_err(io::Error::other)?;
-    timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await?.map(drop)
+    http.timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(MAX_HEAD_SIZE);
+    http.serve_connection(TokioIo::new(&mut socket), answer)
+        .await
+        .map_err(io::Error::other)?;
+    timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink()))
+        .await?
+        .map(drop)
 }
 
 /// The body of a response, with which its exchange ends.

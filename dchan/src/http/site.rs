@@ -59,7 +59,11 @@ impl Site {
 
     /// Who may use a connection without TLS.
     pub(super) fn access_without_tls(&self) -> Access {
-        if self.is_loopback { Access::Machine } else { Access::Everyone }
+        if self.is_loopback {
+            Access::Machine
+        } else {
+            Access::Everyone
+        }
     }
 
     /// Whether the node has stopped.

@@ -45,7 +45,9 @@ mod queues {
         let is_replicated =
             is_in_use == Ok(true) && client.status(&queue).await.map_err(no_answer)?.is_some();
         if !is_replicated
-            && !join_all(nodes_with_queues(node).into_iter().map(may_have)).await.contains(&true)
+            && !join_all(nodes_with_queues(node).into_iter().map(may_have))
+                .await
+                .contains(&true)
         {
             return Err(is_in_use.map_or_else(no_answer, |_| no_queue()));
         }
@@ -84,7 +86,8 @@ mod queues {
             },
             _ => return Err(ActError::NotFound("the action is not for a schedule".into())),
         };
-        done.map(String::from).ok_or_else(|| ActError::NotFound("no such schedule".into()))
+        done.map(String::from)
+            .ok_or_else(|| ActError::NotFound("no such schedule".into()))
     }
 
     async fn change_group(
@@ -173,7 +176,11 @@ mod queues {
     }
 
     fn count_jobs(count: usize) -> String {
-        if count == 1 { "1 job".into() } else { format!("{count} jobs") }
+        if count == 1 {
+            "1 job".into()
+        } else {
+            format!("{count} jobs")
+        }
     }
 
     fn said(action: &Action, changed: usize) -> Result<String, ActError> {

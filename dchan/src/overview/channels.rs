@@ -38,7 +38,11 @@ fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {
         workers,
         ..ChannelRow::default()
     };
-    if parts.queues.is_empty() { row } else { with_queues(row, &parts.queues) }
+    if parts.queues.is_empty() {
+        row
+    } else {
+        with_queues(row, &parts.queues)
+    }
 }
 
 /// The workers and receivers of a channel, by node.

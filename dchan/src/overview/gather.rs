@@ -54,7 +54,11 @@ impl KnownNode {
 
     /// For how many seconds it has not answered.
     pub(super) fn silence(&self) -> f64 {
-        if self.is_silent { self.heard.elapsed().as_secs_f64() } else { 0.0 }
+        if self.is_silent {
+            self.heard.elapsed().as_secs_f64()
+        } else {
+            0.0
+        }
     }
 
     fn on_heard(&mut self) {

@@ -178,8 +178,9 @@ impl Overview {
     /// The round trips from this node, in milliseconds.
     fn round_trips(&self) -> BTreeMap<NodeId, f64> {
         let peers = self.node.metrics().peers;
-        let trips =
-            peers.into_iter().filter_map(|(id, peer)| Some((id, peer.round_trips.smoothed?)));
+        let trips = peers
+            .into_iter()
+            .filter_map(|(id, peer)| Some((id, peer.round_trips.smoothed?)));
         trips.map(|(id, time)| (id, time.as_secs_f64() * 1000.0)).collect()
     }
 

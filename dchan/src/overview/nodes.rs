@@ -35,7 +35,11 @@ pub(super) fn rows(
         let silent_for_all = silences.reduce(f64::min).unwrap_or(0.0);
         NodeRow {
             name: node.addr.clone(),
-            silent: if node.is_silent { silent_for_all.max(node.silence()) } else { 0.0 },
+            silent: if node.is_silent {
+                silent_for_all.max(node.silence())
+            } else {
+                0.0
+            },
             up: said.map_or(0.0, |said| said.uptime),
             version: said.map_or_else(String::new, |said| said.version.clone()),
             votes: parts.founders.iter().any(|founder| founder.id == *id),
@@ -56,7 +60,9 @@ pub(super) fn rows(
 /// Whether the state of a connection says something about the present process of the node that it leads to. A
 /// connection that has ended stays silent for as long as nobody needs another one.
 fn is_current(link: &LinkReport, to: &KnownNode) -> bool {
-    let Some(silent) = link.silent.filter(|_| !link.is_up && !to.is_silent) else { return true };
+    let Some(silent) = link.silent.filter(|_| !link.is_up && !to.is_silent) else {
+        return true;
+    };
     if link.cuts >= MANY_CUTS {
         return true;
     }

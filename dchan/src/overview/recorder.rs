@@ -107,7 +107,9 @@ impl Recorder {
         };
         let open: BTreeSet<_> = activity.iter().map(|receiver| receiver.id).collect();
         self.receivers.retain(|id, _| open.contains(id));
-        activity.into_iter().for_each(|receiver| self.receiver(now, receiver, &mut report));
+        activity
+            .into_iter()
+            .for_each(|receiver| self.receiver(now, receiver, &mut report));
         self.last = now;
         report
     }
@@ -310,7 +312,11 @@ fn failures(worker: &WorkerActivity) -> Vec<FailureReport> {
 /// The calls since the counts were `before`: the limit of the times in microseconds, and how many.
 fn since(before: &[u64], calls: &CallCounts) -> Vec<(u64, u64)> {
     let before = before.iter().copied().chain(std::iter::repeat(0));
-    let new = calls.answered.iter().zip(before).map(|(now, before)| now.saturating_sub(before));
+    let new = calls
+        .answered
+        .iter()
+        .zip(before)
+        .map(|(now, before)| now.saturating_sub(before));
     let limit = |bucket| CallCounts::limit(bucket).as_micros() as u64;
     let times = new.enumerate().filter(|(_, count)| *count > 0);
     times.map(|(bucket, count)| (limit(bucket), count)).collect()

@@ -90,7 +90,11 @@ impl Hour {
     /// The newest last. Empty if all are 0.
     pub(super) fn values(&self) -> Vec<u64> {
         let any = self.0.iter().any(|value| *value > 0);
-        if any { self.0.iter().copied().collect() } else { Vec::new() }
+        if any {
+            self.0.iter().copied().collect()
+        } else {
+            Vec::new()
+        }
     }
 
     /// How much a counter has grown within the last hour, if this has its totals.

@@ -31,7 +31,11 @@ pub fn time(seconds: f64) -> String {
 
 /// Formats a duration given in milliseconds: `7.5 ms`, `480 ms`, `1.2 s`.
 pub fn millis(time: f64) -> String {
-    if time < 999.5 { format!("{} ms", short(time)) } else { format!("{} s", short(time / 1000.0)) }
+    if time < 999.5 {
+        format!("{} ms", short(time))
+    } else {
+        format!("{} s", short(time / 1000.0))
+    }
 }
 
 #[cfg(test)]

@@ -416,8 +416,12 @@ impl Cluster {
     /// methods that take a node number do not know it.
     pub(crate) async fn start_bare(&self, at: usize, tags: &[(&str, &str)]) -> dchan_core::Node {
         let (mut options, transport, member) = self.prepare(at);
-        options.tags.extend(tags.iter().map(|(key, value)| (key.to_string(), value.to_string())));
-        dchan_core::Node::start(options, transport, member).await.expect("the node starts")
+        options
+            .tags
+            .extend(tags.iter().map(|(key, value)| (key.to_string(), value.to_string())));
+        dchan_core::Node::start(options, transport, member)
+            .await
+            .expect("the node starts")
     }
 
     /// Like [`partition`](Self::partition), also for [bare](Self::start_bare) nodes.
@@ -446,7 +450,10 @@ impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.state.lock();
         let nodes: Vec<&Node> = state.processes.values().map(|process| &process.node).collect();
-        f.debug_struct("Cluster").field("seed", &self.seed).field("nodes", &nodes).finish()
+        f.debug_struct("Cluster")
+            .field("seed", &self.seed)
+            .field("nodes", &nodes)
+            .finish()
     }
 }
 

@@ -207,11 +207,17 @@ impl Membership for Member {
             Founder::new(*id, addr.clone(), false, view.nodes.contains_key(id))
         };
         let founders: Vec<_> = self.shared.founders.iter().map(describe).collect();
-        if founders.is_empty() { Err(MembershipError::NoFounders) } else { Ok(founders) }
+        if founders.is_empty() {
+            Err(MembershipError::NoFounders)
+        } else {
+            Ok(founders)
+        }
     }
 
     async fn leave(&self, within: Duration) -> Result<(), MembershipError> {
-        let Some((id, entry)) = self.listed.lock().clone() else { return Ok(()) };
+        let Some((id, entry)) = self.listed.lock().clone() else {
+            return Ok(());
+        };
         let gone = [Change::NodeGone { id, incarnation: entry.incarnation }];
         match tokio::time::timeout(within, self.change(&gone)).await {
             Ok(Ok(_)) => {

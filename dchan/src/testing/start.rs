@@ -114,5 +114,8 @@ impl IntoFuture for StartCluster {
 
 fn seed_of_environment() -> Option<u64> {
     let seed = env::var(SEED_VARIABLE).ok()?;
-    Some(seed.parse().unwrap_or_else(|_| panic!("{SEED_VARIABLE} is {seed:?}: expected a number")))
+    Some(
+        seed.parse()
+            .unwrap_or_else(|_| panic!("{SEED_VARIABLE} is {seed:?}: expected a number")),
+    )
 }

@@ -37,7 +37,9 @@ fn defaults() -> BTreeMap<String, String> {
 fn comment(source: &str, name: &str) -> String {
     let (of, field) = name.split_once('.').unwrap_or(("config", name));
     let source = source.split("pub struct ").find(|part| {
-        part.split_whitespace().next().is_some_and(|name| name.to_lowercase().ends_with(of))
+        part.split_whitespace()
+            .next()
+            .is_some_and(|name| name.to_lowercase().ends_with(of))
     });
     let fields = source.unwrap().split("\n}").next().unwrap();
     let (before, _) = fields.split_once(&format!("    pub {field}: ")).unwrap();
@@ -68,8 +70,12 @@ fn the_comment_on_each_setting_has_its_default() {
     let is_number = |value: &str| value.starts_with(|c: char| c.is_ascii_digit());
     let mut checked = 0;
     for (name, value) in defaults() {
-        let Some((of, field)) = name.split_once('.') else { continue };
-        let Some((_, source)) = SETTINGS.iter().find(|(name, _)| *name == of) else { continue };
+        let Some((of, field)) = name.split_once('.') else {
+            continue;
+        };
+        let Some((_, source)) = SETTINGS.iter().find(|(name, _)| *name == of) else {
+            continue;
+        };
         // Seeds are random.
         if is_number(&value) && field != "seed" {
             let comment = comment(source, field);

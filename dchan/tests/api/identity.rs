@@ -145,7 +145,13 @@ fn an_identity_file_has_three_parts_in_any_order_and_nothing_else() {
         assert!(said.contains(reason), "{reason}: {said}");
     }
     for name in [String::new(), "x".repeat(256)] {
-        assert!(authority.issue_for_any_host(&name).unwrap_err().to_string().contains("1 to 255"));
+        assert!(
+            authority
+                .issue_for_any_host(&name)
+                .unwrap_err()
+                .to_string()
+                .contains("1 to 255")
+        );
     }
 }
 

@@ -34,7 +34,9 @@ fn promtool(args: &[&str], stdin: Stdio) {
     match Command::new("promtool").args(args).current_dir(dir).stdin(stdin).output() {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             // Unlike `eprintln!`, this is shown for a test that passes.
-            std::io::stderr().write_all(b"\nnot tested: there is no program `promtool`\n").unwrap();
+            std::io::stderr()
+                .write_all(b"\nnot tested: there is no program `promtool`\n")
+                .unwrap();
         }
         output => {
             let output = output.unwrap();
@@ -144,8 +146,11 @@ async fn a_peer_that_is_needed_and_down_differs_from_an_idle_one() {
 #[tokio::test]
 async fn the_rules_use_only_metrics_that_exist() {
     let dir = tempfile::tempdir().unwrap();
-    let node =
-        Node::builder("127.0.0.1:0").data_dir(dir.path().join("data")).start().await.unwrap();
+    let node = Node::builder("127.0.0.1:0")
+        .data_dir(dir.path().join("data"))
+        .start()
+        .await
+        .unwrap();
     let _queue = node.queue::<u32>("mails").await.unwrap();
     let _worker = node.worker::<u32>("mails").await.unwrap();
     let _server = node.serve("price", async |(): ()| ()).await.unwrap();
@@ -169,7 +174,9 @@ async fn the_rules_use_only_metrics_that_exist() {
 #[test]
 fn every_rule_has_a_test_and_passes_it() {
     let after = |text: &'static str, key| {
-        text.lines().filter_map(|line| Some(line.split_once(key)?.1)).collect::<Vec<_>>()
+        text.lines()
+            .filter_map(|line| Some(line.split_once(key)?.1))
+            .collect::<Vec<_>>()
     };
     assert_eq!(after(RULES, "- alert: "), after(RULE_TESTS, "alertname: "));
     promtool(&["check", "rules", "rules.yml"], Stdio::null());

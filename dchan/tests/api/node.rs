@@ -164,8 +164,14 @@ async fn the_last_of_many_channels_cost_no_more_to_open_than_the_first() {
 #[tokio::test]
 async fn a_receiver_gets_the_broadcast_that_its_own_call_causes() {
     let founder = Node::builder("127.0.0.1:0").start().await.unwrap();
-    let join =
-        async || Node::builder("127.0.0.1:0").peers([founder.addr()]).join().start().await.unwrap();
+    let join = async || {
+        Node::builder("127.0.0.1:0")
+            .peers([founder.addr()])
+            .join()
+            .start()
+            .await
+            .unwrap()
+    };
     let (publisher, subscriber) = (join().await, join().await);
     let sender = publisher.sender::<usize>("events").await.unwrap();
     let publish = move |n: usize| {

@@ -75,7 +75,9 @@ impl Founded {
     async fn node(&self, listen: &str, advertise: &str) -> Node {
         let transport = Arc::new(Certified(self.network.transport(&listen.parse().unwrap())));
         let builder = Node::builder(listen).advertise(advertise).transport(transport);
-        soon("a start", builder.founders(FOUNDERS).join_unless_founder().start()).await.unwrap()
+        soon("a start", builder.founders(FOUNDERS).join_unless_founder().start())
+            .await
+            .unwrap()
     }
 
     /// Separates the node that listens at `node` from these founders.

@@ -34,7 +34,10 @@ async fn a_node_joins_a_founder_that_is_slow_to_connect() {
     let network = MemoryNetwork::new(1);
     let at = |addr: &str| network.transport(&addr.parse().unwrap());
     let founder = Node::builder("a:1").transport(at("a:1")).start().await.unwrap();
-    let join = Node::builder("b:1").transport(Arc::new(Slow(at("b:1")))).founders(["a:1"]).join();
+    let join = Node::builder("b:1")
+        .transport(Arc::new(Slow(at("b:1"))))
+        .founders(["a:1"])
+        .join();
     soon("it joins", join.start()).await.unwrap().shutdown().await.unwrap();
     founder.shutdown().await.unwrap();
 }

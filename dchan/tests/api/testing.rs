@@ -295,7 +295,9 @@ async fn a_test_that_fails_says_the_seed() {
     }
     let name = "api::testing::a_test_that_fails_says_the_seed";
     let mut test = Command::new(env::current_exe().unwrap());
-    test.args(["--exact", name, "--nocapture"]).env(FAILS, "1").env("DCHAN_SEED", "4711");
+    test.args(["--exact", name, "--nocapture"])
+        .env(FAILS, "1")
+        .env("DCHAN_SEED", "4711");
     let output = test.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success());

@@ -79,7 +79,8 @@ fn a_backup_goes_through_a_pipe() {
     let (from, mut to) = io::pipe().unwrap();
     to.write_all(&fs::read(old.path("backup")).unwrap()).unwrap();
     drop(to);
-    new.run(&["restore", "/dev/stdin", "--check"], from.into(), Stdio::null()).ends_with(0);
+    new.run(&["restore", "/dev/stdin", "--check"], from.into(), Stdio::null())
+        .ends_with(0);
 
     for entry in [old, new].iter().flat_map(|cluster| fs::read_dir(cluster.dir.path()).unwrap()) {
         let path = entry.unwrap().path();

@@ -20,7 +20,9 @@ fn files_arrive_as_they_are_up_to_the_limit() {
     let path = |kind: &str, at: usize| cluster.path(&format!("{kind}{at}")).display().to_string();
     let paths = |kind: &str| (0..files.len()).map(|at| path(kind, at)).collect::<Vec<_>>();
     let (from, to) = (paths("from"), paths("to"));
-    from.iter().zip(&files).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    from.iter()
+        .zip(&files)
+        .for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
     let args = |command: &'static str, files: &[String]| {
         let files = files.iter().map(String::as_str);
         let all: Vec<_> = [command, "lines", "--file"].into_iter().chain(files).collect();
@@ -68,7 +70,9 @@ fn all_of_stdin_is_a_message_and_a_message_is_all_of_stdout() {
     let out = File::create(&to).unwrap().into();
     let mut recv = cluster.run(&["recv", "lines", "--file", "-"], Stdio::null(), out);
     let input = File::open(&from).unwrap().into();
-    cluster.run(&["send", "lines", "--file", "-"], input, Stdio::null()).ends_with(0);
+    cluster
+        .run(&["send", "lines", "--file", "-"], input, Stdio::null())
+        .ends_with(0);
     recv.ends_with(0);
     assert_eq!(fs::read(to).unwrap(), bytes(1000));
 }

@@ -30,7 +30,9 @@ fn copies_for_a_receiver_that_has_left_are_no_error_but_a_warning() {
     let cluster = Cluster::start();
     let [mut leaving, mut staying] = ["2", "3"].map(|count| {
         let to = fs::File::create(cluster.path(count)).unwrap();
-        cluster.run(&["recv", "jobs", "--count", count], Stdio::null(), to.into()).ready()
+        cluster
+            .run(&["recv", "jobs", "--count", count], Stdio::null(), to.into())
+            .ready()
     });
     let args = ["send", "jobs", "--broadcast"];
     let mut sender = cluster.run(&args, Stdio::piped(), Stdio::null()).ready();

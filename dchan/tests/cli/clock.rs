@@ -122,14 +122,19 @@ impl Clocked {
 /// The hour that it is, or was, or will be, as the log says it.
 fn hour(ahead: i64) -> String {
     let ahead = format!("{ahead:+} seconds");
-    let date = Command::new("date").args(["-u", "-d", &ahead, "+%Y-%m-%dT%H:"]).output().unwrap();
+    let date = Command::new("date")
+        .args(["-u", "-d", &ahead, "+%Y-%m-%dT%H:"])
+        .output()
+        .unwrap();
     String::from_utf8(date.stdout).unwrap().trim().to_owned()
 }
 
 /// The clock on the wall of one, and of all, jumps there and back: no link notices.
 #[test]
 fn nothing_happens_when_the_clock_on_the_wall_jumps() {
-    let Some(clocked) = Clocked::start("TEST_WALL_CLOCK") else { return };
+    let Some(clocked) = Clocked::start("TEST_WALL_CLOCK") else {
+        return;
+    };
     let silent = clocked.said("reason=silent");
     for one in [&[0][..], &[1], &[2]] {
         for ahead in [HOUR, -HOUR, 0] {
@@ -153,7 +158,9 @@ fn nothing_happens_when_the_clock_on_the_wall_jumps() {
 /// believes to be late, nothing goes astray.
 #[test]
 fn nothing_goes_astray_when_the_clock_of_one_jumps_ahead() {
-    let Some(clocked) = Clocked::start("TEST_STEADY_CLOCK") else { return };
+    let Some(clocked) = Clocked::start("TEST_STEADY_CLOCK") else {
+        return;
+    };
     for at in 0..3 {
         let mut ahead = 0;
         // It may be led again before it looks: it has jumped, or else this would show nothing.

@@ -25,7 +25,10 @@ fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<
     fs::write(&typescript, "").unwrap();
     let mut terminal = Command::new("script");
     terminal.args(["-qefc", &script]).arg(&typescript).env_remove("DCHAN_LISTEN");
-    terminal.env("TMPDIR", cluster.dir.path()).stdin(Stdio::piped()).stdout(Stdio::null());
+    terminal
+        .env("TMPDIR", cluster.dir.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null());
     let Ok(child) = terminal.spawn() else {
         plainly("not tested: there is no program `script`");
         return None;
@@ -47,7 +50,9 @@ fn work_on_terminal(cluster: &Cluster, launcher: &str, command: &str) -> Option<
 fn a_command_that_asks_the_terminal_does_without() {
     let cluster = Cluster::start();
     let command = "sh -c 'stty sane </dev/tty || echo none'";
-    let Some(mut work) = work_on_terminal(&cluster, "env", command) else { return };
+    let Some(mut work) = work_on_terminal(&cluster, "env", command) else {
+        return;
+    };
     send(&cluster, &[], "1\n").ends_with(0);
     until("the command has written", || work.stderr().contains("\nnone"));
     // Ctrl-C
@@ -64,7 +69,9 @@ fn the_first_process_of_a_container_with_a_terminal_passes_signals_on() {
         let command = format!("kill -{signal} 1");
         // What has started the tests may ignore SIGHUP, as `nohup` does.
         let launcher = "env --default-signal=HUP unshare -rpf --kill-child";
-        let Some(mut work) = work_on_terminal(&cluster, launcher, &command) else { return };
+        let Some(mut work) = work_on_terminal(&cluster, launcher, &command) else {
+            return;
+        };
         send(&cluster, &[], "1\n").ends_with(0);
         work.ends_with(0);
     }
@@ -76,7 +83,8 @@ fn a_node_in_a_command_has_its_own_address_and_no_directory() {
     let got = cluster.path("got");
     let mut recv = cluster.recv(&got, &["--count", "1"]);
     let mut work = cluster.program();
-    work.env("DCHAN_LISTEN", &free_addresses::<1>()[0]).env("DCHAN_DATA", cluster.path("data"));
+    work.env("DCHAN_LISTEN", &free_addresses::<1>()[0])
+        .env("DCHAN_DATA", cluster.path("data"));
     work.env("DCHAN_PEERS", &cluster.founder).env("DCHAN_CLUSTER", "test");
     work.args(["work", "jobs", "--", env!("CARGO_BIN_EXE_dchan"), "send", "lines"]);
     let _work = cluster.spawn(work.stdin(Stdio::null()).stdout(Stdio::null())).ready();
@@ -162,8 +170,13 @@ fn a_command_waits_for_a_reader_of_its_stderr_and_others_go_on() {
     let script = format!("test $1 = quiet || {{ {LOUD}; }}; echo done");
     let mut server = cluster.program();
     server.args(["serve", "it", "--cluster", "test", "--peers", &cluster.founder, "--at-once"]);
-    server.args(["2", "--", "sh", "-c", &script, "sh", "{}"]).current_dir(cluster.dir.path());
-    server.env("TOKIO_WORKER_THREADS", "1").stdin(Stdio::null()).stdout(Stdio::null());
+    server
+        .args(["2", "--", "sh", "-c", &script, "sh", "{}"])
+        .current_dir(cluster.dir.path());
+    server
+        .env("TOKIO_WORKER_THREADS", "1")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null());
     let mut server = server.stderr(Stdio::piped()).spawn().unwrap();
     let mut said = BufReader::new(server.stderr.take().unwrap()).lines();
     let _server = Process::unwatched(server);

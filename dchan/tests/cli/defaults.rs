@@ -15,7 +15,10 @@ fn variables_stand_for_options_and_options_win() {
     let to = cluster.path("to");
     let with_variables = |args: &[&str]| {
         let mut command = cluster.program();
-        command.args(args).env("DCHAN_PEERS", &cluster.founder).env("DCHAN_CLUSTER", "test");
+        command
+            .args(args)
+            .env("DCHAN_PEERS", &cluster.founder)
+            .env("DCHAN_CLUSTER", "test");
         command
     };
     let mut recv = with_variables(&["recv", "lines", "--until-done"]);

@@ -15,7 +15,11 @@ fn mounted(apart: &str, how: &str, at: &Path, args: &[String]) -> Command {
     fs::create_dir_all(at).unwrap();
     let mut command = Command::new("unshare");
     let script = format!("{how} && exec \"$@\"");
-    command.args([apart, "sh", "-c", &script]).arg(at).arg(env!("CARGO_BIN_EXE_dchan")).args(args);
+    command
+        .args([apart, "sh", "-c", &script])
+        .arg(at)
+        .arg(env!("CARGO_BIN_EXE_dchan"))
+        .args(args);
     command
 }
 
@@ -82,7 +86,9 @@ fn killed_nodes_always_come_back() {
 /// A founder that receives has no room left for its log: what flows to it flows on, and it recovers by itself.
 #[test]
 fn a_channel_flows_on_when_the_disk_of_its_receiver_is_full() {
-    let Some(apart) = apart() else { return };
+    let Some(apart) = apart() else {
+        return;
+    };
     let cluster = Cluster::of::<3>();
     let (disk, to) = (cluster.data(1), cluster.path("to"));
     let mut full = mounted(apart, SMALL, &disk, &cluster.args(1, &["recv", "lines"]));
@@ -128,7 +134,9 @@ fn refused(cluster: &Cluster, mut node: Process, code: i32) -> String {
 
 #[test]
 fn a_disk_that_is_read_only_or_full_is_named() {
-    let Some(apart) = apart() else { return };
+    let Some(apart) = apart() else {
+        return;
+    };
     let cluster = Cluster::of::<3>();
     for (how, reason) in [(READ_ONLY, "Read-only file system"), (TINY, "No space left on device")] {
         let mut command = mounted(apart, how, &cluster.data(0), &cluster.args(0, &["node"]));

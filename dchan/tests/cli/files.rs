@@ -93,8 +93,10 @@ fn two_receivers_get_each_line_once_and_each_part_is_in_order() {
     send.has_ledger(count, count, 0);
     let (parts, mut times) = (parts(), HashMap::new());
     for part in &parts {
-        let numbers: Vec<u64> =
-            part.lines().map(|line| line.split(' ').next().unwrap().parse().unwrap()).collect();
+        let numbers: Vec<u64> = part
+            .lines()
+            .map(|line| line.split(' ').next().unwrap().parse().unwrap())
+            .collect();
         assert!(numbers.is_sorted(), "a part in another order");
         part.lines().for_each(|line| *times.entry(line).or_insert(0) += 1);
     }

@@ -11,7 +11,10 @@ use crate::cli::process::{Cluster, until};
 /// A command that runs in the directory of the cluster.
 fn dchan(cluster: &Cluster, line: &str) -> Command {
     let mut command = cluster.program();
-    command.args(line.split(' ')).current_dir(cluster.dir.path()).stdin(Stdio::null());
+    command
+        .args(line.split(' '))
+        .current_dir(cluster.dir.path())
+        .stdin(Stdio::null());
     command
 }
 
@@ -81,8 +84,12 @@ fn only_a_plain_node_with_data_finds_itself_and_commands_inherit_the_identity() 
         let cluster = with_identity();
         let node = |line| {
             let mut command = dchan(&cluster, line);
-            command.env("DCHAN_IDENTITY", "certs/identity.pem").env("DCHAN_TRANSPORT", transport);
-            command.env("DCHAN_PEERS", &cluster.founder).env("DCHAN", env!("CARGO_BIN_EXE_dchan"));
+            command
+                .env("DCHAN_IDENTITY", "certs/identity.pem")
+                .env("DCHAN_TRANSPORT", transport);
+            command
+                .env("DCHAN_PEERS", &cluster.founder)
+                .env("DCHAN", env!("CARGO_BIN_EXE_dchan"));
             command
         };
         // These two start first, so they could take the founder's address.

@@ -37,14 +37,18 @@ fn sent(
 
 fn keeper(cluster: &Cluster) -> Process {
     let data = cluster.path("data");
-    cluster.run(&["node", "--data", data.to_str().unwrap()], Stdio::null(), Stdio::null()).ready()
+    cluster
+        .run(&["node", "--data", data.to_str().unwrap()], Stdio::null(), Stdio::null())
+        .ready()
 }
 
 /// The texts of the waiting jobs of a queue, sorted.
 fn waiting(cluster: &Cluster, queue: &str) -> Vec<String> {
     let to = cluster.path("jobs");
     let args = ["jobs", queue, "--json", "--state", "waiting"];
-    cluster.run(&args, Stdio::null(), File::create(&to).unwrap().into()).ends_with(0);
+    cluster
+        .run(&args, Stdio::null(), File::create(&to).unwrap().into())
+        .ends_with(0);
     let jobs: Vec<serde_json::Value> = serde_json::from_slice(&fs::read(to).unwrap()).unwrap();
     let mut texts: Vec<String> =
         jobs.iter().map(|job| job["text"].as_str().unwrap().into()).collect();
@@ -123,7 +127,9 @@ fn a_tilde_is_the_home_directory_unless_an_earlier_release_has_made_that_path() 
         let mut node = cluster.program();
         node.args(["node", "--cluster", "test"]).current_dir(cwd.path());
         node.env("DCHAN_DATA", data).env("DCHAN_LISTEN", "127.0.0.1:0 ");
-        cluster.spawn(node.env("DCHAN_PEERS", format!(" {}, ", cluster.founder))).ready()
+        cluster
+            .spawn(node.env("DCHAN_PEERS", format!(" {}, ", cluster.founder)))
+            .ready()
     };
     let _new = start("~/new");
     assert!(cluster.path("new/identity").exists() && !cwd.path().join("~").exists());

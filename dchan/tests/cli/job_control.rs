@@ -77,7 +77,11 @@ fn a_paused_schedule_and_its_job_are_backed_up_and_restored() {
     assert_eq!(ok(&old, "schedule q s --pause", "").out, "paused\n");
     let job = ok(&old, "schedule q s --run-now", "").out;
     assert_eq!(run(&old, "schedule q s --run-now", "").code, 1);
-    assert!(ok(&old, &format!("backup {file}"), "").out.contains("1 queue with 1 job, 1 schedule"));
+    assert!(
+        ok(&old, &format!("backup {file}"), "")
+            .out
+            .contains("1 queue with 1 job, 1 schedule")
+    );
     assert_eq!(run(&old, &format!("restore {file}"), "").code, 1);
 
     let (new, _node) = one();

@@ -88,7 +88,12 @@ async fn values_are_shown_as_json_and_texts_as_they_are() {
     let states = node.sender("jobs").await.unwrap();
     states.send(State::New).await.unwrap();
     states.send(State::Moved(1, -2)).await.unwrap();
-    node.sender("jobs").await.unwrap().send("a \"text\" \\".to_owned()).await.unwrap();
+    node.sender("jobs")
+        .await
+        .unwrap()
+        .send("a \"text\" \\".to_owned())
+        .await
+        .unwrap();
     node.sender("jobs").await.unwrap().send(b"bytes \xff".to_vec()).await.unwrap();
     node.sender("jobs").await.unwrap().send(vec![1u32, 2]).await.unwrap();
     let maybe = node.sender("jobs").await.unwrap();

@@ -188,7 +188,9 @@ fn a_caller_that_gives_up_does_not_end_a_command_that_is_starting() {
     let cluster = Cluster::start();
     let script = r#"sleep 9; while next; do case $line in *cancel*) ;; *) say done;; esac; done"#;
     let server = serve_script_once(&cluster, &format!("{PRELUDE}{script}"));
-    cluster.run(&["call", "it", "--within", "2s"], Stdio::null(), Stdio::null()).wait();
+    cluster
+        .run(&["call", "it", "--within", "2s"], Stdio::null(), Stdio::null())
+        .wait();
     call(&cluster, &["--json", "--within", "100s"], b"1").answers(b"null\n");
     assert_eq!(starts(&server), 1);
 }

@@ -41,7 +41,10 @@ fn worker_with_api(cluster: &Cluster, command: &[&str]) -> (Process, String) {
 
 /// Returns whether a program is missing, and says so.
 fn is_missing(program: &str) -> bool {
-    let runs = Command::new(program).arg("--version").output().is_ok_and(|it| it.status.success());
+    let runs = Command::new(program)
+        .arg("--version")
+        .output()
+        .is_ok_and(|it| it.status.success());
     if !runs {
         plainly(&format!("{program} is missing, so a test with it is left out"));
     }
@@ -61,7 +64,9 @@ fn run_examples(interpreter: &str, extension: &str) {
     let (cluster, _node) = one();
     let (mut worker, url) = worker_with_api(&cluster, &[interpreter, &worker]);
     let mut push = Command::new(interpreter);
-    push.args([&producer, "Änn"]).env("DCHAN_URL", url).env("DCHAN_HTTP_TOKEN", TOKEN);
+    push.args([&producer, "Änn"])
+        .env("DCHAN_URL", url)
+        .env("DCHAN_HTTP_TOKEN", TOKEN);
     let pushed = push.env("no_proxy", "127.0.0.1").output().unwrap();
     assert!(pushed.status.success(), "{pushed:?}");
     let id = String::from_utf8(pushed.stdout).unwrap();
@@ -97,7 +102,9 @@ fn an_address_at_which_the_api_refuses_everyone_is_warned_of() {
     let (cluster, _node) = one();
     let mut program = cluster.program();
     program.args(["recv", "c", "--listen", "127.0.0.1:0", "--http", "0.0.0.0:0"]);
-    program.args(["--peers", &cluster.founders.join(",")]).env("DCHAN_HTTP_TOKEN", TOKEN);
+    program
+        .args(["--peers", &cluster.founders.join(",")])
+        .env("DCHAN_HTTP_TOKEN", TOKEN);
     let receiver = cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready();
     assert!(receiver.stderr().contains("the HTTP API refuses all requests"));
 }
@@ -116,7 +123,12 @@ async fn a_job_of_a_rust_program_is_shown_as_serde_json_writes_it() {
         to: vec![([5, 6, 7, 8], 9).into()],
     };
     let (cluster, _node) = one();
-    let node = Node::builder("127.0.0.1:0").peers(&cluster.founders).join().start().await.unwrap();
+    let node = Node::builder("127.0.0.1:0")
+        .peers(&cluster.founders)
+        .join()
+        .start()
+        .await
+        .unwrap();
     let queue = node.queue("q").replicated().await.unwrap();
     queue.push(visit.clone()).await.unwrap();
     let listed = json(&cluster, "jobs q --json");
@@ -159,11 +171,22 @@ async fn a_uuid_and_a_timestamp_pass_from_curl_through_rust_to_python() {
     let pushed = curl.arg(format!("{url}/queues/orders/jobs")).output().unwrap();
     assert!(pushed.status.success(), "{pushed:?}");
 
-    let node = Node::builder("127.0.0.1:0").peers(&cluster.founders).join().start().await.unwrap();
+    let node = Node::builder("127.0.0.1:0")
+        .peers(&cluster.founders)
+        .join()
+        .start()
+        .await
+        .unwrap();
     let mut worker = node.worker::<Order>("orders").await.unwrap();
     let job = soon("the job", worker.recv()).await.unwrap().unwrap();
     assert_eq!(*job, order);
-    node.queue("checked").replicated().await.unwrap().push(job.clone()).await.unwrap();
+    node.queue("checked")
+        .replicated()
+        .await
+        .unwrap()
+        .push(job.clone())
+        .await
+        .unwrap();
     job.done();
 
     let (out, args) =

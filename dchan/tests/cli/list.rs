@@ -37,7 +37,9 @@ struct Server {
 fn list(cluster: &Cluster, more: &[&str]) -> String {
     let to = cluster.path("list");
     let args = [&["list"], more].concat();
-    cluster.run(&args, Stdio::null(), File::create(&to).unwrap().into()).ends_with(0);
+    cluster
+        .run(&args, Stdio::null(), File::create(&to).unwrap().into())
+        .ends_with(0);
     fs::read_to_string(to).unwrap()
 }
 
@@ -56,7 +58,12 @@ fn nodes_and_receivers_are_listed_and_names_cannot_command_a_terminal() {
     assert_eq!(listed.nodes.len(), 4, "{listed:?}");
     let channels: Vec<_> = listed.receivers.iter().map(|at| at.channel.as_str()).collect();
     assert_eq!(channels, [NAME, "lines", "lines"]);
-    assert!(listed.receivers.iter().all(|at| listed.nodes.iter().any(|node| node.id == at.node)));
+    assert!(
+        listed
+            .receivers
+            .iter()
+            .all(|at| listed.nodes.iter().any(|node| node.id == at.node))
+    );
 
     let shown = list(&cluster, &[]);
     assert!(shown.lines().any(|line| line.starts_with("a\\u{1b}[2J\\nb  1")), "{shown}");
@@ -118,7 +125,9 @@ fn taps_are_listed_apart_from_receivers() {
 
     let listed: Listed = serde_json::from_str(&list(&cluster, &["--json"])).unwrap();
     assert!(listed.receivers.is_empty(), "{listed:?}");
-    let [tap] = &listed.taps[..] else { panic!("{listed:?}") };
+    let [tap] = &listed.taps[..] else {
+        panic!("{listed:?}")
+    };
     assert_eq!(tap.channel, "orders");
     let at = listed.nodes.iter().find(|node| node.id == tap.node).unwrap();
 
@@ -138,7 +147,9 @@ fn services_are_listed_apart_from_channels() {
 
     let listed: Listed = serde_json::from_str(&list(&cluster, &["--json"])).unwrap();
     assert!(listed.receivers.is_empty(), "{listed:?}");
-    let [server] = &listed.servers[..] else { panic!("{listed:?}") };
+    let [server] = &listed.servers[..] else {
+        panic!("{listed:?}")
+    };
     assert_eq!(server.service, "upper");
 
     let shown = list(&cluster, &[]);

@@ -44,7 +44,9 @@ fn a_worker_logs_a_few_failures_and_counts_the_others() {
 fn so_does_a_server() {
     let cluster = Cluster::start();
     let server = serve_script(&cluster, &[], "exit 1");
-    for call in (0..8).map(|_| call(&cluster, &["--within", "1m"], b"request")).collect::<Vec<_>>()
+    for call in (0..8)
+        .map(|_| call(&cluster, &["--within", "1m"], b"request"))
+        .collect::<Vec<_>>()
     {
         call.fails(5);
     }
@@ -73,7 +75,9 @@ fn the_log_and_the_help_have_colours_only_where_they_are_wanted() {
             let script = format!(
                 "env -u NO_COLOR -u CLICOLOR -u CLICOLOR_FORCE -u CI -u RUST_LOG {variable} {PROGRAM} {args}"
             );
-            let Some(mut terminal) = cluster.on_terminal(&script) else { return };
+            let Some(mut terminal) = cluster.on_terminal(&script) else {
+                return;
+            };
             terminal.ends_with(0);
             let shown = terminal.stderr();
             assert!(shown.contains(text), "{shown}");

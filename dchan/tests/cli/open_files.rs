@@ -16,7 +16,9 @@ fn limited(cluster: &Cluster, args: &[&str], last: &[&str]) -> Process {
     shell.args(["-c", "ulimit -Sn 400 && ulimit -Hn 900 && exec \"$0\" \"$@\""]);
     shell.arg(env!("CARGO_BIN_EXE_dchan")).args(args).env_remove("RUST_LOG");
     shell.args(["--listen", "127.0.0.1:0", "--cluster", "test", "--peers", &cluster.founder]);
-    cluster.spawn(shell.args(last).stdin(Stdio::null()).stdout(Stdio::piped())).ready()
+    cluster
+        .spawn(shell.args(last).stdin(Stdio::null()).stdout(Stdio::piped()))
+        .ready()
 }
 
 #[test]

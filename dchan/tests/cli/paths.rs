@@ -30,7 +30,10 @@ fn stopped() -> Cluster {
 /// Returns a command whose variables are those of the founder, each with `end` after its value.
 fn with_variables(cluster: &Cluster, args: &str, end: &str) -> Command {
     let mut command = cluster.program();
-    command.args(args.split(' ')).current_dir(cluster.dir.path()).stdin(Stdio::null());
+    command
+        .args(args.split(' '))
+        .current_dir(cluster.dir.path())
+        .stdin(Stdio::null());
     for (name, value) in [
         ("DCHAN_DATA", cluster.data(0).to_str().unwrap()),
         ("DCHAN_LISTEN", &cluster.founder),
@@ -119,8 +122,9 @@ fn what_an_env_file_leaves_around_a_value_starts_no_empty_cluster() {
         assert!(node.stderr().contains(cause), "{}", node.stderr());
     }
 
-    let node =
-        cluster.spawn(with_variables(&cluster, "node", "").env("DCHAN_CLUSTER", "dchan\r")).ready();
+    let node = cluster
+        .spawn(with_variables(&cluster, "node", "").env("DCHAN_CLUSTER", "dchan\r"))
+        .ready();
     assert!(node.stderr().contains("carriage return"), "{}", node.stderr());
 }
 

@@ -199,7 +199,9 @@ impl Cluster {
         stdout: Stdio,
     ) -> Process {
         let mut command = self.program();
-        command.args(args).args(["--listen", listen, "--peers", &self.founders.join(",")]);
+        command
+            .args(args)
+            .args(["--listen", listen, "--peers", &self.founders.join(",")]);
         self.spawn_with(command.args(&self.options), stdin, stdout)
     }
 
@@ -210,8 +212,13 @@ impl Cluster {
         let typescript = self.path("typescript");
         fs::write(&typescript, "").unwrap();
         let mut terminal = Command::new("script");
-        terminal.args(["-qefc", &format!("stty rows 24 cols 80; {script}")]).arg(&typescript);
-        terminal.env("TERM", "xterm").env("TMPDIR", self.dir.path()).env_remove("DCHAN_LISTEN");
+        terminal
+            .args(["-qefc", &format!("stty rows 24 cols 80; {script}")])
+            .arg(&typescript);
+        terminal
+            .env("TERM", "xterm")
+            .env("TMPDIR", self.dir.path())
+            .env_remove("DCHAN_LISTEN");
         let Ok(child) = terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn() else {
             plainly("not tested: there is no program `script`");
             return None;

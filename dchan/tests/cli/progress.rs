@@ -17,7 +17,9 @@ fn a_worker_counts_jobs_below_what_their_commands_write() {
         "exec {PROGRAM} work jobs --cluster test --peers {} -- echo got {{}}",
         cluster.founder
     );
-    let Some(mut work) = cluster.on_terminal(&script) else { return };
+    let Some(mut work) = cluster.on_terminal(&script) else {
+        return;
+    };
     until("the worker is ready", || work.stderr().contains("ready"));
     send(&cluster, &[], "1\n").ends_with(0);
     until("the job is counted", || work.stderr().contains("\x1b[24;1H\x1b[K1 job done, "));
@@ -39,7 +41,9 @@ fn a_sender_says_how_long_the_rest_of_a_file_takes() {
     let receiver = cluster.run(&["recv", "lines"], Stdio::null(), Stdio::piped()).ready();
     let (founder, lines) = (&cluster.founder, lines.display());
     let script = format!("exec {PROGRAM} send lines --cluster test --peers {founder} <{lines}");
-    let Some(mut send) = cluster.on_terminal(&script) else { return };
+    let Some(mut send) = cluster.on_terminal(&script) else {
+        return;
+    };
     until("the time is shown", || send.stderr().contains(" left\r"));
     assert!(send.stderr().contains(" messages, "), "{}", send.stderr());
 

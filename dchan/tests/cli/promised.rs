@@ -102,9 +102,13 @@ fn every_exit_code_means_what_it_meant() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receiver_says_that_some_messages_were_no_lines() {
     let cluster = Cluster::start();
-    let mut recv =
-        cluster.run(&["recv", "lines", "--count", "1"], Stdio::null(), Stdio::null()).ready();
-    let node = dchan::Node::builder("127.0.0.1:0").cluster("test").peers([&cluster.founder]).join();
+    let mut recv = cluster
+        .run(&["recv", "lines", "--count", "1"], Stdio::null(), Stdio::null())
+        .ready();
+    let node = dchan::Node::builder("127.0.0.1:0")
+        .cluster("test")
+        .peers([&cluster.founder])
+        .join();
     let node = node.start().await.unwrap();
     // A line begins with its length, and that has no end.
     node.sender::<u8>("lines").await.unwrap().send(200).await.unwrap();

@@ -133,7 +133,9 @@ fn ask(addr: &str, request: &str, body: &str, status: u16) -> String {
     let head = format!("{request} HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n");
     let token = format!("authorization: Bearer {TOKEN}\r\n");
     let content = format!("content-type: application/json\r\ncontent-length: {}", body.len());
-    socket.write_all(format!("{head}{token}{content}\r\n\r\n{body}").as_bytes()).unwrap();
+    socket
+        .write_all(format!("{head}{token}{content}\r\n\r\n{body}").as_bytes())
+        .unwrap();
 
     let mut answer = String::new();
     socket.read_to_string(&mut answer).unwrap();

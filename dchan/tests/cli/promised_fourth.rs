@@ -33,7 +33,10 @@ fn run(cluster: &Cluster, args: &str, input: &str, code: i32) -> (String, String
 #[track_caller]
 fn run_offline(cluster: &Cluster, args: &str, code: i32) {
     let mut program = cluster.program();
-    program.args(args.split(' ')).current_dir(cluster.dir.path()).stdin(Stdio::null());
+    program
+        .args(args.split(' '))
+        .current_dir(cluster.dir.path())
+        .stdin(Stdio::null());
     let output = program.output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
 }
@@ -46,7 +49,9 @@ fn shown(cluster: &Cluster, args: &str) -> Value {
 /// Starts `work` or `serve` with a shell script, in the directory of the cluster.
 fn script(cluster: &Cluster, args: &str, script: &str) -> Process {
     let mut program = cluster.program();
-    program.args(args.split(' ')).args(["--peers", &cluster.founder, "--", "sh", "-c", script]);
+    program
+        .args(args.split(' '))
+        .args(["--peers", &cluster.founder, "--", "sh", "-c", script]);
     program.current_dir(cluster.dir.path()).env("DCHAN_HTTP_TOKEN", TOKEN);
     cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready()
 }
@@ -272,7 +277,8 @@ fn one_identity_serves_all_nodes() {
     run_offline(&cluster, "certs init", 0);
     run_offline(&cluster, "certs issue --any-host", 0);
     let mut node = cluster.program();
-    node.args(cluster.args(0, &["node"])).env("DCHAN_IDENTITY", cluster.path("certs/identity.pem"));
+    node.args(cluster.args(0, &["node"]))
+        .env("DCHAN_IDENTITY", cluster.path("certs/identity.pem"));
     let _founder = cluster.spawn_with(&mut node, Stdio::null(), Stdio::null()).ready();
     let list = format!("list --identity certs/identity.pem --peers {}", cluster.founder);
     run_offline(&cluster, &format!("{list} --listen 127.0.0.1:0"), 0);

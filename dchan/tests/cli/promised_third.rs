@@ -32,7 +32,9 @@ fn shown(cluster: &Cluster, args: &str) -> Value {
 /// Starts a command that writes to the file `to`.
 fn start(cluster: &Cluster, args: &str, to: &str) -> Process {
     let args: Vec<_> = args.split(' ').collect();
-    cluster.run(&args, Stdio::null(), File::create(cluster.path(to)).unwrap().into()).ready()
+    cluster
+        .run(&args, Stdio::null(), File::create(cluster.path(to)).unwrap().into())
+        .ready()
 }
 
 /// Starts `work` or `serve` with a shell script, which writes to the file `to`.
@@ -45,7 +47,9 @@ fn script(cluster: &Cluster, args: [&str; 2], script: &str, to: &str) -> Process
 
 fn keeper(cluster: &Cluster) -> Process {
     let data = cluster.path("data");
-    cluster.run(&["node", "--data", data.to_str().unwrap()], Stdio::null(), Stdio::null()).ready()
+    cluster
+        .run(&["node", "--data", data.to_str().unwrap()], Stdio::null(), Stdio::null())
+        .ready()
 }
 
 fn read(cluster: &Cluster, name: &str) -> String {
@@ -145,8 +149,12 @@ fn jobs_are_the_bytes_of_lines_of_null_terminated_parts_or_of_files() {
     run(&cluster, "push q --null", "b\nc\0", 0);
     run(&cluster, "push q --file -", "d\r\n\0", 0);
     let jobs = shown(&cluster, "jobs q --json");
-    let mut texts: Vec<_> =
-        jobs.as_array().unwrap().iter().map(|job| job["text"].as_str().unwrap()).collect();
+    let mut texts: Vec<_> = jobs
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|job| job["text"].as_str().unwrap())
+        .collect();
     texts.sort_unstable();
     assert_eq!(texts, ["", "b\nc", "d\r\n\0", "\u{feff}a\r"]);
 }

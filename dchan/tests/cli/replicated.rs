@@ -124,7 +124,10 @@ fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majori
     assert_eq!(seen().len(), 100, "no job runs twice");
     let top = json(&cluster, "top --json");
     assert!(
-        each(&top["troubles"], "kind").as_array().unwrap().contains(&json!("copy-missing")),
+        each(&top["troubles"], "kind")
+            .as_array()
+            .unwrap()
+            .contains(&json!("copy-missing")),
         "{top}"
     );
     assert_eq!(each(&top["channels"], "incomplete"), json!([false]), "{top}");
@@ -135,8 +138,11 @@ fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majori
     let mut jobs = cluster.run(&["jobs", "numbers", "--resume"], Stdio::null(), output("jobs"));
     let mut top = cluster.run(&["top", "--json"], Stdio::null(), output("top"));
     let (code, said) = (pusher.wait().code().unwrap(), pusher.stderr());
-    let expected =
-        if code == 7 { "perhaps in the queue: line 101" } else { "not in the queue: line 101" };
+    let expected = if code == 7 {
+        "perhaps in the queue: line 101"
+    } else {
+        "not in the queue: line 101"
+    };
     assert!(
         [4, 7].contains(&code) && said.contains(expected) && said.contains("pushed=100 "),
         "{said}"
@@ -186,8 +192,9 @@ fn a_change_of_founders_waits_for_the_queues() {
     let (mut cluster, mut old) = one();
     ok(&cluster, "push mails --replicated", "a\n");
     let join = |options: &[&str]| {
-        let node =
-            cluster.run(&[&["node"], options].concat(), Stdio::null(), Stdio::null()).ready();
+        let node = cluster
+            .run(&[&["node"], options].concat(), Stdio::null(), Stdio::null())
+            .ready();
         let addr = node
             .stderr()
             .split_once("addr=")
@@ -297,8 +304,12 @@ fn a_survivor_is_exported_and_recovered_with_its_jobs() {
     let other = from_files("males");
     assert!(other.code == 1 && other.err.contains("mails"), "{other:?}");
 
-    let recovered =
-        cluster.program().args(["recover", "--yes", "--data"]).arg(data).output().unwrap();
+    let recovered = cluster
+        .program()
+        .args(["recover", "--yes", "--data"])
+        .arg(data)
+        .output()
+        .unwrap();
     let said = String::from_utf8(recovered.stdout).unwrap();
     assert!(
         said.contains("replicated queues  epoch 0, term") && said.contains("Later pushes are lost"),
@@ -318,7 +329,10 @@ fn the_damaged_copy_of_a_sole_founder_is_reported_and_salvaged() {
     node.signal("-TERM");
     node.ends_with(0);
     assert_eq!(salvage().status.code(), Some(0), "nothing is damaged");
-    for file in fs::read_dir(cluster.data(0).join("replicated/copy")).unwrap().map(Result::unwrap) {
+    for file in fs::read_dir(cluster.data(0).join("replicated/copy"))
+        .unwrap()
+        .map(Result::unwrap)
+    {
         let mut bytes = fs::read(file.path()).unwrap();
         if let Some(at) = bytes.windows(7).position(|part| part == b"damaged") {
             bytes[at] ^= 1;

@@ -72,8 +72,11 @@ fn a_closed_pipe_ends_a_receiver_and_another_one_gets_the_rest() {
     send.ends_with(0);
     send.has_ledger(1000, 1000, 0);
     // Nothing was written to the closed pipe, so everything came back.
-    let mut got: Vec<u32> =
-        fs::read_to_string(two).unwrap().lines().map(|line| line.parse().unwrap()).collect();
+    let mut got: Vec<u32> = fs::read_to_string(two)
+        .unwrap()
+        .lines()
+        .map(|line| line.parse().unwrap())
+        .collect();
     got.sort_unstable();
     assert!(got.into_iter().eq(0..1000));
 }
@@ -94,7 +97,9 @@ fn a_node_that_cannot_say_anything_any_more_stops_when_it_is_told_to() {
     let home = tempfile::tempdir().unwrap();
     let [founder] = free_addresses::<1>().try_into().unwrap();
     let mut command = program(home.path());
-    command.args(["node", "--listen", &founder, "--peers", &founder]).stderr(Stdio::piped());
+    command
+        .args(["node", "--listen", &founder, "--peers", &founder])
+        .stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut said = BufReader::new(child.stderr.take().unwrap()).lines();
     let mut node = Process::unwatched(child);
@@ -141,8 +146,10 @@ fn a_full_disk_ends_a_receiver_and_another_one_gets_the_rest() {
     send.has_ledger(COUNT.into(), COUNT.into(), 0);
     // The last line of the first one may be cut off: it did not count as taken.
     let got = [one, two].map(|file| fs::read_to_string(file).unwrap());
-    let whole =
-        got.iter().flat_map(|got| got.split_inclusive('\n')).filter(|line| line.len() == 100);
+    let whole = got
+        .iter()
+        .flat_map(|got| got.split_inclusive('\n'))
+        .filter(|line| line.len() == 100);
     let mut got: Vec<u32> = whole.map(|line| line.trim_end().parse().unwrap()).collect();
     got.sort_unstable();
     assert!(got.into_iter().eq(0..COUNT));
@@ -182,7 +189,10 @@ fn a_sender_whose_terminal_closes_says_what_became_of_its_lines() {
     send.signal("-HUP");
     until("it stops", || send.stderr().contains("stopping"));
     // It may have ended by now.
-    let _sent = Command::new("kill").args(["-HUP", &send.child.id().to_string()]).output().unwrap();
+    let _sent = Command::new("kill")
+        .args(["-HUP", &send.child.id().to_string()])
+        .output()
+        .unwrap();
     send.ends_with(1);
     send.has_ledger(10, 10, 0);
 }

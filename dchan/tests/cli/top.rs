@@ -19,7 +19,9 @@ fn top(cluster: &Cluster, more: &[&str], code: i32) -> String {
 /// What a command writes to a file, when it ends with that code.
 fn output(cluster: &Cluster, args: &[&str], code: i32) -> String {
     let to = cluster.path("top");
-    cluster.run(args, Stdio::null(), File::create(&to).unwrap().into()).ends_with(code);
+    cluster
+        .run(args, Stdio::null(), File::create(&to).unwrap().into())
+        .ends_with(code);
     fs::read_to_string(to).unwrap()
 }
 
@@ -94,7 +96,9 @@ fn on_terminal(cluster: &Cluster, end: &[u8]) -> Option<String> {
 fn the_terminal_is_given_back_before_the_log_goes_on() {
     let cluster = Cluster::start();
     for end in [&b"q"[..], b"\x03", b""] {
-        let Some(got) = on_terminal(&cluster, end) else { return };
+        let Some(got) = on_terminal(&cluster, end) else {
+            return;
+        };
         let (before, rest) = got.split_once("\x1b[?1049h").unwrap();
         let (shown, after) = rest.split_once("\x1b[?1049l").unwrap();
         assert!(before.contains("INFO") && !shown.contains("INFO"), "{got}");
@@ -111,7 +115,9 @@ fn a_terminal_that_closes_ends_it_gracefully() {
     let code = cluster.path("code");
     let top = format!("{program} top --cluster test --peers {founder}");
     let script = format!("trap : HUP; {top}; echo $? >{}", code.display());
-    let Some(terminal) = cluster.on_terminal(&script) else { return };
+    let Some(terminal) = cluster.on_terminal(&script) else {
+        return;
+    };
     until("it shows the cluster", || terminal.stderr().contains("CHANNELS"));
     drop(terminal);
     until("it ends", || fs::read_to_string(&code).is_ok_and(|code| code.ends_with('\n')));
@@ -127,7 +133,9 @@ fn a_terminal_without_colours_gets_no_escape_sequences() {
         [("NO_COLOR=", "--once", false), ("NO_COLOR=1", "--once", true), ("TERM=dumb", "", true)]
     {
         let top = format!("{variables} {program} top {options} --cluster test --peers {founder}");
-        let Some(mut terminal) = cluster.on_terminal(&top) else { return };
+        let Some(mut terminal) = cluster.on_terminal(&top) else {
+            return;
+        };
         terminal.ends_with(0);
         let got = terminal.stderr();
         assert!(got.contains("no problems") && got.contains('\x1b') != is_plain, "{top}: {got}");
@@ -137,7 +145,9 @@ fn a_terminal_without_colours_gets_no_escape_sequences() {
 #[test]
 fn jobs_on_a_stopped_keeper_are_shown_until_they_are_forgotten() {
     let cluster = Cluster::start();
-    let ([addr], data) = (&free_addresses::<1>()[..], cluster.data(1)) else { unreachable!() };
+    let ([addr], data) = (&free_addresses::<1>()[..], cluster.data(1)) else {
+        unreachable!()
+    };
     let node = ["node", "--data", data.to_str().unwrap()];
     let mut keeper = cluster.run_at(addr, &node, Stdio::null(), Stdio::null()).ready();
     fs::write(cluster.path("jobs"), "a\nb\nc\n").unwrap();

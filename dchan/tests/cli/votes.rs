@@ -56,7 +56,9 @@ fn a_founder_needs_a_data_directory_unless_that_is_waived() {
     let mut cluster = Cluster::of::<1>();
     cluster.options = vec!["--cluster".into(), "test".into()];
     let mut first = cluster.program();
-    let _first = cluster.spawn(first.args(cluster.args(0, &["node", "--cluster", "test"]))).ready();
+    let _first = cluster
+        .spawn(first.args(cluster.args(0, &["node", "--cluster", "test"])))
+        .ready();
     let (_second, second) = node(&cluster, &cluster.founder);
     let (code, text) = run(&cluster, &["founders", "add", &second, "--force"]);
     assert!(code == 1 && text.contains("has no data directory"), "{text}");
@@ -263,7 +265,10 @@ fn a_dry_run_of_a_recovery_shows_when_the_queues_last_changed() {
     let ended = wall_clock();
 
     let (_, text) = recover(&cluster, 0, Some("--dry-run"));
-    let time = text.lines().find_map(|line| line.strip_prefix("their last entry")).expect(&text);
+    let time = text
+        .lines()
+        .find_map(|line| line.strip_prefix("their last entry"))
+        .expect(&text);
     let time = humantime::parse_rfc3339(time.trim()).unwrap();
     // It is shown in whole seconds.
     assert!(began - Duration::from_secs(1) <= time && time <= ended, "{text}");

@@ -32,8 +32,12 @@ fn a_page_shows_all_nodes_but_its_own() {
     let mut snapshots =
         events.map(|json| serde_json::from_str::<serde_json::Value>(&json).unwrap());
     let nodes = snapshots.next().unwrap()["nodes"].take();
-    let names: Vec<&str> =
-        nodes.as_array().unwrap().iter().map(|node| node["name"].as_str().unwrap()).collect();
+    let names: Vec<&str> = nodes
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|node| node["name"].as_str().unwrap())
+        .collect();
     assert_eq!(names, [&cluster.founder]);
     web.signal("-TERM");
     web.ends_with(0);
@@ -42,7 +46,9 @@ fn a_page_shows_all_nodes_but_its_own() {
 #[test]
 fn a_plain_node_answers_probes() {
     let cluster = Cluster::start();
-    let [at] = &free_addresses::<1>()[..] else { unreachable!() };
+    let [at] = &free_addresses::<1>()[..] else {
+        unreachable!()
+    };
     let mut node = cluster.run(&["node", "--http", at], Stdio::null(), Stdio::null()).ready();
     assert_eq!(get(at, "/ready").next().unwrap(), "HTTP/1.1 200 OK");
     assert_eq!(get(at, "/ready").last().unwrap(), "ready");

@@ -65,8 +65,10 @@ impl Served {
 
     async fn with(settings: impl FnOnce(Builder) -> Builder) -> Self {
         let dir = TempDir::new().unwrap();
-        let node =
-            settings(Node::builder("127.0.0.1:0").data_dir(dir.path())).start().await.unwrap();
+        let node = settings(Node::builder("127.0.0.1:0").data_dir(dir.path()))
+            .start()
+            .await
+            .unwrap();
         let at = SocketAddr::from(([127, 0, 0, 1], node.http_addr().unwrap().port()));
         Self { node, at, _dir: dir }
     }
@@ -87,7 +89,11 @@ impl Served {
 }
 
 fn parsed(answer: &Answer) -> (u16, Value) {
-    let kind = if answer.status < 400 { "application/json" } else { "application/problem+json" };
+    let kind = if answer.status < 400 {
+        "application/json"
+    } else {
+        "application/problem+json"
+    };
     assert_eq!(answer.header("content-type"), Some(kind));
     (answer.status, serde_json::from_slice(&answer.body).unwrap())
 }
@@ -156,7 +162,15 @@ async fn an_idempotency_key_adds_one_job_to_each_queue_even_after_its_end() {
     let job = soon("the job", worker.recv()).await.unwrap().unwrap();
     let id = job.id();
     job.done();
-    served.node.queue::<u8>("q").replicated().await.unwrap().outcome(id).await.unwrap();
+    served
+        .node
+        .queue::<u8>("q")
+        .replicated()
+        .await
+        .unwrap()
+        .outcome(id)
+        .await
+        .unwrap();
     assert_eq!(push("q"), (200, json!({"id": first["id"], "added": false})));
     assert_eq!(push("r").0, 201);
     served.node.shutdown().await.unwrap();
@@ -361,7 +375,9 @@ async fn behind_a_proxy_the_page_needs_the_token_too() {
         }
         assert_eq!(served.ask("GET /", &[PASSWORD], "").status, 200);
         assert_eq!(
-            served.ask("POST /act", &[PASSWORD, JSON, "origin: http://evil.example"], "").status,
+            served
+                .ask("POST /act", &[PASSWORD, JSON, "origin: http://evil.example"], "")
+                .status,
             403
         );
         assert_eq!(served.ask("GET /live", &[], "").status, 200);
@@ -382,8 +398,10 @@ async fn beyond_loopback_the_api_needs_tls_and_the_token_does_not_open_the_page(
         rustls::pki_types::CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes());
     roots.add(ca.unwrap()).unwrap();
     let config = rustls::ClientConfig::builder_with_provider(provider);
-    let config =
-        config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    let config = config
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
     let connector = TlsConnector::from(Arc::new(config.with_no_client_auth()));
     for (request, token, status) in [
         ("POST /channels/c/broadcast", BEARER, "200"),
@@ -496,7 +514,10 @@ async fn a_schedule_is_listed_paused_run_and_resumed() {
     let served = Served::start().await;
     assert_refused(served.json("GET /queues/q/schedules", ""), 404, "no such replicated queue");
     let queue = served.node.jobs::<u32>("q").await.unwrap();
-    queue.schedule("a/b", dchan::every(Duration::from_secs(86_400)), 7).await.unwrap();
+    queue
+        .schedule("a/b", dchan::every(Duration::from_secs(86_400)), 7)
+        .await
+        .unwrap();
     let post = |path: &str| served.json(&format!("POST /queues/q/schedules/{path}"), "");
     let listed = || served.json("GET /queues/q/schedules", "").1["schedules"][0].take();
     assert_eq!(post("a%2Fb/pause"), (200, json!({"paused": true})));
@@ -526,8 +547,10 @@ async fn openapi_json_has_exactly_the_methods_and_parameters_that_exist() {
 
         let path = pattern.replace(['{', '}'], "");
         let refusal = served.ask(&format!("OPTIONS {path}"), &[BEARER], "");
-        let allowed =
-            refusal.headers.iter().filter(|(name, value)| name == "allow" && value != "HEAD");
+        let allowed = refusal
+            .headers
+            .iter()
+            .filter(|(name, value)| name == "allow" && value != "HEAD");
         let allowed = BTreeSet::from_iter(allowed.map(|(_, method)| method.to_lowercase()));
         let described = item.as_object().unwrap().keys().filter(|key| *key != "parameters");
         assert_eq!(BTreeSet::from_iter(described.cloned()), allowed, "{pattern}");
@@ -539,7 +562,11 @@ async fn openapi_json_has_exactly_the_methods_and_parameters_that_exist() {
                 let value = required["schema"]["enum"][0].as_str().unwrap();
                 request += &format!("&{}={value}", required["name"].as_str().unwrap());
             }
-            let body = if item[&method]["requestBody"].is_null() { "" } else { "1" };
+            let body = if item[&method]["requestBody"].is_null() {
+                ""
+            } else {
+                "1"
+            };
             let (_, problem) = served.json(&request, body);
             let detail = problem["detail"].as_str().expect(&request);
             let (_, existing) = detail.split_once("`unknown`: it has ").expect(detail);

@@ -148,7 +148,11 @@ impl Browser {
 
     #[track_caller]
     fn command(&self, request: &str, arguments: &Value) -> Value {
-        let body = if arguments.is_null() { String::new() } else { arguments.to_string() };
+        let body = if arguments.is_null() {
+            String::new()
+        } else {
+            arguments.to_string()
+        };
         let host = format!("host: {}", self.at);
         let answer = ask(self.at, request, &[&host, "content-type: application/json"], &body);
         assert_eq!(answer.status, 200, "{request} {body}: {}", answer.text());

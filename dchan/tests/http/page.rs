@@ -130,7 +130,9 @@ fn a_failed_job_is_tried_again(browser: &Browser, page: &Answer) {
         .value("snapshot.channels.find((one) => one.name === 'pictures').reasons[0].jobs[0].id");
     browser.run(&format!("{BUTTON} button('Retry').click()"));
     browser.until("document.querySelector('output').textContent === 'Done.'");
-    let [retry] = &server.actions()[..] else { panic!("{:?}", server.actions()) };
+    let [retry] = &server.actions()[..] else {
+        panic!("{:?}", server.actions())
+    };
     assert_eq!(
         (retry.act, &*retry.channel, retry.id.as_deref()),
         (Act::Retry, "pictures", job.as_str())

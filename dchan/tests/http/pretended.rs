@@ -145,8 +145,12 @@ impl Shared {
 impl State {
     /// Changes the numbers as a cluster would. Returns what was done.
     fn act(&mut self, action: Action) -> &'static str {
-        let channel =
-            self.snapshot.channels.iter_mut().find(|one| one.name == action.channel).unwrap();
+        let channel = self
+            .snapshot
+            .channels
+            .iter_mut()
+            .find(|one| one.name == action.channel)
+            .unwrap();
         let reasons = &mut channel.reasons;
         let done = match action.act {
             Act::Pause | Act::Resume => {
@@ -155,7 +159,9 @@ impl State {
             }
             _ => {
                 let is_meant = |id: &str| action.id.as_deref().is_none_or(|one| one == id);
-                reasons.iter_mut().for_each(|reason| reason.jobs.retain(|job| !is_meant(&job.id)));
+                reasons
+                    .iter_mut()
+                    .for_each(|reason| reason.jobs.retain(|job| !is_meant(&job.id)));
                 reasons.retain(|reason| !reason.jobs.is_empty());
                 "Done."
             }

@@ -27,7 +27,11 @@ async fn until_stranded(node: &Node, expected: &[(&str, usize)]) {
     let look = async || {
         let stranded = node.stranded_jobs().await.map_err(|error| error.to_string())?;
         let found: Vec<_> = stranded.iter().map(|one| (one.queue.as_str(), one.count())).collect();
-        if found == expected { Ok(()) } else { Err(format!("{stranded:?}")) }
+        if found == expected {
+            Ok(())
+        } else {
+            Err(format!("{stranded:?}"))
+        }
     };
     let wait = Wait::at_most(Duration::from_secs(60)).every(Duration::from_millis(100));
     wait.until_async("the expected jobs are stranded", look).await;
@@ -41,7 +45,9 @@ async fn the_jobs_of_a_stopped_keeper_are_out_of_reach_until_it_is_back() {
     cluster.node(4).shutdown().await.unwrap();
 
     let troubles = cluster.node(3).overview().next().await.troubles;
-    let [stranded] = &troubles[..] else { panic!("{troubles:?}") };
+    let [stranded] = &troubles[..] else {
+        panic!("{troubles:?}")
+    };
     assert_eq!(stranded.what, "7 jobs of mails and pictures on node-4:7001 are out of reach");
     assert_eq!((&*stranded.kind, stranded.level), ("stranded", 1), "it may be restarting");
 
@@ -73,7 +79,9 @@ async fn a_job_that_ends_during_the_shutdown_is_not_stranded() {
     let job = worker.recv().await.unwrap().unwrap();
     let finish = async {
         let is_stopping = || !cluster.node(4).health().ready;
-        Wait::at_most(Duration::from_secs(60)).until("the shutdown begins", is_stopping).await;
+        Wait::at_most(Duration::from_secs(60))
+            .until("the shutdown begins", is_stopping)
+            .await;
         job.done();
     };
     tokio::join!(node.shutdown(), finish).0.unwrap();
@@ -91,7 +99,9 @@ async fn stranded_jobs_are_remembered_through_a_rolling_restart_until_they_are_g
         cluster.node(witness).shutdown().await.unwrap();
         cluster.restart(witness).await;
         // The viewer gets only the answer of the new process.
-        (0..3).filter(|other| *other != witness).for_each(|other| cluster.partition(3, other));
+        (0..3)
+            .filter(|other| *other != witness)
+            .for_each(|other| cluster.partition(3, other));
         until_stranded(&viewer, &[("mails", 3), ("pictures", 4)]).await;
         cluster.heal_all();
     }

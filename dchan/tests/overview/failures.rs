@@ -15,8 +15,11 @@ async fn queue_with(attempts: u8) -> (TempDir, Cluster, Queue<u32>) {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3).data_dir(dir.path()).await;
     let pause = Duration::from_millis(200);
-    let queue =
-        cluster.node(0).queue::<u32>("q").attempts(attempts).retry_after(pause..=pause * 50);
+    let queue = cluster
+        .node(0)
+        .queue::<u32>("q")
+        .attempts(attempts)
+        .retry_after(pause..=pause * 50);
     let queue = queue.await.unwrap();
     (dir, cluster, queue)
 }
@@ -57,7 +60,13 @@ async fn each_count_belongs_to_its_reason() {
 #[tokio::test]
 async fn reasons_with_different_numbers_are_one_group_that_can_be_discarded() {
     let (_dir, cluster, queue) = queue_with(1).await;
-    let reason = |job| Some(if job == 0 { "no ink".into() } else { format!("{job}.png is empty") });
+    let reason = |job| {
+        Some(if job == 0 {
+            "no ink".into()
+        } else {
+            format!("{job}.png is empty")
+        })
+    };
     work(&cluster, 1, reason).await;
     push(&queue, 0..4).await;
     let has_failed = |seen: &Snapshot| channel(seen, "q").filter(|row| row.failed == 4);
@@ -86,7 +95,9 @@ async fn jobs_that_fail_everywhere_blame_no_worker() {
         };
         until(&mut cluster.node(0).overview(), have_all_failed).await;
         let troubles = cluster.node(0).overview().next().await.troubles;
-        let [only] = &troubles[..] else { panic!("{troubles:?}") };
+        let [only] = &troubles[..] else {
+            panic!("{troubles:?}")
+        };
         assert_eq!((&*only.what, only.level), ("some jobs of q keep failing", 1));
     }
 }

@@ -18,7 +18,9 @@ async fn until<T>(overview: &mut Overview, is: impl Fn(&Snapshot) -> Option<T>) 
         let snapshot = overview.next().await;
         is(&snapshot).ok_or_else(|| format!("{snapshot:#?}"))
     };
-    Wait::at_most(Duration::from_secs(60)).until_async("the expected snapshot", look).await
+    Wait::at_most(Duration::from_secs(60))
+        .until_async("the expected snapshot", look)
+        .await
 }
 
 /// Looks until there is a problem of this kind.
@@ -61,7 +63,9 @@ async fn a_queue_shows_what_waits_runs_and_has_failed() {
     let row = until(&mut overview, is_there).await;
     assert!(row.queue && !row.paused);
     assert_eq!((row.waiting, row.later), (1, Some(0)));
-    let [seen] = &row.workers[..] else { panic!("{row:?}") };
+    let [seen] = &row.workers[..] else {
+        panic!("{row:?}")
+    };
     assert_eq!((seen.places, seen.running, &*seen.job), (1, 1, running.as_str()));
     let reasons: Vec<_> = row.reasons.iter().map(|one| (&*one.reason, one.count)).collect();
     assert_eq!(reasons, [("no paper", 2), ("no ink", 1)]);
@@ -69,7 +73,9 @@ async fn a_queue_shows_what_waits_runs_and_has_failed() {
     assert_eq!(jobs, [("b.png", 1), ("a <b>.png", 1)], "the newest failure first");
 
     // Only what was on the screen: the newest is still to be seen.
-    let [_, oldest] = &row.reasons[0].jobs[..] else { panic!("{row:?}") };
+    let [_, oldest] = &row.reasons[0].jobs[..] else {
+        panic!("{row:?}")
+    };
     let discard = Action::reason(Act::Discard, "pictures", "no paper", &oldest.id);
     assert_eq!(overview.act(&discard).await.unwrap(), "1 job discarded.");
     overview.act(&discard).await.unwrap_err();
@@ -217,7 +223,9 @@ async fn fields_that_are_matched_by_position_are_a_trouble() {
     tx.send(old::User { id: 1, newsletter: true }).await.unwrap();
     assert_eq!(rx.recv().await.unwrap(), Some(User { id: 1, is_admin: true }));
     let troubles = cluster.node(0).overview().next().await.troubles;
-    let [trouble] = &troubles[..] else { panic!("{troubles:?}") };
+    let [trouble] = &troubles[..] else {
+        panic!("{troubles:?}")
+    };
     assert_eq!(
         trouble.what,
         "node-1:7001 matches fields of users by position, because their names differ"

@@ -17,7 +17,11 @@ pub(crate) fn free_addresses<const N: usize>() -> Vec<String> {
         *next = if *next + 1 < PORTS.end { *next + 1 } else { PORTS.start };
         Some(format!("127.0.0.1:{next}"))
     });
-    turns.take(PORTS.len()).filter(|at| is_free(at.parse().unwrap())).take(N).collect()
+    turns
+        .take(PORTS.len())
+        .filter(|at| is_free(at.parse().unwrap()))
+        .take(N)
+        .collect()
 }
 
 /// Returns whether either transport can listen at this address. The probe itself does not listen: a child that another

@@ -108,5 +108,7 @@ fn attributes(of: &[KeyValue]) -> BTreeMap<String, String> {
         other => format!("{other:?}"),
     };
     let value = |entry: &KeyValue| entry.value.as_ref()?.value.as_ref().map(text);
-    of.iter().map(|entry| (entry.key.clone(), value(entry).unwrap_or_default())).collect()
+    of.iter()
+        .map(|entry| (entry.key.clone(), value(entry).unwrap_or_default()))
+        .collect()
 }

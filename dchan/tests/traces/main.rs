@@ -44,7 +44,10 @@ fn has(sent: &Sent, expected: &[(&str, &str)]) {
 }
 
 fn has_failed(sent: &Sent) -> bool {
-    sent.span.status.as_ref().is_some_and(|status| status.code == StatusCode::Error as i32)
+    sent.span
+        .status
+        .as_ref()
+        .is_some_and(|status| status.code == StatusCode::Error as i32)
 }
 
 /// Checks that a span belongs to its sender's, by a link as well.
@@ -57,8 +60,12 @@ fn follows(sent: &Sent, sender: &Sent) {
 /// Starts a process that runs a part of the example.
 fn start(part: &str, collector: &Collector, warehouse: &str) -> Process {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args([part, "--exact", "--ignored", "--nocapture"]).stdout(Stdio::piped());
-    command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &collector.endpoint).env(WAREHOUSE, warehouse);
+    command
+        .args([part, "--exact", "--ignored", "--nocapture"])
+        .stdout(Stdio::piped());
+    command
+        .env("OTEL_EXPORTER_OTLP_ENDPOINT", &collector.endpoint)
+        .env(WAREHOUSE, warehouse);
     Process::new(command.spawn().unwrap(), None)
 }
 
@@ -119,7 +126,9 @@ async fn one_trace_goes_through_two_processes() {
         ],
     );
     let attempts = all(&spans, "process orders", SpanKind::Consumer);
-    let [failed, done] = attempts[..] else { panic!("{attempts:#?}") };
+    let [failed, done] = attempts[..] else {
+        panic!("{attempts:#?}")
+    };
     for (attempt, number) in [(failed, "1"), (done, "2")] {
         assert_eq!(attempt.program, "warehouse");
         follows(attempt, job);

@@ -183,7 +183,9 @@ async fn a_trace_that_is_set_by_hand_is_left_as_it_is() {
     // The receiver is in that span as well, which is the parent then.
     let received = one(&spans, "process channel", SpanKind::Consumer);
     assert_eq!(received.span.parent_span_id, request.span.span_id);
-    let [link] = &received.span.links[..] else { panic!("{received:#?}") };
+    let [link] = &received.span.links[..] else {
+        panic!("{received:#?}")
+    };
     let hex = |id: &[u8]| id.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!((&*hex(&link.trace_id), &*hex(&link.span_id)), (TRACE, "00f067aa0ba902b7"));
 }

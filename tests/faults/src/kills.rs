@@ -26,7 +26,11 @@ const MAX_RESTART_TIME: Duration = busy(Duration::from_secs(3), 4);
 
 /// A limit. Programs that are not optimized, as tests of a machine that is busy with others, get more.
 const fn busy(limit: Duration, times: u32) -> Duration {
-    if cfg!(debug_assertions) { limit.saturating_mul(times) } else { limit }
+    if cfg!(debug_assertions) {
+        limit.saturating_mul(times)
+    } else {
+        limit
+    }
 }
 
 fn tempo() -> Tempo {
@@ -149,8 +153,10 @@ pub async fn frozen(over: Over, form: Form) -> Score {
     }
     let most = held.iter().map(|(_, held)| *held).max().unwrap_or_default();
     // What the other one has in hand goes up and down a little.
-    let heal =
-        held.iter().find(|(_, held)| *held + 20 >= most).map_or(Duration::MAX, |held| held.0);
+    let heal = held
+        .iter()
+        .find(|(_, held)| *held + 20 >= most)
+        .map_or(Duration::MAX, |held| held.0);
     let thawed = Instant::now();
     stage.thaw(RECEIVER);
     stage.well(thawed).await;

@@ -53,7 +53,11 @@ enum Part {
 impl Args {
     fn form(&self) -> anyhow::Result<Form> {
         let program = std::env::current_exe().context("find this program")?;
-        let mut form = if self.full { Form::full(program) } else { Form::short(program) };
+        let mut form = if self.full {
+            Form::full(program)
+        } else {
+            Form::short(program)
+        };
         form.kills = self.kills.unwrap_or(form.kills);
         form.long_hole = self.black_hole.map_or(form.long_hole, Duration::from_secs);
         form.seed = self.seed.unwrap_or(form.seed);
@@ -107,5 +111,9 @@ fn main() -> anyhow::Result<ExitCode> {
         eprintln!("failed: {failure}");
     }
     println!("{} of {} runs failed", failures.len(), table.runs());
-    Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if failures.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

@@ -63,7 +63,11 @@ impl Actor {
             .transport(transport)
             .config(|config| tempo.of_node(config))
             .raft(|config| tempo.of_raft(config));
-        if self.founders.contains(&self.listen) { builder } else { builder.join() }
+        if self.founders.contains(&self.listen) {
+            builder
+        } else {
+            builder.join()
+        }
     }
 }
 

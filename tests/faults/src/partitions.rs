@@ -56,7 +56,9 @@ impl Play {
 
     /// Parts the two sides.
     fn part(&self, here: impl Fn(usize) -> bool) {
-        pairs().filter(|(a, b)| here(*a) != here(*b)).for_each(|(a, b)| self.part_pair(a, b));
+        pairs()
+            .filter(|(a, b)| here(*a) != here(*b))
+            .for_each(|(a, b)| self.part_pair(a, b));
     }
 
     fn part_pair(&self, a: usize, b: usize) {

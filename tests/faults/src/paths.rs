@@ -94,7 +94,11 @@ pub fn measure(kind: Kind, queue: &str) -> anyhow::Result<Measured> {
     let addrs = hosts.map(|port| format!("{}:7001", switch.ip(port)));
     let starting = hosts.map(|port| {
         let builder = Node::builder(&addrs[port]).peers(&addrs).insecure();
-        let builder = if kind == Kind::Quic { builder.quic() } else { builder.grpc() };
+        let builder = if kind == Kind::Quic {
+            builder.quic()
+        } else {
+            builder.grpc()
+        };
         Host::start(switch.namespace(port), builder)
     });
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;

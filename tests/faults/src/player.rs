@@ -123,7 +123,10 @@ impl Notes {
     /// The numbers of what came from a handle, in order of arrival.
     pub(crate) fn numbers_of(&self, handle: u32) -> Vec<u64> {
         let log = self.log.lock();
-        log.iter().filter(|entry| entry.handle == handle).map(|entry| entry.number).collect()
+        log.iter()
+            .filter(|entry| entry.handle == handle)
+            .map(|entry| entry.number)
+            .collect()
     }
 
     pub(crate) fn hear(&self, said: Said) {

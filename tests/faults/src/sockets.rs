@@ -14,7 +14,9 @@ const ESTABLISHED: &str = "01";
 /// How many TCP connections there are between two processes, counted where both ends stand.
 pub(crate) fn connections(a: u32, b: u32) -> usize {
     let (of_a, of_b) = (established(a), established(b));
-    of_a.iter().filter(|(here, there)| of_b.contains(&(there.clone(), here.clone()))).count()
+    of_a.iter()
+        .filter(|(here, there)| of_b.contains(&(there.clone(), here.clone())))
+        .count()
 }
 
 fn established(pid: u32) -> Vec<Ends> {
@@ -36,7 +38,9 @@ fn table(pid: u32) -> Vec<Socket> {
     let table = fs::read_to_string(format!("/proc/{pid}/net/tcp")).unwrap_or_default();
     let socket = |line: &str| {
         let columns: Vec<_> = line.split_whitespace().collect();
-        let [_, local, remote, state, _, _, _, _, _, inode, ..] = columns[..] else { return None };
+        let [_, local, remote, state, _, _, _, _, _, inode, ..] = columns[..] else {
+            return None;
+        };
         let ends = (local.into(), remote.into());
         Some(Socket { ends, state: state.into(), inode: inode.into() })
     };
@@ -45,7 +49,9 @@ fn table(pid: u32) -> Vec<Socket> {
 
 /// The sockets that a process has open.
 fn inodes(pid: u32) -> HashSet<String> {
-    let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return HashSet::new() };
+    let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else {
+        return HashSet::new();
+    };
     let links = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
     let inode = |link: std::path::PathBuf| {
         Some(link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned())

@@ -153,12 +153,19 @@ impl Coverage {
 
     /// Adds the counts of other runs.
     pub fn add(&mut self, other: &Self) {
-        other.0.iter().for_each(|(goal, count)| *self.0.entry(goal.clone()).or_default() += count);
+        other
+            .0
+            .iter()
+            .for_each(|(goal, count)| *self.0.entry(goal.clone()).or_default() += count);
     }
 
     /// Returns the goals that were never reached.
     pub fn unreached(&self) -> Vec<&str> {
-        self.0.iter().filter(|(_, count)| **count == 0).map(|(goal, _)| goal.as_str()).collect()
+        self.0
+            .iter()
+            .filter(|(_, count)| **count == 0)
+            .map(|(goal, _)| goal.as_str())
+            .collect()
     }
 }
 

@@ -84,7 +84,11 @@ fn main() -> ExitCode {
         Some(seed) => replay(&args, seed),
         None => run_many(&args),
     };
-    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if has_passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn replay(args: &Args, seed: u64) -> bool {
@@ -102,7 +106,10 @@ fn run_many(args: &Args) -> bool {
     let seeds = (args.from..args.from + args.seeds.unwrap_or(MAX_SEEDS))
         .take_while(|_| args.time.is_none_or(|time| began.elapsed() < time))
         .take_while(|_| args.max_failures.is_none_or(|most| failed.load(Relaxed) < most.get()));
-    let threads = args.threads.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
+    let threads = args
+        .threads
+        .or(std::thread::available_parallelism().ok())
+        .map_or(1, usize::from);
     let progress = |count: u64| {
         println!("{count} seeds in {:.1?}, {} failed", began.elapsed(), failed.load(Relaxed));
     };

@@ -319,7 +319,11 @@ impl Plan {
 
     /// Draws a plan from the thread's random numbers.
     pub(crate) fn draw(clock: Clock) -> Self {
-        let share = if clock == Clock::Real { 0.9 } else { pick(&[0.4, 0.6, 0.8]) };
+        let share = if clock == Clock::Real {
+            0.9
+        } else {
+            pick(&[0.4, 0.6, 0.8])
+        };
         let features: BTreeSet<_> =
             Feature::ALL.iter().copied().filter(|_| chance(share)).collect();
         let share = pick(&[0.0, 0.1, 0.25, 0.5, 0.9]);
@@ -509,8 +513,10 @@ impl Plan {
         };
         self.machines = (0..count).map(machine).collect();
         let names = &[("a", "a.dead"), ("b", "b.dead")][..pick(&[1, 1, 2])];
-        self.channels =
-            names.iter().map(|names| ChannelPlan::replicated(*names, &self.features)).collect();
+        self.channels = names
+            .iter()
+            .map(|names| ChannelPlan::replicated(*names, &self.features))
+            .collect();
         if !self.faults.contains(&Disaster) && !self.has_failovers && chance(0.25) {
             self.add_move();
         }
@@ -584,12 +590,20 @@ impl Plan {
 
     /// Returns how many bytes a connection can have in flight.
     pub(crate) fn network_buffer(&self) -> usize {
-        if self.has(Feature::LowLimits) { 16 << 10 } else { MemoryNetwork::BUFFER }
+        if self.has(Feature::LowLimits) {
+            16 << 10
+        } else {
+            MemoryNetwork::BUFFER
+        }
     }
 
     /// Returns how much longer a job can take to its worker if it is large, or shares the connection with a large message.
     pub(crate) fn transfer_time(&self) -> Duration {
-        let bytes = if self.has(Feature::LargeMessages) { MAX_MESSAGE_BYTES } else { 0 };
+        let bytes = if self.has(Feature::LargeMessages) {
+            MAX_MESSAGE_BYTES
+        } else {
+            0
+        };
         Duration::from_millis(self.latency * (bytes / self.network_buffer()) as u64)
     }
 
@@ -606,7 +620,11 @@ impl Plan {
 
     /// Returns `limits.retained`.
     pub(crate) fn retained(&self) -> u64 {
-        if self.has(Feature::LowLimits) { 64 << 10 } else { 512 << 10 }
+        if self.has(Feature::LowLimits) {
+            64 << 10
+        } else {
+            512 << 10
+        }
     }
 
     pub(crate) fn configure(&self, machine: usize, config: &mut Config) {
@@ -665,8 +683,11 @@ impl ChannelPlan {
         let has_jobs = has_queue || has_replicated;
         let has_workers = has_jobs || uses(Feature::Workers, 0.6);
         let has_receivers = !has_workers || uses(Feature::Receivers, 0.4);
-        let publishers =
-            if has_receivers && uses(Feature::KeepLast, 0.4) { pick(&[1, 1, 2]) } else { 0 };
+        let publishers = if has_receivers && uses(Feature::KeepLast, 0.4) {
+            pick(&[1, 1, 2])
+        } else {
+            0
+        };
         let has_broadcasts = publishers == 0 && has_receivers && uses(Feature::Broadcasts, 0.8);
         let has_other_traffic = has_jobs || has_broadcasts || publishers > 0;
         let pauses = match has_jobs && uses(Feature::Pauses, 0.6) {

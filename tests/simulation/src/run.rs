@@ -159,12 +159,17 @@ impl Report {
     /// Ends all processes, and checks the history.
     fn new(world: &World, result: Result<(), String>) -> Self {
         world.simulator.stop();
-        (0..world.machines.len()).filter_map(|at| world.process(at)).for_each(|left| left.stop());
+        (0..world.machines.len())
+            .filter_map(|at| world.process(at))
+            .for_each(|left| left.stop());
         let history = world.history.take();
         let mut failures = model::check(&world.plan, &history, result.is_ok());
         let is_operator = matches!(world.plan.focus, Some(Focus::Operator | Focus::Restores));
-        let promise =
-            if is_operator { "the cluster forgives its operator" } else { "all work ends" };
+        let promise = if is_operator {
+            "the cluster forgives its operator"
+        } else {
+            "all work ends"
+        };
         failures.extend(result.err().map(|left| format!("{promise}: {left}")));
         let coverage = Coverage::of(&history);
         Self { failures, coverage, plan: Some(world.plan.clone()), history, turns: 0 }

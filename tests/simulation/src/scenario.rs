@@ -88,10 +88,14 @@ async fn start(world: Arc<World>, process: Arc<Process>) {
 async fn make_room_for_majority(world: &World) -> Option<()> {
     let process = world.process(world.leading_machine()?)?;
     let node = process.node.lock().clone()?;
-    node.metrics().replica?.leader.filter(|leader| leader.full && leader.missing > 0)?;
+    node.metrics()
+        .replica?
+        .leader
+        .filter(|leader| leader.full && leader.missing > 0)?;
     let copies = process.run(async move { node.overview().next().await.copies }).await?;
-    let lost =
-        copies.iter().find(|it| it.votes && !it.founder && it.state == CopyState::Missing)?;
+    let lost = copies
+        .iter()
+        .find(|it| it.votes && !it.founder && it.state == CopyState::Missing)?;
     process.record(Event::Operated("make room", format!("{} has lost its copy", lost.node)));
     world.enlarge_disks();
     Some(())
@@ -130,11 +134,21 @@ fn started(world: &World) -> Result<Vec<(Arc<Process>, Node)>, String> {
 
 /// Checks that all faults have ended, all nodes are ready, and no work is left.
 fn settled(world: &World) -> Result<(), String> {
-    world.simulator.unfinished_work().map_or(Ok(()), |work| Err(format!("{work} goes on")))?;
+    world
+        .simulator
+        .unfinished_work()
+        .map_or(Ok(()), |work| Err(format!("{work} goes on")))?;
     for process in (0..world.machines.len()).filter_map(|at| world.process(at)) {
-        let Some(node) = process.node.lock().clone() else { continue };
+        let Some(node) = process.node.lock().clone() else {
+            continue;
+        };
         // An operator restarts a node whose Raft storage has failed. The model checks that this had a cause.
-        if node.health().reasons.iter().any(|reason| matches!(reason, NotReady::Fault { .. })) {
+        if node
+            .health()
+            .reasons
+            .iter()
+            .any(|reason| matches!(reason, NotReady::Fault { .. }))
+        {
             program::measure(&process, &node);
             process.end(Ending::Killed);
             return Err(format!("{:?} has a fault", process.id));

@@ -187,7 +187,12 @@ impl Adversary {
     /// Returns the frames received on a lane.
     pub fn frames_of(&self, lane: u64) -> Vec<Vec<u8>> {
         let heard = self.heard.lock();
-        heard.frames.iter().filter(|(of, _)| *of == lane).map(|(_, bytes)| bytes.clone()).collect()
+        heard
+            .frames
+            .iter()
+            .filter(|(of, _)| *of == lane)
+            .map(|(_, bytes)| bytes.clone())
+            .collect()
     }
 
     /// Returns the lanes that the other side has opened, each with its `Attach`.

@@ -194,7 +194,9 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 pub fn decode(mut payload: &[u8]) -> Vec<Control> {
     let mut controls = Vec::new();
     while !payload.is_empty() {
-        let Ok((control, rest)) = postcard::take_from_bytes(payload) else { break };
+        let Ok((control, rest)) = postcard::take_from_bytes(payload) else {
+            break;
+        };
         controls.push(control);
         payload = rest;
     }

@@ -36,7 +36,9 @@ impl fmt::Display for Usage {
 #[cfg(target_os = "linux")]
 fn files() -> Option<usize> {
     // The directory that is being read is one of them.
-    std::fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count().saturating_sub(1))
+    std::fs::read_dir("/proc/self/fd")
+        .ok()
+        .map(|entries| entries.count().saturating_sub(1))
 }
 
 #[cfg(target_os = "linux")]

@@ -63,7 +63,9 @@ pub async fn m_node_2(fixture: &dyn MembershipFixture) -> Outcome {
     members[0].apply(&[listed.comes(), listed.receiver(1).comes()]).await?;
     for boot in [1, 2] {
         let older = Ghost { boot, incarnation: 4 };
-        members[1].apply(&[older.comes(), Ghost { boot: 1, ..older }.receiver(2).comes()]).await?;
+        members[1]
+            .apply(&[older.comes(), Ghost { boot: 1, ..older }.receiver(2).comes()])
+            .await?;
         let view = members[1].view();
         let stays = listed.is_in(&view) && listed.receiver(1).is_in(&view);
         ensure!(stays && view.receivers.len() == 1, "an older life changed something: {view:?}");
@@ -75,7 +77,9 @@ pub async fn m_node_2(fixture: &dyn MembershipFixture) -> Outcome {
     let entry =
         NodeEntry { addr: older.me.addr.clone(), boot, incarnation, tags: Default::default() };
     let receiver = Receiver { node: id, boot, counter: 1 };
-    members[0].apply(&[Change::Node { id, entry: entry.clone() }, receiver.comes()]).await?;
+    members[0]
+        .apply(&[Change::Node { id, entry: entry.clone() }, receiver.comes()])
+        .await?;
     let stays =
         |view: &dchan_core::View| view.nodes.get(&id) == Some(&entry) && receiver.is_in(view);
     all_see(&members, "the later life", stays).await?;
@@ -135,7 +139,9 @@ pub async fn m_receiver_1(fixture: &dyn MembershipFixture) -> Outcome {
             ensure!(view.receivers.is_empty(), "{stray:?} has no process: {view:?}");
         }
     }
-    members[1].apply(&[unknown.comes(), own.comes(), of_another_boot.comes()]).await?;
+    members[1]
+        .apply(&[unknown.comes(), own.comes(), of_another_boot.comes()])
+        .await?;
     all_see(&members, "the one with a process", |view| own.is_in(view)).await?;
     for member in &members {
         let view = member.view();

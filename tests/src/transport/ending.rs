@@ -160,7 +160,9 @@ async fn breaks_while_sending(fixture: &dyn TransportFixture, role: Role) -> Out
         let mut cut = Some(road.cut);
         loop {
             let mut batch = FrameBatch::new();
-            let Ok(got) = to.stream.recv(&mut batch).await else { return Ok(()) };
+            let Ok(got) = to.stream.recv(&mut batch).await else {
+                return Ok(());
+            };
             if !checker.check(got, &mut batch)? {
                 return Outcome::Ok(());
             }

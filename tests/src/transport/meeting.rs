@@ -63,7 +63,9 @@ pub async fn t_dial_3(fixture: &dyn TransportFixture) -> Outcome {
         let accepting = async {
             loop {
                 let incoming = listener.accept().await?;
-                let Ok(mut accepted) = bounded("ready", incoming.ready).await? else { continue };
+                let Ok(mut accepted) = bounded("ready", incoming.ready).await? else {
+                    continue;
+                };
                 let mut batch = FrameBatch::new();
                 let first = bounded("a frame or the end", accepted.stream.recv(&mut batch)).await?;
                 if matches!(first, Ok(Received::Frames)) {

@@ -83,7 +83,9 @@ async fn refuse_each_kind(
 /// and drops what there is of its connection.
 async fn refuse(listener: &mut Box<dyn Listener>, nth: usize) -> Outcome {
     let incoming = bounded("the stranger", listener.accept()).await??;
-    let Ok(mut connection) = bounded("ready", incoming.ready).await? else { return Ok(()) };
+    let Ok(mut connection) = bounded("ready", incoming.ready).await? else {
+        return Ok(());
+    };
     let mut batch = FrameBatch::new();
     let got = bounded("the error", connection.stream.recv(&mut batch)).await?;
     let kind = got.as_ref().err().map(|error| error.kind);

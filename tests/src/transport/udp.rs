@@ -21,7 +21,10 @@ const LOOPBACK: SocketAddr =
 /// Returns an address that refuses datagrams, because its socket is connected to a different peer.
 pub async fn dead() -> Held {
     let [socket, other] = [bind().await, bind().await];
-    socket.connect(address(&other)).await.expect("connecting is a matter of this machine");
+    socket
+        .connect(address(&other))
+        .await
+        .expect("connecting is a matter of this machine");
     Held::new(address(&socket).into(), (socket, other))
 }
 
@@ -67,7 +70,9 @@ async fn serve(near: Arc<UdpSocket>, to: SocketAddr) {
     let mut back = JoinSet::new();
     let mut buffer = vec![0; 1 << 16];
     loop {
-        let Some((len, from)) = heard(near.recv_from(&mut buffer).await) else { continue };
+        let Some((len, from)) = heard(near.recv_from(&mut buffer).await) else {
+            continue;
+        };
         let far = match flows.entry(from) {
             Entry::Occupied(flow) => flow.into_mut(),
             Entry::Vacant(flow) => {
@@ -84,7 +89,9 @@ async fn serve(near: Arc<UdpSocket>, to: SocketAddr) {
 async fn lead_back(far: Arc<UdpSocket>, near: Arc<UdpSocket>, to: SocketAddr) {
     let mut buffer = vec![0; 1 << 16];
     loop {
-        let Some((len, _)) = heard(far.recv_from(&mut buffer).await) else { continue };
+        let Some((len, _)) = heard(far.recv_from(&mut buffer).await) else {
+            continue;
+        };
         let _lost = near.send_to(&buffer[..len], to).await;
     }
 }

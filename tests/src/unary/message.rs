@@ -47,7 +47,9 @@ impl Numbers {
     pub(super) fn pack(&mut self, batch: &mut FrameBatch) -> Message {
         let (mut frames, mut bytes) = (Vec::new(), 0);
         while bytes < FULL_MESSAGE_BYTES && frames.len() < MAX_FRAMES {
-            let Some(Frame { lane, payload, last }) = batch.pop() else { break };
+            let Some(Frame { lane, payload, last }) = batch.pop() else {
+                break;
+            };
             bytes += payload.len();
             frames.push(WireFrame { lane: lane.0, payload, last });
         }

@@ -96,7 +96,9 @@ impl Drop for Process {
     #[expect(clippy::print_stderr, reason = "it belongs to the message of a test that fails")]
     fn drop(&mut self) {
         self.kill();
-        let Some(log) = self.try_stderr() else { return };
+        let Some(log) = self.try_stderr() else {
+            return;
+        };
         // A refused handshake is no violation by a member, and is not logged as "peer down".
         let is_violation = |line: &&str| line.contains("peer down") && line.contains(VIOLATION);
         let violation = log.lines().find(is_violation);

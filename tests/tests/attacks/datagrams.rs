@@ -216,7 +216,9 @@ impl Stranger {
         let mut open = Vec::new();
         for _ in 0..streams {
             let stream = timeout(Duration::from_millis(200), self.connection.open_uni()).await;
-            let Ok(Ok(mut stream)) = stream else { break };
+            let Ok(Ok(mut stream)) = stream else {
+                break;
+            };
             // It may be thrown out meanwhile, or have to wait for room.
             let _cut = timeout(Duration::from_millis(200), stream.write_all(bytes)).await;
             open.push(stream);
@@ -235,8 +237,9 @@ async fn streams_of_garbage(cluster: Arc<Cluster>) {
     let hello = [&[0, 0, 0, 4][..], &[0; 8], b"spam"].concat();
     const { assert!(0x1_ffff <= Frame::MAX) };
     let kinds = [Breach::Malformed, Breach::Malformed, Breach::Late, Breach::Handshake];
-    for (bytes, kind) in
-        [&[&[0xff][..], &noise].concat(), &announced, &begun, &hello].into_iter().zip(kinds)
+    for (bytes, kind) in [&[&[0xff][..], &noise].concat(), &announced, &begun, &hello]
+        .into_iter()
+        .zip(kinds)
     {
         for streams in [1, 2000] {
             let before = pair.seen(kind);

@@ -154,7 +154,9 @@ async fn those_who_never_speak_keep_nobody_out(cluster: Arc<Cluster>) {
     // One who comes now gets in all the same, long before the silent are given up.
     let started = Instant::now();
     let adversary = loop {
-        let Ok(connection) = transport.dial(pair.addr()).await else { continue };
+        let Ok(connection) = transport.dial(pair.addr()).await else {
+            continue;
+        };
         let met = Adversary::meet_in(connection, pair.hello());
         if let Ok(Ok(adversary)) = timeout(Duration::from_secs(2), met).await {
             break adversary;

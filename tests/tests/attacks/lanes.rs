@@ -227,7 +227,10 @@ async fn all_heard(adversary: &mut Adversary, count: u64, is: impl Fn(&Control) 
         assert!(heard >= count || !adversary.has_ended());
         (heard >= count).then_some(()).ok_or(heard)
     };
-    Wait::at_most(PATIENCE).every(Duration::from_millis(5)).until("all are heard", has_all).await;
+    Wait::at_most(PATIENCE)
+        .every(Duration::from_millis(5))
+        .until("all are heard", has_all)
+        .await;
     assert_eq!(adversary.count(&is) as u64, count);
 }
 

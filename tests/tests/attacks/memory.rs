@@ -147,7 +147,9 @@ async fn measure(
 
 async fn adversary(pair: &Pair) -> Adversary {
     let at = Addr::from(pair.door());
-    Adversary::meet(&*pair.transport(), &at, pair.hello()).await.expect("it is welcome")
+    Adversary::meet(&*pair.transport(), &at, pair.hello())
+        .await
+        .expect("it is welcome")
 }
 
 fn part(at: u64, of: u64, total: usize) -> (u64, Vec<u8>) {
@@ -172,7 +174,9 @@ async fn parts(pair: &Pair, receiver: &Receiver<Message>) {
     let mut adversary = adversary(pair).await;
     adversary.open(LANE, receiver).await;
     let need_bytes = LARGEST as u64;
-    adversary.frame(LANE, wire::want(&Want { wanting: true, need_bytes, ..Want::default() })).await;
+    adversary
+        .frame(LANE, wire::want(&Want { wanting: true, need_bytes, ..Want::default() }))
+        .await;
     let granted = |control: &Control| {
         matches!(control, Control::Credit(credit) if credit.limit_bytes >= need_bytes).then_some(())
     };

@@ -61,7 +61,9 @@ async fn real_handshake(pair: &Pair) -> Vec<u8> {
     let (transport, hello) = (pair.transport(), pair.hello());
     let dialling = tokio::spawn(async move {
         // Over gRPC nobody answers, so that the hello itself is never sent.
-        let Ok(mut connection) = transport.dial(&at).await else { return };
+        let Ok(mut connection) = transport.dial(&at).await else {
+            return;
+        };
         let mut batch = FrameBatch::new();
         batch.push(Frame::new(LaneId(0), wire::encode(&Control::Hello(hello)).into()));
         connection.sink.send(&mut batch).await.unwrap();
@@ -72,7 +74,11 @@ async fn real_handshake(pair: &Pair) -> Vec<u8> {
     let (mut bytes, mut buffer) = (Vec::new(), [0; 4096]);
     loop {
         // Until it says no more, once it has begun.
-        let limit = if bytes.len() > 20 { Duration::from_millis(300) } else { PATIENCE };
+        let limit = if bytes.len() > 20 {
+            Duration::from_millis(300)
+        } else {
+            PATIENCE
+        };
         match timeout(limit, socket.read(&mut buffer)).await {
             Ok(Ok(read @ 1..)) => bytes.extend_from_slice(&buffer[..read]),
             _ => break,
@@ -134,8 +140,9 @@ async fn one_byte_at_a_time_is_too_slow(cluster: Arc<Cluster>) {
         }
     });
     let mut heard = Vec::new();
-    let _reset =
-        timeout(DISCONNECT_TIMEOUT, read.read_to_end(&mut heard)).await.expect("it is thrown out");
+    let _reset = timeout(DISCONNECT_TIMEOUT, read.read_to_end(&mut heard))
+        .await
+        .expect("it is thrown out");
     pair.sees(Breach::Late, 1).await;
     dribbling.abort();
     pair.finish().await;

@@ -92,7 +92,9 @@ async fn lies_about_what_was_taken(cluster: Arc<Cluster>) {
         let (mut adversary, lane, gone) = listed(&cluster, &pair, 100 + next_frame % 7).await;
         let before = pair.seen(kind);
         let credit = credit(lane, 0, 10, 10_000);
-        adversary.say(&[Control::Resumed { next_frame, largest: 1 << 20, credit }]).await;
+        adversary
+            .say(&[Control::Resumed { next_frame, largest: 1 << 20, credit }])
+            .await;
         adversary.cut().await;
         pair.sees(kind, before + 1).await;
         cluster.list.change(&[gone]);
@@ -101,7 +103,9 @@ async fn lies_about_what_was_taken(cluster: Arc<Cluster>) {
     let (mut adversary, lane, gone) = listed(&cluster, &pair, 200).await;
     let before = pair.seen(Breach::Credit);
     let credit = credit(lane, 0, u64::MAX, u64::MAX);
-    adversary.say(&[Control::Resumed { next_frame: 0, largest: 1 << 20, credit }]).await;
+    adversary
+        .say(&[Control::Resumed { next_frame: 0, largest: 1 << 20, credit }])
+        .await;
     adversary.cut().await;
     pair.sees(Breach::Credit, before + 1).await;
     cluster.list.change(&[gone]);

@@ -20,7 +20,9 @@ dchan_conformance::cluster_tests![each_receiver_gets_all_or_knows_how_many_are_m
 
 /// Checks that nothing is missing that the receiver is not told of. Returns the next number.
 async fn take(receiver: &mut Receiver<u64>, next: Option<u64>, most: Duration) -> Option<u64> {
-    let Ok(got) = timeout(most, receiver.recv_delivery()).await else { return next };
+    let Ok(got) = timeout(most, receiver.recv_delivery()).await else {
+        return next;
+    };
     let delivery = got.unwrap().expect("it is open");
     if let Some(next) = next {
         let (value, missed) = (delivery.value, delivery.missed);

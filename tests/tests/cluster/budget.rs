@@ -100,8 +100,11 @@ async fn stopped_receivers_share_the_budget(cluster: Arc<Cluster>) {
     let all_held = || stopped.iter().map(|(channel, ..)| held(channel)).sum::<u64>();
     let (flowing, receiver) = Channel::open("flowing", &a, &b).await;
     let _receiving = flowing.oracle.receive(receiver);
-    let starved =
-        || stopped.iter().find(|(channel, ..)| held(channel) + SIZE as u64 <= MINIMUM * 9 / 10);
+    let starved = || {
+        stopped
+            .iter()
+            .find(|(channel, ..)| held(channel) + SIZE as u64 <= MINIMUM * 9 / 10)
+    };
     // What is left of the last block may not be worth lending.
     let lent = || a.metrics().retained.bytes + MINIMUM / 4 >= BUDGET;
     let deadline = Instant::now() + PATIENCE;

@@ -180,8 +180,11 @@ impl Receiving {
         let mut impatience = self.storm.impatience();
         while !self.storm.is_over() {
             let opening = self.node.receiver(self.name).capacity(CAPACITY);
-            let opening =
-                if impatience.chance().bool() { opening.settle_on_next() } else { opening };
+            let opening = if impatience.chance().bool() {
+                opening.settle_on_next()
+            } else {
+                opening
+            };
             if let Some(receiver) = impatience.run(opening.into_future()).await.ready() {
                 self.use_up(receiver.unwrap(), &mut impatience).await;
             }

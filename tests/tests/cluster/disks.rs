@@ -141,7 +141,10 @@ fn flip(path: &Path, what: &str) {
     let mut bytes = fs::read(path).unwrap();
     let found = |bytes: &[u8]| -> Vec<usize> {
         let windows = bytes.windows(what.len()).enumerate();
-        windows.filter(|(_, window)| *window == what.as_bytes()).map(|(at, _)| at).collect()
+        windows
+            .filter(|(_, window)| *window == what.as_bytes())
+            .map(|(at, _)| at)
+            .collect()
     };
     let places = found(&bytes);
     assert!(!places.is_empty(), "{what} is not in the log");

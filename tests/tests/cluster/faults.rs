@@ -334,7 +334,9 @@ async fn a_receiver_off_the_list_and_back(cluster: Arc<Cluster>) {
         until("it flows", || oracle.received() >= (before + 200).min(20_000)).await;
         cluster.black_hole(0, 1);
         sleep(Duration::from_millis(3)).await;
-        cluster.list.change(&[Change::ReceiverGone { namespace: namespace.clone(), id }]);
+        cluster
+            .list
+            .change(&[Change::ReceiverGone { namespace: namespace.clone(), id }]);
         until("it is back", listed).await;
         cluster.cut(0, 1);
         cluster.heal(0, 1);

@@ -116,8 +116,10 @@ async fn a_closed_receiver_drains(cluster: Arc<Cluster>) {
     oracle.send(&sender, 0, 0..50, |_| 10).await.unwrap();
     oracle.take(&mut receiver, 10).await;
     receiver.close();
-    let mut receiver =
-        timeout(Duration::from_secs(30), oracle.receive(receiver)).await.unwrap().unwrap();
+    let mut receiver = timeout(Duration::from_secs(30), oracle.receive(receiver))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(receiver.recv().await.unwrap(), None);
     until("it is off the list", || {
         matches!(sender.try_send(message(9, 0, 0)), Err(TrySendError::NoReceiver(_)))

@@ -68,7 +68,10 @@ async fn hand_over(cluster: &Cluster, first: &Node, second: &Node, from: &Node, 
         leaving.hand_back().await;
     }
     let receiving = oracle.receive(second.receiver(&name).capacity(500).await.unwrap());
-    timeout(Duration::from_secs(50), sending).await.expect("all are accepted").unwrap();
+    timeout(Duration::from_secs(50), sending)
+        .await
+        .expect("all are accepted")
+        .unwrap();
     sender.flush().await.unwrap();
     oracle.settle(from, &name).await;
     check_handover(&oracle, 11);
@@ -289,7 +292,11 @@ async fn nothing_is_left_of_any_path(cluster: Arc<Cluster>) {
             (b.shutdown().await, a.shutdown().await)
         } else {
             // It waits in vain if nobody takes the message.
-            let within = if round & 1 > 0 { Duration::from_secs(2) } else { PATIENCE };
+            let within = if round & 1 > 0 {
+                Duration::from_secs(2)
+            } else {
+                PATIENCE
+            };
             let stopped_a = a.shutdown_within(within).await;
             (b.shutdown().await, stopped_a)
         };

@@ -67,7 +67,9 @@ impl Slow {
 fn take_some(receiver: &mut Receiver<Message>, oracle: &Oracle) {
     let log = oracle.log();
     for _ in 0..2 {
-        let Some(found) = receiver.recv_delivery().now_or_never() else { return };
+        let Some(found) = receiver.recv_delivery().now_or_never() else {
+            return;
+        };
         log.lock().push(Entry::of(&found.unwrap().unwrap()));
     }
 }
@@ -156,7 +158,9 @@ async fn many_open_at_once(cluster: Arc<Cluster>) {
     oracle.settle(&a, "n").await;
     receiving.abort();
     b.lists(&[]).await;
-    let Ok(b) = Arc::try_unwrap(b) else { panic!("all openers are through") };
+    let Ok(b) = Arc::try_unwrap(b) else {
+        panic!("all openers are through")
+    };
     stop(b.node).await;
     drop(sender);
     stop(a).await;

@@ -21,7 +21,11 @@ dchan_conformance::cluster_tests![
 
 /// The short form, or the full one.
 fn size(short: usize, full: usize) -> usize {
-    if std::env::var_os("DCHAN_STORM").is_some() { full } else { short }
+    if std::env::var_os("DCHAN_STORM").is_some() {
+        full
+    } else {
+        short
+    }
 }
 
 async fn three(cluster: &Cluster) -> Vec<Node> {

@@ -42,7 +42,9 @@ impl TransportFixture for Quic {
 
     async fn garble(&self, to: &Addr, nth: usize) -> bool {
         // Each on the first stream, and on a later one.
-        let Some(bytes) = GARBAGE.get(nth / 2) else { return false };
+        let Some(bytes) = GARBAGE.get(nth / 2) else {
+            return false;
+        };
         tokio::spawn(intrude(to.clone(), bytes, nth % 2));
         true
     }

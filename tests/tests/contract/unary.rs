@@ -14,7 +14,9 @@ use crate::contract::over_tcp::OverTcp;
 fn unary() -> OverTcp {
     OverTcp::new(UnaryTransport, &GARBAGE).then(|to, nth| {
         Box::pin(async move {
-            let Some(calls) = calls().into_iter().nth(nth) else { return false };
+            let Some(calls) = calls().into_iter().nth(nth) else {
+                return false;
+            };
             call(&to, calls).await;
             true
         })

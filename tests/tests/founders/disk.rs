@@ -41,7 +41,9 @@ pub(crate) async fn start_on(
     let id = (dir.node_id(), dir.incarnation());
     let config = config(cluster, spot, founders, set);
     let on = |file| OnDisk { disk: disk.clone(), file };
-    cluster.start(spot, id, Arc::new(on_disk(dir, config, on).unwrap()), |_| {}).await
+    cluster
+        .start(spot, id, Arc::new(on_disk(dir, config, on).unwrap()), |_| {})
+        .await
 }
 
 #[derive(Debug)]

@@ -56,7 +56,10 @@ fn described() -> Vec<Vec<u8>> {
         record(&(Some(1u8), &events, &sizes, 'x')),
         record(&vec![empty; 1000]),
     ];
-    messages.into_iter().map(|message| [vec![0xff], message.unwrap()].concat()).collect()
+    messages
+        .into_iter()
+        .map(|message| [vec![0xff], message.unwrap()].concat())
+        .collect()
 }
 
 /// Of which type a message is: its trace, and as many bytes of the message.

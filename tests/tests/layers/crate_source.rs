@@ -73,7 +73,9 @@ impl CrateSource {
         let mut imports = Vec::new();
         for (from, module) in &self.0 {
             for Use { path, line, is_public } in &module.uses {
-                let Some(to) = self.defining(from, path, 0) else { continue };
+                let Some(to) = self.defining(from, path, 0) else {
+                    continue;
+                };
                 let is_child = from.is_empty() || to.starts_with(&format!("{from}/"));
                 if to != *from && !(*is_public && is_child) {
                     let (file, path) = (module.file.clone(), path.join("::"));
@@ -115,7 +117,11 @@ impl CrateSource {
 }
 
 fn join(outer: &str, inner: &str) -> String {
-    if outer.is_empty() { inner.into() } else { format!("{outer}/{inner}") }
+    if outer.is_empty() {
+        inner.into()
+    } else {
+        format!("{outer}/{inner}")
+    }
 }
 
 impl Module {

@@ -38,7 +38,9 @@ pub(crate) fn tables(page: &str) -> Vec<(String, Layers)> {
             row += 1;
             // The first two rows are the head of the table.
             let names = cells.split('|').next().unwrap_or_default().split('`').skip(1).step_by(2);
-            layers.0.extend(names.flat_map(expand).map(|name| Module { name, layer: row - 2 }));
+            layers
+                .0
+                .extend(names.flat_map(expand).map(|name| Module { name, layer: row - 2 }));
         }
     }
     tables

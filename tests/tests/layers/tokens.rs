@@ -37,7 +37,8 @@ fn comment(rest: &str) -> Option<usize> {
     if rest.starts_with("//") {
         return Some(rest.find('\n').unwrap_or(rest.len()));
     }
-    rest.starts_with("/*").then(|| rest.find("*/").map_or(rest.len(), |end| end + 2))
+    rest.starts_with("/*")
+        .then(|| rest.find("*/").map_or(rest.len(), |end| end + 2))
 }
 
 /// The length of the string or character that `rest` begins with.
@@ -51,7 +52,11 @@ fn literal(rest: &str) -> Option<usize> {
         let open = rest.find('"')?;
         let end = format!("\"{}", "#".repeat(open - prefix.len()));
         let body = &rest[open + 1..];
-        let close = if prefix.ends_with('r') { body.find(&end)? } else { unescaped(body, '"')? };
+        let close = if prefix.ends_with('r') {
+            body.find(&end)?
+        } else {
+            unescaped(body, '"')?
+        };
         return Some(open + 1 + close + end.len());
     }
     let body = rest.strip_prefix('\'')?;

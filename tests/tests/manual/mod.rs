@@ -104,7 +104,11 @@ fn named_pages(text: &str) -> impl Iterator<Item = &str> {
 /// Returns whether the target of a link in the file `from` exists, and has the link's anchor.
 fn resolves(from: &Path, link: &str) -> bool {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-    let target = if path.is_empty() { from.into() } else { from.with_file_name(path) };
+    let target = if path.is_empty() {
+        from.into()
+    } else {
+        from.with_file_name(path)
+    };
     let has_anchor = || Page::parse(&read(&target)).anchors.iter().any(|it| it == anchor);
     target.exists() && (anchor.is_empty() || has_anchor())
 }

@@ -66,7 +66,10 @@ impl Capture {
     /// The lines that name a peer.
     pub(crate) fn of_peer(&self, id: impl fmt::Display) -> Vec<Line> {
         let id = id.to_string();
-        self.lines().into_iter().filter(|line| line.field("peer") == Some(&id)).collect()
+        self.lines()
+            .into_iter()
+            .filter(|line| line.field("peer") == Some(&id))
+            .collect()
     }
 
     /// The lines with a message.
@@ -77,7 +80,10 @@ impl Capture {
 
 impl Line {
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        self.fields.iter().find(|(field, _)| *field == name).map(|(_, value)| value.as_str())
+        self.fields
+            .iter()
+            .find(|(field, _)| *field == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// The number in a field; 0 if it is left out.
@@ -97,7 +103,9 @@ pub(crate) fn story(lines: &[Line]) -> Vec<String> {
 
 impl<S: Subscriber> Layer<S> for ToThread {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        let Some(capture) = OF_THREAD.with_borrow(Clone::clone) else { return };
+        let Some(capture) = OF_THREAD.with_borrow(Clone::clone) else {
+            return;
+        };
         let meta = event.metadata();
         if *meta.level() > Level::INFO || !meta.target().starts_with("dchan") {
             return;

@@ -78,7 +78,10 @@ async fn a_follower_that_is_cut_off_is_not_ready_until_it_is_back() {
             );
             knows
         };
-        DETECTION.every(Duration::from_millis(20)).until("the follower knows", knows).await;
+        DETECTION
+            .every(Duration::from_millis(20))
+            .until("the follower knows", knows)
+            .await;
         for other in [leads, stays] {
             cluster.heal(cut, other);
         }
@@ -122,8 +125,9 @@ fn transport(network: &MemoryNetwork, at: &str) -> Arc<dyn dchan_core::Transport
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_taken_off_the_list_says_so_until_it_is_back() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let node =
-        Node::start(options("a:1"), transport(&network, "a:1"), list.member()).await.unwrap();
+    let node = Node::start(options("a:1"), transport(&network, "a:1"), list.member())
+        .await
+        .unwrap();
     assert!(is_ready(&node));
     let entry = node.view().borrow().nodes[&node.id()].clone();
     list.change(&[Change::NodeGone { id: node.id(), incarnation: Incarnation(1) }]);
@@ -136,8 +140,9 @@ async fn a_node_that_is_taken_off_the_list_says_so_until_it_is_back() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_stops_is_not_ready_first_and_not_live_then() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let node =
-        Node::start(options("a:1"), transport(&network, "a:1"), list.member()).await.unwrap();
+    let node = Node::start(options("a:1"), transport(&network, "a:1"), list.member())
+        .await
+        .unwrap();
     let held = node.receiver::<u8>("n").await.unwrap();
     let receiver = Node::start(options("b:1"), transport(&network, "b:1"), list.member());
     let other = receiver.await.unwrap();
@@ -185,8 +190,9 @@ async fn what_a_membership_reports_is_health() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let ailing = Arc::new(Ailing { inner: list.member(), status: Mutex::default() });
     let (capture, _guard) = Capture::start();
-    let node =
-        Node::start(options("a:1"), transport(&network, "a:1"), ailing.clone()).await.unwrap();
+    let node = Node::start(options("a:1"), transport(&network, "a:1"), ailing.clone())
+        .await
+        .unwrap();
     // Longer than the node takes to look at itself again.
     let enough = Duration::from_secs(3);
     ailing.status.lock().fault = Some("the disk is full".into());

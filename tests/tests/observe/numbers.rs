@@ -32,7 +32,10 @@ async fn what_goes_over_a_link_is_counted_at_both_ends() {
         let _receiving = oracle.receive(b.receiver::<Message>("n").await.unwrap());
         let sender = a.sender::<Message>("n").await.unwrap();
         // Some are large, and travel in parts.
-        oracle.send(&sender, 0, 0..500, |n| if n % 100 == 0 { 200_000 } else { 10 }).await.unwrap();
+        oracle
+            .send(&sender, 0, 0..500, |n| if n % 100 == 0 { 200_000 } else { 10 })
+            .await
+            .unwrap();
         oracle.settle(&a, "n").await;
         let (from, to) = (peer(&a, &b), peer(&b, &a));
         assert_eq!((from.sent.messages, to.received.messages), (500, 500));

@@ -284,7 +284,9 @@ async fn a_renewed_certificate_counts_at_once(kind: Kind) {
     assert_eq!(certificates.len(), 6, "each time another one, on both sides");
     // Connections that stood before still do.
     for pair in before.chunks_mut(2) {
-        let [dialled, accepted] = pair else { unreachable!("pairs") };
+        let [dialled, accepted] = pair else {
+            unreachable!("pairs")
+        };
         let mut batch = FrameBatch::new();
         batch.push(dchan_core::Frame::new(dchan_core::LaneId(16), vec![1].into()));
         dialled.sink.send(&mut batch).await.unwrap();

@@ -28,7 +28,11 @@ pub(crate) fn command(program: impl AsRef<Path>) -> Command {
     if is_on_path("setpriv") {
         command.args(["--pdeathsig", "KILL"]).arg(program.as_ref());
     }
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true);
     command
 }
 

@@ -32,8 +32,9 @@ impl RabbitMqServer {
     pub(crate) fn start() -> anyhow::Result<(Self, String)> {
         let (dir, names_port) = (tempfile::tempdir()?, free_port()?);
         let mut names = command(PORT_MAPPER);
-        let names =
-            names.args(["-address", "127.0.0.1", "-port", &names_port.to_string()]).spawn()?;
+        let names = names
+            .args(["-address", "127.0.0.1", "-port", &names_port.to_string()])
+            .spawn()?;
         let mut server = Self { nodes: Vec::new(), names, names_port, dir };
         let at = server.add_node()?;
         Ok((server, at))
@@ -52,8 +53,11 @@ impl RabbitMqServer {
             );
             std::fs::write(dir.join("rabbitmq.conf"), join)?;
         }
-        let program =
-            if Path::new(DEBIAN_SERVER_PATH).is_file() { DEBIAN_SERVER_PATH } else { SERVER };
+        let program = if Path::new(DEBIAN_SERVER_PATH).is_file() {
+            DEBIAN_SERVER_PATH
+        } else {
+            SERVER
+        };
         let mut server = command(program);
         server
             .arg("-noinput")

@@ -147,10 +147,22 @@ impl Over {
             return Ok(senders.call(()).await?);
         }
         let sender = node.sender(name);
-        let sender = if self.has_workers { sender.at_least_once() } else { sender };
-        let sender = if let Some(pick) = self.pick { sender.pick(pick) } else { sender };
-        let sender =
-            if self.is_keyed { sender.keyed(|message: &Msg| message.id) } else { sender }.await?;
+        let sender = if self.has_workers {
+            sender.at_least_once()
+        } else {
+            sender
+        };
+        let sender = if let Some(pick) = self.pick {
+            sender.pick(pick)
+        } else {
+            sender
+        };
+        let sender = if self.is_keyed {
+            sender.keyed(|message: &Msg| message.id)
+        } else {
+            sender
+        }
+        .await?;
         sender.wait_for_receivers(receivers).await?;
         Ok(sender)
     }

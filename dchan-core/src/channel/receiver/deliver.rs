@@ -85,8 +85,12 @@ impl RawReceiver {
     /// how soon they must be acknowledged.
     fn account_for_unacked(&mut self) -> AckUrgency {
         let bytes = self.unacked.iter().map(|unacked| unacked.bytes).sum();
-        let urgency =
-            self.unacked.iter().map(|unacked| unacked.flags.into()).max().unwrap_or_default();
+        let urgency = self
+            .unacked
+            .iter()
+            .map(|unacked| unacked.flags.into())
+            .max()
+            .unwrap_or_default();
         self.consumed += Volume::new(self.unacked.len() as u64, bytes);
         self.inbox.advance(self.consumed);
         for meta in self.unacked.drain(..).filter_map(|unacked| unacked.meta) {
@@ -194,7 +198,9 @@ impl RawReceiver {
             if self.returned > 0 {
                 self.next_of_batch(&mut next);
             }
-            let Some(value) = next else { return };
+            let Some(value) = next else {
+                return;
+            };
             buffer.push(value);
         }
     }
@@ -222,7 +228,9 @@ impl RawReceiver {
             Some(record) => Some(record.decode(slot, &mut self.headers, &self.node)),
             None => batch.next(slot, &mut self.reassembly, &self.node),
         };
-        let (Some(item), from) = (item, batch.from) else { return };
+        let (Some(item), from) = (item, batch.from) else {
+            return;
+        };
         if !self.needs(&item) {
             return self.leave_out(item, from, slot);
         }

@@ -33,7 +33,11 @@ async fn a_receiver_ends_after_the_last_of_its_senders() {
     // One of the senders is in the receiver's process.
     for (settles_late, from) in [(false, [&b, &c]), (true, [&b, &a])] {
         let opening = a.receiver::<u64>("n");
-        let opening = if settles_late { opening.settle_on_next() } else { opening };
+        let opening = if settles_late {
+            opening.settle_on_next()
+        } else {
+            opening
+        };
         let mut receiver = opening.await.unwrap();
         receiver.close_when_done();
         waits(&mut receiver).await;

@@ -176,14 +176,18 @@ enum Choice<'de, A: EnumAccess<'de>> {
 
 impl<'de, A: EnumAccess<'de>> Variant<'de> for Choice<'de, A> {
     fn choose(&mut self, seed: SeedBridge<'_, 'de>) -> Result<(), Misfit> {
-        let Self::Open(variants) = replace(self, Self::Ended) else { return Err(out_of_turn()) };
+        let Self::Open(variants) = replace(self, Self::Ended) else {
+            return Err(out_of_turn());
+        };
         let ((), variant) = variants.variant_seed(seed).map_err(Misfit::custom)?;
         *self = Self::Made(variant);
         Ok(())
     }
 
     fn content(&mut self, content: Content<'_, 'de>) -> Result<(), Misfit> {
-        let Self::Made(variant) = replace(self, Self::Ended) else { return Err(out_of_turn()) };
+        let Self::Made(variant) = replace(self, Self::Ended) else {
+            return Err(out_of_turn());
+        };
         let read = match content {
             Content::Unit => variant.unit_variant(),
             Content::Newtype(seed) => variant.newtype_variant_seed(seed),

@@ -76,7 +76,9 @@ impl<I, O> Slot<I, O> {
 
 impl<'de, S: DeserializeSeed<'de>> Seed<'de> for Slot<S, S::Value> {
     fn deserialize(&mut self, from: Erased<'_, dyn Source<'de> + '_>) -> Result<(), Misfit> {
-        let Self::Before(seed) = replace(self, Self::Busy) else { return Err(out_of_turn()) };
+        let Self::Before(seed) = replace(self, Self::Busy) else {
+            return Err(out_of_turn());
+        };
         self.store(seed.deserialize(from))
     }
 }
@@ -89,7 +91,9 @@ impl<T: DeserializeOwned> OwnedSeed for Slot<PhantomData<T>, T> {
 
 impl<'de, V: Visitor<'de>> Sink<'de> for Slot<V, V::Value> {
     fn visit(&mut self, found: Found<'_, 'de>) -> Result<(), Misfit> {
-        let Self::Before(visitor) = replace(self, Self::Busy) else { return Err(out_of_turn()) };
+        let Self::Before(visitor) = replace(self, Self::Busy) else {
+            return Err(out_of_turn());
+        };
         self.store(match found {
             Found::Bool(value) => visitor.visit_bool(value),
             Found::I8(value) => visitor.visit_i8(value),

@@ -11,7 +11,9 @@ impl Described {
     pub(crate) fn enclose<T: Serialize>(self, others: &T, name: &str, field: &str) -> Option<Self> {
         let (mut nodes, _) = Learner::default().learn(others).ok()?;
         let first = nodes.len() as Id;
-        let (_, Node::Struct(outer, fields)) = nodes.first_mut()? else { return None };
+        let (_, Node::Struct(outer, fields)) = nodes.first_mut()? else {
+            return None;
+        };
         *outer = name.into();
         fields.push((field.into(), first));
         let mut rest = &self.schema[..];

@@ -61,7 +61,11 @@ impl Schema {
         }
         self.text_forms = TextForm::of_all(&self.nodes);
         self.memory = self.nodes.iter().map(memory_of).sum::<usize>() + self.text_forms.len();
-        if self.memory > MAX_SCHEMA_MEMORY { Err(Unsound) } else { Ok(()) }
+        if self.memory > MAX_SCHEMA_MEMORY {
+            Err(Unsound)
+        } else {
+            Ok(())
+        }
     }
 
     /// Adds a type, or extends the type already known at index `id`. Leaves the variants of an enum unsorted.

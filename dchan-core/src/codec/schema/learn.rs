@@ -155,7 +155,11 @@ impl Learner {
 /// human-readable forms of nested values only in the names encoding.
 fn check_kind(type_name: &str) -> Result<(), Varies> {
     let has_json = type_name.contains("serde_json::value::Value");
-    if has_json { Err(Varies("it has JSON in it")) } else { Ok(()) }
+    if has_json {
+        Err(Varies("it has JSON in it"))
+    } else {
+        Ok(())
+    }
 }
 
 impl<'a> Site<'a> {
@@ -193,7 +197,11 @@ impl<'a> Site<'a> {
             _ => false,
         };
         learner.enter()?;
-        if is_same { Ok(Parts::new(learner, id, len, shape)) } else { Err(SEVERAL_KINDS) }
+        if is_same {
+            Ok(Parts::new(learner, id, len, shape))
+        } else {
+            Err(SEVERAL_KINDS)
+        }
     }
 
     /// Starts a list or a map.
@@ -225,11 +233,17 @@ impl<'a> Site<'a> {
         if *learner.node(id) == Node::Unknown {
             learner.set(id, Node::Enum(Vec::new()));
         }
-        let Node::Enum(variants) = learner.node(id) else { return Err(SEVERAL_KINDS) };
+        let Node::Enum(variants) = learner.node(id) else {
+            return Err(SEVERAL_KINDS);
+        };
         if let Some(known) = variants.iter().find(|known| known.number == number) {
             let content = known.content;
             let is_same = known.name == name;
-            return if is_same { Ok(Site { learner, id: content }) } else { Err(SEVERAL_KINDS) };
+            return if is_same {
+                Ok(Site { learner, id: content })
+            } else {
+                Err(SEVERAL_KINDS)
+            };
         }
         let content = place(learner)?;
         if let Node::Enum(variants) = learner.node(id) {

@@ -127,7 +127,9 @@ impl SentSchema {
 
 /// Calls `access` with the types of the running process, which may be a simulated one.
 fn with_types<T>(access: impl FnOnce(&Types) -> T) -> T {
-    let Some(environment) = environment::current() else { return access(&TYPES) };
+    let Some(environment) = environment::current() else {
+        return access(&TYPES);
+    };
     let own = environment.schemas().get_or_init(|| Box::<Types>::default());
     access(own.downcast_ref().unwrap_or(&TYPES))
 }

@@ -102,7 +102,11 @@ impl<'de, 't> Reader<'de, 't> {
             return Ok(None);
         }
         if self.is_in_text {
-            return if here == Kind::Byte { Ok(None) } else { Err(self.differ(Kind::Text, here)) };
+            return if here == Kind::Byte {
+                Ok(None)
+            } else {
+                Err(self.differ(Kind::Text, here))
+            };
         }
         let Some(there) = self.tokens.next_value() else {
             self.is_cut = true;

@@ -96,8 +96,9 @@ impl Kind {
 
 /// Cuts a name to its first [`MAX_COMPARED_NAME_BYTES`] bytes, as the rest is not compared.
 fn compared_part(name: &str) -> &str {
-    let end =
-        (0..=MAX_COMPARED_NAME_BYTES.min(name.len())).rev().find(|end| name.is_char_boundary(*end));
+    let end = (0..=MAX_COMPARED_NAME_BYTES.min(name.len()))
+        .rev()
+        .find(|end| name.is_char_boundary(*end));
     &name[..end.unwrap_or_default()]
 }
 

@@ -65,7 +65,9 @@ fn another_name_is_told_and_fits() {
         remark: String,
         count: u32,
     }
-    let TypeMatch::Renamed(why) = sent::<Purchase>(&order()) else { panic!() };
+    let TypeMatch::Renamed(why) = sent::<Purchase>(&order()) else {
+        panic!()
+    };
     let expected =
         "`Purchase` has the fields (id, remark, count) here, and `Order` (id, note, count) there";
     assert_eq!(why, expected);

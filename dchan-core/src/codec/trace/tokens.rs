@@ -46,7 +46,9 @@ impl<'t> Tokens<'t> {
     /// Removes and returns the names of a struct and of its fields, if one begins here. Otherwise removes nothing.
     pub(super) fn next_struct(&mut self) -> Option<(&'t str, Vec<&'t str>)> {
         let mut ahead = *self;
-        let Token::Struct { name, fields } = ahead.next()? else { return None };
+        let Token::Struct { name, fields } = ahead.next()? else {
+            return None;
+        };
         *self = ahead;
         Some((name, fields))
     }

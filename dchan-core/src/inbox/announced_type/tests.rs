@@ -55,7 +55,9 @@ fn a_type_whose_number_is_out_of_turn_is_refused() {
 fn a_type_whose_trace_had_no_room_is_refused() {
     let traced = TracedType { of: 0, trace: Mutex::new(None), compared: OnceLock::new() };
     let announced = AnnouncedType::described_by(&channel(), NodeId(1), DescribedBy::Trace(traced));
-    announced.decode(&mut None::<u32>, 0, &seven().1, &FieldMatching::new(false)).unwrap_err();
+    announced
+        .decode(&mut None::<u32>, 0, &seven().1, &FieldMatching::new(false))
+        .unwrap_err();
 }
 
 /// Version 0.3 announces its ninth type in this way.

@@ -63,7 +63,9 @@ impl Activity {
 
     /// Records that the application gets a job.
     pub(super) fn on_begun(&mut self, job: &Arrived) {
-        let Some(begun) = &mut self.begun else { return };
+        let Some(begun) = &mut self.begun else {
+            return;
+        };
         let id = job.body.meta().and_then(|meta| meta.job).unwrap_or(job.first_id);
         begun.push(Begun { place: job.id, id, at: Instant::now() });
     }

@@ -20,7 +20,9 @@ impl Core {
         records: Records,
         in_place: &InPlace,
     ) -> Result<(), LaneFault> {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return Ok(()) };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return Ok(());
+        };
         let records = in_place.keep_or_copy(records, self.queue.is_empty());
         let admit = |volume| self.window.on_received(slot, volume);
         let Some((arrival, bytes)) = lane.inbound.on_data(epoch, header, records, admit)? else {
@@ -38,7 +40,9 @@ impl Core {
         header: &DataHeader,
         chunk: Chunk,
     ) -> Result<(), LaneFault> {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return Ok(()) };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return Ok(());
+        };
         let (total, has_headers) = (chunk.total, chunk.flags.has(Flags::HEADERS));
         let max = self.max_message;
         let max = if has_headers { with_node_entries(max) } else { max };
@@ -53,7 +57,9 @@ impl Core {
     /// Queues messages for the receiver, or returns them if it is a worker that takes no new jobs. An error means that
     /// no correct node would have sent them now; the messages are handled regardless.
     fn deliver(&mut self, slot: SlotId, arrival: Arrival, bytes: u64) -> Result<(), LaneFault> {
-        let Some(lane) = self.lanes.get(&slot) else { return Ok(()) };
+        let Some(lane) = self.lanes.get(&slot) else {
+            return Ok(());
+        };
         let unconfirmed = lane.inbound.check_unconfirmed(self.window.max_unconfirmed());
         let from = lane.source.node();
         let body = match arrival.body {
@@ -63,7 +69,8 @@ impl Core {
         let count = u64::from(arrival.count);
         let first = lane.inbound.received() - count;
         let announced_type = lane.types.unverified();
-        self.queue.push_back(Batch { slot, from, first, count, bytes, body, announced_type });
+        self.queue
+            .push_back(Batch { slot, from, first, count, bytes, body, announced_type });
         let reports = self.on_jobs(slot, count);
         if self.takes_no_jobs {
             // They were on their way when the worker closed, and it may be gone by now.
@@ -91,7 +98,9 @@ impl Core {
         announced_type: Option<Arc<AnnouncedType>>,
         put: impl FnOnce(Option<&mut Body>, &mut Option<Box<dyn ErasedQueue>>) -> Option<Body>,
     ) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         let first = lane.inbound.received();
         lane.inbound.receive_local(1);
         let from = lane.source.node();
@@ -137,7 +146,9 @@ impl Core {
         epoch: Epoch,
         message_type: &MessageType,
     ) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         if let Some(inbox) = self.inbox.upgrade().filter(|_| lane.inbound.is_attached(epoch)) {
             let (from, next) = (lane.source.node(), lane.inbound.received());
             lane.types.on_announced(message_type, |trace| {
@@ -148,7 +159,9 @@ impl Core {
 
     /// As [`on_message_type`](Self::on_message_type), for a type with a schema.
     pub(crate) fn on_schema(&mut self, slot: SlotId, epoch: Epoch, schema: &TypeSchema) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         if let Some(inbox) = self.inbox.upgrade().filter(|_| lane.inbound.is_attached(epoch)) {
             let from = lane.source.node();
             lane.types.on_schema(schema, |has_schema| {

@@ -11,10 +11,13 @@ impl InLane {
     /// The notification that tells the sending node how the lane ended. `None` if that node will not ask, or is in this
     /// process.
     pub(super) fn closed_effect(&self) -> Option<Effect> {
-        let Source::Remote { lane, upstream, .. } = &self.source else { return None };
+        let Source::Remote { lane, upstream, .. } = &self.source else {
+            return None;
+        };
         let (settled, skipped) = (self.inbound.settled(), self.inbound.skipped());
         let closed = Closed { lane: *lane, settled, skipped };
-        self.wants_end.then(|| Effect::Closed(upstream.clone(), self.inbound.newest(), closed))
+        self.wants_end
+            .then(|| Effect::Closed(upstream.clone(), self.inbound.newest(), closed))
     }
 }
 

@@ -86,7 +86,9 @@ impl Core {
     fn balance_once(&mut self, answered: Option<SlotId>) -> bool {
         let grants = self.window.balance();
         for slot in grants.granted {
-            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else { continue };
+            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else {
+                continue;
+            };
             match source {
                 Source::Remote { lane, upstream, .. } if answered != Some(slot) => {
                     self.effects.push(Effect::SendCredit(upstream.clone(), inbound.epoch(), *lane));
@@ -99,7 +101,9 @@ impl Core {
         }
         let mut given_back = false;
         for slot in grants.reclaim {
-            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else { continue };
+            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else {
+                continue;
+            };
             match source.clone() {
                 Source::Remote { lane, upstream, .. } => {
                     let epoch = inbound.epoch();

@@ -63,7 +63,9 @@ impl Core {
             self.end_if_drained(slot);
             return;
         };
-        let Source::Remote { lane: id, upstream, .. } = lane.source.clone() else { return };
+        let Source::Remote { lane: id, upstream, .. } = lane.source.clone() else {
+            return;
+        };
         if !lane.inbound.attach(epoch, attach.settled) {
             // A newer connection has replaced this one.
             return;
@@ -129,7 +131,9 @@ impl Core {
 
     /// Handles `Fin` from the sending node: the lane ends, and messages that have arrived are still delivered.
     pub(crate) fn on_fin(&mut self, slot: SlotId, epoch: Epoch) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         lane.inbound.on_fin(epoch);
         if lane.inbound.is_finished() {
             self.end(slot);
@@ -141,7 +145,9 @@ impl Core {
     /// and the loss is reported to the receiver if it asked for that. `tell` means that the node may later ask how the
     /// lane ended.
     pub(crate) fn sender_lost(&mut self, slot: SlotId, tell: bool) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         lane.inbound.abandon();
         let done = lane.work.lose();
         if let Source::Remote { lane: id, upstream, .. } = &lane.source
@@ -193,7 +199,9 @@ impl Core {
     /// Removes a lane if it has ended, all of its messages are settled, and no outcome of a job must still be
     /// confirmed. Tells its sending node how it ended.
     pub(super) fn end_if_drained(&mut self, slot: SlotId) {
-        let Some(lane) = self.lanes.get(&slot) else { return };
+        let Some(lane) = self.lanes.get(&slot) else {
+            return;
+        };
         if !lane.ended || !lane.inbound.is_drained() || !lane.work.is_over() {
             return;
         }

@@ -10,7 +10,9 @@ impl Core {
     /// Settles the messages that the receiver has taken of its batch. `consumed`: their number and bytes since the
     /// batch began. `urgency`: how soon the sending node must learn it.
     pub(crate) fn record_taken(&mut self, consumed: Volume, urgency: AckUrgency) {
-        let Some(current) = &mut self.current else { return };
+        let Some(current) = &mut self.current else {
+            return;
+        };
         let news = consumed.saturating_sub(current.accounted);
         let slot = current.slot;
         if news.messages > 0 {
@@ -74,7 +76,9 @@ impl Core {
     /// Settles the next message of the batch, which could not be decoded, and reports that to its sender at once. The
     /// caller has [settled](Self::record_taken) those before it.
     pub(crate) fn skip(&mut self, bytes: u64) {
-        let Some(current) = &mut self.current else { return };
+        let Some(current) = &mut self.current else {
+            return;
+        };
         current.accounted += Volume::new(1, bytes);
         let slot = current.slot;
         if let Some(InLane { source: Source::Remote { .. }, inbound, .. }) =
@@ -90,7 +94,9 @@ impl Core {
 
     /// Settles messages of a lane and frees their buffer capacity. `settled` holds their outcomes, for a local sender.
     pub(super) fn take(&mut self, slot: SlotId, volume: Volume, settled: Ledger) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         lane.inbound.take(volume.messages);
         self.window.on_taken(slot, volume);
         if let Source::Local { sender, .. } = &lane.source {

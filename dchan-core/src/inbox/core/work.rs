@@ -183,14 +183,20 @@ impl Core {
     /// Returns the result for a worker whose node has stopped. It is an error only if the worker was not allowed to
     /// finish its jobs.
     fn end_of_jobs(&self) -> NextJob {
-        if self.takes_no_jobs { NextJob::Closed } else { NextJob::Stopped }
+        if self.takes_no_jobs {
+            NextJob::Closed
+        } else {
+            NextJob::Stopped
+        }
     }
 
     /// Whether the next job is from a node that does not settle by number, and alone in its batch. Such a job may count
     /// as taken when it leaves the inbox: then it must begin at once.
     fn is_next_taken_at_once(&self) -> bool {
         self.queue.front().filter(|batch| batch.count == 1).is_some_and(|batch| {
-            self.lanes.get(&batch.slot).is_some_and(|lane| lane.work.settling == Settling::InOrder)
+            self.lanes
+                .get(&batch.slot)
+                .is_some_and(|lane| lane.work.settling == Settling::InOrder)
         })
     }
 
@@ -214,8 +220,11 @@ impl Core {
     fn take_out_job(&mut self) -> Option<Arrived> {
         let batch = self.queue.front_mut()?;
         let (id, from) = (InboxJobId { slot: batch.slot, number: batch.first }, batch.from);
-        let announced_type =
-            batch.announced_type.as_ref().filter(|announced_type| !announced_type.fits()).cloned();
+        let announced_type = batch
+            .announced_type
+            .as_ref()
+            .filter(|announced_type| !announced_type.fits())
+            .cloned();
         let (flags, bytes, body) = batch.pop()?;
         if batch.count == 0 {
             self.queue.pop_front();
@@ -234,7 +243,9 @@ impl Core {
         if !self.is_worker {
             return Ok(());
         }
-        let Some(lane) = self.lanes.get_mut(&slot) else { return Ok(()) };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return Ok(());
+        };
         lane.work.open += count;
         if lane.work.settling != Settling::InOrder {
             lane.inbound.take(count);
@@ -317,7 +328,9 @@ impl Core {
     /// counts as taken once it is finished or could not be decoded; otherwise its lane is given up. Any other job has
     /// counted as taken since it began.
     fn settle_for_old_sender(&mut self, slot: SlotId, flags: Flags, nack: Option<NackReason>) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         match nack {
             Some(NackReason::Undecodable) if flags.has(Flags::AT_LEAST_ONCE) => {
                 lane.inbound.record_skipped();
@@ -325,8 +338,11 @@ impl Core {
             }
             None if flags.has(Flags::AT_LEAST_ONCE) => lane.inbound.take(1),
             Some(_) if flags.has(Flags::AT_LEAST_ONCE) => {
-                let Source::Remote { lane: id, upstream, .. } = &lane.source else { return };
-                self.effects.push(Effect::NotFound(upstream.clone(), lane.inbound.newest(), *id));
+                let Source::Remote { lane: id, upstream, .. } = &lane.source else {
+                    return;
+                };
+                self.effects
+                    .push(Effect::NotFound(upstream.clone(), lane.inbound.newest(), *id));
                 (lane.ended, lane.wants_end, lane.work.lost) = (true, false, true);
                 lane.inbound.abandon();
                 lane.inbound.take(1);
@@ -377,7 +393,11 @@ impl Core {
     pub(super) fn return_unbegun(&mut self) {
         while let Some(job) = self.take_out_job() {
             let slot = job.id.slot;
-            if self.lanes.get(&slot).is_some_and(|lane| lane.work.settling == Settling::InOrder) {
+            if self
+                .lanes
+                .get(&slot)
+                .is_some_and(|lane| lane.work.settling == Settling::InOrder)
+            {
                 // The lane has no other job. When it closes, its sending node gives the job to another receiver.
                 self.give_back_to_old_sender(slot);
             } else {
@@ -412,8 +432,12 @@ impl Core {
     /// Prepares a lane of a worker for connection `epoch`, and [handles](Self::on_features) the features of its sending
     /// node if these have arrived there. Does nothing for a plain receiver. `wants`: that node wants credit.
     pub(super) fn attach_worker(&mut self, slot: SlotId, epoch: Epoch, wants: bool) {
-        let Some(lane) = self.lanes.get_mut(&slot).filter(|_| self.is_worker) else { return };
-        let Source::Remote { upstream, .. } = &lane.source else { return };
+        let Some(lane) = self.lanes.get_mut(&slot).filter(|_| self.is_worker) else {
+            return;
+        };
+        let Source::Remote { upstream, .. } = &lane.source else {
+            return;
+        };
         (lane.work.wants, lane.work.report_queued) = (wants, false);
         (lane.work.may_report, lane.work.must_repeat, lane.work.must_reclaim) =
             (false, false, false);
@@ -426,14 +450,20 @@ impl Core {
     /// node that settles `by_number` gets an empty report, which identifies the receiver as a worker, and all
     /// unacknowledged reports. Any other node gets one slot at a time (protocol rule 31).
     pub(crate) fn on_features(&mut self, slot: SlotId, epoch: Epoch, by_number: bool) {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         if !self.is_worker || !lane.inbound.is_attached(epoch) {
             return;
         }
         // A node that settles by number learns from the first report that this is a worker, and requests a slot if a
         // message is waiting.
         let (wants, is_open) = (lane.work.wants && !by_number, !lane.ended);
-        lane.work.settling = if by_number { Settling::ByNumber } else { Settling::InOrder };
+        lane.work.settling = if by_number {
+            Settling::ByNumber
+        } else {
+            Settling::InOrder
+        };
         (lane.work.may_report, lane.work.must_repeat) = (by_number, by_number);
         if !by_number {
             self.window.limit_to_one_place(slot);
@@ -453,7 +483,9 @@ impl Core {
         id: LaneId,
         epoch: Epoch,
     ) -> Vec<Report> {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return Vec::new() };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return Vec::new();
+        };
         if !lane.inbound.is_attached(epoch) || !std::mem::take(&mut lane.work.must_repeat) {
             return Vec::new();
         }
@@ -464,7 +496,9 @@ impl Core {
     /// The new reports for a lane, which the caller sends. Empty if the lane is not in connection `epoch`, or if its
     /// sending node has not announced there that it settles by number.
     pub(super) fn reports(&mut self, slot: SlotId, id: LaneId, epoch: Epoch) -> Vec<Report> {
-        let Some(lane) = self.lanes.get_mut(&slot) else { return Vec::new() };
+        let Some(lane) = self.lanes.get_mut(&slot) else {
+            return Vec::new();
+        };
         lane.work.report_queued = false;
         if !lane.inbound.is_attached(epoch) || !lane.work.may_report {
             return Vec::new();
@@ -476,8 +510,12 @@ impl Core {
     pub(super) fn send_last_reports(&mut self) {
         let slots: Vec<SlotId> = self.lanes.keys().copied().collect();
         for slot in slots {
-            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else { continue };
-            let Source::Remote { lane, upstream, .. } = source.clone() else { continue };
+            let Some(InLane { source, inbound, .. }) = self.lanes.get(&slot) else {
+                continue;
+            };
+            let Source::Remote { lane, upstream, .. } = source.clone() else {
+                continue;
+            };
             let epoch = inbound.epoch();
             let effect = |report| Effect::Report(upstream.clone(), epoch, report);
             let repeated = self.repeated_reports(slot, lane, epoch);
@@ -496,7 +534,9 @@ impl Core {
     /// Records that the sending node has confirmed a report and those before it. If the outcomes do not count there,
     /// later ones of the lane do not either. Removes the lane and closes the inbox if they waited only for this.
     pub(crate) fn on_report_ack(&mut self, slot: SlotId, heard: &ReportAck) {
-        let Some(InLane { work, .. }) = self.lanes.get_mut(&slot) else { return };
+        let Some(InLane { work, .. }) = self.lanes.get_mut(&slot) else {
+            return;
+        };
         work.reports.on_report_ack(heard.number, heard.counted);
         work.lost |= !heard.counted;
         self.end_if_drained(slot);

@@ -47,7 +47,8 @@ impl Destination {
 
     /// Returns the destination after `receiver` has failed to decode the message, or `None` if no other one is allowed.
     pub(crate) fn unreadable_by(&self, receiver: ReceiverId) -> Option<Self> {
-        self.without(receiver).map(|others| Self::Unreadable(others.excluded().to_vec()))
+        self.without(receiver)
+            .map(|others| Self::Unreadable(others.excluded().to_vec()))
     }
 }
 

@@ -51,7 +51,11 @@ impl Meta {
     /// Returns the metadata of a message with these headers, or `None` if they are empty.
     #[inline]
     pub(crate) fn with_headers(headers: Headers) -> Option<Self> {
-        if headers.is_empty() { None } else { Some(Self { headers, ..Self::default() }) }
+        if headers.is_empty() {
+            None
+        } else {
+            Some(Self { headers, ..Self::default() })
+        }
     }
 
     /// Returns the metadata of a message whose outcome is stored in `receipt`.
@@ -73,7 +77,9 @@ impl Meta {
             return;
         }
         *flags = flags.without(Flags::HEADERS);
-        let Some((block, value)) = HeaderBlock::split_checked(first) else { return };
+        let Some((block, value)) = HeaderBlock::split_checked(first) else {
+            return;
+        };
         let ((headers, node), len) = (block.entries(), first.len() - value.len());
         first.advance(len);
         self.headers = headers;
@@ -145,7 +151,11 @@ impl Meta {
 
     /// Returns how many bytes the headers add to the size of the message. The node's entries add none.
     pub(crate) fn headers_size(&self) -> u64 {
-        if self.headers.is_empty() { 0 } else { self.headers.size_in_message() as u64 }
+        if self.headers.is_empty() {
+            0
+        } else {
+            self.headers.size_in_message() as u64
+        }
     }
 
     /// Whether there are restrictions for the next receiver or attempt.
@@ -179,7 +189,9 @@ impl Meta {
     /// Whether a receiver has taken the message. Only a worker that was considered lost does so while the message is
     /// elsewhere.
     pub(crate) fn is_taken(&self) -> bool {
-        self.receipt.as_ref().is_some_and(|receipt| receipt.outcome() == Some(Outcome::Taken))
+        self.receipt
+            .as_ref()
+            .is_some_and(|receipt| receipt.outcome() == Some(Outcome::Taken))
     }
 
     /// Whether the message has this receipt.

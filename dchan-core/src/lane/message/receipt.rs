@@ -106,7 +106,11 @@ impl ReceiptCell {
     /// Adds the flag that makes the receiver report at once that the message was taken, unless this receipt is
     /// [patient](Self::patient).
     pub(crate) fn flags(&self, flags: Flags) -> Flags {
-        if self.is_patient { flags } else { flags.with(Flags::TRACKED) }
+        if self.is_patient {
+            flags
+        } else {
+            flags.with(Flags::TRACKED)
+        }
     }
 
     /// Sets the outcome, and notifies the [objects](Passed) in the message and the task that waits. Later outcomes are
@@ -128,7 +132,11 @@ impl ReceiptCell {
     fn finish(&self, outcome: Outcome, failure: Option<Failure>) -> bool {
         let is_first = self.outcome.set(outcome).is_ok();
         if is_first {
-            self.passed.get().into_iter().flatten().for_each(|passed| passed.on_outcome(outcome));
+            self.passed
+                .get()
+                .into_iter()
+                .flatten()
+                .for_each(|passed| passed.on_outcome(outcome));
             self.blocked_key.get().inspect(|(key, settled)| settled.push(*key));
             if let Some((id, outcomes)) = &self.queue {
                 outcomes.add(*id, JobOutcome::new(outcome, failure));

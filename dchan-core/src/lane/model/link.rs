@@ -65,7 +65,8 @@ impl Link {
 
     /// Removes empty queues, so that equal states have equal hashes.
     fn tidy(&mut self) {
-        self.connections.retain(|_, queues| !queues.lanes.is_empty() || !queues.control.is_empty());
+        self.connections
+            .retain(|_, queues| !queues.lanes.is_empty() || !queues.control.is_empty());
     }
 
     /// Drops what is left in connections that neither side is in any more.

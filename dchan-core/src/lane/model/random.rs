@@ -117,7 +117,9 @@ fn walk(seed: u64, harm: bool) -> Result<usize, String> {
     };
     let mut steps = 0;
     for _ in 0..rng.usize(50..600) {
-        let Some(step) = choose(&world, &rules, rng, true) else { break };
+        let Some(step) = choose(&world, &rules, rng, true) else {
+            break;
+        };
         go(&mut world, step)?;
         if rng.u8(0..30) == 0 {
             world.links.values_mut().for_each(super::Link::lose_stale);
@@ -217,11 +219,17 @@ fn crowd(seed: u64, workers: bool) -> Result<(), String> {
             steps.into_iter().for_each(|step| world.apply(&rules, step));
         }
         let before: Vec<u64> = world.senders.iter().map(|sender| sender.ledger().taken).collect();
-        let Some(step) = choose(&world, &rules, rng, false) else { break };
+        let Some(step) = choose(&world, &rules, rng, false) else {
+            break;
+        };
         world.apply(&rules, step);
         for (s, sender) in world.senders.iter().enumerate() {
             let moved = sender.ledger().taken > before[s] || sender.ledger().in_flight == 0;
-            waits[s] = if moved && !sender.waits(&rules) { 0 } else { waits[s] + 1 };
+            waits[s] = if moved && !sender.waits(&rules) {
+                0
+            } else {
+                waits[s] + 1
+            };
             waits[s] = if sender.ledger().taken > before[s] { 0 } else { waits[s] };
         }
         // The first node holds permits, which may be all that it can have.

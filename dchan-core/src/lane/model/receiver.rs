@@ -166,12 +166,16 @@ impl World {
         if lane.abandoned || !lane.inbound.attach(epoch, attach.settled) {
             return;
         }
-        let Some(slot) = lane.slot else { return };
+        let Some(slot) = lane.slot else {
+            return;
+        };
         let next_frame = lane.inbound.next_frame();
         let is_worker = receiver.is_worker;
         receiver.window.attach(slot, attach.wanting && !is_worker);
         let grants = receiver.window.balance();
-        let Some(credit) = receiver.credit(key) else { return };
+        let Some(credit) = receiver.credit(key) else {
+            return;
+        };
         let draining = receiver.state == State::Draining;
         self.say(
             r,
@@ -196,7 +200,9 @@ impl World {
     /// Ends a lane that has finished and whose messages are all taken.
     pub(super) fn close_if_done(&mut self, r: usize, key: Key) {
         let receiver = &mut self.receivers[r];
-        let Some(lane) = receiver.lanes.get(&key) else { return };
+        let Some(lane) = receiver.lanes.get(&key) else {
+            return;
+        };
         let is_over = lane.work.is_over() || (lane.abandoned && lane.work.open == 0);
         if !lane.inbound.is_finished() || !lane.inbound.is_drained() || !is_over {
             return;
@@ -232,8 +238,10 @@ impl World {
 
     /// Checks that a message is the one that the sending node has put into the lane there.
     pub(super) fn check_assigned(&mut self, key: Key, id: u32, at: u64) {
-        let assigned =
-            self.senders[key.0].assigned.get(&key.1).map(|ids| ids.get(at as usize).copied());
+        let assigned = self.senders[key.0]
+            .assigned
+            .get(&key.1)
+            .map(|ids| ids.get(at as usize).copied());
         if assigned != Some(Some(id)) && self.senders[key.0].alive {
             self.fail(format!("message {id} was taken from {key:?} where {assigned:?} was due"));
         }
@@ -265,7 +273,9 @@ impl World {
         let receiver = &self.receivers[r];
         let idle = receiver.inbox.is_empty();
         let owes = |(key, lane): &(&Key, &Lane)| {
-            let Some(slot) = lane.slot else { return false };
+            let Some(slot) = lane.slot else {
+                return false;
+            };
             let window = &receiver.window;
             lane.work.reports.has_unsent() && lane.inbound.has_connection()
                 || window.is_ack_awaited(slot)
@@ -280,7 +290,11 @@ impl World {
     fn tell_grants(&mut self, r: usize, grants: &super::super::Grants, told: Option<SlotId>) {
         let receiver = &self.receivers[r];
         let key_of = |slot: &SlotId| {
-            receiver.lanes.iter().find(|(_, lane)| lane.slot == Some(*slot)).map(|(key, _)| *key)
+            receiver
+                .lanes
+                .iter()
+                .find(|(_, lane)| lane.slot == Some(*slot))
+                .map(|(key, _)| *key)
         };
         let reclaim: Vec<Key> = grants.reclaim.iter().filter_map(key_of).collect();
         let granted = grants.granted.iter().filter(|slot| Some(**slot) != told);
@@ -292,7 +306,9 @@ impl World {
     }
 
     fn tell_credit(&mut self, r: usize, key: Key) {
-        let Some(credit) = self.receivers[r].credit(key) else { return };
+        let Some(credit) = self.receivers[r].credit(key) else {
+            return;
+        };
         self.say(r, key.0, &Control::Credit(credit));
         while let Some(lane) = self.receivers[r].lanes.get_mut(&key)
             && lane.inbound.has_connection()
@@ -305,7 +321,9 @@ impl World {
 
 impl Receiver {
     fn frame(&mut self, key: Key, epoch: Epoch, frame: LaneFrame) -> Result<(), LaneFault> {
-        let Some(lane) = self.lanes.get_mut(&key) else { return Ok(()) };
+        let Some(lane) = self.lanes.get_mut(&key) else {
+            return Ok(());
+        };
         let (slot, window) = (lane.slot, &mut self.window);
         let admit = |volume| slot.map_or(Ok(()), |slot| window.on_received(slot, volume));
         match frame {

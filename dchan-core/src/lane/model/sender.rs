@@ -63,7 +63,11 @@ pub(super) struct Stray {
 
 impl Lane {
     pub(super) fn has_frames_for(&self, epoch: Epoch) -> bool {
-        if self.stub { self.stub_said < epoch } else { self.out.has_frames_for(epoch) }
+        if self.stub {
+            self.stub_said < epoch
+        } else {
+            self.out.has_frames_for(epoch)
+        }
     }
 }
 
@@ -152,7 +156,11 @@ impl World {
             return;
         }
         let (id, kind) = (sender.next as u32, rules.script[sender.next]);
-        let flags = if kind.at_least_once { Flags::AT_LEAST_ONCE } else { Flags::default() };
+        let flags = if kind.at_least_once {
+            Flags::AT_LEAST_ONCE
+        } else {
+            Flags::default()
+        };
         let receipt = kind.tracked.then(Arc::<ReceiptCell>::default);
         sender.receipts.extend(receipt.clone().map(|cell| (id, cell)));
         let bytes = body(id, kind);

@@ -110,7 +110,9 @@ impl World {
 impl super::Receiver {
     /// Frees the place of a job, and records its outcome for the next report.
     pub(super) fn settle_job(&mut self, job: &Entry, nacked: Option<NackReason>) {
-        let Some(lane) = self.lanes.get_mut(&job.key) else { return };
+        let Some(lane) = self.lanes.get_mut(&job.key) else {
+            return;
+        };
         lane.work.open -= 1;
         match nacked {
             None => lane.work.reports.add_done(job.number),

@@ -33,7 +33,9 @@ impl Outbound {
         }
         // Frames that have not arrived never will: the receiver drops frames of older connections.
         while self.next_frame > resumed.next_frame {
-            let Some(sent_frame) = self.retained.pop_back() else { break };
+            let Some(sent_frame) = self.retained.pop_back() else {
+                break;
+            };
             self.next_frame -= 1;
             self.sent = self.sent.saturating_sub(sent_frame.volume());
             self.unsent.push_front(sent_frame.into_unsent());
@@ -135,7 +137,9 @@ impl Outbound {
         }
         self.settled = settled;
         while self.retained.front().is_some_and(|oldest| oldest.is_settled_by(settled)) {
-            let Some(oldest) = self.retained.pop_front() else { break };
+            let Some(oldest) = self.retained.pop_front() else {
+                break;
+            };
             self.held = self.held.saturating_sub(oldest.volume());
         }
         self.unsent.reclaim_buffers();

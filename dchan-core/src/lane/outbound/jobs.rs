@@ -121,7 +121,9 @@ impl Jobs {
     /// its messages are settled.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(super) fn volume(&self) -> crate::lane::Volume {
-        self.frames.values().fold(crate::lane::Volume::default(), |sum, frame| sum + frame.volume())
+        self.frames
+            .values()
+            .fold(crate::lane::Volume::default(), |sum, frame| sum + frame.volume())
     }
 }
 
@@ -170,12 +172,17 @@ impl Outbound {
     /// Records that all messages below the number `end` have arrived at the worker. An error if that splits a frame, as
     /// a worker accepts whole frames only.
     pub(super) fn move_to_worker(&mut self, end: u64) -> Result<(), LaneFault> {
-        let Some(jobs) = &mut self.jobs else { return Ok(()) };
+        let Some(jobs) = &mut self.jobs else {
+            return Ok(());
+        };
         jobs.open += end - self.settled;
         self.settled = end;
         while self.retained.front().is_some_and(|oldest| oldest.is_settled_by(end)) {
             let frame_no = self.next_frame - self.retained.len() as u64;
-            self.retained.pop_front().into_iter().for_each(|frame| jobs.keep(frame_no, frame));
+            self.retained
+                .pop_front()
+                .into_iter()
+                .for_each(|frame| jobs.keep(frame_no, frame));
         }
         match self.retained.front() {
             Some(oldest) if oldest.first_seq < end => {
@@ -189,7 +196,9 @@ impl Outbound {
     /// their numbers, oldest first.
     pub(super) fn drain_jobs(&mut self, into: &mut Vec<(u64, Message)>) {
         // The lane must still lead to a worker while the jobs are unpacked, or they would lose their ids.
-        let Some(mut jobs) = self.jobs.as_mut().map(std::mem::take) else { return };
+        let Some(mut jobs) = self.jobs.as_mut().map(std::mem::take) else {
+            return;
+        };
         self.unpack(jobs.drain(), |number| !jobs.is_settled(number), into);
     }
 
@@ -207,7 +216,9 @@ impl Outbound {
 
     /// Settles those of the messages as taken that are not settled yet.
     pub(super) fn settle_as_done(&mut self, numbers: Range<u64>) {
-        let Some(jobs) = &mut self.jobs else { return };
+        let Some(jobs) = &mut self.jobs else {
+            return;
+        };
         let news = jobs.mark_settled(numbers.clone());
         let count: u64 = news.iter().map(|run| run.end - run.start).sum();
         self.ledger.taken += count;
@@ -225,7 +236,9 @@ impl Outbound {
 
     /// Removes frames that contain some of these messages and are settled as a whole.
     fn release_frames(&mut self, numbers: &Range<u64>) {
-        let Some(jobs) = &mut self.jobs else { return };
+        let Some(jobs) = &mut self.jobs else {
+            return;
+        };
         for frame in jobs.release(numbers) {
             self.held = self.held.saturating_sub(frame.volume());
         }
@@ -280,7 +293,9 @@ impl Outbound {
     /// no waiting message may go to this worker. The result is whether the lane has a `Want` to send.
     pub(crate) fn return_unneeded_places(&mut self) -> bool {
         let no_credit = self.credit() == 0;
-        let Some(jobs) = &mut self.jobs else { return false };
+        let Some(jobs) = &mut self.jobs else {
+            return false;
+        };
         if std::mem::take(&mut jobs.place_return_due) {
             return self.on_reclaim_from_worker(self.epoch, 0);
         }
@@ -321,7 +336,9 @@ impl Outbound {
 
     /// The settled jobs of the lane, except those that another worker had finished before this one.
     pub(crate) fn counted_jobs(&self) -> RangeSet<u64> {
-        let Some(jobs) = &self.jobs else { return RangeSet::new() };
+        let Some(jobs) = &self.jobs else {
+            return RangeSet::new();
+        };
         let mut counted = jobs.settled();
         for number in &jobs.done_elsewhere {
             counted.remove(*number..number + 1);
@@ -331,9 +348,14 @@ impl Outbound {
 
     /// The jobs in a report that the worker has finished and another one had finished before.
     pub(crate) fn done_elsewhere(&self, report: &Report) -> Vec<u64> {
-        let Some(jobs) = &self.jobs else { return Vec::new() };
+        let Some(jobs) = &self.jobs else {
+            return Vec::new();
+        };
         let is_in = |number: &&u64| {
-            report.done.iter().any(|(first, count)| (*first..first + count).contains(*number))
+            report
+                .done
+                .iter()
+                .any(|(first, count)| (*first..first + count).contains(*number))
         };
         jobs.done_elsewhere.iter().filter(is_in).copied().collect()
     }

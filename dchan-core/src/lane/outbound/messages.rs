@@ -67,7 +67,11 @@ impl Outbound {
             #[cfg_attr(not(debug_assertions), inline(always))]
             |writer, last, types| {
                 let shape = encode(writer)?;
-                if last.is_other(shape) { types.on_shape(last, shape, needs) } else { Ok(()) }
+                if last.is_other(shape) {
+                    types.on_shape(last, shape, needs)
+                } else {
+                    Ok(())
+                }
             },
         )?;
         self.ledger.accepted += 1;
@@ -190,7 +194,11 @@ impl Outbound {
             _ => None,
         };
         let flags = meta.as_ref().map_or(flags, |meta| meta.flags(flags));
-        let flags = if block.is_some() { flags.with(Flags::HEADERS) } else { flags };
+        let flags = if block.is_some() {
+            flags.with(Flags::HEADERS)
+        } else {
+            flags
+        };
         let (last_shape, types) = (&mut self.last_shape, &mut self.types);
         let bytes = self.unsent.append(
             flags,
@@ -223,7 +231,9 @@ impl Outbound {
     /// [`Outcome::NoReceiver`]. The request is still sent, but its receiver does not run it. Returns `false` if the
     /// lane does not have the request, or its receiver may have it.
     pub(crate) fn withdraw(&mut self, receipt: &Arc<ReceiptCell>) -> bool {
-        let Some(number) = self.meta.find(receipt, self.sent.messages) else { return false };
+        let Some(number) = self.meta.find(receipt, self.sent.messages) else {
+            return false;
+        };
         let is_withdrawn = self.unsent.withdraw(number - self.sent.messages);
         if is_withdrawn {
             self.meta.take(number).settle(Outcome::NoReceiver);

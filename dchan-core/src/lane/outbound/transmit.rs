@@ -156,8 +156,12 @@ impl Outbound {
             self.note_missing_credit();
             return false;
         }
-        let Some(room) = self.fit_front_into(room) else { return false };
-        let Some(front) = self.unsent.front() else { return false };
+        let Some(room) = self.fit_front_into(room) else {
+            return false;
+        };
+        let Some(front) = self.unsent.front() else {
+            return false;
+        };
         let header = DataHeader {
             frame_no: self.next_frame,
             first_seq: self.sent.messages,
@@ -170,7 +174,9 @@ impl Outbound {
             let sent_frame = self.unsent.pop_front().map(|frame| frame.into_sent(&header));
             sent_frame.map(|frame| (frame.payload.clone(), frame))
         };
-        let Some((payload, sent_frame)) = sent else { return false };
+        let Some((payload, sent_frame)) = sent else {
+            return false;
+        };
         self.next_frame += 1;
         self.sent += sent_frame.volume();
         if sent_frame.chunk.is_some_and(|chunk| chunk.last) {

@@ -226,7 +226,9 @@ impl Outbound {
         self.last_shape.has_news = false;
         let needs = std::mem::take(&mut self.types.needs);
         // Without a number, the type is not announced at all.
-        let Some(at) = self.types.position(self.last_type) else { return };
+        let Some(at) = self.types.position(self.last_type) else {
+            return;
+        };
         let known = &mut self.types.announced[at].schema;
         if needs <= *known {
             return;
@@ -280,7 +282,11 @@ impl Outbound {
         }
         // A receiver must not read it by the schema of another type.
         let unknown = Some(SentTypes::unknown_type());
-        if self.can_describe(content) { content.rust_type() } else { unknown }
+        if self.can_describe(content) {
+            content.rust_type()
+        } else {
+            unknown
+        }
     }
 
     /// Whether a message goes with its own schema: it has one, or the lane has no number left for its type.
@@ -299,7 +305,9 @@ impl Outbound {
         if self.must_bring_schema(content) {
             return self.types.with_schemas;
         }
-        let Some(of) = content.rust_type() else { return false };
+        let Some(of) = content.rust_type() else {
+            return false;
+        };
         let is_known = self.types.position(of).is_some();
         let may_tell = self.types.has_number_for(of) && content.describes_itself();
         self.types.are_announced && (is_known || may_tell)
@@ -314,7 +322,9 @@ impl Outbound {
             // The announcement belongs to a message that was not accepted.
             self.unsent.type_frame = None;
         }
-        let Some(of) = of.filter(|of| !self.is_of_last_type(*of)) else { return };
+        let Some(of) = of.filter(|of| !self.is_of_last_type(*of)) else {
+            return;
+        };
         if of == SentTypes::letter_type() || of == SentTypes::unknown_type() {
             // Type 0 is never compared. Otherwise the receiver would drop the letter if the type that was announced
             // last does not fit.

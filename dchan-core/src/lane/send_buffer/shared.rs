@@ -37,10 +37,18 @@ impl SharedEncoder {
         encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<(), EncodeError>,
     ) -> Result<EncodedOnce, EncodeFault> {
         let mut own = SendBuffer::default();
-        let buffer = if size < MAX_BATCHED_BYTES { &mut self.scratch } else { &mut own };
+        let buffer = if size < MAX_BATCHED_BYTES {
+            &mut self.scratch
+        } else {
+            &mut own
+        };
         buffer.reclaim_buffers();
         let block = meta.filter(|meta| meta.has_block());
-        let flags = if block.is_some() { Flags::COPY.with(Flags::HEADERS) } else { Flags::COPY };
+        let flags = if block.is_some() {
+            Flags::COPY.with(Flags::HEADERS)
+        } else {
+            Flags::COPY
+        };
         buffer.append(flags, max, |writer| {
             block.inspect(|meta| meta.put_block(writer));
             encode(writer)
@@ -95,7 +103,9 @@ impl SendBuffer {
 
     /// The lowest offset in the channel's stream that waits to be sent.
     pub(in crate::lane) fn first_in_stream(&self) -> Option<u64> {
-        self.frames.iter().find_map(|frame| Some(frame.shared.as_ref()?.in_stream()?.start))
+        self.frames
+            .iter()
+            .find_map(|frame| Some(frame.shared.as_ref()?.in_stream()?.start))
     }
 
     /// Removes the shared frame at the front, and as many after it as fit into `room` and go the same way. Returns the
@@ -177,5 +187,9 @@ impl SentFrame {
 
 /// The length of the headers in front of a frame's records or chunk.
 fn header_len(chunk: Option<ChunkHeader>) -> usize {
-    if chunk.is_some() { HEADER + Chunk::FIELDS } else { HEADER }
+    if chunk.is_some() {
+        HEADER + Chunk::FIELDS
+    } else {
+        HEADER
+    }
 }

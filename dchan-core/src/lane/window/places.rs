@@ -64,7 +64,9 @@ impl Window {
 
     /// Queues a lane that wants slots, if it has few unused ones or too few bytes for its next message.
     pub(super) fn enqueue_if_short_of_places(&mut self, id: SlotId) {
-        let Some(slot) = self.slots.get(&id) else { return };
+        let Some(slot) = self.slots.get(&id) else {
+            return;
+        };
         let unused = slot.unused();
         // A lane whose jobs are all settled gets more slots sooner, because its unused ones may be promised to jobs
         // that wait for a commit.

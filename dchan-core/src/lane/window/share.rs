@@ -39,7 +39,9 @@ impl Window {
         if self.lends_places {
             return self.enqueue_if_short_of_places(id);
         }
-        let Some(slot) = self.slots.get(&id) else { return };
+        let Some(slot) = self.slots.get(&id) else {
+            return;
+        };
         if self.is_half_used(slot) || slot.is_short_of_bytes() {
             self.enqueue(id);
         }
@@ -57,7 +59,9 @@ impl Window {
         }
         let share = self.share();
         for at in 0..self.slots.len() {
-            let Some((&id, slot)) = self.slots.get_indexed(at) else { return };
+            let Some((&id, slot)) = self.slots.get_indexed(at) else {
+                return;
+            };
             let lacking = share.saturating_sub(slot.used());
             if lacking.min(returned) != Volume::default() {
                 self.enqueue(id);
@@ -119,7 +123,9 @@ impl Window {
 
     /// Whether a lane has unused credit that it should return if asked.
     pub(super) fn has_spare(&self, id: SlotId) -> bool {
-        self.slots.get(&id).is_some_and(|slot| slot.to_spare(self.share()) != Volume::default())
+        self.slots
+            .get(&id)
+            .is_some_and(|slot| slot.to_spare(self.share()) != Volume::default())
     }
 
     /// Whether a lane is waiting for credit for a large message.
@@ -195,7 +201,9 @@ impl Window {
         }
         let at = self.tick % self.next_slot.max(1);
         let (Ok(next) | Err(next)) = self.slots.find_index(&at);
-        let Some((&id, slot)) = self.slots.get_indexed(next) else { return };
+        let Some((&id, slot)) = self.slots.get_indexed(next) else {
+            return;
+        };
         let patience = 8 + 2 * self.wanting;
         let rests = slot.wanting && slot.live && !slot.is_waiting && !slot.reclaiming;
         let is_idle = rests && slot.active + patience < self.tick && slot.used() == slot.unused();

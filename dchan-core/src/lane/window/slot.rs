@@ -94,7 +94,11 @@ impl Slot {
     /// same credit again, and be asked for it again, without end.
     pub(super) fn to_spare(&self, share: Volume) -> Volume {
         let above = self.used().saturating_sub(share);
-        if self.wanting { self.unused().min(above) } else { self.unused() }
+        if self.wanting {
+            self.unused().min(above)
+        } else {
+            self.unused()
+        }
     }
 
     /// Whether all messages that have arrived are taken.

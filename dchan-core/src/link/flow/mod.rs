@@ -154,7 +154,9 @@ impl Flow {
     /// Computes the window from the measured rate, the shortest round trip and the largest burst.
     fn resize(&mut self) {
         let (rate, round_trip) = (self.rate.highest(), self.round_trip.least());
-        let (Some(rate), Some(round_trip)) = (rate, round_trip) else { return };
+        let (Some(rate), Some(round_trip)) = (rate, round_trip) else {
+            return;
+        };
         let (gain, frames) = self.round_trip.gain(Duration::from_micros(FRAME * 1_000_000 / rate));
         let window = self
             .leave_in(round_trip.mul_f64(gain) + TARGET_QUEUE_DELAY)

@@ -43,7 +43,11 @@ impl ControlQueue {
                 let before = payload.len();
                 payload = control.encode(std::mem::take(&mut payload));
                 if payload.len() > Frame::MAX / 2 {
-                    let rest = if before > 0 { payload.split_off(before) } else { Vec::new() };
+                    let rest = if before > 0 {
+                        payload.split_off(before)
+                    } else {
+                        Vec::new()
+                    };
                     return Some(std::mem::replace(&mut payload, rest));
                 }
             }

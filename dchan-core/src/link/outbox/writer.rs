@@ -90,7 +90,11 @@ impl Outbox {
     async fn wait(&self, is_so: impl Fn(&Queues) -> bool) {
         poll_fn(|cx| {
             let mut queues = self.queues.lock();
-            if is_so(&queues) { Poll::Ready(()) } else { queues.sleep(cx) }
+            if is_so(&queues) {
+                Poll::Ready(())
+            } else {
+                queues.sleep(cx)
+            }
         })
         .await;
     }
@@ -149,7 +153,11 @@ impl Outbox {
         let full = before.saturating_add(queues.flow.at_once());
         while batch.bytes() < BATCH_BYTES {
             let more = (batch.bytes() - before) as u64;
-            let room = if batch.bytes() < full { queues.flow.available(more) } else { 0 };
+            let room = if batch.bytes() < full {
+                queues.flow.available(more)
+            } else {
+                0
+            };
             let Some(turn) = queues.ready.next(room) else {
                 queues.note_idle(more);
                 break;

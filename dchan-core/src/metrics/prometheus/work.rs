@@ -111,7 +111,9 @@ impl Text {
         self.capacities(leader);
         let help = "Copies of the replicated queues on the founders, by state.";
         self.family("dchan_replicas", Gauge, help);
-        let Some(QueueLeaderMetrics { in_step, catching_up, missing, .. }) = leader else { return };
+        let Some(QueueLeaderMetrics { in_step, catching_up, missing, .. }) = leader else {
+            return;
+        };
         for (state, copies) in
             [("in_step", in_step), ("catching_up", catching_up), ("missing", missing)]
         {

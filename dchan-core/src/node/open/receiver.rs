@@ -47,7 +47,9 @@ struct ReceiverOptions {
 
 impl<T> fmt::Debug for OpenReceiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenReceiver").field("name", &self.options.name).finish_non_exhaustive()
+        f.debug_struct("OpenReceiver")
+            .field("name", &self.options.name)
+            .finish_non_exhaustive()
     }
 }
 
@@ -174,8 +176,11 @@ impl ReceiverOptions {
             if self.may_miss {
                 inbox.with(|core| core.may_miss());
             }
-            let host: Arc<dyn HostNode> =
-                if self.is_tap { Arc::new(TapHost(self.guard)) } else { self.guard };
+            let host: Arc<dyn HostNode> = if self.is_tap {
+                Arc::new(TapHost(self.guard))
+            } else {
+                self.guard
+            };
             let mut receiver = RawReceiver::new(inbox.clone(), host, settings, own_values);
             if self.skip_unreadable {
                 receiver.skip_unreadable();

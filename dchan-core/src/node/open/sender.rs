@@ -41,7 +41,9 @@ pub(in crate::node) struct SenderOptions {
 
 impl<T> fmt::Debug for OpenSender<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenSender").field("name", &self.options.name).finish_non_exhaustive()
+        f.debug_struct("OpenSender")
+            .field("name", &self.options.name)
+            .finish_non_exhaustive()
     }
 }
 

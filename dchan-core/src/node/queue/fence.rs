@@ -117,13 +117,23 @@ impl QueueHost<'_> {
         jobs: &[(JobId, u64)],
     ) -> Result<Vec<(JobId, u64)>, CallError> {
         let found = self.ask_fenced(node, fence, jobs, true).await?.into_iter();
-        Ok(found.filter(|(_, state)| *state == JobState::InHand).map(|(job, _)| job).collect())
+        Ok(found
+            .filter(|(_, state)| *state == JobState::InHand)
+            .map(|(job, _)| job)
+            .collect())
     }
 
     /// Returns the newest outcomes of fenced jobs at this process's workers, oldest first. A node reports them to the
     /// leader before it exits, because nobody can ask it afterwards.
     pub fn fenced_outcomes(self, most: usize) -> Vec<FencedOutcome> {
-        self.0.inner().shared.fence.newest(most).into_iter().map(FencedOutcome::new).collect()
+        self.0
+            .inner()
+            .shared
+            .fence
+            .newest(most)
+            .into_iter()
+            .map(FencedOutcome::new)
+            .collect()
     }
 
     /// Returns the fenced jobs that this process's workers are processing.
@@ -165,7 +175,9 @@ impl QueueHost<'_> {
             let FencedJobsHere { in_hand, over } = if node == self.0.id() {
                 request.answer(&self.0.inner().shared)
             } else {
-                self.0.ask_live_node(node, FENCE, request, ANSWER_TIMEOUT, ANSWER_TIMEOUT).await?
+                self.0
+                    .ask_live_node(node, FENCE, request, ANSWER_TIMEOUT, ANSWER_TIMEOUT)
+                    .await?
             };
             found.extend(in_hand.into_iter().map(|job| (job, JobState::InHand)));
             found.extend(
@@ -183,7 +195,10 @@ impl QueueHost<'_> {
             Err(CallError::NoServer { .. }) => BTreeMap::new(),
             states => states?.into_iter().collect(),
         };
-        Ok(jobs.iter().filter_map(|job| Some((*job, states.get(&job.0)?.clone()))).collect())
+        Ok(jobs
+            .iter()
+            .filter_map(|job| Some((*job, states.get(&job.0)?.clone())))
+            .collect())
     }
 }
 
@@ -193,7 +208,9 @@ impl Inner {
     pub(in crate::node) fn serve_fence_on_demand(self: &Arc<Self>) {
         let inner = Arc::downgrade(self);
         self.shared.start_on_demand(receiver_of(FENCE, self.shared.me.boot), move || {
-            let Some(inner) = inner.upgrade() else { return };
+            let Some(inner) = inner.upgrade() else {
+                return;
+            };
             let shared = Arc::downgrade(&inner.shared);
             let answer = move |request: RaiseFence| {
                 ready(shared.upgrade().map(|shared| request.answer(&shared)).unwrap_or_default())

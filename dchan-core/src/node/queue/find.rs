@@ -133,7 +133,9 @@ impl QueueHost<'_> {
     ) -> Result<JobsHere, CallError> {
         let ids: Vec<JobId> = jobs.iter().map(|(job, _)| *job).collect();
         let by_ids = self.0.inner().ask_node(node, JOBS, ids, ANSWER_TIMEOUT);
-        let Some(queue) = queue else { return by_ids.await };
+        let Some(queue) = queue else {
+            return by_ids.await;
+        };
         let by_stamps = || {
             let asked = JobsOfQueue { queue: queue.clone(), jobs: jobs.to_vec() };
             self.0.inner().ask_node(node, JOBS_OF_QUEUE, asked, ANSWER_TIMEOUT)
@@ -168,7 +170,10 @@ impl Inner {
         let shared = Arc::downgrade(&self.shared);
         let answer = move |asked| {
             ready(
-                shared.upgrade().map(|shared| JobsHere::find(&shared, &asked)).unwrap_or_default(),
+                shared
+                    .upgrade()
+                    .map(|shared| JobsHere::find(&shared, &asked))
+                    .unwrap_or_default(),
             )
         };
         let of_queue = answer.clone();

@@ -44,8 +44,9 @@ impl Node {
     /// replied. If several nodes report the same job, the authoritative state comes last.
     pub async fn find_jobs(&self, jobs: &[JobId]) -> (Vec<(JobId, JobState)>, bool) {
         let (mut processes, mut found) = (self.processes(), Vec::new());
-        let have_all =
-            self.find_jobs_at(&mut processes, jobs, |job, state| found.push((job, state))).await;
+        let have_all = self
+            .find_jobs_at(&mut processes, jobs, |job, state| found.push((job, state)))
+            .await;
         // A job that failed on one node may have had another attempt elsewhere.
         found.sort_by_key(|(_, state)| match state {
             JobState::Over(JobOutcome::Done) => 2,

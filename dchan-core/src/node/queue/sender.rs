@@ -195,6 +195,8 @@ impl Drop for QueueSender {
 
 impl fmt::Debug for QueueSender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QueueSender").field("namespace", &self.router.namespace).finish()
+        f.debug_struct("QueueSender")
+            .field("namespace", &self.router.namespace)
+            .finish()
     }
 }

@@ -95,7 +95,9 @@ async fn an_earlier_sender_tries_again_at_once() {
     let sender = sender.await.unwrap();
     soon("a worker", sender.send(1)).await.unwrap();
     next(&mut worker).await.retry_in(3600 * SECOND);
-    let job = timeout(2 * SECOND, next(&mut worker)).await.expect("it was no time of this worker");
+    let job = timeout(2 * SECOND, next(&mut worker))
+        .await
+        .expect("it was no time of this worker");
     assert_eq!(job.attempt(), 2);
     job.done();
 }

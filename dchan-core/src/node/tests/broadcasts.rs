@@ -24,7 +24,10 @@ impl Cluster {
 
 /// Broadcasts within a time in which it cannot hang.
 async fn tell(sender: &Sender<u64>, value: u64) -> usize {
-    timeout(SOON, sender.broadcast(value)).await.expect("a broadcast hangs").unwrap()
+    timeout(SOON, sender.broadcast(value))
+        .await
+        .expect("a broadcast hangs")
+        .unwrap()
 }
 
 /// Takes messages, with a pause after each, until none has come for three seconds.
@@ -46,7 +49,10 @@ fn taking(mut receiver: Receiver<u64>, pause: Duration) -> tokio::task::JoinHand
 
 /// Where numbers are missing between the first and the last one.
 fn gaps(got: &[u64]) -> Vec<(u64, u64)> {
-    got.windows(2).filter(|pair| pair[1] != pair[0] + 1).map(|pair| (pair[0], pair[1])).collect()
+    got.windows(2)
+        .filter(|pair| pair[1] != pair[0] + 1)
+        .map(|pair| (pair[0], pair[1]))
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,7 +185,11 @@ async fn a_lost_receivers_copy_goes_to_no_other_one() {
         let b = cluster.b.receiver::<u64>("n").await.unwrap();
         let _c = cluster.c.receiver::<u64>("n").await.unwrap();
         let opened = cluster.a.sender::<u64>("n");
-        let sender = if at_least_once { opened.at_least_once().await } else { opened.await };
+        let sender = if at_least_once {
+            opened.at_least_once().await
+        } else {
+            opened.await
+        };
         let sender = sender.unwrap();
         sender.wait_for_receivers(2).await.unwrap();
         assert_eq!(tell(&sender, 7).await, 2);
@@ -378,7 +388,9 @@ async fn a_broadcast_is_as_large_as_all_receivers_accept() {
     assert!(matches!(&refused, SendError::TooLarge { limit: 100_000, .. }), "{refused}");
     assert_eq!(refused.into_inner(), large);
     for receiver in &mut receivers {
-        timeout(Duration::from_secs(1), receiver.recv()).await.expect_err("it went to nobody");
+        timeout(Duration::from_secs(1), receiver.recv())
+            .await
+            .expect_err("it went to nobody");
     }
 }
 
@@ -388,7 +400,11 @@ async fn a_living_receiver_that_seems_gone_gets_all() {
         let cluster = Cluster::start().await;
         let b = cluster.b.receiver::<u64>("n").await.unwrap();
         let opened = cluster.a.sender::<u64>("n");
-        let sender = if at_least_once { opened.at_least_once().await } else { opened.await };
+        let sender = if at_least_once {
+            opened.at_least_once().await
+        } else {
+            opened.await
+        };
         let sender = sender.unwrap();
         sender.wait_for_receivers(1).await.unwrap();
         let taking = taking(b, Duration::ZERO);

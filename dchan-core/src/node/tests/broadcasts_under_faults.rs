@@ -52,7 +52,10 @@ async fn a_receiver_that_was_never_dialled_is_left_out_if_it_is_killed_before_a_
     sleep(Duration::from_millis(10)).await;
     kill(&b).await;
     for n in 1..5 {
-        timeout(Duration::from_secs(2), sender.broadcast(n)).await.expect("a failover").unwrap();
+        timeout(Duration::from_secs(2), sender.broadcast(n))
+            .await
+            .expect("a failover")
+            .unwrap();
     }
 }
 
@@ -71,7 +74,9 @@ async fn a_node_names_the_receiver_that_holds_up_its_broadcasts() {
                 u32::from(timeout(Duration::from_secs(1), sender.broadcast(0)).await.is_err());
         }
         let stalled = cluster.a.stalled_broadcasts();
-        let [(channel, receiver, node, waited)] = &stalled[..] else { panic!("{stalled:?}") };
+        let [(channel, receiver, node, waited)] = &stalled[..] else {
+            panic!("{stalled:?}")
+        };
         assert_eq!(
             (channel, *receiver, *node),
             (sender.name(), stuck.id(), cluster.nodes()[at].id())

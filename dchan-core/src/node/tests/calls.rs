@@ -60,7 +60,11 @@ async fn what_a_handler_returns_is_the_answer() {
     // One server in another process, one in the client's.
     for at in [&b, &a] {
         let halves = at.serve("half", |n: u64| async move {
-            if n.is_multiple_of(2) { Ok(n / 2) } else { Err(format!("{n} is odd")) }
+            if n.is_multiple_of(2) {
+                Ok(n / 2)
+            } else {
+                Err(format!("{n} is odd"))
+            }
         });
         let server = halves.await.unwrap();
         let client: Client<u64, Result<u64, String>> = a.client("half").await.unwrap();

@@ -78,8 +78,13 @@ impl Storm {
         loop {
             sleep(Duration::from_millis(rng.u64(..500))).await;
             let is_there = |(_, node): &&(Addr, Weak<Inner>)| node.strong_count() > 0;
-            let there: Vec<Addr> =
-                self.nodes.lock().iter().filter(is_there).map(|(addr, _)| addr.clone()).collect();
+            let there: Vec<Addr> = self
+                .nodes
+                .lock()
+                .iter()
+                .filter(is_there)
+                .map(|(addr, _)| addr.clone())
+                .collect();
             if there.len() < 2 {
                 continue;
             }

@@ -129,7 +129,10 @@ impl<'de> Deserialize<'de> for Unlucky {
 #[tokio::test(start_paused = true)]
 async fn a_server_survives_types_that_panic() {
     let (_network, a, b) = two().await;
-    let _server = b.serve("n", |asked: Unlucky| async move { Unlucky(asked.0 + 1) }).await.unwrap();
+    let _server = b
+        .serve("n", |asked: Unlucky| async move { Unlucky(asked.0 + 1) })
+        .await
+        .unwrap();
     let client: Client<u64, u64> = a.client("n").await.unwrap();
     for n in [13, 12, 7] {
         let answer = soon("an end", client.call(n)).await;

@@ -270,7 +270,9 @@ async fn an_idle_server_answers_while_others_wait_for_a_busy_one() {
     for name in ["x:1", "y:1", "a:1", "b:1"] {
         nodes.push(node(&network, &list, name).await);
     }
-    let [x, y, a, b] = &nodes[..] else { unreachable!() };
+    let [x, y, a, b] = &nodes[..] else {
+        unreachable!()
+    };
     let _fast = x.serve("n", |n: u64| async move { n }).at_once(1).await.unwrap();
     let slow = |n: u64| async move {
         sleep(Duration::from_secs(8)).await;

@@ -57,7 +57,11 @@ async fn channels_beyond_the_limit_wait_and_the_others_go_on() {
     sleep(SOON).await;
     let (mut served, mut waiting) = (Vec::new(), Vec::new());
     for mut receiver in receivers {
-        let place = if receiver.try_recv().is_ok() { &mut served } else { &mut waiting };
+        let place = if receiver.try_recv().is_ok() {
+            &mut served
+        } else {
+            &mut waiting
+        };
         place.push(receiver);
     }
     assert_eq!((served.len(), waiting.len()), (MOST, 5));

@@ -29,8 +29,13 @@ async fn the_result_of_a_handler_settles_its_job() {
     };
     tokio::spawn(other.worker("jobs").within(LIMIT).at_once(6).run(handler));
     let mut dead = home.receiver::<DeadLetter<u64>>("dead").await.unwrap();
-    let sender =
-        home.sender::<u64>("jobs").at_least_once().attempts(2).dead_letters("dead").await.unwrap();
+    let sender = home
+        .sender::<u64>("jobs")
+        .at_least_once()
+        .attempts(2)
+        .dead_letters("dead")
+        .await
+        .unwrap();
     for n in 0..6 {
         sender.send(n).await.unwrap();
     }
@@ -97,8 +102,13 @@ async fn a_snooze_uses_no_attempt_of_any_sender() {
     {
         let mut worker = node.worker::<u64>(name).await.unwrap();
         let opening = home.sender::<u64>(name);
-        let sender =
-            if repeats { opening.at_least_once().attempts(2) } else { opening }.await.unwrap();
+        let sender = if repeats {
+            opening.at_least_once().attempts(2)
+        } else {
+            opening
+        }
+        .await
+        .unwrap();
         sender.send(1).await.unwrap();
         let mut job = worker.recv().await.unwrap().unwrap();
         for _ in 0..20 {

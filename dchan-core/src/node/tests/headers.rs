@@ -248,7 +248,9 @@ async fn a_job_of_the_largest_size_has_another_attempt_with_its_headers_and_id()
     let largest = LIMIT - 3 - 1 - "1shop1eu".len();
     let error = sender.send_with(headers.clone(), vec![7; largest + 1]).await.unwrap_err();
     assert!(matches!(error, SendError::TooLarge { limit: 100_000, size: 100_001, .. }), "{error}");
-    soon("a worker", sender.send_with(headers.clone(), vec![7; largest])).await.unwrap();
+    soon("a worker", sender.send_with(headers.clone(), vec![7; largest]))
+        .await
+        .unwrap();
     let mut ids = HashSet::new();
     for _ in 0..3 {
         let job = soon("a job", worker.recv()).await.unwrap().unwrap();

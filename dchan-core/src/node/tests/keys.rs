@@ -25,7 +25,11 @@ const KEYS: u64 = 50;
 type Taken = Arc<Mutex<BTreeMap<u64, Vec<(usize, u64)>>>>;
 
 async fn sender(node: &Node) -> Sender<u64> {
-    node.sender::<u64>("n").keyed(|number| number % KEYS).at_least_once().await.unwrap()
+    node.sender::<u64>("n")
+        .keyed(|number| number % KEYS)
+        .at_least_once()
+        .await
+        .unwrap()
 }
 
 /// Takes messages until the channel has been quiet for three seconds.
@@ -110,12 +114,18 @@ async fn the_order_of_each_key_holds_while_receivers_come_and_go() {
         let last = taking(last, 999, &taken);
         let sender = sender(&a).await;
         for n in 0..4000 {
-            timeout(Duration::from_secs(60), sender.send(n)).await.expect("send hangs").unwrap();
+            timeout(Duration::from_secs(60), sender.send(n))
+                .await
+                .expect("send hangs")
+                .unwrap();
             if rng.u8(0..8) == 0 {
                 sleep(Duration::from_millis(1)).await;
             }
         }
-        timeout(Duration::from_secs(60), sender.flush()).await.expect("flush hangs").unwrap();
+        timeout(Duration::from_secs(60), sender.flush())
+            .await
+            .expect("flush hangs")
+            .unwrap();
         in_order(&taken, 0..4000);
         changing.join_all().await;
         last.await.unwrap();
@@ -239,9 +249,15 @@ async fn the_jobs_of_each_key_are_done_in_order_while_workers_come_and_go() {
         }
         let sender = sender(&a).await;
         for n in 0..1500 {
-            timeout(Duration::from_secs(60), sender.send(n)).await.expect("send hangs").unwrap();
+            timeout(Duration::from_secs(60), sender.send(n))
+                .await
+                .expect("send hangs")
+                .unwrap();
         }
-        timeout(Duration::from_secs(900), sender.flush()).await.expect("flush hangs").unwrap();
+        timeout(Duration::from_secs(900), sender.flush())
+            .await
+            .expect("flush hangs")
+            .unwrap();
         hosts.shutdown().await;
         let ledger = sender.ledger();
         assert!(ledger.balances() && ledger.taken == 1500, "{ledger}");
@@ -331,7 +347,10 @@ async fn follow_up(node: Node, at: u32, steps: u32, begun: Arc<Mutex<Vec<(Step, 
         let (key, step) = *job;
         begun.lock().push(((key, step), at));
         if step + 1 < steps {
-            timeout(Duration::from_secs(60), sender.send((key, step + 1))).await.unwrap().unwrap();
+            timeout(Duration::from_secs(60), sender.send((key, step + 1)))
+                .await
+                .unwrap()
+                .unwrap();
         }
         job.done();
     }
@@ -362,7 +381,10 @@ async fn only_the_keys_move_that_must_when_workers_come_and_go() {
             soon("shutdown", nodes[0].clone().shutdown()).await.unwrap();
         }
     }
-    timeout(Duration::from_secs(600), sender.flush()).await.expect("flush hangs").unwrap();
+    timeout(Duration::from_secs(600), sender.flush())
+        .await
+        .expect("flush hangs")
+        .unwrap();
     while begun.lock().len() < (MANY * STEPS) as usize {
         sleep(Duration::from_millis(10)).await;
     }
@@ -418,7 +440,13 @@ async fn jobs_of_one_key_overlap_only_if_their_senders_differ() {
         let mut worker = b.worker::<u64>("jobs").at_once(4).await.unwrap();
         let first = a.sender::<u64>("jobs").keyed(|key| *key).await.unwrap();
         let second = if is_other_node { &b } else { &a }.sender::<u64>("jobs").keyed(|key| *key);
-        let second = if picks { second.pick(crate::Pick::Random) } else { second }.await.unwrap();
+        let second = if picks {
+            second.pick(crate::Pick::Random)
+        } else {
+            second
+        }
+        .await
+        .unwrap();
         soon("room", first.send(7)).await.unwrap();
         soon("room", second.send(7)).await.unwrap();
         let _running = next(&mut worker).await;

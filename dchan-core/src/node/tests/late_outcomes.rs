@@ -236,7 +236,13 @@ async fn a_late_job_of_an_earlier_sender_does_not_count() {
     for heals_before in [false, true] {
         let cluster = Cluster::start().await;
         let features = Features::WORK | Features::CALL_BACK | Features::TYPES | Features::DELAYS;
-        cluster.a.inner().shared.features.set(features).expect("it has spoken to nobody yet");
+        cluster
+            .a
+            .inner()
+            .shared
+            .features
+            .set(features)
+            .expect("it has spoken to nobody yet");
         let (mut worker, sender, mut receipt, job) = begin(&cluster).await;
         cut(&cluster).await;
         if heals_before {

@@ -141,5 +141,7 @@ async fn a_node_finds_out_whether_it_can_be_dialled_once_the_network_is_back() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(crate::Config::default().times.handshake, dialled).await.expect("a dial");
+    timeout(crate::Config::default().times.handshake, dialled)
+        .await
+        .expect("a dial");
 }

@@ -155,7 +155,11 @@ async fn of_two_types_on_a_channel_one_may_fit() {
 async fn a_receiver_of_the_first_release_hears_nothing_of_types() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let (new, old) = (node(&network, &list, "n:1").await, node(&network, &list, "o:1").await);
-    old.inner().shared.features.set(Features::default()).expect("it has spoken to nobody yet");
+    old.inner()
+        .shared
+        .features
+        .set(Features::default())
+        .expect("it has spoken to nobody yet");
     let mut receiver = old.receiver::<Swapped>("orders").await.unwrap();
     let sender = new.sender::<Order>("orders").await.unwrap();
     for count in 0..3 {

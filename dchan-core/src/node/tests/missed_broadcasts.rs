@@ -15,7 +15,9 @@ fn counting(mut receiver: Receiver<u64>, mut rng: Rng, slow: bool) -> JoinHandle
     tokio::spawn(async move {
         let (mut last, mut all_missed) = (None, 0);
         while let Ok(next) = timeout(Duration::from_secs(120), receiver.recv_delivery()).await {
-            let Some(crate::Delivery { value, missed, .. }) = next.unwrap() else { break };
+            let Some(crate::Delivery { value, missed, .. }) = next.unwrap() else {
+                break;
+            };
             if let Some(last) = last {
                 assert_eq!(value, last + missed + 1, "{missed} missed");
             }
@@ -75,7 +77,10 @@ async fn a_receiver_that_was_cut_off_is_told_what_it_has_missed() {
             700 => cluster.network.heal_all(),
             _ => {}
         }
-        timeout(Duration::from_secs(90), sender.broadcast(n)).await.expect("it hangs").unwrap();
+        timeout(Duration::from_secs(90), sender.broadcast(n))
+            .await
+            .expect("it hangs")
+            .unwrap();
         sleep(Duration::from_millis(200)).await;
     }
     let (last, missed) = far.await.unwrap();
@@ -120,7 +125,11 @@ async fn the_last_missed_broadcasts_are_counted_without_a_further_message() {
     for (is_local, is_tap) in [(false, false), (true, false), (false, true), (true, true)] {
         let (_network, a, b) = two().await;
         let at = if is_local { &a } else { &b };
-        let opening = if is_tap { at.tap::<u64>("n") } else { at.receiver("n").may_miss() };
+        let opening = if is_tap {
+            at.tap::<u64>("n")
+        } else {
+            at.receiver("n").may_miss()
+        };
         let mut receiver = opening.capacity(4).await.unwrap();
         let sender = a.sender::<u64>("n").await.unwrap();
         for _ in 0..2 {
@@ -139,7 +148,11 @@ async fn the_last_missed_broadcasts_are_counted_without_a_further_message() {
 #[tokio::test(start_paused = true)]
 async fn a_receiver_of_an_earlier_release_learns_of_missed_broadcasts_with_the_next_one() {
     let (_network, a, b) = two().await;
-    b.inner().shared.features.set(Features::OURS.without(Features::NOTICES)).unwrap();
+    b.inner()
+        .shared
+        .features
+        .set(Features::OURS.without(Features::NOTICES))
+        .unwrap();
     let mut receiver = b.receiver::<u64>("n").capacity(4).may_miss().await.unwrap();
     let sender = a.sender::<u64>("n").await.unwrap();
     for n in 0..3000 {
@@ -182,7 +195,11 @@ async fn a_flush_waits_for_no_copy_that_may_be_missed_but_for_other_messages() {
 async fn a_shutdown_waits_only_briefly_for_copies_that_may_be_missed() {
     for is_tap in [false, true] {
         let (_network, a, b) = two().await;
-        let opening = if is_tap { b.tap::<u64>("n") } else { b.receiver("n").may_miss() };
+        let opening = if is_tap {
+            b.tap::<u64>("n")
+        } else {
+            b.receiver("n").may_miss()
+        };
         let mut receiver = opening.capacity(4).await.unwrap();
         let sender = a.sender::<u64>("n").await.unwrap();
         for n in 0..100 {

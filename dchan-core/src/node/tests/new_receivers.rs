@@ -84,7 +84,12 @@ async fn a_receiver_gets_the_broadcast_that_its_own_call_causes() {
 #[tokio::test(start_paused = true)]
 async fn a_publisher_of_an_earlier_release_is_not_told_which_view_it_needs() {
     let (publisher, subscriber) = publisher_and_subscriber().await;
-    publisher.inner().shared.features.set(Features::OURS.without(Features::NOTICES)).unwrap();
+    publisher
+        .inner()
+        .shared
+        .features
+        .set(Features::OURS.without(Features::NOTICES))
+        .unwrap();
     assert_eq!(subscribe_and_call(&publisher, &subscriber).await, [0; 5]);
 }
 

@@ -116,7 +116,9 @@ async fn the_end_comes_after_the_last_message_of_the_last_process() {
     for name in ["a:1", "b:1", "c:1"] {
         nodes.push(node(&network, &list, name).await);
     }
-    let [a, b, c] = &nodes[..] else { unreachable!() };
+    let [a, b, c] = &nodes[..] else {
+        unreachable!()
+    };
     let mut at_b = b.receiver::<(u64, Sender<u64>)>("b").await.unwrap();
     let mut at_c = c.receiver::<(u64, Sender<u64>)>("c").await.unwrap();
     let (to_b, to_c) = (a.sender("b").await.unwrap(), b.sender("c").await.unwrap());
@@ -249,7 +251,9 @@ async fn a_sender_travels_in_messages_of_dchan_only() {
     let mut numbers = a.receiver::<u64>("numbers").await.unwrap();
     let mut at_b = b.receiver::<Sender<u64>>("b").await.unwrap();
     let to_b = a.sender("b").await.unwrap();
-    to_b.send(a.sender::<u64>("numbers").at_least_once().await.unwrap()).await.unwrap();
+    to_b.send(a.sender::<u64>("numbers").at_least_once().await.unwrap())
+        .await
+        .unwrap();
     let there = soon("the sender", at_b.recv()).await.unwrap().unwrap();
     there.send(7).await.unwrap();
     let delivery = soon("a message", numbers.recv_delivery()).await.unwrap().unwrap();

@@ -194,7 +194,11 @@ async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
         let (queue, mut found) = (crate::Namespace::new(queue).unwrap(), Vec::new());
         let (mut processes, jobs) = (asking.processes(), [7, 8].map(|id| (JobId(id), stamp)));
         let on_found = |_, state| found.push(state);
-        assert!(QueueHost(&asking).find_jobs(&mut processes, Some(&queue), &jobs, on_found).await);
+        assert!(
+            QueueHost(&asking)
+                .find_jobs(&mut processes, Some(&queue), &jobs, on_found)
+                .await
+        );
         found
     };
     let both = [JobState::Over(JobOutcome::Done), JobState::InHand];
@@ -215,7 +219,9 @@ async fn a_long_partition_does_not_make_a_done_job_count_for_another_one() {
         let _lent = queue.lend(job(7, 0), Some(1), None);
         assert!(next(&mut worker).await.done().await);
         // Both, because either could relay.
-        [&home, &other].iter().for_each(|node| network.partition(asking.addr(), node.addr()));
+        [&home, &other]
+            .iter()
+            .for_each(|node| network.partition(asking.addr(), node.addr()));
         let heal = async {
             sleep(healed_after * SECOND).await;
             network.heal_all();
@@ -241,7 +247,9 @@ async fn a_long_partition_does_not_prove_that_a_worker_lacks_a_job() {
     assert!(soon("room", queue.has_room()).await);
     let _lent = queue.lend(job(7, 0), Some(1), None);
     let _running = next(&mut worker).await;
-    [&home, &other].iter().for_each(|node| network.partition(asking.addr(), node.addr()));
+    [&home, &other]
+        .iter()
+        .for_each(|node| network.partition(asking.addr(), node.addr()));
 
     let mut processes = asking.processes();
     processes.retain(|node, _| *node == other.id());

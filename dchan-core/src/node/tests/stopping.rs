@@ -51,7 +51,9 @@ async fn the_last_handle_of_a_node_can_be_dropped_anywhere() {
     let _receiver = b.receiver::<u64>("n").await.unwrap();
     let sender = a.sender::<u64>("n").await.unwrap();
     let mut receipt = sender.send_tracked(1).await.unwrap();
-    std::thread::spawn(move || drop((a, sender))).join().expect("it needs no runtime");
+    std::thread::spawn(move || drop((a, sender)))
+        .join()
+        .expect("it needs no runtime");
     assert_eq!(receipt.taken_within(IN_TIME).await, Err(ReceiptError::Unknown));
     b.shutdown().await.unwrap();
 }

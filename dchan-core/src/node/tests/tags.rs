@@ -10,8 +10,10 @@ use crate::{Change, NodeEntry, StaticMembership, TagError};
 
 /// Waits until the view of `node` has these tags for the node `of`, and no others.
 pub(super) async fn has_tags(node: &Node, of: NodeId, tags: &[(&str, &str)]) {
-    let tags: OrdMap<String, String> =
-        tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    let tags: OrdMap<String, String> = tags
+        .iter()
+        .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+        .collect();
     let mut view = node.view();
     let has = |view: &Arc<View>| view.nodes.get(&of).is_some_and(|entry| entry.tags == tags);
     soon("the tags", view.wait_for(has)).await.unwrap();

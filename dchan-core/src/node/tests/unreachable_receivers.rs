@@ -40,7 +40,12 @@ async fn jobs_with_keys_go_to_another_worker() {
     let (_network, [a, b, c]) = nodes().await;
     let _unreachable = c.worker::<u64>("n").await.unwrap();
     let mut worker = b.worker::<u64>("n").at_once(7).await.unwrap();
-    let sender = a.sender::<u64>("n").keyed(|number| number % KEYS).at_least_once().await.unwrap();
+    let sender = a
+        .sender::<u64>("n")
+        .keyed(|number| number % KEYS)
+        .at_least_once()
+        .await
+        .unwrap();
     // Some are sent before the node of the other worker counts as unreachable.
     for number in 0..KEYS {
         soon("send", sender.send(number)).await.unwrap();

@@ -80,7 +80,11 @@ impl Capture {
         let lines = self.0.lock();
         let is_wanted =
             |line: &&Line| line.value("namespace") == channel && line.value("message") == message;
-        lines.iter().filter(is_wanted).map(|line| names.map(|name| line.value(name))).collect()
+        lines
+            .iter()
+            .filter(is_wanted)
+            .map(|line| names.map(|name| line.value(name)))
+            .collect()
     }
 }
 

@@ -128,7 +128,9 @@ where
                 next => next.ok(),
             },
         };
-        let Some(next) = next else { return Ok(()) };
+        let Some(next) = next else {
+            return Ok(());
+        };
         got.push(next);
     }
 }
@@ -140,7 +142,11 @@ async fn a_receiver_leaves_out_messages_of_strangers_if_it_is_told_to() {
         for (way, settle_on_next) in WAYS.into_iter().flat_map(|way| [(way, false), (way, true)]) {
             let channel = format!("{way} {settle_on_next} from {}", from.id());
             let receiver = b.receiver::<Order>(&channel).skip_unreadable();
-            let receiver = if settle_on_next { receiver.settle_on_next() } else { receiver };
+            let receiver = if settle_on_next {
+                receiver.settle_on_next()
+            } else {
+                receiver
+            };
             let (mut receiver, mut got) = (receiver.await.unwrap(), Vec::new());
             let (orders, texts) = senders(from, &channel).await;
             let sending = async {
@@ -232,7 +238,11 @@ async fn a_panic_while_a_message_is_decoded_ends_no_receiver_that_leaves_it_out(
     for from in [&a, &b] {
         for (way, settle_on_next) in WAYS.into_iter().flat_map(|way| [(way, false), (way, true)]) {
             let receiver = b.receiver::<Touchy>("texts").skip_unreadable();
-            let receiver = if settle_on_next { receiver.settle_on_next() } else { receiver };
+            let receiver = if settle_on_next {
+                receiver.settle_on_next()
+            } else {
+                receiver
+            };
             let (mut receiver, mut got) = (receiver.await.unwrap(), Vec::new());
             let receiving = receive_all(&mut receiver, way, &mut got);
             let ledger = during(receiving, send_touchy(from)).await;

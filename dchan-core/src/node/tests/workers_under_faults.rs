@@ -206,7 +206,9 @@ async fn no_job_waits_behind_a_long_one() {
         });
     }
     let begin = tokio::time::Instant::now();
-    timeout(hour / 2, producing.join_all()).await.expect("the other worker does them");
+    timeout(hour / 2, producing.join_all())
+        .await
+        .expect("the other worker does them");
     // The jobs of one worker, one after another, with a round trip between them.
     let least = short * (10 * PRODUCERS as u32 - 1);
     assert!(begin.elapsed() < least * 2, "{:?}, and {least:?} would do", begin.elapsed());

@@ -14,7 +14,11 @@ use crate::{Faults, MemoryNetwork, StaticMembership, wire::Features};
 /// A node that announces no features, like those of the first release.
 async fn old(network: &MemoryNetwork, list: &std::sync::Arc<StaticMembership>, name: &str) -> Node {
     let node = node(network, list, name).await;
-    node.inner().shared.features.set(Features::default()).expect("it has spoken to nobody yet");
+    node.inner()
+        .shared
+        .features
+        .set(Features::default())
+        .expect("it has spoken to nobody yet");
     node
 }
 

@@ -136,8 +136,9 @@ impl OutLaneState {
         let counted = self.slot.count_unsent(self.lane.unsent_bytes());
         let held = self.lane.held();
         let granted = held.saturating_add(self.lane.granted_bytes());
-        let below =
-            granted.min(self.allowance.limit()).min(held + BACKLOG_UPDATE_BYTES.max(counted / 2));
+        let below = granted
+            .min(self.allowance.limit())
+            .min(held + BACKLOG_UPDATE_BYTES.max(counted / 2));
         let messages = self.admission().unwrap_or(0);
         self.counted = CountedCredit { messages, below };
         messages

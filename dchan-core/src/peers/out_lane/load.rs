@@ -30,7 +30,10 @@ impl OutLane {
 
     /// How many messages the receiver has granted this lane at a time, as of the last [`load`](Self::load).
     pub(crate) fn slots(&self) -> u64 {
-        self.known_load.slots.load(Relaxed).max(self.known_load.most_credit.load(Relaxed))
+        self.known_load
+            .slots
+            .load(Relaxed)
+            .max(self.known_load.most_credit.load(Relaxed))
     }
 
     #[cold]

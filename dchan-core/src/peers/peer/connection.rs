@@ -75,8 +75,11 @@ impl Peer {
             state.port = Port::Untried;
         }
         // Before anything is sent to the new process: its lanes have the same numbers as those of the old one.
-        let retired =
-            if reborn { self.incoming.lock().retire_epoch(epoch - 1) } else { Vec::new() };
+        let retired = if reborn {
+            self.incoming.lock().retire_epoch(epoch - 1)
+        } else {
+            Vec::new()
+        };
         self.set_outbox(Some(outbox.clone()));
         drop(state);
         self.end_retired(retired);
@@ -120,7 +123,10 @@ impl Peer {
         let tombstones = self.incoming.lock().tombstones();
         outbox.begin(
             tombstones.into_iter().map(Control::Closed).collect(),
-            given_up.into_iter().flat_map(|(lane, to)| frames_of_given_up(lane, to)).collect(),
+            given_up
+                .into_iter()
+                .flat_map(|(lane, to)| frames_of_given_up(lane, to))
+                .collect(),
         );
     }
 
@@ -132,7 +138,9 @@ impl Peer {
         role: Role,
     ) {
         let Established { epoch, outbox, cancel } = installed;
-        self.shared.has_certificates.fetch_or(connection.identity.is_some(), Ordering::Relaxed);
+        self.shared
+            .has_certificates
+            .fetch_or(connection.identity.is_some(), Ordering::Relaxed);
         let side = match role {
             Role::Dialler => Side::Dialler,
             Role::Listener(mine) => {
@@ -345,7 +353,9 @@ fn frames_of_given_up(
     let attach =
         Attach { namespace, receiver, fresh: false, settled: Attach::GIVEN_UP, wanting: false };
     let frames = [LaneFrame::Attach(attach), LaneFrame::Fin];
-    frames.into_iter().filter_map(move |frame| Some(Frame::new(lane, frame.encode_plain()?)))
+    frames
+        .into_iter()
+        .filter_map(move |frame| Some(Frame::new(lane, frame.encode_plain()?)))
 }
 
 #[cfg(test)]

@@ -137,6 +137,7 @@ async fn a_lane_that_is_not_found_is_over_for_the_transport_as_well() {
     let established = peer.establish(&b.inner().shared.hello(9), rank).unwrap();
     let lane = peer.open(receiver.namespace(), receiver.id(), std::sync::Weak::<Router>::new());
     let not_found = Control::NotFound(lane.id).encode(Vec::new()).into();
-    peer.on_frame(established.epoch, Frame::new(LaneId::CONTROL, not_found)).unwrap();
+    peer.on_frame(established.epoch, Frame::new(LaneId::CONTROL, not_found))
+        .unwrap();
     assert_eq!(established.outbox.metrics().frames, 1, "the last frame of the lane");
 }

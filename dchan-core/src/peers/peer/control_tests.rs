@@ -167,7 +167,8 @@ async fn only_in_earlier_releases_may_credit_overtake_older_credit() {
         WAIT.until("the peer is known", || pair.settles_by_number()).await;
         let (lane, epoch) = (&pair.lane, pair.peer.epoch());
         lane.update(|out| out.lane.request_credit());
-        WAIT.until("the lane is announced", || lane.read(|out| out.lane.was_announced())).await;
+        WAIT.until("the lane is announced", || lane.read(|out| out.lane.was_announced()))
+            .await;
         let credit = |limit_messages| Credit {
             lane: lane.id,
             settled: 0,

@@ -39,8 +39,11 @@ impl Peer {
     /// is one. `None` if that time is over, or if there was no connection yet.
     fn reconnect_deadline(&self) -> Option<Instant> {
         let (now, patience) = (Instant::now(), self.shared.config.times.silence);
-        let disconnected_at =
-            if self.is_up() { Some(now) } else { self.state.lock().disconnected_at };
+        let disconnected_at = if self.is_up() {
+            Some(now)
+        } else {
+            self.state.lock().disconnected_at
+        };
         disconnected_at
             .map(|disconnected_at| disconnected_at + patience)
             .filter(|reconnect_deadline| *reconnect_deadline > now)

@@ -48,7 +48,9 @@ impl Peer {
         id: LaneId,
         change: impl FnOnce(&mut Outbound) -> Result<(), LaneFault>,
     ) -> Result<(), ProtocolError> {
-        let Some(lane) = self.out_lane(id) else { return Ok(()) };
+        let Some(lane) = self.out_lane(id) else {
+            return Ok(());
+        };
         let (changed, rests) = lane.on_control(|out| {
             let changed = change(&mut out.lane);
             out.on_less();

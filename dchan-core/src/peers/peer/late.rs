@@ -140,8 +140,9 @@ impl Peer {
         // No lane is attached to another connection meanwhile.
         let _transition = self.transition_lock.lock();
         let state = self.state.lock();
-        let is_back =
-            state.connected_at.is_some_and(|at| at.elapsed() > self.shared.config.times.lane);
+        let is_back = state
+            .connected_at
+            .is_some_and(|at| at.elapsed() > self.shared.config.times.lane);
         if state.epoch != epoch || !is_back {
             return;
         }
@@ -187,7 +188,9 @@ impl Peer {
         }
         if self.features_in(epoch).has(Features::LATE_OUTCOMES) {
             let lanes = incoming.late.lanes();
-            lanes.into_iter().for_each(|lane| self.report_late(incoming.late.unanswered(lane)));
+            lanes
+                .into_iter()
+                .for_each(|lane| self.report_late(incoming.late.unanswered(lane)));
         } else {
             incoming.late.clear();
         }
@@ -257,7 +260,8 @@ impl Peer {
 }
 
 fn messages(lane: LaneId, jobs: &[u64]) -> impl Iterator<Item = LateDone> {
-    jobs.chunks(MAX_JOBS_PER_MESSAGE).map(move |jobs| LateDone { lane, jobs: jobs.to_vec() })
+    jobs.chunks(MAX_JOBS_PER_MESSAGE)
+        .map(move |jobs| LateDone { lane, jobs: jobs.to_vec() })
 }
 
 #[cfg(test)]

@@ -58,7 +58,8 @@ impl LostJobs {
                 self.jobs.pop_first();
             }
         }
-        self.settled.insert(lane, settled.iter().rev().take(MAX_RUNS).cloned().collect());
+        self.settled
+            .insert(lane, settled.iter().rev().take(MAX_RUNS).cloned().collect());
         if self.settled.len() > MAX_LANES {
             self.settled.pop_first();
         }
@@ -114,7 +115,9 @@ impl Peer {
             messages
         };
         lane.take_back(&mut take, true);
-        let (Some(owner), Some(settled)) = (lane.owner(), settled) else { return };
+        let (Some(owner), Some(settled)) = (lane.owner(), settled) else {
+            return;
+        };
         let mut state = self.state.lock();
         let lives = state.hello.as_ref().is_some_and(|hello| hello.boot == lane.receiver.boot);
         if lives && state.goodbye != state.epoch {
@@ -159,8 +162,9 @@ impl Peer {
         drop(state);
         // Not with the state locked: the last reference to a receipt or an owner may be dropped here.
         let owner = open.first().and_then(|(_, (owner, _))| owner.upgrade());
-        let open =
-            open.iter().filter_map(|(number, (_, receipt))| Some((*number, receipt.upgrade()?)));
+        let open = open
+            .iter()
+            .filter_map(|(number, (_, receipt))| Some((*number, receipt.upgrade()?)));
         let (numbers, receipts): (Vec<u64>, Vec<_>) = open.unzip();
         let counted = owner.map(|owner| owner.done_late(&receipts)).unwrap_or_default();
         let mut state = self.state.lock();

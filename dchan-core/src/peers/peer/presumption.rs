@@ -190,10 +190,14 @@ impl Peer {
             return false;
         }
         drop(state);
-        let Some(peers) = self.others.upgrade() else { return false };
+        let Some(peers) = self.others.upgrade() else {
+            return false;
+        };
         let view = self.shared.view.borrow().clone();
-        let listed =
-            view.nodes.iter().filter(|(id, entry)| **id != self.id && entry.addr == other.addr);
+        let listed = view
+            .nodes
+            .iter()
+            .filter(|(id, entry)| **id != self.id && entry.addr == other.addr);
         let running = listed.filter_map(|(id, _)| peers.get(*id)).filter(|peer| peer.is_heard());
         !running.chain(peers.get(other.node)).any(|peer| peer.known_since <= heard)
     }
@@ -201,13 +205,17 @@ impl Peer {
     /// Whether another running process advertises the peer's address. An entry in the view alone does not show that,
     /// because a killed predecessor at the same address stays listed for a while.
     fn shares_addr(&self) -> bool {
-        let (Some(addr), Some(peers)) = (self.addr(), self.others.upgrade()) else { return false };
+        let (Some(addr), Some(peers)) = (self.addr(), self.others.upgrade()) else {
+            return false;
+        };
         let state = self.state.lock();
         let heard = self.last_heard(&state);
         let is_hidden = matches!(state.port, Port::Unreachable | Port::Doubtful);
         drop(state);
         let is_sharing = |other: Option<Arc<Peer>>| {
-            let Some(other) = other else { return is_hidden };
+            let Some(other) = other else {
+                return is_hidden;
+            };
             let state = other.state.lock();
             // Each of the two was heard after the other one had started.
             let ran_together = heard > Some(other.known_since)
@@ -298,7 +306,11 @@ impl Peer {
         self.spawn(async move {
             let stopping = peer.shared.stopping.clone();
             let probing = async {
-                if is_silent { peer.probe(epoch).await } else { peer.try_port(epoch).await }
+                if is_silent {
+                    peer.probe(epoch).await
+                } else {
+                    peer.try_port(epoch).await
+                }
             };
             stopping.run_until_cancelled(probing).await;
             peer.state.lock().probing = false;
@@ -334,7 +346,9 @@ impl Peer {
         let due = self.state.lock().presumption.due(Instant::now());
         sleep(due.unwrap_or_default()).await;
         while is_suspect() && !self.is_presumed_gone() {
-            let Some(addr) = self.addr() else { return };
+            let Some(addr) = self.addr() else {
+                return;
+            };
             self.probe_once(&addr, epoch).await;
             sleep(PROBE_PAUSE).await;
         }
@@ -344,7 +358,9 @@ impl Peer {
     /// dials the address in the membership view: no peer can make this node dial anything else. Does nothing if the view
     /// does not have the peer yet.
     async fn try_port(self: &Arc<Self>, epoch: Epoch) {
-        let Some(addr) = self.shared.listed_at(self.id) else { return };
+        let Some(addr) = self.shared.listed_at(self.id) else {
+            return;
+        };
         self.probe_once(&addr, epoch).await;
         let mut state = self.state.lock();
         let before = state.port;

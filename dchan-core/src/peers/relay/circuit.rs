@@ -100,7 +100,9 @@ impl RelaySink {
         let error =
             || TransportError::new(ErrorKind::Broken, "send through a relay to", &self.addr);
         let room = self.broken.run_until_cancelled(self.window.clone().acquire_owned());
-        let Some(Ok(room)) = room.await else { return Err(error()) };
+        let Some(Ok(room)) = room.await else {
+            return Err(error());
+        };
         let parcel = Parcel { circuit: self.id, number: self.next, frames: content() };
         self.next += 1;
         let (through, broken) = (self.through.clone(), self.broken.clone());

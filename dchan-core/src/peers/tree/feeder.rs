@@ -67,9 +67,13 @@ impl Feeder {
     pub(super) fn subscribe(&self, node: NodeId, outbox: &Arc<Outbox>, from: u64) {
         let (mut state, epoch) = (self.state.lock(), outbox.epoch);
         let outbox = Arc::downgrade(outbox);
-        let is_queued =
-            state.children.get(&node).is_some_and(|it| it.outbox.ptr_eq(&outbox) && it.is_queued);
-        state.children.insert(node, Child { outbox, epoch, next: Some(from), is_queued });
+        let is_queued = state
+            .children
+            .get(&node)
+            .is_some_and(|it| it.outbox.ptr_eq(&outbox) && it.is_queued);
+        state
+            .children
+            .insert(node, Child { outbox, epoch, next: Some(from), is_queued });
         self.queue_children(&mut state);
     }
 
@@ -84,7 +88,9 @@ impl Feeder {
     /// Also forgets the children that are gone.
     fn queue_children(&self, State { log, children }: &mut State) {
         children.retain(|node, child| {
-            let Some(outbox) = child.outbox.upgrade() else { return false };
+            let Some(outbox) = child.outbox.upgrade() else {
+                return false;
+            };
             if child.next.is_some_and(|next| next < log.head()) && !child.is_queued {
                 child.is_queued = true;
                 outbox.ready(Arc::new(Feed { feeder: self.me.clone(), child: *node }));
@@ -96,7 +102,9 @@ impl Feeder {
 
 impl ReadyLane for Feed {
     fn poll(&self, epoch: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled {
-        let Some(feeder) = self.feeder.upgrade() else { return Polled::default() };
+        let Some(feeder) = self.feeder.upgrade() else {
+            return Polled::default();
+        };
         let State { log, children } = &mut *feeder.state.lock();
         let Some(child) = children.get_mut(&self.child).filter(|it| it.epoch == epoch) else {
             return Polled::default();

@@ -161,7 +161,9 @@ impl Follower {
     }
 
     fn trim_if_due(&self, state: &mut State) {
-        let Some(below) = state.references.take_due_trim() else { return };
+        let Some(below) = state.references.take_due_trim() else {
+            return;
+        };
         let memory = self.feeder.with_log(|log| {
             log.trim(below);
             log.memory()
@@ -248,7 +250,9 @@ impl Follower {
                 peer.dial_if_wanted();
                 let _late = timeout(tick, up.wait_for(|up| *up != 0)).await;
             }
-            let Some(outbox) = peer.direct_outbox() else { return };
+            let Some(outbox) = peer.direct_outbox() else {
+                return;
+            };
             let subscription = self.subscribe(&outbox);
             drop(outbox);
             let _ended = up.wait_for(|up| *up != subscription.epoch).await;

@@ -52,7 +52,11 @@ impl Streams {
     /// The follower with the newest ticket for a stream. Earlier ones only wait for their last references.
     fn newest(&self, stream: StreamId, epoch: Epoch) -> Option<Arc<Follower>> {
         let key = |serial| (stream.origin, epoch, Ticket { stream: stream.number, serial });
-        self.followers.lock().range(key(0)..=key(u64::MAX)).next_back().map(|(_, it)| it.clone())
+        self.followers
+            .lock()
+            .range(key(0)..=key(u64::MAX))
+            .next_back()
+            .map(|(_, it)| it.clone())
     }
 
     /// Drops a follower once it has left and all its references have arrived.
@@ -72,12 +76,16 @@ fn keys_of(origin: NodeId, last: Epoch) -> std::ops::RangeInclusive<(NodeId, Epo
 impl Peer {
     /// Handles a note from the peer. One about a stream that has ended here is ignored.
     pub(super) fn on_tree_note(self: &Arc<Self>, epoch: Epoch, note: TreeNote) {
-        let Some(others) = self.others.upgrade() else { return };
+        let Some(others) = self.others.upgrade() else {
+            return;
+        };
         let streams = others.streams();
         match note {
             TreeNote::Order(ticket, order) => self.on_order(streams, epoch, ticket, order),
             TreeNote::Status(ticket, status) => {
-                streams.source(ticket.stream).inspect(|it| it.on_status(self.id, ticket, status));
+                streams
+                    .source(ticket.stream)
+                    .inspect(|it| it.on_status(self.id, ticket, status));
             }
             TreeNote::Subscribe(stream, from) => {
                 if let Some((feeder, outbox)) = self.feeder_of(stream).zip(self.outbox_of(epoch)) {
@@ -128,7 +136,8 @@ impl Peer {
     /// Handles a part of a stream. It is ignored unless the peer is this node's parent for that stream.
     pub(super) fn on_part(&self, payload: &[u8]) -> Result<(), ProtocolError> {
         let part = Part::decode(payload)?;
-        self.follower_of(part.stream).inspect(|follower| follower.on_part(self.id, part));
+        self.follower_of(part.stream)
+            .inspect(|follower| follower.on_part(self.id, part));
         Ok(())
     }
 
@@ -140,7 +149,9 @@ impl Peer {
         reference: &Reference,
         is_chunk: bool,
     ) -> Result<Option<Bytes>, ProtocolError> {
-        let Some(others) = self.others.upgrade() else { return Ok(None) };
+        let Some(others) = self.others.upgrade() else {
+            return Ok(None);
+        };
         let (streams, key) = (others.streams(), (self.id, epoch, reference.ticket));
         let Some(follower) = streams.followers.lock().get(&key).cloned() else {
             return self.outbox_of(epoch).map_or(Ok(None), |_| Err(unresolved(reference)));
@@ -153,10 +164,14 @@ impl Peer {
     /// Stops following the peer's streams in its connections up to `last`. Call this after the lanes were detached, so
     /// that they ignore what follows a reference that is not resolved.
     pub(super) fn drop_followers(&self, last: Epoch) {
-        let Some(others) = self.others.upgrade() else { return };
+        let Some(others) = self.others.upgrade() else {
+            return;
+        };
         let mut followers = others.streams().followers.lock();
         let keys: Vec<_> = followers.range(keys_of(self.id, last)).map(|(key, _)| *key).collect();
-        keys.iter().filter_map(|key| followers.remove(key)).for_each(|follower| follower.stop());
+        keys.iter()
+            .filter_map(|key| followers.remove(key))
+            .for_each(|follower| follower.stop());
     }
 }
 

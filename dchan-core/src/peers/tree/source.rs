@@ -234,7 +234,9 @@ impl Source {
 
     /// Ends a node's time as a follower. Its lanes then send the bytes.
     fn dismiss(&self, state: &mut State, node: NodeId, exit: Exit) {
-        let Some(mut follower) = state.followers.remove(&node) else { return };
+        let Some(mut follower) = state.followers.remove(&node) else {
+            return;
+        };
         state.woken.extend(std::mem::take(&mut follower.waiting).into_values());
         follower.order(follower.references.leave());
         state.plan.remove(node, exit, self.now());
@@ -276,7 +278,9 @@ impl Source {
 impl State {
     /// Whether the followers have advanced so far since the last tick that they should drop parts before the next.
     fn is_trim_due(&self) -> bool {
-        self.plan.floor().is_some_and(|floor| floor >= self.checked_floor + self.plan.window() / 4)
+        self.plan
+            .floor()
+            .is_some_and(|floor| floor >= self.checked_floor + self.plan.window() / 4)
     }
 }
 

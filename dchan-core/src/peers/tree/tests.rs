@@ -26,7 +26,8 @@ async fn following() -> (Node, Arc<Peer>) {
 
 fn linked(node: &Node, id: NodeId) -> Arc<Peer> {
     let peer = node.inner().peers.peer(id, None);
-    peer.establish(&node.inner().shared.hello(1), Rank { attempt: 1, dialler: id }).unwrap();
+    peer.establish(&node.inner().shared.hello(1), Rank { attempt: 1, dialler: id })
+        .unwrap();
     peer
 }
 

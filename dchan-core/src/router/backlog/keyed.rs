@@ -90,7 +90,9 @@ impl Keyed {
         // A slot may get a receiver at any moment. The messages that were passed over must then still be the first.
         let mut passed_over = BTreeSet::new();
         for _ in 0..self.unassigned.len() {
-            let Some(waiting) = self.unassigned.pop_front() else { break };
+            let Some(waiting) = self.unassigned.pop_front() else {
+                break;
+            };
             let key = waiting.message.meta.key.filter(|key| !passed_over.contains(&key.slot()));
             match key.and_then(|key| self.receiver_of(key).or_else(|| find(key))) {
                 Some(receiver) if waiting.role == Role::ReturnedJob => {
@@ -132,7 +134,9 @@ impl Keyed {
 
     /// Passes the key on to the next job that waits behind the settled one, or unblocks it.
     pub(super) fn on_settled(&mut self, key: Key) {
-        let Entry::Occupied(mut behind) = self.blocked.entry(key) else { return };
+        let Entry::Occupied(mut behind) = self.blocked.entry(key) else {
+            return;
+        };
         match behind.get_mut().pop_front() {
             Some(next) => {
                 self.blocked_len -= 1;

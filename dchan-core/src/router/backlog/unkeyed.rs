@@ -138,7 +138,9 @@ impl Unkeyed {
     }
 
     fn count(&mut self, waiting: &Waiting) {
-        waiting.excluded().for_each(|receiver| *self.excluded.entry(receiver).or_default() += 1);
+        waiting
+            .excluded()
+            .for_each(|receiver| *self.excluded.entry(receiver).or_default() += 1);
     }
 
     fn uncount(&mut self, waiting: &Waiting) {

@@ -116,7 +116,11 @@ impl SharedCopy {
         } else if is_new && !begin_type(out, value) {
             return false;
         }
-        if out.lane.accept_shared(&self.message, self.shape, |shape| needs(value, shape)).is_err() {
+        if out
+            .lane
+            .accept_shared(&self.message, self.shape, |shape| needs(value, shape))
+            .is_err()
+        {
             return false;
         }
         if is_new {

@@ -63,7 +63,8 @@ impl Account {
             self.jobs.insert(self.next, receipt.cloned());
         } else if outcome == Outcome::Unknown || receipt.is_some() {
             let number = self.settled + self.ledger.in_flight;
-            self.tracked.push_back(TrackedMessage { number, outcome, receipt: receipt.cloned() });
+            self.tracked
+                .push_back(TrackedMessage { number, outcome, receipt: receipt.cloned() });
         }
         self.ledger.in_flight += 1;
         self.next += 1;

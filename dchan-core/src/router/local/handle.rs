@@ -40,7 +40,9 @@ impl LocalSender for Handle {
 
     /// Removes the lane, and gives its messages other lanes, marked as rerouted.
     fn returned(&self, batches: Vec<Batch>) {
-        let Some(lane) = self.0.upgrade() else { return };
+        let Some(lane) = self.0.upgrade() else {
+            return;
+        };
         let mut messages: Vec<_> =
             batches.into_iter().flat_map(|it| into_messages(it.body)).collect();
         lane.account().restore_keys(&mut messages);
@@ -52,9 +54,17 @@ impl LocalSender for Handle {
 
     /// Settles the receipts of these messages. Removes the lane if it was stopped and these were its last messages.
     fn settled(&self, settled: Ledger) {
-        let Some(lane) = self.0.upgrade() else { return };
-        let Some(open) = lane.account().count_settled(settled) else { return };
-        let outcome = if settled.taken > 0 { Outcome::Taken } else { Outcome::Undecodable };
+        let Some(lane) = self.0.upgrade() else {
+            return;
+        };
+        let Some(open) = lane.account().count_settled(settled) else {
+            return;
+        };
+        let outcome = if settled.taken > 0 {
+            Outcome::Taken
+        } else {
+            Outcome::Undecodable
+        };
         open.iter().for_each(|receipt| receipt.settle(outcome));
         lane.forget_if_settled();
         report_change(lane);
@@ -62,7 +72,9 @@ impl LocalSender for Handle {
 
     /// Settles a job that is done or has failed for good. One that its worker has returned may get another lane.
     fn job_settled(&self, number: u64, undone: Option<NackReason>, value: Option<Body>) {
-        let Some(lane) = self.0.upgrade() else { return };
+        let Some(lane) = self.0.upgrade() else {
+            return;
+        };
         match (undone, value) {
             (None, _) => lane.finish_job(number, Outcome::Taken),
             (Some(NackReason::Undecodable), None) => {

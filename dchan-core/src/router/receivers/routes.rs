@@ -57,7 +57,8 @@ impl Routes {
             [only @ Route::Remote(_)] => self.first.get_or_init(|| only.clone()).is(only),
             _ => false,
         };
-        self.has_only_local.store(matches!(routes[..], [Route::Local(_)]), Ordering::Relaxed);
+        self.has_only_local
+            .store(matches!(routes[..], [Route::Local(_)]), Ordering::Relaxed);
         // Dropped after the lock is free, as lanes may be dropped with it.
         let _before = std::mem::replace(&mut *self.routes.lock(), routes);
         self.version.fetch_add(1, Ordering::Release);
@@ -72,7 +73,11 @@ impl Routes {
     /// Returns the only lane, if that is known at no cost. It may have ended a moment ago.
     #[inline]
     pub(in crate::router) fn only(&self) -> Option<&Route> {
-        if self.has_only_first.load(Ordering::Acquire) { self.first.get() } else { None }
+        if self.has_only_first.load(Ordering::Acquire) {
+            self.first.get()
+        } else {
+            None
+        }
     }
 
     /// Calls `look` with the lanes as they are now or were a moment ago: a new lane may be missing, and one that has

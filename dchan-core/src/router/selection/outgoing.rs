@@ -189,7 +189,9 @@ impl Router {
         claim: Claim,
         slot: Option<KeySlot<'_>>,
     ) -> Option<()> {
-        let Some(bytes) = message.measure(self.max_message) else { return Some(()) };
+        let Some(bytes) = message.measure(self.max_message) else {
+            return Some(());
+        };
         lane.put(message, bytes, CreditSource::Lane(claim), slot)?;
         self.on_used(lane.receiver());
         Some(())

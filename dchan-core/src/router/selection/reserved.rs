@@ -32,7 +32,8 @@ impl Router {
             return Err(Unassigned::Faulty);
         }
         self.gate.check()?;
-        self.first_lane(|route, claim| self.reserve_on(route, claim)).ok_or(Unassigned::Full)
+        self.first_lane(|route, claim| self.reserve_on(route, claim))
+            .ok_or(Unassigned::Full)
     }
 
     /// Reserves credit for one message, and waits in line until a lane has some. `None` if the router is closed.
@@ -100,7 +101,11 @@ impl Router {
                 }
             },
         };
-        if sent.is_some() { message.result(sent) } else { self.assign_now(message) }
+        if sent.is_some() {
+            message.result(sent)
+        } else {
+            self.assign_now(message)
+        }
     }
 
     /// Sends a message with credit of this lane that a permit has reserved in connection `epoch`. If that has ended,

@@ -196,7 +196,9 @@ impl Plan {
         let (possible, window) = ((origin_rate as f64 * seconds) as u64, self.window());
         let gain = |it: &Follower| it.have - it.progress.at_start;
         let is_slow = |child: &Follower| {
-            let Some(relay) = self.relay_of(child) else { return false };
+            let Some(relay) = self.relay_of(child) else {
+                return false;
+            };
             let lag = child.progress.least_lag;
             let falls_behind = lag > MIN_SLOW_LAG && 3 * gain(child) < gain(relay);
             // Once the window is full, all followers advance at the rate of the slowest edge.
@@ -239,7 +241,11 @@ impl Plan {
             self.children(node).next().map(|_| node)
         })?;
         self.demote(culprit, now);
-        self.penalties.entry(culprit).or_default().slow.impose(40 * self.rules.patience, now);
+        self.penalties
+            .entry(culprit)
+            .or_default()
+            .slow
+            .impose(40 * self.rules.patience, now);
         self.update_children(culprit, |progress| progress.was_slow = true);
         Some(Event::Slow(culprit))
     }

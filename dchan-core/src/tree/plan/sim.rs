@@ -152,7 +152,9 @@ impl Sim {
     }
 
     fn confirm(&mut self) {
-        let Order::Pace { bytes, micros } = self.plan.pace() else { panic!("no pace") };
+        let Order::Pace { bytes, micros } = self.plan.pace() else {
+            panic!("no pace")
+        };
         for (node, host) in self.hosts.iter_mut().skip(1) {
             let (new, since) = (host.have - host.confirmed.0, self.now - host.confirmed.1);
             if new >= bytes.into() || (new > 0 && since.as_micros() >= micros.into()) {
@@ -173,7 +175,9 @@ impl Sim {
         let verdicts = self.plan.judge(Flow { head, is_held_up, rate }, self.now);
         self.events.extend(verdicts);
         for event in self.plan.arrange(true, self.now) {
-            let Event::Parent { node, parent, is_move } = event else { panic!("{event:?}") };
+            let Event::Parent { node, parent, is_move } = event else {
+                panic!("{event:?}")
+            };
             let connected_at = self.now + 4 * self.latency;
             (self.host(node).parent, self.host(node).blocked_until) = (Some(parent), connected_at);
             self.moves += usize::from(is_move);

@@ -49,7 +49,9 @@ fn features() {
     for (features, recorded) in recorded {
         assert_eq!(hex(&beat(features).encode(Vec::new())), recorded);
         let beat = Control::decode_next(&mut bytes(recorded)).unwrap();
-        let Some(Control::Heartbeat(beat)) = beat else { panic!("{beat:?}") };
+        let Some(Control::Heartbeat(beat)) = beat else {
+            panic!("{beat:?}")
+        };
         assert_eq!(beat.features(), features);
     }
 }
@@ -67,7 +69,9 @@ fn messages_that_were_begun_before() {
         "0201000000000000000200000000000000010000000000000000000000030000286a6f62"
     );
     let frame = LaneFrame::decode(frame.into()).unwrap();
-    let LaneFrame::Data(_, mut records) = frame else { panic!("{frame:?}") };
+    let LaneFrame::Data(_, mut records) = frame else {
+        panic!("{frame:?}")
+    };
     assert_eq!(records.next().unwrap().flags.attempts(), 2);
 }
 

@@ -75,7 +75,9 @@ impl BlobIndex {
     }
 
     fn subtract(&mut self, place: Place) {
-        let Some(usage) = self.usage.get_mut(&place.file) else { return };
+        let Some(usage) = self.usage.get_mut(&place.file) else {
+            return;
+        };
         usage.blobs -= 1;
         usage.bytes -= u64::from(place.len);
         if usage.blobs == 0 {
@@ -191,13 +193,17 @@ impl BlobWriter {
 
     fn close_file(&mut self) -> io::Result<()> {
         self.write_buffer()?;
-        let Some((file, handle)) = self.open.take() else { return Ok(()) };
+        let Some((file, handle)) = self.open.take() else {
+            return Ok(());
+        };
         self.full.push(file);
         self.disk.fsync.file(&handle)
     }
 
     fn write_buffer(&mut self) -> io::Result<()> {
-        let Some((file, handle)) = &self.open else { return Ok(()) };
+        let Some((file, handle)) = &self.open else {
+            return Ok(());
+        };
         self.disk.claim(self.buffer.len())?;
         handle.write_at(&self.buffer, file.size())?;
         file.set_size(file.size() + self.buffer.len() as u64);

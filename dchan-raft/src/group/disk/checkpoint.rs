@@ -98,7 +98,9 @@ impl Checkpoint {
     pub(crate) fn publish(disk: &Disk, temporary: &DataFile) -> io::Result<()> {
         disk.check()?;
         let renamed = fs::rename(&disk.path_of(temporary), &disk.path.join(NAME));
-        renamed.and_then(|()| disk.fsync.dir(&disk.path)).inspect_err(|error| disk.fail(error))
+        renamed
+            .and_then(|()| disk.fsync.dir(&disk.path))
+            .inspect_err(|error| disk.fail(error))
     }
 }
 
@@ -164,7 +166,11 @@ impl CheckpointWriter {
     }
 
     fn end_state(&mut self) -> io::Result<()> {
-        if std::mem::take(&mut self.is_in_state) { self.blocks.end_section() } else { Ok(()) }
+        if std::mem::take(&mut self.is_in_state) {
+            self.blocks.end_section()
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -195,5 +201,9 @@ fn read_state(reader: &mut BlockReader, of: StateType) -> io::Result<Box<dyn Any
         return Err(error);
     }
     let state = loaded.map_err(|error| unsupported(format!("the state is not valid: {error}")))?;
-    if reader.next_section()? { Ok(state) } else { Err(unsupported("the state has unread bytes")) }
+    if reader.next_section()? {
+        Ok(state)
+    } else {
+        Err(unsupported("the state has unread bytes"))
+    }
 }

@@ -162,7 +162,11 @@ impl Disk {
 
     /// Fails if the copy has failed or is closed. Long jobs call this between their steps.
     pub(crate) fn check(&self) -> io::Result<()> {
-        if self.stopped.is_cancelled() { Err(Self::stopped_error()) } else { Ok(()) }
+        if self.stopped.is_cancelled() {
+            Err(Self::stopped_error())
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) fn stopped_error() -> io::Error {
@@ -297,7 +301,9 @@ impl Disk {
 
     /// Counts written bytes until the next measurement.
     pub(crate) fn on_written(&self, bytes: u64) {
-        let _ = self.free.fetch_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
+        let _ = self
+            .free
+            .fetch_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
     }
 
     /// Counts bytes that are about to be written, or fails if they would leave no space for the log.

@@ -213,6 +213,10 @@ impl Home {
 
     fn remove_dir(&self, name: &str) -> io::Result<()> {
         let path = self.path.join(name);
-        if fs::try_exists(&path)? { fs::remove_dir_all(&path) } else { Ok(()) }
+        if fs::try_exists(&path)? {
+            fs::remove_dir_all(&path)
+        } else {
+            Ok(())
+        }
     }
 }

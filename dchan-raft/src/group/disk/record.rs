@@ -83,7 +83,9 @@ pub(crate) fn encode(
 
 /// Returns the record with which `bytes` begin, and its length. Returns `None` if there is no intact one.
 pub(crate) fn parse(bytes: &[u8], file: u32, at: u32) -> io::Result<Option<(Record<LogId>, u32)>> {
-    let Some(body) = verify(bytes, file, at) else { return Ok(None) };
+    let Some(body) = verify(bytes, file, at) else {
+        return Ok(None);
+    };
     let (record, _) = postcard::take_from_bytes(body).map_err(|_| unknown_record())?;
     Ok(Some((record, (HEADER_LEN + body.len()) as u32)))
 }

@@ -89,7 +89,9 @@ impl Scan {
     fn cut_at_gap(&mut self) -> io::Result<()> {
         let first = self.meta.purged.next_index();
         let gap = self.slots.iter().zip(first..).position(|(slot, index)| slot.id.index != index);
-        let Some(gap) = gap else { return Ok(()) };
+        let Some(gap) = gap else {
+            return Ok(());
+        };
         self.slots.truncate(gap);
         Err(damaged(format!("the log lacks the entry {}", first + gap as u64)))
     }

@@ -91,7 +91,11 @@ impl Watermark {
         let written = *self.state.lock();
         let is_outdated =
             written.mark.clocks.differs_from(clocks) || written.committed != *self.committed.lock();
-        if is_outdated { self.write(|mark| mark.clocks = clocks) } else { Ok(()) }
+        if is_outdated {
+            self.write(|mark| mark.clocks = clocks)
+        } else {
+            Ok(())
+        }
     }
 
     /// Fsyncs the latest mark, unless that has been done.
@@ -114,7 +118,9 @@ impl Watermark {
             slot.resize(COMMITTED_AT, 0);
             slot.extend(encode(committed)?);
         }
-        self.file.write_at(&slot, mark.sequence % 2 * SLOT_BYTES as u64).map_err(in_file(NAME))
+        self.file
+            .write_at(&slot, mark.sequence % 2 * SLOT_BYTES as u64)
+            .map_err(in_file(NAME))
     }
 }
 

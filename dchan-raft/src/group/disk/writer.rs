@@ -58,7 +58,11 @@ impl LogWriter {
         let (tail, end) = (disk.file(scan.end.0)?, u64::from(scan.end.1));
         let handle = File::open(&disk.path_of(&tail), false)?;
         // After a failed fsync, the cache of the system can show bytes that it will never write.
-        let marked = if scan.mark.end.0 == tail.number { scan.mark.end.1.into() } else { 0 };
+        let marked = if scan.mark.end.0 == tail.number {
+            scan.mark.end.1.into()
+        } else {
+            0
+        };
         handle.write_at(&disk.read(&tail, marked, (end - marked) as usize)?, marked)?;
         handle.set_len(end)?;
         disk.fsync.file(&handle)?;

@@ -98,10 +98,17 @@ async fn attempt(engine: &Engine, began: Instant) -> Result<(), Setback> {
         return Ok(());
     }
     let parties = parties(engine).await?;
-    let Some(mut reports) = survey(engine, &parties, epoch, began).await? else { return Ok(()) };
-    if reports.iter().any(|(_, report)| matches!(report.standing, Standing::Founding { .. })) {
+    let Some(mut reports) = survey(engine, &parties, epoch, began).await? else {
+        return Ok(());
+    };
+    if reports
+        .iter()
+        .any(|(_, report)| matches!(report.standing, Standing::Founding { .. }))
+    {
         // The first survey may have reached the founder of that group just before it began.
-        let Some(again) = survey(engine, &parties, epoch, began).await? else { return Ok(()) };
+        let Some(again) = survey(engine, &parties, epoch, began).await? else {
+            return Ok(());
+        };
         reports = again;
         if can_finish(&reports) {
             return check_majority(&reports).map_err(Setback::Lasting);
@@ -114,7 +121,10 @@ async fn attempt(engine: &Engine, began: Instant) -> Result<(), Setback> {
     let ballot = ballots.max().unwrap_or(0).saturating_add(1);
     let group = GroupId { epoch, random: environment::unpredictable() };
     let voters = bind(engine, &reports, ballot, group).await?;
-    engine.order(Order::Begin { group, voters: voters.clone() }).await.map_err(Setback::Passing)?;
+    engine
+        .order(Order::Begin { group, voters: voters.clone() })
+        .await
+        .map_err(Setback::Passing)?;
     announce(engine, group, &voters).await;
     Ok(())
 }
@@ -140,8 +150,11 @@ async fn parties(engine: &Engine) -> Result<Vec<Party>, Setback> {
     };
     let others = view.nodes.iter().map(|(node, entry)| party(*node, &entry.addr));
     let others = others.filter(|party| party.has_directory && !party.is_founder);
-    let mut parties: Vec<_> =
-        founders.iter().map(|founder| party(founder.id, &founder.addr)).chain(others).collect();
+    let mut parties: Vec<_> = founders
+        .iter()
+        .map(|founder| party(founder.id, &founder.addr))
+        .chain(others)
+        .collect();
     parties.sort_by_key(|party| party.node != me);
     Ok(parties)
 }
@@ -163,12 +176,15 @@ async fn survey(
         }
     }
     let is_patient = began.elapsed() < PATIENCE;
-    let judged =
-        parties.iter().zip(answers).map(|(party, answer)| judge(party, answer, epoch, is_patient));
+    let judged = parties
+        .iter()
+        .zip(answers)
+        .map(|(party, answer)| judge(party, answer, epoch, is_patient));
     let mut judged: Vec<_> = judged.filter_map(Result::transpose).collect();
     // The error that waiting does not cure is the one to report.
-    if let Some(at) =
-        judged.iter().position(|it| matches!(it, Err(Setback::Lasting(FoundError::Unable(_)))))
+    if let Some(at) = judged
+        .iter()
+        .position(|it| matches!(it, Err(Setback::Lasting(FoundError::Unable(_)))))
     {
         judged.swap(0, at);
     }
@@ -316,10 +332,13 @@ async fn bind(
 async fn announce(engine: &Engine, group: GroupId, voters: &BTreeMap<MemberId, Host>) {
     let within = engine.timing.election_max;
     let told =
-        voters.iter().filter(|(_, host)| host.id() != engine.node.id()).map(|(member, host)| {
-            let request = Request::Member { group, member: *member, rpc: Rpc::Begin };
-            async move { ask(&engine.node, host.id(), &request, within, within).await }
-        });
+        voters
+            .iter()
+            .filter(|(_, host)| host.id() != engine.node.id())
+            .map(|(member, host)| {
+                let request = Request::Member { group, member: *member, rpc: Rpc::Begin };
+                async move { ask(&engine.node, host.id(), &request, within, within).await }
+            });
     for error in join_all(told).await.into_iter().filter_map(Result::err) {
         debug!(target: TARGET, %error, "a first voter has not begun yet");
     }
@@ -332,10 +351,18 @@ async fn announce(engine: &Engine, group: GroupId, voters: &BTreeMap<MemberId, H
 
 async fn report_of(engine: &Engine, party: &Party, request: Request) -> Result<Report, AskError> {
     let silence = engine.timing.request;
-    let within = if matches!(request, Request::Bind(_)) { DISK_TIMEOUT } else { silence };
+    let within = if matches!(request, Request::Bind(_)) {
+        DISK_TIMEOUT
+    } else {
+        silence
+    };
     let response = match party.node == engine.node.id() {
         true => server::answer(engine, request).await.map_err(AskError::Refused)?,
         false => ask(&engine.node, party.node, &request, silence, within).await?,
     };
-    if let Response::Report(report) = response { Ok(report) } else { Err(AskError::UNEXPECTED) }
+    if let Response::Report(report) = response {
+        Ok(report)
+    } else {
+        Err(AskError::UNEXPECTED)
+    }
 }

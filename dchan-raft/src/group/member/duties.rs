@@ -107,7 +107,9 @@ async fn open_term(engine: &Engine, running: &Running, term: &Arc<Leadership>) -
 }
 
 fn has_applied_own_entry(running: &Running, term: &Leadership) -> bool {
-    running.metrics(|now| now.last_applied).is_some_and(|last| last.leader_id.term == term.term())
+    running
+        .metrics(|now| now.last_applied)
+        .is_some_and(|last| last.leader_id.term == term.term())
 }
 
 /// Returns whether no founder is blank any more, so that none of them can help to found another group.
@@ -279,8 +281,9 @@ impl Duties<'_> {
 
     /// Returns whether the configuration has a follower on another node than this one.
     fn is_elsewhere(&self, member: MemberId, node: NodeId) -> bool {
-        let host =
-            self.running.metrics(|now| now.membership_config.get_node(&member).map(Host::id));
+        let host = self
+            .running
+            .metrics(|now| now.membership_config.get_node(&member).map(Host::id));
         member != self.term.me() && host.is_some_and(|host| host != node)
     }
 
@@ -336,7 +339,8 @@ impl Duties<'_> {
         member: MemberId,
         rpc: Rpc,
     ) -> Result<Response, AskError> {
-        self.send(node, Request::Member { group: self.running.store.group, member, rpc }).await
+        self.send(node, Request::Member { group: self.running.store.group, member, rpc })
+            .await
     }
 
     async fn send(&self, node: NodeId, request: Request) -> Result<Response, AskError> {
@@ -363,8 +367,9 @@ impl Duties<'_> {
         others.retain(|member, _| seats.iter().all(|seat| seat.member != Some(**member)));
         let others = others.into_iter().map(|(member, host)| {
             // A founder that has lost its whole disk returns at its address with a new id.
-            let is_lost =
-                seats.iter().any(|seat| seat.host.node == host.node || seat.host.addr == host.addr);
+            let is_lost = seats
+                .iter()
+                .any(|seat| seat.host.node == host.node || seat.host.addr == host.addr);
             let state = match self.state_of(*member) {
                 _ if is_lost => ReplicaState::Missing("the node has lost this copy".into()),
                 Some(state) => state,
@@ -415,7 +420,9 @@ impl Duties<'_> {
     async fn dismiss_others(&self, members: &StoredMembership) {
         let (group, mut others) = (self.running.store.group, self.engine.tagged());
         others.retain(|(node, of)| *of == group && members_on(members, *node).next().is_none());
-        let Some(since) = members.log_id().filter(|_| !others.is_empty()) else { return };
+        let Some(since) = members.log_id().filter(|_| !others.is_empty()) else {
+            return;
+        };
         if self.term.confirm().await.is_ok() {
             let asked = others.iter().map(|(node, _)| self.dismiss(*node, since));
             for error in join_all(asked).await.into_iter().filter_map(Result::err) {
@@ -428,6 +435,7 @@ impl Duties<'_> {
     async fn dismiss(&self, node: NodeId, since: LogId) -> Result<Report, AskError> {
         let report = self.ask(node, Request::Survey).await?;
         self.stop_if_diverged(node, &report).await?;
-        self.ask(node, Request::Dismiss { group: self.running.store.group, since }).await
+        self.ask(node, Request::Dismiss { group: self.running.store.group, since })
+            .await
     }
 }

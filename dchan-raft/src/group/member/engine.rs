@@ -174,7 +174,9 @@ impl Engine {
     }
 
     pub(crate) fn disk_speed(&self) -> DiskSpeed {
-        let Some(running) = self.running() else { return DiskSpeed::default() };
+        let Some(running) = self.running() else {
+            return DiskSpeed::default();
+        };
         let disk = &running.store.disk;
         DiskSpeed { writes: disk.writes.histogram(), slowness: disk.slowness() }
     }
@@ -216,7 +218,9 @@ impl Engine {
             Some((*node, GroupId::parse(entry.tags.get(MEMBER_TAG)?)?))
         });
         let epoch = epoch_of(&view);
-        tagged.filter(|(node, group)| *node != self.node.id() && group.epoch == epoch).collect()
+        tagged
+            .filter(|(node, group)| *node != self.node.id() && group.epoch == epoch)
+            .collect()
     }
 
     /// Changes the status, and wakes its readers if that has made a difference.
@@ -253,11 +257,17 @@ impl Engine {
 
     pub(crate) async fn step_down(&self, within: Duration) {
         self.is_leaving.store(true, Relaxed);
-        let Some(running) = self.running() else { return };
+        let Some(running) = self.running() else {
+            return;
+        };
         running.allow_elections(false);
-        let Some(term) = running.term.lock().clone() else { return };
+        let Some(term) = running.term.lock().clone() else {
+            return;
+        };
         let handing_over = async {
-            let Some(successor) = term.successor(|_| true) else { return };
+            let Some(successor) = term.successor(|_| true) else {
+                return;
+            };
             term.hand_over(successor).await;
             let is_succeeded = |status: &Status| {
                 status.leader.is_some_and(|leader| leader != self.node.id())

@@ -127,10 +127,16 @@ impl Leadership {
 
     pub(crate) async fn confirm(&self) -> Result<(), Deposed> {
         let reading = self.scope(self.raft.get_read_linearizer(ReadPolicy::ReadIndex));
-        let read =
-            self.ended.run_until_cancelled(timeout(self.timing.election_max * 2, reading)).await;
+        let read = self
+            .ended
+            .run_until_cancelled(timeout(self.timing.election_max * 2, reading))
+            .await;
         let is_current = self.is_current(&self.raft.metrics().borrow_watched());
-        if is_current && matches!(read, Some(Ok(Ok(_)))) { Ok(()) } else { Err(Deposed) }
+        if is_current && matches!(read, Some(Ok(Ok(_)))) {
+            Ok(())
+        } else {
+            Err(Deposed)
+        }
     }
 
     fn is_current(&self, now: &RaftMetrics<TypeConfig>) -> bool {

@@ -193,8 +193,11 @@ impl Compactor<'_> {
         let before = before.min(self.first_kept());
         // A purge costs a write, which only a segment is worth.
         let tail = store.log.segments().last().map(|file| file.number);
-        let frees =
-            store.log.segments_before(before).first().is_some_and(|file| Some(file.number) != tail);
+        let frees = store
+            .log
+            .segments_before(before)
+            .first()
+            .is_some_and(|file| Some(file.number) != tail);
         if frees && before > store.log.purged().next_index() {
             raft.trigger().purge_log(before - 1).await.map_err(io::Error::other)?;
             followers.set_purged_before(before);

@@ -114,7 +114,9 @@ async fn lead_each_term(
 ) -> String {
     loop {
         let elected = leading.wait_for(Option::is_some).await.map(|vote| *vote);
-        let Ok(Some(vote)) = elected else { return "Raft has stopped".into() };
+        let Ok(Some(vote)) = elected else {
+            return "Raft has stopped".into();
+        };
         let term = begin_term(engine, running, vote);
         let deposed = async { leading.wait_for(|now| *now != Some(vote)).await.is_ok() };
         tokio::pin!(deposed);

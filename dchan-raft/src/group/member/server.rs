@@ -75,7 +75,10 @@ async fn find(engine: &Engine, group: GroupId, member: MemberId) -> Result<Arc<R
     }
     let is_it =
         |running: &Arc<Running>| (running.store.group, running.store.member) == (group, member);
-    engine.running().filter(is_it).ok_or_else(|| "this member does not run there".into())
+    engine
+        .running()
+        .filter(is_it)
+        .ok_or_else(|| "this member does not run there".into())
 }
 
 async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
@@ -105,12 +108,16 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             }
             Ok(Response::Voted(response))
         }
-        Rpc::PreVote(request) => {
-            raft.pre_vote(request.for_openraft(own_vote())).await.map(Response::Voted).map_err(text)
-        }
-        Rpc::Transfer(request) => {
-            raft.handle_transfer_leader(request).await.map(Response::Transferred).map_err(text)
-        }
+        Rpc::PreVote(request) => raft
+            .pre_vote(request.for_openraft(own_vote()))
+            .await
+            .map(Response::Voted)
+            .map_err(text),
+        Rpc::Transfer(request) => raft
+            .handle_transfer_leader(request)
+            .await
+            .map(Response::Transferred)
+            .map_err(text),
         Rpc::Reverted => {
             store
                 .disk
@@ -129,9 +136,11 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
                 false => Response::Full(engine.condition(&store.disk)),
             }),
         },
-        Rpc::Part { transfer, number, part } => {
-            receiver.add(transfer, number, part).await.map(|()| Response::Done).map_err(text)
-        }
+        Rpc::Part { transfer, number, part } => receiver
+            .add(transfer, number, part)
+            .await
+            .map(|()| Response::Done)
+            .map_err(text),
         Rpc::Install { transfer, parts } => install(running, transfer, parts).await,
     }
 }

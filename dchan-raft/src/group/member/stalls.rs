@@ -64,6 +64,10 @@ impl Stalls {
     /// Returns those of these founders that are stalled, and forgets all other nodes.
     pub(super) fn among(&mut self, founders: &[Founder]) -> Vec<NodeId> {
         self.0.retain(|node, _| founders.iter().any(|founder| founder.id == *node));
-        self.0.iter().filter(|(_, behind)| behind.is_stalled).map(|(node, _)| *node).collect()
+        self.0
+            .iter()
+            .filter(|(_, behind)| behind.is_stalled)
+            .map(|(node, _)| *node)
+            .collect()
     }
 }

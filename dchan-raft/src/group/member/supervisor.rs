@@ -265,7 +265,11 @@ impl Supervisor {
             return Ok(());
         }
         let view = self.engine.node.view().borrow().clone();
-        if self.searched.replace(view.clone()).is_some_and(|last| last.nodes.ptr_eq(&view.nodes)) {
+        if self
+            .searched
+            .replace(view.clone())
+            .is_some_and(|last| last.nodes.ptr_eq(&view.nodes))
+        {
             return Ok(());
         }
         for (_, group) in self.engine.tagged() {
@@ -325,7 +329,8 @@ impl Supervisor {
             Some(_) => return Ok(Err("it knows another group")),
         };
         // A crash between these two steps leaves the old birth in place, and no promise has been given.
-        self.store(Knowledge::Promised { ballot, group, member: self.next_member }).await?;
+        self.store(Knowledge::Promised { ballot, group, member: self.next_member })
+            .await?;
         if is_replaced {
             self.give_up_copy(is_damaged.then_some(Aside::Damaged)).await?;
         }
@@ -464,7 +469,9 @@ impl Supervisor {
 
     /// Stops the copy if it has never had an entry of a leader, and returns whether that is so.
     async fn stop_if_blank(&mut self) -> bool {
-        let State::Running(running, _) = &self.state else { return false };
+        let State::Running(running, _) = &self.state else {
+            return false;
+        };
         let store = running.store.clone();
         if store.is_blank() {
             self.stop().await;
@@ -529,9 +536,9 @@ impl Supervisor {
             // Nothing else is done until then.
             State::Unread(due) => return Some(due),
             State::Damaged(_, due) => due,
-            State::Absent(since) => {
-                since.map(|since| since + INVITATION_TIMEOUT).filter(|due| *due > Instant::now())
-            }
+            State::Absent(since) => since
+                .map(|since| since + INVITATION_TIMEOUT)
+                .filter(|due| *due > Instant::now()),
             _ => None,
         };
         of_state.into_iter().chain(self.diverged.as_ref().map(|(_, due)| *due)).min()
@@ -665,7 +672,9 @@ impl Supervisor {
 impl State {
     /// Waits until a running copy has ended. The caller must then change the state.
     async fn ended(&mut self) -> Option<Failure> {
-        let Self::Running(running, task) = self else { return pending().await };
+        let Self::Running(running, task) = self else {
+            return pending().await;
+        };
         match task.await {
             Ok(failure) => failure,
             Err(error) => {

@@ -35,12 +35,17 @@ pub(super) fn next_step(
     is_in_step: impl Fn(MemberId) -> bool,
 ) -> Step {
     if let [_, after] = &members.get_joint_config()[..] {
-        let step = if after.contains(&me) { Step::SetVoters } else { Step::HandOver };
+        let step = if after.contains(&me) {
+            Step::SetVoters
+        } else {
+            Step::HandOver
+        };
         return step(after.clone());
     }
     let seated = || seats.iter().filter_map(|seat| Some((seat.member?, seat)));
-    let surplus =
-        members.non_write_voter_ids().filter(|learner| seated().all(|(id, _)| id != *learner));
+    let surplus = members
+        .non_write_voter_ids()
+        .filter(|learner| seated().all(|(id, _)| id != *learner));
     let surplus: BTreeSet<_> = surplus.collect();
     if !surplus.is_empty() {
         return Step::RemoveLearners(surplus);

@@ -176,7 +176,12 @@ impl Followers {
 
     /// Returns a follower, if it has answered lately.
     pub(crate) fn answering(&self, member: MemberId) -> Option<Follower> {
-        self.state.lock().followers.get(&member).copied().filter(|follower| self.answers(follower))
+        self.state
+            .lock()
+            .followers
+            .get(&member)
+            .copied()
+            .filter(|follower| self.answers(follower))
     }
 
     fn answers(&self, follower: &Follower) -> bool {
@@ -294,7 +299,11 @@ impl Follower {
     }
 
     fn spare_room(&self) -> u64 {
-        if self.is_full() { 0 } else { self.condition.free.saturating_sub(self.condition.reserve) }
+        if self.is_full() {
+            0
+        } else {
+            self.condition.free.saturating_sub(self.condition.reserve)
+        }
     }
 
     /// Describes the disk of a follower without room, whose node is called `name`.

@@ -176,7 +176,9 @@ pub(crate) enum CopyState {
 impl Request {
     /// Like [`encode`], into a buffer that need not grow.
     pub(crate) fn encode(&self) -> Result<Bytes, postcard::Error> {
-        let Self::Member { rpc: Rpc::Append(append), .. } = self else { return encode(self) };
+        let Self::Member { rpc: Rpc::Append(append), .. } = self else {
+            return encode(self);
+        };
         let size = append.request.entries.iter().map(size_of_entry).sum();
         encode_into(self, Vec::with_capacity(capacity_for(size)))
     }

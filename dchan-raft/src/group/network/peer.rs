@@ -162,7 +162,11 @@ impl Peer {
             may_refuse: has_entries && followers.lack_of_room().is_none(),
             request,
         };
-        let within = if has_entries { DISK_TIMEOUT } else { self.network.timing.request };
+        let within = if has_entries {
+            DISK_TIMEOUT
+        } else {
+            self.network.timing.request
+        };
         let measurement = has_entries.then(|| followers.appends(self.member).begin());
         let answer = self.call(Rpc::Append(append), within).await;
         drop(measurement);
@@ -257,8 +261,11 @@ impl Peer {
         own: Vote,
         rpc: Rpc,
     ) -> Result<VoteResponse<TypeConfig>, AskError> {
-        let within =
-            if matches!(rpc, Rpc::Vote(_)) { DISK_TIMEOUT } else { self.network.timing.request };
+        let within = if matches!(rpc, Rpc::Vote(_)) {
+            DISK_TIMEOUT
+        } else {
+            self.network.timing.request
+        };
         let Response::Voted(mut response) = self.call(rpc, within).await? else {
             return Err(AskError::UNEXPECTED);
         };
@@ -336,7 +343,9 @@ impl Peer {
         loop {
             self.network.followers.on_part_taken(self.member);
             let (part, rest) = read(&disk, move || Ok((outgoing.next_part()?, outgoing))).await?;
-            let Some(part) = part else { return Ok(number) };
+            let Some(part) = part else {
+                return Ok(number);
+            };
             self.send_part(transfer, number, part).await?;
             (outgoing, number) = (rest, number + 1);
         }
@@ -389,7 +398,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             member: self.network.store.member,
             term: request.vote.leader_id.term,
         });
-        self.request_vote(request.vote, Rpc::Vote(request.into())).await.map_err(unreachable)
+        self.request_vote(request.vote, Rpc::Vote(request.into()))
+            .await
+            .map_err(unreachable)
     }
 
     async fn pre_vote(

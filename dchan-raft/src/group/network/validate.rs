@@ -106,7 +106,11 @@ impl Own {
     fn check_against_committed(&self, id: LogId, vote: &Vote) -> Validity {
         let contradicts = self.committed.is_some_and(|committed| !share_a_log(id, committed));
         let is_current = vote.leader_id.term >= self.term;
-        if contradicts && is_current { Err(CONTRADICTION) } else { Ok(()) }
+        if contradicts && is_current {
+            Err(CONTRADICTION)
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks the vote of a request. A leader's vote must be committed, and a candidate's must not.
@@ -115,13 +119,21 @@ impl Own {
         if vote.leader_id.voted_for == self.member {
             return Err("a vote for its receiver");
         }
-        if vote.committed != committed { Err("a vote of the wrong kind") } else { Ok(()) }
+        if vote.committed != committed {
+            Err("a vote of the wrong kind")
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks the term of a vote in a request or in a response.
     pub(crate) fn check_term(&self, vote: &Vote) -> Validity {
         let limit = TERM_LIMIT.min(self.term + MAX_SKIPPED_TERMS);
-        if vote.leader_id.term >= limit { Err("a term that is out of range") } else { Ok(()) }
+        if vote.leader_id.term >= limit {
+            Err("a term that is out of range")
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -132,13 +144,23 @@ fn share_a_log(one: LogId, other: LogId) -> bool {
 
 /// Checks that a member with this vote can have an entry with this id.
 pub(crate) fn check_log_id(id: Option<LogId>, vote: &Vote) -> Validity {
-    let Some(id) = id else { return Ok(()) };
+    let Some(id) = id else {
+        return Ok(());
+    };
     check_number(id.index)?;
-    if id.leader_id.term > vote.leader_id.term { Err("an entry of a later term") } else { Ok(()) }
+    if id.leader_id.term > vote.leader_id.term {
+        Err("an entry of a later term")
+    } else {
+        Ok(())
+    }
 }
 
 fn check_number(number: u64) -> Validity {
-    if number >= NUMBER_LIMIT { Err("a number that is out of range") } else { Ok(()) }
+    if number >= NUMBER_LIMIT {
+        Err("a number that is out of range")
+    } else {
+        Ok(())
+    }
 }
 
 fn check_membership(members: &Membership) -> Validity {
@@ -150,5 +172,9 @@ fn check_membership(members: &Membership) -> Validity {
         return Err("a configuration with too many members");
     }
     let has_node = |voter| members.get_node(voter).is_some();
-    if configs.iter().flatten().all(has_node) { Ok(()) } else { Err("a voter without a node") }
+    if configs.iter().flatten().all(has_node) {
+        Ok(())
+    } else {
+        Err("a voter without a node")
+    }
 }

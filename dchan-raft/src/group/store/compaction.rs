@@ -31,7 +31,9 @@ impl Compaction {
     /// Chooses among the files that only the checkpoint keeps, the emptiest first, as far as there is room.
     pub(crate) fn plan(store: &Store) -> Self {
         let (disk, mut plan) = (&store.disk, Self::default());
-        let Some(checkpoint) = store.checkpoint() else { return plan };
+        let Some(checkpoint) = store.checkpoint() else {
+            return plan;
+        };
         let first = store.log.segments().first().map_or(0, |file| file.number);
         let is_purged = |file: &&Arc<DataFile>| file.kind != Kind::Segment || file.number < first;
         let mut candidates = measure(store, checkpoint.files.iter().filter(is_purged));
@@ -58,8 +60,9 @@ impl Compaction {
     /// Returns the space that compacting these segments would free once they are purged, in bytes.
     pub(crate) fn gain_of(store: &Store, segments: &[Arc<DataFile>]) -> u64 {
         let lacks_room = store.disk.lacks_room();
-        let sparse =
-            measure(store, segments.iter()).into_iter().filter(|file| file.is_sparse(lacks_room));
+        let sparse = measure(store, segments.iter())
+            .into_iter()
+            .filter(|file| file.is_sparse(lacks_room));
         sparse.map(|file| file.size.saturating_sub(file.live)).sum()
     }
 }

@@ -215,7 +215,11 @@ impl Store {
         let blobs = self.blobs.lock();
         let Some(first) = blobs.places().get(blob).copied() else {
             let unknown = || io::Error::other(format!("the blob {blob} has not been applied here"));
-            return if blob < blobs.next { Ok(vec![None]) } else { Err(unknown()) };
+            return if blob < blobs.next {
+                Ok(vec![None])
+            } else {
+                Err(unknown())
+            };
         };
         let mut run = vec![first];
         let mut end = first.end();

@@ -129,7 +129,9 @@ impl Log {
             later += file.size();
             later >= bytes
         });
-        let Some(first) = first else { return 0 };
+        let Some(first) = first else {
+            return 0;
+        };
         let at = log.slots.partition_point(|slot| slot.file.number < first.number);
         log.slots.get(at).map_or(log.last().next_index(), |slot| slot.id.index)
     }
@@ -176,7 +178,11 @@ impl Log {
                 Some(_) => return Err(io::Error::other(format!("{id} is not in the log"))),
                 None => {}
             }
-            self.disk.stopped.run_until_cancelled(flushed).await.ok_or_else(Disk::stopped_error)?;
+            self.disk
+                .stopped
+                .run_until_cancelled(flushed)
+                .await
+                .ok_or_else(Disk::stopped_error)?;
         }
     }
 
@@ -195,7 +201,11 @@ impl Log {
             log.is_congested()
         };
         self.submit([Change::Append(entries, callback, self.disk.writes.begin())]);
-        if is_congested { self.complete(None).await } else { Ok(()) }
+        if is_congested {
+            self.complete(None).await
+        } else {
+            Ok(())
+        }
     }
 
     pub(crate) async fn save_vote(self: &Arc<Self>, vote: Vote) -> io::Result<()> {
@@ -219,7 +229,11 @@ impl Log {
         let moves_end = self.last().next_index() <= upto.index;
         self.index.lock().purge(upto);
         self.submit([Change::Purge(upto)]);
-        if moves_end { self.election_hold.during(self.complete(None)).await } else { Ok(()) }
+        if moves_end {
+            self.election_hold.during(self.complete(None)).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Continues in a new segment, unless the present one is nearly empty.
@@ -251,7 +265,8 @@ impl Log {
         if is_idle {
             let log = self.clone();
             drop(
-                self.disk.run(move || log.write_queue().inspect_err(|error| log.disk.fail(error))),
+                self.disk
+                    .run(move || log.write_queue().inspect_err(|error| log.disk.fail(error))),
             );
         }
     }

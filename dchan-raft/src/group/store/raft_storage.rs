@@ -183,7 +183,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             Self::Write(store) => store.clone(),
         };
         let disk = store.disk.clone();
-        disk.run(move || store.write_checkpoint(&BTreeSet::new())).await.map(snapshot_of)
+        disk.run(move || store.write_checkpoint(&BTreeSet::new()))
+            .await
+            .map(snapshot_of)
     }
 }
 

@@ -119,9 +119,9 @@ impl Incoming {
                     .ok_or_else(|| invalid("state after blobs"))?
                     .write_all(bytes)
             }
-            Part::Blobs(blobs) => {
-                blobs.iter().try_for_each(|(blob, sum, bytes)| self.add_blob(*blob, *sum, bytes))
-            }
+            Part::Blobs(blobs) => blobs
+                .iter()
+                .try_for_each(|(blob, sum, bytes)| self.add_blob(*blob, *sum, bytes)),
             Part::Lineage(lineage) if lineage.is_sound(self.header.applied) => {
                 self.lineage = lineage.clone();
                 Ok(())

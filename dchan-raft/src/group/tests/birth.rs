@@ -86,7 +86,9 @@ async fn interrupted(founders: u64, changes: u64) -> Option<Cluster> {
 async fn nobody_leads_until_every_founder_has_an_entry() {
     let mut elections = 0;
     for changes in (0..).step_by(3) {
-        let Some(mut cluster) = interrupted(3, changes).await else { break };
+        let Some(mut cluster) = interrupted(3, changes).await else {
+            break;
+        };
         cluster.assert_no_leader().await;
         elections += u32::from(cluster.status(1).leader.is_some());
         cluster.start(3).await;
@@ -100,7 +102,9 @@ async fn nobody_leads_until_every_founder_has_an_entry() {
 async fn a_founder_that_has_only_promised_finishes_a_birth_in_which_a_copy_is_damaged() {
     let mut begun = 0;
     for changes in (0..).step_by(3) {
-        let Some(mut cluster) = interrupted(3, changes).await else { break };
+        let Some(mut cluster) = interrupted(3, changes).await else {
+            break;
+        };
         if !cluster.machines[&2].has("/replicated/copy") {
             continue;
         }
@@ -122,7 +126,9 @@ async fn a_founder_that_has_only_promised_finishes_a_birth_in_which_a_copy_is_da
 async fn a_birth_is_replaced_if_the_only_copy_with_its_first_entry_is_damaged() {
     let mut begun = 0;
     for changes in (0..).step_by(2) {
-        let Some(mut cluster) = interrupted(2, changes).await else { break };
+        let Some(mut cluster) = interrupted(2, changes).await else {
+            break;
+        };
         if !cluster.machines[&1].has("/replicated/copy") {
             continue;
         }
@@ -143,7 +149,9 @@ async fn a_birth_is_replaced_if_the_only_copy_with_its_first_entry_is_damaged() 
 async fn a_birth_that_cannot_be_finished_is_replaced() {
     let mut begun = 0;
     for changes in (0..).step_by(2) {
-        let Some(mut cluster) = interrupted(2, changes).await else { break };
+        let Some(mut cluster) = interrupted(2, changes).await else {
+            break;
+        };
         begun += u32::from(cluster.machines[&1].has("/replicated/copy"));
         // The second founder never returns, and the first one has no majority without it.
         cluster.list.remove(2);
@@ -171,7 +179,8 @@ async fn founders_that_change_during_a_birth_get_one_group() {
         let _either_may_fail = tokio::join!(cluster.found(1), second);
         cluster.add(0..2, 10).await;
         cluster.check().await;
-        WAIT.until("the first has no copy", || !cluster.machines[&1].has("/replicated/copy")).await;
+        WAIT.until("the first has no copy", || !cluster.machines[&1].has("/replicated/copy"))
+            .await;
     }
 }
 
@@ -233,7 +242,9 @@ async fn an_interrupted_birth_ends_with_a_group_whatever_one_founder_has_lost() 
     let mut births = 0;
     for victim in [1, 2] {
         for changes in (0..).step_by(5) {
-            let Some(files) = files_of_a_birth(victim, changes).await else { break };
+            let Some(files) = files_of_a_birth(victim, changes).await else {
+                break;
+            };
             births += 1;
             for (damaged, (emptied, removed)) in
                 (1..=2).flat_map(|it| losses.map(|loss| (it, loss)))
@@ -268,7 +279,9 @@ async fn an_interrupted_birth_ends_with_a_group_whatever_one_founder_has_lost() 
 async fn a_birth_that_has_lost_its_majority_names_a_remedy_that_works() {
     let mut stuck = 0;
     for changes in 0.. {
-        let Some(files) = files_of_a_birth(1, changes).await else { break };
+        let Some(files) = files_of_a_birth(1, changes).await else {
+            break;
+        };
         let mut cluster = Cluster::new(3, !changes);
         for (number, mut files) in (1..).zip(files) {
             files.retain(|path, _| number == 1 || !path.ends_with("meta"));

@@ -127,7 +127,9 @@ impl Cluster {
         (options.id, options.incarnation) = (NodeId(number), Incarnation(self.starts));
         options.config.seed = fastrand::u64(..);
         options.config.limits.message = 16 << 10;
-        options.tags.extend(has_dir.then(|| ("dchan.queues".to_owned(), "own".to_owned())));
+        options
+            .tags
+            .extend(has_dir.then(|| ("dchan.queues".to_owned(), "own".to_owned())));
         if !self.old.contains(&number) {
             options.tags.insert(LINEAGE_TAG.into(), "1".into());
         }
@@ -230,7 +232,8 @@ impl Cluster {
     }
 
     pub(super) async fn remove(&mut self, keys: impl IntoIterator<Item = u32>) {
-        self.commit(Command { add: vec![], remove: keys.into_iter().collect() }, 0).await;
+        self.commit(Command { add: vec![], remove: keys.into_iter().collect() }, 0)
+            .await;
     }
 
     /// Commits a command, with all repetitions, restarts and the birth that this takes. Returns the entry's time.
@@ -242,8 +245,13 @@ impl Cluster {
                 break time;
             }
             assert!(Instant::now() < deadline, "nothing is committed: {}", self.describe());
-            let first =
-                self.list.founders.lock().iter().copied().find(|it| self.members.contains_key(it));
+            let first = self
+                .list
+                .founders
+                .lock()
+                .iter()
+                .copied()
+                .find(|it| self.members.contains_key(it));
             if let Some(first) = first
                 && let Err(FoundError::Unable(reason)) = self.found(first).await
             {
@@ -261,8 +269,10 @@ impl Cluster {
     pub(super) async fn try_commit(&self, command: &Command, len: usize) -> Option<Duration> {
         let (leader, term) = self.leading()?;
         let payloads = command.add.iter().map(|key| payload(*key, len)).collect();
-        let commit =
-            self.members[&leader].process.clone().run(term.commit(command.encode(), payloads));
+        let commit = self.members[&leader]
+            .process
+            .clone()
+            .run(term.commit(command.encode(), payloads));
         timeout(secs(2), commit).await.ok()?.ok()
     }
 
@@ -349,7 +359,8 @@ impl List {
     }
 
     pub(super) fn set_epoch(&self, epoch: u32) {
-        self.view.send_modify(|view| Arc::make_mut(view).version = Version(u64::from(epoch) << 32));
+        self.view
+            .send_modify(|view| Arc::make_mut(view).version = Version(u64::from(epoch) << 32));
     }
 }
 

@@ -131,7 +131,8 @@ async fn a_removed_founder_sets_a_copy_aside_that_is_too_damaged_to_name_its_gro
     files.retain(|path, _| !path.ends_with("meta") && !path.ends_with("group"));
     cluster.machines[&3].set_files(files);
     cluster.start(3).await;
-    WAIT.until("it is set aside", || cluster.machines[&3].has("/replicated/damaged-1")).await;
+    WAIT.until("it is set aside", || cluster.machines[&3].has("/replicated/damaged-1"))
+        .await;
     WAIT.until("it has no fault", || cluster.status(3).fault.is_none()).await;
 }
 
@@ -167,8 +168,11 @@ async fn a_damaged_copy_waits_untouched_while_the_others_have_no_majority() {
         cluster.fault(followers[0], "is damaged").await;
         cluster.assert_no_leader().await;
         cluster.assert_none_set_aside();
-        let copies: Vec<_> =
-            cluster.members.keys().flat_map(|number| cluster.status(*number).copies).collect();
+        let copies: Vec<_> = cluster
+            .members
+            .keys()
+            .flat_map(|number| cluster.status(*number).copies)
+            .collect();
         let says_so = |state: &ReplicaState| matches!(state, ReplicaState::Missing(why) if why.contains("is damaged"));
         assert!(copies.iter().any(|copy| says_so(&copy.state)), "{copies:?}");
         if let Some(down) = followers.get(1) {
@@ -186,8 +190,9 @@ async fn a_salvage_keeps_all_that_can_be_read() {
     restart_with(&mut cluster, 1, |files| flip_payload(files, 12)).await;
     cluster.fault(1, "salvage").await;
     cluster.kill(1).await;
-    let lost =
-        cluster.machines[&1].process().enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
+    let lost = cluster.machines[&1]
+        .process()
+        .enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
     assert_eq!(lost.unwrap(), [blob]);
     cluster.start(1).await;
     assert!(cluster.leader().await.1.fence() > fence);
@@ -195,15 +200,17 @@ async fn a_salvage_keeps_all_that_can_be_read() {
     assert_eq!(member.process.enter(|| member.group.read_blob(blob)).unwrap(), None);
     cluster.remove([12]).await;
     cluster.check().await;
-    WAIT.until("the old copy is kept", || cluster.machines[&1].has("/replicated/damaged-1")).await;
+    WAIT.until("the old copy is kept", || cluster.machines[&1].has("/replicated/damaged-1"))
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_copy_of_several_is_not_salvaged() {
     let mut cluster = Cluster::running(2).await;
     cluster.kill(1).await;
-    let refused =
-        cluster.machines[&1].process().enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
+    let refused = cluster.machines[&1]
+        .process()
+        .enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
     assert!(refused.unwrap_err().to_string().contains("other voters"));
 }
 

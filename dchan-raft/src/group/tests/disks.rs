@@ -63,7 +63,9 @@ async fn slow_disks_elect_a_leader_within_a_few_fsyncs() {
         commit_for(&cluster, secs(1)).await;
         cluster.kill(leader).await;
         let within = Wait::at_most(secs(3) + time * 6);
-        within.soon(&format!("a commit with {count} disks of {time:?}"), commit(&cluster)).await;
+        within
+            .soon(&format!("a commit with {count} disks of {time:?}"), commit(&cluster))
+            .await;
     }
 }
 
@@ -163,9 +165,14 @@ async fn a_copy_that_makes_no_progress_is_missing() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_commits_do_not_need_writes_less_often_and_steps_in_at_once() {
     let mut cluster = Cluster::running(3).await;
-    let [quick, spare] = cluster.followers().await[..] else { unreachable!() };
+    let [quick, spare] = cluster.followers().await[..] else {
+        unreachable!()
+    };
     slow_down(&cluster, &[spare], Duration::from_millis(2));
-    cluster.machines.values().for_each(|machine| machine.state().fuse = Some(u64::MAX));
+    cluster
+        .machines
+        .values()
+        .for_each(|machine| machine.state().fuse = Some(u64::MAX));
     for _ in 0..120 {
         commit(&cluster).await;
     }

@@ -71,7 +71,9 @@ async fn a_leader_that_is_cut_off_loses_its_lease_and_its_entry() {
     cluster.isolate(leader);
     let (old, command) = (term.clone(), Command { add: vec![99], remove: vec![] }.encode());
     let lost = tokio::spawn(
-        process.clone().run(async move { old.commit(command, vec![payload(99, 50)]).await }),
+        process
+            .clone()
+            .run(async move { old.commit(command, vec![payload(99, 50)]).await }),
     );
     assert_eq!(process.run(term.confirm()).await, Err(Deposed));
     assert!(!term.has_lease());
@@ -157,7 +159,9 @@ async fn the_largest_entries_cause_no_election() {
     let (_, term) = cluster.leader().await;
     cluster.add(1..5, MAX_ENTRY - 10).await;
     cluster.commit(Command { add: (10..5000).collect(), remove: vec![] }, 127).await;
-    cluster.commit(Command { add: (5000..5100).collect(), remove: vec![] }, 1 << 14).await;
+    cluster
+        .commit(Command { add: (5000..5100).collect(), remove: vec![] }, 1 << 14)
+        .await;
     cluster.check().await;
     assert!(term.has_lease());
 }

@@ -103,7 +103,9 @@ impl Machine {
         state.names = Names::from([("/".into(), None)]);
         for (path, bytes) in files {
             state.names.extend(path.ancestors().skip(1).map(|dir| (dir.into(), None)));
-            state.names.insert(path, Some(Arc::new(Mutex::new(Content { bytes, durable: None }))));
+            state
+                .names
+                .insert(path, Some(Arc::new(Mutex::new(Content { bytes, durable: None }))));
         }
     }
 
@@ -130,14 +132,17 @@ impl State {
 
     fn change_names(&mut self, path: &Path) -> io::Result<&mut Names> {
         let parent = path.parent().filter(|parent| self.names.contains_key(*parent));
-        self.journal.push((parent.ok_or(io::ErrorKind::NotFound)?.into(), self.names.clone()));
+        self.journal
+            .push((parent.ok_or(io::ErrorKind::NotFound)?.into(), self.names.clone()));
         Ok(&mut self.names)
     }
 }
 
 impl Content {
     fn lose_power(&mut self, survival: f64) {
-        let Some(mut kept) = self.durable.take() else { return };
+        let Some(mut kept) = self.durable.take() else {
+            return;
+        };
         if fastrand::f64() < survival {
             kept.resize(self.bytes.len(), 0);
         }
@@ -268,7 +273,9 @@ impl FileSystem for Process {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.change(|state| {
             state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
-            state.change_names(path).map(|names| names.retain(|other, _| !other.starts_with(path)))
+            state
+                .change_names(path)
+                .map(|names| names.retain(|other, _| !other.starts_with(path)))
         })
     }
 

@@ -96,13 +96,17 @@ async fn an_emptied_member_gets_a_snapshot_under_load_and_without_an_election() 
     cluster.segment = 256 << 10;
     cluster.start_all(1..=3).await;
     for first in (0..20_000).step_by(1000) {
-        cluster.commit(Command { add: (first..first + 1000).collect(), remove: vec![] }, 200).await;
+        cluster
+            .commit(Command { add: (first..first + 1000).collect(), remove: vec![] }, 200)
+            .await;
     }
     sleep(secs(3)).await;
     let ((_, term), emptied) = (cluster.leader().await, cluster.followers().await[0]);
     cluster.wipe(emptied).await;
     for key in 20_000..20_400 {
-        cluster.commit(Command { add: vec![key], remove: vec![key - 20_000] }, 5000).await;
+        cluster
+            .commit(Command { add: vec![key], remove: vec![key - 20_000] }, 5000)
+            .await;
     }
     cluster.check().await;
     assert!(term.has_lease(), "there was an election");

@@ -37,7 +37,9 @@ async fn impossible_requests_are_refused() {
     let (process, node) = cluster.start_node(4, false).await;
     let send =
         async |request| process.clone().run(ask(&node, to, &request, secs(2), secs(2))).await;
-    let Ok(Response::Report(report)) = send(Request::Survey).await else { panic!("no report") };
+    let Ok(Response::Report(report)) = send(Request::Survey).await else {
+        panic!("no report")
+    };
     let (group, member) = (report.standing.group().unwrap(), report.member);
     let (leader, far) = (Vote::new_committed(50, 5), log_id(40, 100));
     let blank = |log_id| vec![Entry { log_id, payload: EntryPayload::Blank }];
@@ -67,8 +69,10 @@ async fn impossible_requests_are_refused() {
         (part(Part::Lineage(Lineage::default())), "does not fit"),
         (Rpc::Install { transfer: 1, parts: 0 }, "state is not valid"),
     ];
-    let cases =
-        cases.into_iter().map(|case| (false, case)).chain(after_offers.map(|case| (true, case)));
+    let cases = cases
+        .into_iter()
+        .map(|case| (false, case))
+        .chain(after_offers.map(|case| (true, case)));
     for (is_offered, (rpc, expected)) in cases {
         if is_offered {
             send(Request::Member { group, member, rpc: offer(header(far)) }).await.unwrap();
@@ -101,14 +105,17 @@ async fn a_leader_that_contradicts_a_committed_entry_makes_a_member_set_its_copy
         let send = async |request| {
             process.clone().run(ask(&node, NodeId(to), &request, secs(2), secs(2))).await
         };
-        let Ok(Response::Report(report)) = send(Request::Survey).await else { panic!("no report") };
+        let Ok(Response::Report(report)) = send(Request::Survey).await else {
+            panic!("no report")
+        };
         let (group, member) = (report.standing.group().unwrap(), report.member);
         let answer = send(Request::Member { group, member, rpc }).await;
         assert!(
             matches!(&answer, Err(AskError::Refused(why)) if why.contains("contradicts a committed")),
             "{answer:?}"
         );
-        WAIT.until("it is set aside", || cluster.machines[&to].has("/replicated/diverged-1")).await;
+        WAIT.until("it is set aside", || cluster.machines[&to].has("/replicated/diverged-1"))
+            .await;
         cluster.check().await;
     }
 }

@@ -88,7 +88,9 @@ async fn random_faults_lose_nothing() {
             inject_fault(&mut cluster).await;
             for key in first..first + 10 {
                 let remove = vec![fastrand::u32(..key), fastrand::u32(..key)];
-                cluster.commit(Command { add: vec![key], remove }, fastrand::usize(..1500)).await;
+                cluster
+                    .commit(Command { add: vec![key], remove }, fastrand::usize(..1500))
+                    .await;
             }
             cluster.network.heal_all();
         }

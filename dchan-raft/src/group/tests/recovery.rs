@@ -108,7 +108,9 @@ async fn start_founder(network: &MemoryNetwork, root: &Path, number: u64) -> (No
     let mut config = RaftConfig::new(options.config.cluster_name.clone(), (1..=3).map(addr));
     config.writes = Writes::Inline;
     let membership = Arc::new(RaftMembership::new(dir, config).unwrap());
-    let node = Node::start(options, network.transport(&addr(number)), membership).await.unwrap();
+    let node = Node::start(options, network.transport(&addr(number)), membership)
+        .await
+        .unwrap();
     let group = Group::start(&node, GroupConfig::new(path.join(DIR_NAME)));
     (node, group)
 }

@@ -90,8 +90,9 @@ impl Cluster {
         assert!(path.ends_with("diverged-1"), "{case}: {path}");
         self.check().await;
 
-        let copy =
-            self.members[&survivor].process.enter(|| StoppedCopy::<Toy>::open(DIVERGED.as_ref()));
+        let copy = self.members[&survivor]
+            .process
+            .enter(|| StoppedCopy::<Toy>::open(DIVERGED.as_ref()));
         assert!(copy.unwrap().state().blobs.contains_key(&100), "{case}");
         for (number, machine) in &self.machines {
             assert_eq!(machine.has(DIVERGED), *number == survivor, "{case}: {number}");
@@ -113,7 +114,9 @@ async fn restore_a_majority(is_cold: bool, lost: Timeline, new: Timeline) {
         cluster.restore(backup).await;
         cluster.live(new, 200).await;
         cluster.start(survivor).await;
-        cluster.assert_keeps_lost_key(survivor, &format!("{survivor}, {lost:?}, {new:?}")).await;
+        cluster
+            .assert_keeps_lost_key(survivor, &format!("{survivor}, {lost:?}, {new:?}"))
+            .await;
     }
 }
 
@@ -147,7 +150,10 @@ async fn a_survivor_is_noticed_although_nothing_new_is_committed() {
     cluster.assert_keeps_lost_key(3, "an idle majority").await;
 
     // The report lasts until an operator removes the copy.
-    cluster.members[&3].process.enter(|| fs::remove_dir_all(DIVERGED.as_ref())).unwrap();
+    cluster.members[&3]
+        .process
+        .enter(|| fs::remove_dir_all(DIVERGED.as_ref()))
+        .unwrap();
     WAIT.until("the report ends", || cluster.status(3).diverged.is_none()).await;
 }
 
@@ -251,7 +257,9 @@ async fn a_lineage_that_is_missing_or_behind_raises_no_alarm() {
 async fn the_copy_of_another_founder_is_replaced() {
     let mut cluster = Cluster::running(3).await;
     let (leader, _) = cluster.leader().await;
-    let [victim, follower] = others(leader)[..] else { unreachable!() };
+    let [victim, follower] = others(leader)[..] else {
+        unreachable!()
+    };
     for (round, source) in [(1, follower), (2, leader)] {
         cluster.kill(victim).await;
         let mut files = cluster.machines[&victim].files();

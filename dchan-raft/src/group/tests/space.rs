@@ -147,7 +147,9 @@ async fn the_room_that_a_full_follower_is_said_to_need_is_enough() {
         cluster.add(first..first + 200, 500).await;
         let has_grown = || {
             let copy = cluster.status(leader).copies.remove(full as usize - 1);
-            let ReplicaState::Missing(reason) = copy.state else { return None };
+            let ReplicaState::Missing(reason) = copy.state else {
+                return None;
+            };
             let bytes: u64 = reason.split_once("needs ")?.1.split_once(' ')?.0.parse().unwrap();
             (bytes > needed + 90_000).then_some(bytes)
         };

@@ -19,7 +19,9 @@ fn a_directory_in_use_is_refused_and_the_error_names_the_process() {
     let dir = tempfile::tempdir().unwrap();
     let _in_use = DataDir::open(dir.path()).unwrap();
     let error = DataDir::open(dir.path()).unwrap_err();
-    let DataDirError::InUse { path, holder } = &error else { panic!("{error}") };
+    let DataDirError::InUse { path, holder } = &error else {
+        panic!("{error}")
+    };
     assert_eq!(path, dir.path());
     assert_eq!(*holder, std::process::id().to_string());
 }

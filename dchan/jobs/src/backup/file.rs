@@ -50,8 +50,10 @@ impl Writer {
             Err(error) => return Err(error),
         };
         let dir = path.parent().ok_or_else(no_regular_file)?;
-        let file =
-            tempfile::Builder::new().prefix("dchan-backup-").suffix(".part").tempfile_in(dir)?;
+        let file = tempfile::Builder::new()
+            .prefix("dchan-backup-")
+            .suffix(".part")
+            .tempfile_in(dir)?;
         Ok(Self { file, path, checksum: Hasher::new(), unsynced: 0 })
     }
 

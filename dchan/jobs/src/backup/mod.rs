@@ -106,7 +106,11 @@ impl IntoFuture for Backup {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        if self.is_restore { Box::pin(restore::run(self)) } else { Box::pin(take::run(self)) }
+        if self.is_restore {
+            Box::pin(restore::run(self))
+        } else {
+            Box::pin(take::run(self))
+        }
     }
 }
 

@@ -55,7 +55,11 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     check_memory(&backup.replicated.node, memory).await?;
 
     // Only these can need an upgrade of the founders, so they come before all other changes.
-    let bounds = file.additions.bounds.iter().filter(|(queue, _)| file.records.contains_key(queue));
+    let bounds = file
+        .additions
+        .bounds
+        .iter()
+        .filter(|(queue, _)| file.records.contains_key(queue));
     try_join_all(bounds.map(|(queue, bound)| client.set_bound(queue, Some(*bound)))).await?;
 
     match client.ask(Request::RestoreToken(file.head.last_token)).await? {
@@ -63,7 +67,9 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
         Answer::Full(reason) => return Err(ClientError::Full(reason).into()),
         _ => return Err(ClientError::unexpected().into()),
     }
-    fill(&backup, file).await.map_err(|error| BackupError::Unfinished(Box::new(error)))
+    fill(&backup, file)
+        .await
+        .map_err(|error| BackupError::Unfinished(Box::new(error)))
 }
 
 /// Compares the memory that all queues will take with the founders' budget.
@@ -73,7 +79,9 @@ async fn check_memory(node: &Node, needed: u64) -> Result<(), QueueError> {
     // A membership without votes has no founders.
     let founders = node.founders().await.unwrap_or_default();
     let budget = Budget::smallest(&founders, &node.view().borrow());
-    let Some(budget) = budget.filter(|budget| needed > budget.capacity()) else { return Ok(()) };
+    let Some(budget) = budget.filter(|budget| needed > budget.capacity()) else {
+        return Ok(());
+    };
 
     let problem = format!(
         "the queues will take {} of memory, but {} may use {}, of which {} are for them",
@@ -238,7 +246,11 @@ async fn submit(client: &Client, queue: Namespace, action: Action) -> Result<(),
 }
 
 async fn queues(client: &Client) -> Result<Vec<QueueStatus>, ClientError> {
-    if client.is_in_use().await? { client.queues().await } else { Ok(Vec::new()) }
+    if client.is_in_use().await? {
+        client.queues().await
+    } else {
+        Ok(Vec::new())
+    }
 }
 
 fn refusal(queue: &Namespace, why: &str) -> QueueError {

@@ -27,7 +27,9 @@ fn cgroup_limits(root: &Path) -> Vec<u64> {
     let memberships = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     for line in memberships.lines() {
         let fields: Vec<_> = line.splitn(3, ':').collect();
-        let [_, controllers, group] = fields[..] else { continue };
+        let [_, controllers, group] = fields[..] else {
+            continue;
+        };
 
         // Version 2 has one hierarchy, whose line names no controllers.
         let (mount, files) = if controllers.is_empty() {

@@ -65,7 +65,10 @@ impl EndWatcher {
             self.runtime.spawn(environment::task(self.clone().poll_all()));
             Vec::new()
         };
-        self.new.lock().get_or_insert_with(start).push(Waiter { job: (queue, job), reply });
+        self.new
+            .lock()
+            .get_or_insert_with(start)
+            .push(Waiter { job: (queue, job), reply });
         self.has_new.notify_one();
         let stopped = || Err(ClientError::NoQuorum("the runtime of this node has stopped".into()));
         replied.await.unwrap_or_else(|_| stopped())
@@ -160,7 +163,9 @@ impl EndWatcher {
 
 /// Tells a waiter how its job has ended, or returns it if that has not.
 fn answer((waiter, end): (Waiter, Option<JobEnd>)) -> Option<Waiter> {
-    let Some(end) = end else { return Some(waiter) };
+    let Some(end) = end else {
+        return Some(waiter);
+    };
     // The caller may have stopped waiting.
     let _ = waiter.reply.send(Ok(end));
     None

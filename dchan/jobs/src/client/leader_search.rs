@@ -217,7 +217,11 @@ impl LeaderSearch {
                     "the founder {} has no data directory, or its program has no queues",
                     entry.addr
                 );
-                if has_members(&self.node) { Ok(reason) } else { Err(ClientError::Unable(reason)) }
+                if has_members(&self.node) {
+                    Ok(reason)
+                } else {
+                    Err(ClientError::Unable(reason))
+                }
             }
             (CallError::NoServer { .. }, Some(_)) => {
                 Ok("it is starting, or runs dchan 0.3 or earlier".into())
@@ -253,8 +257,9 @@ impl LeaderSearch {
     }
 
     fn is_avoided(&self, at: NodeId) -> bool {
-        let failed =
-            self.process_of(at).and_then(|process| self.failures.lock().get(&process).copied());
+        let failed = self
+            .process_of(at)
+            .and_then(|process| self.failures.lock().get(&process).copied());
         failed.is_some_and(|since| since.elapsed() < AVOID_DURATION)
     }
 

@@ -123,7 +123,11 @@ impl Client {
     ) -> Result<(), ClientError> {
         // Removing a bound that is not there must not begin the format that bounds need.
         if bound.is_none() {
-            let status = if self.is_in_use().await? { self.status(queue).await? } else { None };
+            let status = if self.is_in_use().await? {
+                self.status(queue).await?
+            } else {
+                None
+            };
             if status.is_none_or(|status| status.at_most.is_none()) {
                 return Ok(());
             }
@@ -252,7 +256,10 @@ impl Client {
             (0, None) => Action::Change(QueueChange::Retry(Some(id)), None),
             _ => Action::RunNow(id),
         };
-        Ok(self.change_in_parts(queue, &|_| action.clone()).await?.is_some_and(|jobs| jobs > 0))
+        Ok(self
+            .change_in_parts(queue, &|_| action.clone())
+            .await?
+            .is_some_and(|jobs| jobs > 0))
     }
 
     pub(crate) async fn schedule(
@@ -283,7 +290,8 @@ impl Client {
         name: &str,
         is_paused: bool,
     ) -> Result<bool, ClientError> {
-        self.change_schedule(queue, Action::SetSchedulePaused(name.into(), is_paused)).await
+        self.change_schedule(queue, Action::SetSchedulePaused(name.into(), is_paused))
+            .await
     }
 
     /// Adds the job of a schedule now. Returns `None` if there is no such schedule.
@@ -320,13 +328,17 @@ impl Client {
         change: QueueChange,
     ) -> Erased<'a, Result<Option<usize>, ClientError>> {
         Erased::new(async move {
-            self.change_in_parts(queue, &|cursor| Action::Change(change.clone(), cursor)).await
+            self.change_in_parts(queue, &|cursor| Action::Change(change.clone(), cursor))
+                .await
         })
     }
 
     /// Cancels all jobs of a group, and returns their number.
     pub async fn cancel_group(&self, queue: &Namespace, group: &str) -> Result<usize, ClientError> {
-        Ok(self.change_in_parts(queue, &|_| Action::CancelGroup(group.into())).await?.unwrap_or(0))
+        Ok(self
+            .change_in_parts(queue, &|_| Action::CancelGroup(group.into()))
+            .await?
+            .unwrap_or(0))
     }
 
     /// Retries the failed jobs of a group, and returns their number.
@@ -424,8 +436,9 @@ impl Client {
         queue: &Namespace,
         action: Action,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<> {
-        let submitted =
-            action.check().map(|()| self.session.submit(Command { queue: queue.clone(), action }));
+        let submitted = action
+            .check()
+            .map(|()| self.session.submit(Command { queue: queue.clone(), action }));
         async move {
             match submitted.map_err(ClientError::Refused)?.await? {
                 Outcome::TooManySchedules => Err(ClientError::Refused(format!(
@@ -520,7 +533,10 @@ impl Client {
         group: &str,
     ) -> Result<JobCounts, ClientError> {
         check_name("group", group).map_err(ClientError::Refused)?;
-        match self.query(Query::GroupCounts { queue: queue.clone(), group: group.into() }).await? {
+        match self
+            .query(Query::GroupCounts { queue: queue.clone(), group: group.into() })
+            .await?
+        {
             Answer::Counts(counts) => Ok(counts),
             _ => Err(ClientError::unexpected()),
         }
@@ -606,7 +622,9 @@ impl Client {
         job: JobId,
     ) -> Erased<'a, Result<Option<(Headers, StoredMessage)>, ClientError>> {
         Erased::new(async move {
-            let Some(first) = self.read_part(queue, job, 0).await? else { return Ok(None) };
+            let Some(first) = self.read_part(queue, job, 0).await? else {
+                return Ok(None);
+            };
             let limit = QueueHost(&self.node).max_message();
             if first.parts as u64 > limit / PART_LEN as u64 + 2 {
                 return Err(ClientError::TooLarge {

@@ -35,7 +35,9 @@ pub(super) async fn run(node: Node, search: Arc<LeaderSearch>) {
             host.fenced_job_begun().await;
             while let Some(orphans) = next_orphans(host).await {
                 for part in orphans.chunks(MAX_ENDS) {
-                    let Err(error) = stop_void(host, &search, part, &log).await else { continue };
+                    let Err(error) = stop_void(host, &search, part, &log).await else {
+                        continue;
+                    };
                     debug!(target: targets::REPLICATED, %error, "it is unknown whether jobs have gone to other workers");
                     if matches!(error, ClientError::Refused(_)) {
                         sleep(OLD_LEADER_PAUSE).await;
@@ -72,8 +74,11 @@ async fn stop_void(
     else {
         return Err(ClientError::unexpected());
     };
-    let void: Vec<_> =
-        orphans.iter().zip(verdicts).filter_map(|(job, why)| Some((job, why?))).collect();
+    let void: Vec<_> = orphans
+        .iter()
+        .zip(verdicts)
+        .filter_map(|(job, why)| Some((job, why?)))
+        .collect();
     if void.is_empty() {
         return Ok(());
     }

@@ -235,8 +235,11 @@ fn results(
     }
 
     for Refusal { commands, reason, is_at_bound } in refusals {
-        let refusal =
-            if is_at_bound { ClientError::AtBound(reason) } else { ClientError::Full(reason) };
+        let refusal = if is_at_bound {
+            ClientError::AtBound(reason)
+        } else {
+            ClientError::Full(reason)
+        };
         for command in commands {
             if let Some(Err(error)) = results.get_mut(command) {
                 *error = refusal.clone();

@@ -200,7 +200,12 @@ impl<T> ReplicatedQueue<T> {
 
     /// Returns the number of unfinished jobs in each state.
     pub async fn counts(&self) -> Result<JobCounts, QueueError> {
-        Ok(self.client().status(&self.name).await?.map(|status| status.jobs).unwrap_or_default())
+        Ok(self
+            .client()
+            .status(&self.name)
+            .await?
+            .map(|status| status.jobs)
+            .unwrap_or_default())
     }
 
     /// Lists up to `most` jobs that are in `state`, in push order.
@@ -296,6 +301,8 @@ impl<T> Clone for ReplicatedQueue<T> {
 
 impl<T> fmt::Debug for ReplicatedQueue<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReplicatedQueue").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("ReplicatedQueue")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }

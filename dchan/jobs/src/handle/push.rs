@@ -203,7 +203,9 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
 
 impl<T> fmt::Debug for ReplicatedPush<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReplicatedPush").field("id", &self.new.id).finish_non_exhaustive()
+        f.debug_struct("ReplicatedPush")
+            .field("id", &self.new.id)
+            .finish_non_exhaustive()
     }
 }
 

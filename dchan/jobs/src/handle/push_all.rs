@@ -137,7 +137,9 @@ impl<T: Serialize + Send + 'static> IntoFuture for PushAll<T> {
 
 impl<T> fmt::Debug for PushAll<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PushAll").field("jobs", &self.jobs.len()).finish_non_exhaustive()
+        f.debug_struct("PushAll")
+            .field("jobs", &self.jobs.len())
+            .finish_non_exhaustive()
     }
 }
 

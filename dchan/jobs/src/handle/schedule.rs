@@ -68,6 +68,8 @@ impl<T: Serialize + Send + 'static> IntoFuture for DeclareSchedule<T> {
 
 impl<T> fmt::Debug for DeclareSchedule<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DeclareSchedule").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("DeclareSchedule")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }

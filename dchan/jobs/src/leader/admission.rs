@@ -115,9 +115,10 @@ impl<'a> Admission<'a> {
         }
         let cause = match self.full {
             Some(reason) => reason.into(),
-            None => {
-                self.lacking(self.state.number_of(name)).map(Capacity::explain).unwrap_or_default()
-            }
+            None => self
+                .lacking(self.state.number_of(name))
+                .map(Capacity::explain)
+                .unwrap_or_default(),
         };
         self.reasons.insert(
             name.clone(),
@@ -127,8 +128,12 @@ impl<'a> Admission<'a> {
 
     /// Replaces the reason of a failed attempt unless there is memory for it. The outcome itself is never refused.
     pub(super) fn fit_reason(&mut self, number: JobNumber, reason: &mut Box<str>) {
-        let Some(memory) = &mut self.memory else { return };
-        let Some(job) = self.state.jobs().get(number) else { return };
+        let Some(memory) = &mut self.memory else {
+            return;
+        };
+        let Some(job) = self.state.jobs().get(number) else {
+            return;
+        };
         if self.state.jobs().shares_reason(job, reason) {
             return;
         }

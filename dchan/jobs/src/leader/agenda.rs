@@ -79,7 +79,9 @@ impl Agenda {
 
     /// Brings the rates of a queue's groups up to date. Returns whether that is news for the proposer.
     pub(super) fn pace(&mut self, state: &mut State, queue: QueueNumber, now: Duration) -> bool {
-        let Some(lending) = self.queues.get_mut(&queue) else { return false };
+        let Some(lending) = self.queues.get_mut(&queue) else {
+            return false;
+        };
         let rate = lending.groups.rate();
         let has_more = lending.groups.update(state, queue, &mut lending.loans, now);
         if lending.groups.rate() != rate {
@@ -123,7 +125,9 @@ impl Agenda {
 
     /// Notes that a job is done, or with `back`, why it is not. No worker gets it until that is committed.
     pub(super) fn settle(&mut self, queue: QueueNumber, job: JobNumber, back: Option<Return>) {
-        let Some(lending) = self.queues.get_mut(&queue) else { return };
+        let Some(lending) = self.queues.get_mut(&queue) else {
+            return;
+        };
         lending.loans.settle(job, lending.limits.per_group);
         self.outcomes.push_back(Settlement::new(queue, job, back, lending.limits));
         if self.watches.has(job) {
@@ -138,11 +142,14 @@ impl Agenda {
         queue: QueueNumber,
         is_unwanted: impl Fn(&Options) -> bool,
     ) -> usize {
-        let Some(lending) = self.queues.get_mut(&queue) else { return 0 };
+        let Some(lending) = self.queues.get_mut(&queue) else {
+            return 0;
+        };
         let limits = lending.limits;
         let jobs = lending.loans.give_back(state.jobs(), limits.per_group, is_unwanted);
         for &job in &jobs {
-            self.outcomes.push_back(Settlement::new(queue, job, Some(Return::Unbegun), limits));
+            self.outcomes
+                .push_back(Settlement::new(queue, job, Some(Return::Unbegun), limits));
         }
         jobs.len()
     }
@@ -155,8 +162,12 @@ impl Agenda {
         failure: &Failure,
         log: &LogLimit,
     ) {
-        let Some(job) = state.jobs().get(number) else { return };
-        let Some(queue) = state.queue(job.queue) else { return };
+        let Some(job) = state.jobs().get(number) else {
+            return;
+        };
+        let Some(queue) = state.queue(job.queue) else {
+            return;
+        };
         let attempt = state.jobs().attempts(number, job) + 1;
         let reason = truncated(failure.reason(), MAX_REASON_LEN);
         let policy = state.retry_policy(number, job);

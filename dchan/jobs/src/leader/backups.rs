@@ -115,7 +115,9 @@ async fn serve(mut snapshot: Snapshot, mut reads: mpsc::Receiver<Read>) {
         if index == next {
             let reading = environment::spawn_reading(move || (snapshot.next_frame(), snapshot));
             // A failed read stops this replica, which logs the cause. The client begins anew with the next leader.
-            let Ok((Ok(sections), rest)) = reading.await else { return };
+            let Ok((Ok(sections), rest)) = reading.await else {
+                return;
+            };
             snapshot = rest;
             is_over = sections.is_empty();
             frame = encode(&sections);

@@ -74,7 +74,10 @@ fn select(
         counts = lending.counts(state, queue);
     }
     let next = (numbers.len() > PAGE_LEN).then(|| numbers[PAGE_LEN - 1]);
-    let jobs = numbers.into_iter().take(PAGE_LEN).filter_map(|job| view(lending, state, job, now));
+    let jobs = numbers
+        .into_iter()
+        .take(PAGE_LEN)
+        .filter_map(|job| view(lending, state, job, now));
     Some(JobList { jobs: jobs.collect(), counts, next })
 }
 

@@ -85,8 +85,12 @@ fn begin_round(
             else {
                 continue;
             };
-            it.next =
-                now + if now < it.since + EAGER_TIME { ROUND_PERIOD / 2 } else { EAGER_TIME / 4 };
+            it.next = now
+                + if now < it.since + EAGER_TIME {
+                    ROUND_PERIOD / 2
+                } else {
+                    EAGER_TIME / 4
+                };
             let nodes: BTreeSet<NodeId> = match now < it.since + LISTED_TIME {
                 true => view.receivers_of(&queue.name).map(|(_, node)| node).collect(),
                 false => view.nodes.keys().copied().collect(),

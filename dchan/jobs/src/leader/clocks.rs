@@ -59,7 +59,10 @@ pub(super) async fn run(leader: &Leader) {
 }
 
 fn has_cron(state: &State) -> bool {
-    state.schedules().values().any(|it| matches!(it.recurring.timing.0, Rule::Cron { .. }))
+    state
+        .schedules()
+        .values()
+        .any(|it| matches!(it.recurring.timing.0, Rule::Cron { .. }))
 }
 
 async fn compare(leader: &Leader) -> Comparison {
@@ -67,7 +70,9 @@ async fn compare(leader: &Leader) -> Comparison {
     let ask = async |founder: NodeId| {
         leader.node.ask_node(founder, WALL_CLOCK, (), PERIOD).await.map(offset)
     };
-    let Ok(founders) = leader.node.founders().await else { return Comparison::Unanswered };
+    let Ok(founders) = leader.node.founders().await else {
+        return Comparison::Unanswered;
+    };
     let others = founders.iter().filter(|founder| founder.id != leader.node.id());
     let mut asked: FuturesUnordered<_> = others.map(|founder| ask(founder.id)).collect();
     let mut offsets = vec![offset(leader.wall_clock.now())];

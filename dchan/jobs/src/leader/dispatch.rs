@@ -121,8 +121,10 @@ impl Leader {
         let now = group_time(self.group.now());
         let by_own_clock =
             |due: Millis| self.wall_clock.now().saturating_add(due).saturating_sub(now);
-        let wall =
-            due.as_ref().ok().map(|due| agenda.timetable.wall(*due).unwrap_or(by_own_clock(*due)));
+        let wall = due
+            .as_ref()
+            .ok()
+            .map(|due| agenda.timetable.wall(*due).unwrap_or(by_own_clock(*due)));
         let is_paused = state.is_schedule_paused(key);
         let last_job = schedule.job.filter(|job| *job != NO_JOB);
         let status = |id| match state.jobs().by_id(key.queue, id).zip(agenda.queues.get(&key.queue))

@@ -33,7 +33,9 @@ impl Leader {
             let mut times = Vec::new();
             let mut is_endless = false;
             for (&number, lending) in &agenda.queues {
-                let Some(queue) = state.queue(number) else { continue };
+                let Some(queue) = state.queue(number) else {
+                    continue;
+                };
                 let mut counts = lending.counts(state, number);
                 // This includes the cancelled jobs, whose handlers a test must be able to wait for.
                 counts.running = lending.loans.running_count();

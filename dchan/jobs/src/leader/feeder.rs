@@ -230,7 +230,9 @@ impl Feeder {
 
     /// Gives back the held jobs that have expired or are outranked in their groups, and all of them if the limits have changed.
     fn give_back_outdated(&self, agenda: &mut Agenda, state: &State, now: Duration) {
-        let Some(lending) = agenda.queues.get_mut(&self.queue) else { return };
+        let Some(lending) = agenda.queues.get_mut(&self.queue) else {
+            return;
+        };
         let limits = state.throttle(self.queue).limits;
         let now = group_time(now);
         let has_new_limits = std::mem::replace(&mut lending.limits, limits) != limits;
@@ -344,7 +346,8 @@ impl Feeder {
         };
         observe(|| Step::HandedOut { fence: loan.fence });
         let lent =
-            self.sender.lend_fenced(QueuedJob { id, attempts, headers, message }, loan, lost);
+            self.sender
+                .lend_fenced(QueuedJob { id, attempts, headers, message }, loan, lost);
         self.sent.insert(id, Sent { number, lent, began: Instant::now() });
     }
 
@@ -369,7 +372,9 @@ impl Feeder {
     }
 
     fn on_outcome(&mut self, agenda: &mut Agenda, state: &State, id: JobId, outcome: JobOutcome) {
-        let Some(lending) = agenda.queues.get_mut(&self.queue) else { return };
+        let Some(lending) = agenda.queues.get_mut(&self.queue) else {
+            return;
+        };
         let Sent { number, lent, began } = match self.sent.remove(&id) {
             // The outcome belongs to an earlier, discarded job with the same id.
             Some(sent) if outcome != JobOutcome::Lost && !sent.lent.is_settled() => {

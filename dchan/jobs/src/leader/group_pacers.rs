@@ -52,9 +52,15 @@ impl GroupPacers {
 
     /// Returns how many jobs may be lent to a group that is not paced.
     pub(super) fn allowance(&self, group: GroupKey, now: Duration) -> usize {
-        let Some(rate) = self.rate.filter(|_| group != UNGROUPED) else { return usize::MAX };
-        self.pacers.get(&group).copied().unwrap_or_default().tokens(rate, now + LEAD).max(1)
-            as usize
+        let Some(rate) = self.rate.filter(|_| group != UNGROUPED) else {
+            return usize::MAX;
+        };
+        self.pacers
+            .get(&group)
+            .copied()
+            .unwrap_or_default()
+            .tokens(rate, now + LEAD)
+            .max(1) as usize
     }
 
     /// Returns when the next job of a group may begin, unless it may now.
@@ -95,7 +101,9 @@ impl GroupPacers {
         }
         // The times of early jobs outlast the rate, and one that stayed in the past would keep the feeder from sleeping.
         loans.wake_early(state.jobs(), now);
-        let Some(rate) = rate else { return has_new_rate };
+        let Some(rate) = rate else {
+            return has_new_rate;
+        };
         while self.first_due().is_some_and(|due| due <= now) {
             groups.extend(self.timers.pop_first().map(|(_, group)| group));
         }
@@ -109,7 +117,9 @@ impl GroupPacers {
 
     /// Sets the timer of a group without held jobs, or drops its pacer. Returns whether its next token is far away.
     fn set_timer(&mut self, group: GroupKey, rate: Rate, now: Duration) -> bool {
-        let Some(pacer) = self.pacers.get(&group) else { return false };
+        let Some(pacer) = self.pacers.get(&group) else {
+            return false;
+        };
         let lend_at = pacer.ready_at(rate).saturating_sub(LEAD);
         let due = if lend_at > now { lend_at } else { pacer.full_at(rate) };
         if due > now {

@@ -42,7 +42,11 @@ pub(super) async fn prepare(leader: &Leader) {
 
     // This request is answered once all outcomes before it are committed.
     let returning = leader.commit(Request::Outcomes(Vec::new()));
-    let limit = if is_counted { COUNTED_RETURN_TIMEOUT } else { RETURN_TIMEOUT };
+    let limit = if is_counted {
+        COUNTED_RETURN_TIMEOUT
+    } else {
+        RETURN_TIMEOUT
+    };
     let is_committed = matches!(timeout(limit, returning).await, Ok(Some(Answer::Committed)));
     if is_counted && !is_committed {
         warn!(target: targets::LEADER_FEEDER, "the leadership moves before all returns of jobs are committed: last attempts that have not begun may fail");
@@ -79,7 +83,9 @@ async fn wait_for_arrivals(leader: &Leader) {
         for node in idle.drain(..) {
             asked.push(ask(leader, node, sent.keys().copied().collect()));
         }
-        let Some((node, found)) = asked.next().await else { return };
+        let Some((node, found)) = asked.next().await else {
+            return;
+        };
         idle.push(node);
         for (id, stamp, _) in found {
             sent.remove(&(id, stamp));

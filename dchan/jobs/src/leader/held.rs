@@ -62,7 +62,10 @@ impl Held {
     }
 
     pub(super) fn with_priority(&self, priority: Priority) -> impl Iterator<Item = JobNumber> {
-        self.order.iter().filter(move |(place, _)| place.priority == priority).map(|(_, job)| *job)
+        self.order
+            .iter()
+            .filter(move |(place, _)| place.priority == priority)
+            .map(|(_, job)| *job)
     }
 
     /// Iterates over the jobs, first over the one whose turn it is, and then over those that probably follow it.

@@ -102,7 +102,9 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: LeaseRequest) -> Optio
 }
 
 fn holds(leader: &Leader, request: &LeaseRequest) -> bool {
-    leader.group.read(|state| state.singletons().token(&request.name, request.offer).is_some())
+    leader
+        .group
+        .read(|state| state.singletons().token(&request.name, request.offer).is_some())
 }
 
 fn may_grant(leader: &Leader, singletons: &Singletons, name: &str) -> Result<bool, String> {

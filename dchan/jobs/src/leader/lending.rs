@@ -90,7 +90,11 @@ impl Lending {
         let loans = Loans::new(state.jobs().in_phase(queue, Phase::Lent, 0));
         let throttle = state.throttle(queue);
         let settled_at = throttle.settled_at.map(|at| Duration::from_millis(at.saturating_add(1)));
-        let pacer = Pacer::after(if loans.running_count() == 0 { settled_at } else { Some(now) });
+        let pacer = Pacer::after(if loans.running_count() == 0 {
+            settled_at
+        } else {
+            Some(now)
+        });
         let groups = GroupPacers::new(state, queue, now);
         Self { loans, pacer, groups, limits: throttle.limits, ..Self::default() }
     }
@@ -110,8 +114,10 @@ impl Lending {
         self.window.shrink();
         let rate = state.throttle(number).limits.rate;
         let is_slow = rate.is_some_and(|rate| pacer::interval(rate) >= SLOW_INTERVAL);
-        let has_slow_groups =
-            self.groups.rate().is_some_and(|rate| pacer::interval(rate) >= SLOW_GROUP_INTERVAL);
+        let has_slow_groups = self
+            .groups
+            .rate()
+            .is_some_and(|rate| pacer::interval(rate) >= SLOW_GROUP_INTERVAL);
         let is_counted = |job| must_count(state, job);
         let slots = self.usable_slots(has_slow_groups);
         // A job that needs a slot is lent together with others only if all of them have one.
@@ -142,7 +148,11 @@ impl Lending {
         Room(Priority::ALL.map(|priority| {
             let chosen = turns.iter().take_while(|turn| turn.priority <= priority).count();
             let room = self.window.size.saturating_sub(self.loans.held().ahead(priority) + chosen);
-            if !is_slow && left.is_none_or(|left| priority < left) { room } else { 0 }
+            if !is_slow && left.is_none_or(|left| priority < left) {
+                room
+            } else {
+                0
+            }
         }))
     }
 
@@ -170,7 +180,9 @@ impl Lending {
             room[priority as usize..].fill(0);
         }
         let has_room = room[priority as usize] > 0;
-        room[priority as usize..].iter_mut().for_each(|room| *room = room.saturating_sub(1));
+        room[priority as usize..]
+            .iter_mut()
+            .for_each(|room| *room = room.saturating_sub(1));
         if !has_room {
             self.left = Some(self.left.map_or(priority, |left| left.min(priority)));
         }
@@ -203,7 +215,9 @@ impl Lending {
         if at_once.is_some_and(|most| self.loans.running_count() >= most as usize) {
             return Some(Brake::AtOnce);
         }
-        rate.map(|rate| self.pacer.ready_at(rate)).filter(|at| *at > now).map(Brake::Rate)
+        rate.map(|rate| self.pacer.ready_at(rate))
+            .filter(|at| *at > now)
+            .map(Brake::Rate)
     }
 
     /// Returns the next time at which a rate may allow more than now.
@@ -212,7 +226,10 @@ impl Lending {
             Some(Brake::Rate(until)) => Some(until),
             Some(Brake::AtOnce) | None => None,
         };
-        [own, self.groups.first_due(), self.loans.first_early()].into_iter().flatten().min()
+        [own, self.groups.first_due(), self.loans.first_early()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns the held job that a worker is to get next, unless one with a higher priority must be lent first.

@@ -171,7 +171,9 @@ impl Loans {
 
     /// Forgets a job whose outcome or return is committed. Returns its priority if it was given back.
     pub(super) fn end(&mut self, job: JobNumber) -> Option<Priority> {
-        let Entry::Occupied(state) = self.states.entry(job) else { return None };
+        let Entry::Occupied(state) = self.states.entry(job) else {
+            return None;
+        };
         // The outcome is that of an earlier loan.
         if *state.get() == LoanState::Held {
             return None;
@@ -203,7 +205,8 @@ impl Loans {
     /// Notes whether a worker has a sought job.
     pub(super) fn set_found(&mut self, job: JobNumber, is_found: bool) {
         if self.is_sought(job) {
-            self.states.insert(job, if is_found { LoanState::Found } else { LoanState::Sought });
+            self.states
+                .insert(job, if is_found { LoanState::Found } else { LoanState::Sought });
         }
     }
 
@@ -272,7 +275,9 @@ mod tests {
 
     /// Returns loans whose only job has come to this state, under a limit for each group.
     fn loans_in(state: Option<LoanState>) -> Loans {
-        let Some(state) = state else { return Loans::default() };
+        let Some(state) = state else {
+            return Loans::default();
+        };
         let mut loans = loans_in(match state {
             Sought => return Loans::new([JOB].into_iter()),
             Found => Some(Sought),

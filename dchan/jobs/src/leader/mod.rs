@@ -223,7 +223,11 @@ impl Leader {
     /// Returns a reason if the disks are so full that not even the refusal of a push can be committed.
     fn why_stuck(&self) -> Option<String> {
         let proposed_at = self.agenda.lock().proposed_at?;
-        if proposed_at.elapsed() >= FULL_TIMEOUT { self.term.lack_of_room() } else { None }
+        if proposed_at.elapsed() >= FULL_TIMEOUT {
+            self.term.lack_of_room()
+        } else {
+            None
+        }
     }
 
     /// Hands out no more jobs in this term, and returns those that are lent ahead. Outcomes are still committed.

@@ -112,7 +112,10 @@ impl Proposal {
             tick_bytes: 0,
         };
         builder.proposal.entry.format = state.format();
-        builder.agenda.leases.revoke_expired(state.singletons(), &mut builder.proposal.entry.ops);
+        builder
+            .agenda
+            .leases
+            .revoke_expired(state.singletons(), &mut builder.proposal.entry.ops);
         builder.return_before_fewer_attempts();
         builder.add_outcomes();
         builder.add_ticks();
@@ -189,8 +192,12 @@ impl Builder<'_> {
     /// Lets a schedule pass a tick without a job, because there is no room for its queue.
     fn skip_tick(&mut self, tick: Tick) {
         let key = ScheduleKey { queue: tick.queue, name: tick.name.clone() };
-        let last_job =
-            self.state.schedules().get(&key).and_then(|schedule| schedule.job).unwrap_or(NO_JOB);
+        let last_job = self
+            .state
+            .schedules()
+            .get(&key)
+            .and_then(|schedule| schedule.job)
+            .unwrap_or(NO_JOB);
 
         // Applying the tick counts it as skipped only if its last job is still there.
         if self.state.jobs().by_id(tick.queue, last_job).is_none() {
@@ -431,8 +438,11 @@ impl Builder<'_> {
 
     /// Returns the job with this key if it is lent, and keeps it from beginning until the entry is committed.
     fn suspend_if_held(&mut self, queue: QueueNumber, key: &str) -> Option<JobNumber> {
-        let (_, job) =
-            self.state.jobs().by_key(queue, key).filter(|(_, job)| job.phase == Phase::Lent)?;
+        let (_, job) = self
+            .state
+            .jobs()
+            .by_key(queue, key)
+            .filter(|(_, job)| job.phase == Phase::Lent)?;
         let number = self.idle_job(queue, job.id())?;
         self.suspend(queue);
         Some(number)
@@ -529,8 +539,11 @@ impl Builder<'_> {
         if self.room.contains_key(&queue) {
             return;
         }
-        let most =
-            if self.agenda.is_stopping { 0 } else { MAX_LOANS.saturating_sub(self.loans.len()) };
+        let most = if self.agenda.is_stopping {
+            0
+        } else {
+            MAX_LOANS.saturating_sub(self.loans.len())
+        };
         let room = match self.agenda.queues.get_mut(&queue) {
             Some(lending) => {
                 lending.lend(self.state, queue, most, self.conditions.now, &mut self.loans)
@@ -583,8 +596,10 @@ impl Builder<'_> {
             return Step::Retry(jobs, rest);
         }
         self.suspend(queue);
-        let ids: Vec<u128> =
-            jobs.iter().filter_map(|job| Some(self.state.jobs().get(*job)?.id().0)).collect();
+        let ids: Vec<u128> = jobs
+            .iter()
+            .filter_map(|job| Some(self.state.jobs().get(*job)?.id().0))
+            .collect();
         self.agenda.queues.entry(queue).or_default().setbacks.forget(&ids);
         Step::Discard(jobs, rest)
     }

@@ -105,13 +105,18 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
     let until_due = until_due.map(|due| Duration::from_millis(due.saturating_sub(now)));
     let due = until_due.map(|time| Instant::now() + time.min(MAX_SLEEP));
     let outcome = agenda.outcomes.front().map(|first| first.due);
-    let deadline =
-        [outcome, due, agenda.leases.next_check(state.singletons())].into_iter().flatten().min();
+    let deadline = [outcome, due, agenda.leases.next_check(state.singletons())]
+        .into_iter()
+        .flatten()
+        .min();
     let is_due = std::mem::take(&mut agenda.has_skipped)
         || deadline.is_some_and(|deadline| deadline <= Instant::now());
     // An entry only for loans is worth its fsync once a queue runs low.
     let is_low = |queue: &QueueNumber| {
-        agenda.queues.get(queue).is_some_and(|lending| lending.is_running_low(state, *queue))
+        agenda
+            .queues
+            .get(queue)
+            .is_some_and(|lending| lending.is_running_low(state, *queue))
     };
     if !is_due && agenda.requests.is_empty() && !agenda.hungry.iter().any(is_low) {
         agenda.hungry.clear();
@@ -121,8 +126,11 @@ fn next(agenda: &mut Agenda, state: &State, conditions: &Conditions) -> Next {
         proposal if proposal.is_empty() && !is_due => Next::Wait(deadline),
         proposal => {
             agenda.proposed_at = Some(Instant::now());
-            agenda.proposes_counted_loans =
-                proposal.entry.ops.iter().any(|op| matches!(op, Op::Lend { is_counted: true, .. }));
+            agenda.proposes_counted_loans = proposal
+                .entry
+                .ops
+                .iter()
+                .any(|op| matches!(op, Op::Lend { is_counted: true, .. }));
             Next::Commit(proposal)
         }
     }

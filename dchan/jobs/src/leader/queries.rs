@@ -49,7 +49,9 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
         Query::Browse(selection) => return browse::list(leader.clone(), &selection).await,
         Query::Find { queue, job } => Answer::Found(browse::find(leader, queue.as_ref(), job)),
         Query::GroupCounts { queue, group } => Answer::Counts(leader.with(|agenda, state| {
-            let Some(queue) = state.number_of(&queue) else { return JobCounts::default() };
+            let Some(queue) = state.number_of(&queue) else {
+                return JobCounts::default();
+            };
             let of = |phase| state.jobs().of_group(queue, &group, phase, 0);
             agenda
                 .queues
@@ -133,7 +135,9 @@ fn list(
     let first = after.map_or(0, |after| after.saturating_add(1));
     let most = most.min(MAX_LISTED);
     Answer::Jobs(leader.with(|agenda, state| {
-        let Some(queue) = state.number_of(queue) else { return Vec::new() };
+        let Some(queue) = state.number_of(queue) else {
+            return Vec::new();
+        };
         let lending = agenda.queues.entry(queue).or_default();
         let numbers = match group {
             Some(group) => lending.list_among(
@@ -154,7 +158,9 @@ fn list(
 }
 
 fn is_restoring(leader: &Leader, queue: &Namespace) -> bool {
-    leader.group.read(|state| state.number_of(queue).is_some_and(|queue| state.is_restoring(queue)))
+    leader
+        .group
+        .read(|state| state.number_of(queue).is_some_and(|queue| state.is_restoring(queue)))
 }
 
 fn all_jobs(
@@ -164,7 +170,9 @@ fn all_jobs(
     after: Option<JobNumber>,
     now: Millis,
 ) -> JobPage {
-    let Some(queue) = state.number_of(queue) else { return JobPage::default() };
+    let Some(queue) = state.number_of(queue) else {
+        return JobPage::default();
+    };
     let lending = agenda.queues.entry(queue).or_default();
     let first = after.map_or(0, |after| after.saturating_add(1));
     let numbers = lending.list(state, queue, &JobState::ALL, first, MAX_LISTED);
@@ -182,7 +190,9 @@ async fn excerpt(leader: Arc<Leader>, queue: &Namespace, id: JobId) -> Option<An
         let (number, _) = state.jobs().by_id(state.number_of(queue)?, id)?;
         Some(number)
     });
-    let Some(job) = found else { return Some(Answer::Excerpt(None)) };
+    let Some(job) = found else {
+        return Some(Answer::Excerpt(None));
+    };
     let text = environment::spawn_reading(move || leader.excerpt(job)).await.ok()?.ok()?;
     Some(Answer::Excerpt(text))
 }
@@ -220,7 +230,11 @@ pub(crate) fn describe(
     now: Millis,
 ) -> QueueJob {
     let Options { priority, ref group, expires, .. } = *state.jobs().options(number);
-    let due_in = if job.phase == Phase::Delayed { job.time.saturating_sub(now) } else { 0 };
+    let due_in = if job.phase == Phase::Delayed {
+        job.time.saturating_sub(now)
+    } else {
+        0
+    };
     QueueJob {
         id: job.id(),
         state: shown,
@@ -264,7 +278,9 @@ fn ends(leader: &Leader, jobs: &[(Namespace, JobId)]) -> Answer {
 
 /// Returns `None` while the job is waiting, delayed or running.
 fn job_end(state: &State, queue: &Namespace, id: JobId, now: Millis) -> Option<JobEnd> {
-    let Some(queue) = state.number_of(queue) else { return Some(JobEnd::Unknown) };
+    let Some(queue) = state.number_of(queue) else {
+        return Some(JobEnd::Unknown);
+    };
     if let Some((_, job)) = state.jobs().by_id(queue, id) {
         return (job.phase == Phase::Failed)
             .then(|| JobEnd::Failed(job.reason().unwrap_or_default().into()));
@@ -308,7 +324,9 @@ fn job_status(
     id: JobId,
     now: Millis,
 ) -> JobStatus {
-    let Some(queue) = state.number_of(queue) else { return JobStatus::Unknown };
+    let Some(queue) = state.number_of(queue) else {
+        return JobStatus::Unknown;
+    };
     match (state.jobs().by_id(queue, id), state.end_of(queue, id, now)) {
         (Some((number, job)), _) => {
             agenda.queues.entry(queue).or_default().state_of(number, job).into()
@@ -322,7 +340,9 @@ async fn read(leader: &Leader, queue: &Namespace, id: JobId, part: usize) -> Opt
         let (number, job) = state.jobs().by_id(state.number_of(queue)?, id)?;
         Some((number, job.blobs(number).count(), job.blobs(number).nth(part)?))
     });
-    let Some((job, parts, blob)) = found else { return Some(Answer::Read(None)) };
+    let Some((job, parts, blob)) = found else {
+        return Some(Answer::Read(None));
+    };
     let content = leader.group.read_blobs(vec![blob], 0).await.ok()?.pop()?;
     Some(Answer::Read(content.map(|content| ContentPart { job, parts, content })))
 }

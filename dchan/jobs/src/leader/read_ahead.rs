@@ -44,13 +44,19 @@ impl ReadAhead {
     }
 
     fn recent(&self, number: JobNumber, job: &Job) -> Option<Bytes> {
-        if job.has_parts() { None } else { self.group.recent_blob(number) }
+        if job.has_parts() {
+            None
+        } else {
+            self.group.recent_blob(number)
+        }
     }
 
     /// Begins to read the next held jobs, unless the first of them is in memory or a read is under way.
     pub(super) fn request(&mut self, state: &State, held: &Held) {
         let job_of = |number| Some((number, state.jobs().get(number)?));
-        let Some((first, job)) = held.upcoming().next().and_then(job_of) else { return };
+        let Some((first, job)) = held.upcoming().next().and_then(job_of) else {
+            return;
+        };
         if self.reading.is_some()
             || self.contents.contains_key(&first)
             || self.recent(first, job).is_some()
@@ -76,7 +82,9 @@ impl ReadAhead {
 
     /// Waits for the read that is under way, and for ever if there is none. It is cancel safe.
     pub(super) async fn finish(&mut self) -> io::Result<()> {
-        let Some(reading) = &mut self.reading else { return pending().await };
+        let Some(reading) = &mut self.reading else {
+            return pending().await;
+        };
         let read = reading.await;
         self.reading = None;
         self.contents.extend(read?);
@@ -102,7 +110,9 @@ async fn read_parts(
         let parts = group.read_blobs(blobs.clone(), MAX_READ_BYTES).await?;
         blobs.drain(..parts.len());
         for part in parts {
-            let Some(part) = part else { return Ok(vec![(number, None)]) };
+            let Some(part) = part else {
+                return Ok(vec![(number, None)]);
+            };
             whole.extend_from_slice(&part);
         }
     }

@@ -59,7 +59,9 @@ pub(super) fn explain(
 /// has stopped it. The outcome of a repeated batch is an old one, and that job may have left since.
 fn meets_cancelled(state: &State, queue: &Namespace, outcome: &Outcome, is_new: bool) -> bool {
     let jobs = state.jobs();
-    let Some(queue) = state.number_of(queue) else { return false };
+    let Some(queue) = state.number_of(queue) else {
+        return false;
+    };
     match *outcome {
         Outcome::Known { id, state: Some(_) } => match jobs.by_id(queue, id) {
             Some((number, _)) => jobs.options(number).is_cancelled,

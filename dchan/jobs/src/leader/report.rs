@@ -103,7 +103,9 @@ impl Leader {
             metrics.memory_capacity = resources.memory(state).map(|memory| memory.size);
 
             for number in state.queues_after(None) {
-                let Some(queue) = state.queue(number) else { continue };
+                let Some(queue) = state.queue(number) else {
+                    continue;
+                };
                 let lending = agenda.queues.entry(number).or_default();
                 let mut activity = lending.activity.clone();
                 activity.paused = queue.is_paused;
@@ -141,10 +143,16 @@ impl Leader {
     pub(super) fn excerpt(&self, job: JobNumber) -> io::Result<Option<String>> {
         let blobs =
             self.group.read(|state| Some(Vec::from_iter(state.jobs().get(job)?.blobs(job))));
-        let Some(mut content) = self.group.read_blob(job)? else { return Ok(None) };
-        let Some(blobs) = blobs else { return Ok(None) };
+        let Some(mut content) = self.group.read_blob(job)? else {
+            return Ok(None);
+        };
+        let Some(blobs) = blobs else {
+            return Ok(None);
+        };
         if let [first, _, ..] = blobs[..] {
-            let Some(start) = self.group.read_blob(first)? else { return Ok(None) };
+            let Some(start) = self.group.read_blob(first)? else {
+                return Ok(None);
+            };
             content = padded(&start, (blobs.len() - 1) * PART_LEN + content.len());
         }
         Ok(content::decode(&content).map(|(_, message)| excerpt(&message)))
@@ -158,7 +166,9 @@ impl Leader {
             report.unreadable = lending.setbacks.unreadable();
             Some((list(lending, state, queue, now), std::mem::take(&mut lending.texts)))
         });
-        let Some((listed, mut before)) = found else { return };
+        let Some((listed, mut before)) = found else {
+            return;
+        };
         let mut texts = BTreeMap::new();
         let running = listed.running.clone();
         listed.add_to(report, |job| {
@@ -198,11 +208,15 @@ fn list(lending: &Lending, state: &State, queue: QueueNumber, now: Millis) -> Li
     let failed = state.jobs().in_phase(queue, Phase::Failed, 0).rev().take(MAX_SCANNED_JOBS);
     let mut failed: Vec<_> = failed.filter_map(job).collect();
     failed.sort_by_key(|(_, job)| Reverse(job.time));
-    let failed =
-        failed.into_iter().map(|(number, job)| describe(state, number, job, JobState::Failed, now));
+    let failed = failed
+        .into_iter()
+        .map(|(number, job)| describe(state, number, job, JobState::Failed, now));
     let backlogs = Priority::ALL.map(|priority| lending.backlog(state, queue, priority, now));
-    let oldest =
-        backlogs.iter().filter(|backlog| backlog.jobs > 0).map(|backlog| backlog.oldest).max();
+    let oldest = backlogs
+        .iter()
+        .filter(|backlog| backlog.jobs > 0)
+        .map(|backlog| backlog.oldest)
+        .max();
     Listed {
         oldest,
         running: first(JobState::Running, MAX_SHOWN_RUNNING),

@@ -173,16 +173,22 @@ impl<'a> Search<'a> {
     }
 
     fn on_answer(&mut self, (node, boot): (NodeId, Boot), answer: Result<Found, CallError>) {
-        let Some(process) = self.processes.get_mut(&(node, boot)) else { return };
+        let Some(process) = self.processes.get_mut(&(node, boot)) else {
+            return;
+        };
         process.is_asked = false;
         // The next round asks again, or finds that the process has ended.
-        let Ok(found) = answer else { return };
+        let Ok(found) = answer else {
+            return;
+        };
         observe(|| Step::Searched { node: node.0, fence: self.leader.term.fence() });
         let had = std::mem::take(&mut process.in_hand);
         process.is_known = true;
         let mut done = Vec::new();
         for (id, stamp, state) in found {
-            let Some(&number) = self.numbers.get(&(id, stamp)) else { continue };
+            let Some(&number) = self.numbers.get(&(id, stamp)) else {
+                continue;
+            };
             match state {
                 JobState::InHand => _ = process.in_hand.insert(number),
                 JobState::Over(JobOutcome::Done) => done.push(number),
@@ -222,7 +228,9 @@ impl<'a> Search<'a> {
         absent.sort_unstable();
         leader.with(|agenda, state| {
             for number in absent {
-                let Some(job) = agenda.sought(state, number) else { continue };
+                let Some(job) = agenda.sought(state, number) else {
+                    continue;
+                };
                 let name = state.queue(job.queue).map(|queue| &queue.name);
                 if unknown
                     .iter()

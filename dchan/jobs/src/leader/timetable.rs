@@ -55,7 +55,11 @@ impl Timetable {
 
     /// Returns when a schedule is due, or why it does not tick.
     pub(super) fn due(&self, key: &ScheduleKey) -> Result<Millis, String> {
-        self.next.get(key).cloned().unwrap_or_else(|| Err(NO_CLOCK.into())).map(|next| next.due)
+        self.next
+            .get(key)
+            .cloned()
+            .unwrap_or_else(|| Err(NO_CLOCK.into()))
+            .map(|next| next.due)
     }
 
     /// Converts a time of the group to milliseconds since 1970.
@@ -77,7 +81,9 @@ impl Timetable {
         if let Some(Ok(old)) = self.next.remove(key) {
             self.order.remove(&(old.due, key.clone()));
         }
-        let Some(schedule) = state.schedules().get(key) else { return };
+        let Some(schedule) = state.schedules().get(key) else {
+            return;
+        };
         if state.is_schedule_paused(key) {
             return;
         }
@@ -189,9 +195,12 @@ fn job_id(queue: &Namespace, schedule: &str, slot: Millis) -> JobId {
 
 /// Writes the time of a tick into the header that the content has for it.
 pub(super) fn with_tick(content: &Bytes, wall: Millis) -> Bytes {
-    let Some((headers, message)) = content::decode(content) else { return content.clone() };
+    let Some((headers, message)) = content::decode(content) else {
+        return content.clone();
+    };
     let wall = wall.to_string();
-    let headers =
-        headers.iter().map(|(key, value)| (key, if key == TICK_HEADER { &wall } else { value }));
+    let headers = headers
+        .iter()
+        .map(|(key, value)| (key, if key == TICK_HEADER { &wall } else { value }));
     content::encode(&headers.collect(), &message)
 }

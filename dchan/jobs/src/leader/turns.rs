@@ -61,7 +61,9 @@ impl Turns<'_> {
             loop {
                 let next = first_round.next().map(|line| (line, true));
                 let next = next.or_else(|| Some((lines[priority as usize].pop_front()?, false)));
-                let Some(((group, mut jobs), is_first_round)) = next else { break };
+                let Some(((group, mut jobs), is_first_round)) = next else {
+                    break;
+                };
                 let ahead = self.held.ahead(priority) + choice.turns.len();
                 if ahead >= 2 * self.window || (ahead >= self.window && !is_first_round) {
                     return Choice { left: Some(priority), ..choice };
@@ -70,7 +72,9 @@ impl Turns<'_> {
                     choice.left = Some(priority);
                     continue;
                 }
-                let Some((_, job)) = jobs.next() else { continue };
+                let Some((_, job)) = jobs.next() else {
+                    continue;
+                };
                 choice.turns.push(Turn { job, priority, group });
                 if is_last(job) {
                     return Choice { left: Some(priority), ..choice };
@@ -88,7 +92,9 @@ impl Turns<'_> {
 
     /// Returns whether so many jobs could be lent that this is worth an entry of its own.
     pub(super) fn is_running_low(self) -> bool {
-        let Some(priority) = self.ready.best(self.queue) else { return false };
+        let Some(priority) = self.ready.best(self.queue) else {
+            return false;
+        };
         let ahead = self.held.ahead(priority);
         let lacks_turn = |group| !self.held.has_group(priority, group);
         ahead <= self.window / 2

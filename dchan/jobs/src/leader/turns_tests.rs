@@ -70,7 +70,11 @@ impl Model {
         let backs_off = in_phase(Phase::Delayed).any(|(_, it)| it.is_started);
         let limit = self.limit.filter(|_| group != GROUPS[0]).map_or(usize::MAX, |it| it as usize);
         waiting.sort_by_key(|(job, it)| (limit == 1 && !it.is_started, it.priority, *job));
-        let room = if limit == 1 && backs_off { 0 } else { limit.saturating_sub(lent) };
+        let room = if limit == 1 && backs_off {
+            0
+        } else {
+            limit.saturating_sub(lent)
+        };
         waiting.into_iter().take(room).map(|(job, _)| job).collect()
     }
 
@@ -138,7 +142,11 @@ fn the_largest_groups_are_counted() {
             phase => phase != Phase::Failed,
         };
         let size = |group| {
-            model.jobs.values().filter(|it| it.group == group && is_member(it.standing)).count()
+            model
+                .jobs
+                .values()
+                .filter(|it| it.group == group && is_member(it.standing))
+                .count()
         };
         let mut sizes: Vec<_> =
             GROUPS[1..].iter().map(|group| size(*group)).filter(|size| *size > 1).collect();

@@ -224,7 +224,9 @@ impl Applier<'_> {
     }
 
     fn adopt(&mut self, name: Namespace, mut settings: Settings, pause: Option<Origin>) -> Outcome {
-        let Some(number) = self.open(name) else { return Outcome::TooManyQueues };
+        let Some(number) = self.open(name) else {
+            return Outcome::TooManyQueues;
+        };
         let State { receipts, now, .. } = &mut *self.state;
         let pause = pause.filter(|pause| !receipts.has(*pause));
         if let Some(pause) = pause {
@@ -238,7 +240,9 @@ impl Applier<'_> {
     }
 
     fn set_paused(&mut self, name: &Namespace, is_paused: bool) -> Outcome {
-        let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
+        let Some(number) = self.state.number_of(name) else {
+            return Outcome::NoQueue;
+        };
         if let Some(mark) = self.state.restores.get_mut(&number) {
             mark.was_paused = is_paused;
             mark.is_changed |= !is_paused;
@@ -276,7 +280,9 @@ impl Applier<'_> {
         clears: bool,
         group_rate: Option<Rate>,
     ) -> Outcome {
-        let Some(queue) = self.open(name) else { return Outcome::TooManyQueues };
+        let Some(queue) = self.open(name) else {
+            return Outcome::TooManyQueues;
+        };
         let mut throttle = self.state.throttles.remove(&queue).unwrap_or_default();
         if clears {
             throttle.limits = Limits::default();
@@ -295,7 +301,9 @@ impl Applier<'_> {
     }
 
     fn set_bound(&mut self, name: Namespace, bound: Option<u64>) -> Outcome {
-        let Some(queue) = self.open(name) else { return Outcome::TooManyQueues };
+        let Some(queue) = self.open(name) else {
+            return Outcome::TooManyQueues;
+        };
         match bound {
             Some(jobs) => self.state.bounds.insert(queue, jobs),
             None => self.state.bounds.remove(&queue),
@@ -305,7 +313,9 @@ impl Applier<'_> {
     }
 
     fn delete(&mut self, name: &Namespace) -> Outcome {
-        let Some(number) = self.state.number_of(name) else { return Outcome::NoQueue };
+        let Some(number) = self.state.number_of(name) else {
+            return Outcome::NoQueue;
+        };
         if self.state.jobs.total(number) > 0 || self.state.jobs.tombstones().has_queue(number) {
             return Outcome::HasJobs;
         }
@@ -317,7 +327,9 @@ impl Applier<'_> {
         self.state.jobs.forget_queue(number);
         self.state.throttles.remove(&number);
         self.state.bounds.remove(&number);
-        self.state.remembered_sweep.begin_if_due(&self.state.remembered, &self.state.queues);
+        self.state
+            .remembered_sweep
+            .begin_if_due(&self.state.remembered, &self.state.queues);
         restore::remove_mark(self, number);
         self.state.group_rates.rates.remove(&number);
         let schedules: Vec<_> =
@@ -337,7 +349,9 @@ impl Applier<'_> {
         name: Box<str>,
         recurring: Box<Recurring>,
     ) -> Outcome {
-        let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
+        let Some(queue) = self.open(queue) else {
+            return Outcome::TooManyQueues;
+        };
         let key = ScheduleKey { queue, name };
         let memory = usage::of_schedule(&key.name, &recurring);
         let State { schedules, jobs, now, .. } = &mut *self.state;
@@ -367,9 +381,13 @@ impl Applier<'_> {
     }
 
     fn pause_schedule(&mut self, queue: &Namespace, name: Box<str>, is_paused: bool) -> Outcome {
-        let Some(queue) = self.state.number_of(queue) else { return Outcome::NoQueue };
+        let Some(queue) = self.state.number_of(queue) else {
+            return Outcome::NoQueue;
+        };
         let key = ScheduleKey { queue, name };
-        let Some(schedule) = self.state.schedules.get_mut(&key) else { return Outcome::OK };
+        let Some(schedule) = self.state.schedules.get_mut(&key) else {
+            return Outcome::OK;
+        };
         if !is_paused && self.state.restores.contains_key(&queue) {
             return Outcome::Restoring;
         }
@@ -406,7 +424,9 @@ impl Applier<'_> {
             return;
         }
         let schedules = &mut self.state.schedules;
-        let Some(schedule) = schedules.get_mut(&key).filter(|it| it.last == after) else { return };
+        let Some(schedule) = schedules.get_mut(&key).filter(|it| it.last == after) else {
+            return;
+        };
         schedule.last = last;
         schedule.elapsed = 0;
         // A job that is added resets this.
@@ -422,7 +442,9 @@ impl Applier<'_> {
     fn add_scheduled(&mut self, key: &ScheduleKey, id: JobId, payload: u32) -> Outcome {
         let is_at_bound = self.state.is_at_bound(key.queue);
         let State { schedules, jobs, .. } = &mut *self.state;
-        let Some(schedule) = schedules.get_mut(key) else { return Outcome::OK };
+        let Some(schedule) = schedules.get_mut(key) else {
+            return Outcome::OK;
+        };
         let Recurring { priority, ref group, may_overlap, .. } = *schedule.recurring;
         let previous = schedule.job.and_then(|id| jobs.by_id(key.queue, id));
         let busy = previous.filter(|(_, job)| job.phase != Phase::Failed && !may_overlap);
@@ -463,7 +485,9 @@ impl Applier<'_> {
         lend: bool,
         held: Option<JobNumber>,
     ) -> Outcome {
-        let Some(queue) = self.open(queue) else { return Outcome::TooManyQueues };
+        let Some(queue) = self.open(queue) else {
+            return Outcome::TooManyQueues;
+        };
         if self.state.is_restoring(queue) {
             return Outcome::Restoring;
         }
@@ -614,7 +638,9 @@ impl Applier<'_> {
 
     /// Removes the job that has this key. If a worker may have it, or if it has failed, it only loses the key.
     fn free_key(&mut self, queue: QueueNumber, key: &str, held: Option<JobNumber>) {
-        let Some((number, job)) = self.state.jobs.by_key(queue, key) else { return };
+        let Some((number, job)) = self.state.jobs.by_key(queue, key) else {
+            return;
+        };
         if self.is_replaceable(number, job, held) {
             self.finish(number, End::Cancelled);
         } else {
@@ -623,7 +649,9 @@ impl Applier<'_> {
     }
 
     fn cancel(&mut self, queue: &Namespace, id: JobId, running: Option<JobNumber>) -> JobStatus {
-        let Some(queue) = self.state.number_of(queue) else { return JobStatus::Unknown };
+        let Some(queue) = self.state.number_of(queue) else {
+            return JobStatus::Unknown;
+        };
         match self.state.jobs.by_id(queue, id) {
             Some((number, job)) if job.phase == Phase::Lent && running == Some(number) => {
                 self.state.jobs.update(number, |_, options| options.is_cancelled = true);
@@ -641,7 +669,9 @@ impl Applier<'_> {
     }
 
     fn cancel_group(&mut self, queue: &Namespace, group: &str, held: Vec<JobNumber>) -> Outcome {
-        let Some(queue) = self.state.number_of(queue) else { return Outcome::NoQueue };
+        let Some(queue) = self.state.number_of(queue) else {
+            return Outcome::NoQueue;
+        };
         let idle: BTreeSet<_> = self.applied.lent.iter().map(|(_, job)| *job).chain(held).collect();
         let mut cancelled = 0;
         for number in Vec::from_iter(self.state.jobs.of_group(queue, group, Phase::Lent, 0)) {
@@ -681,7 +711,9 @@ impl Applier<'_> {
     }
 
     fn lend(&mut self, number: JobNumber, is_counted: bool) {
-        let Some(queue) = self.queue_if(number, &[Phase::Waiting]) else { return };
+        let Some(queue) = self.queue_if(number, &[Phase::Waiting]) else {
+            return;
+        };
         self.mark_changed(queue);
         self.state.jobs.update(number, |job, _| {
             job.phase = Phase::Lent;
@@ -692,7 +724,9 @@ impl Applier<'_> {
     }
 
     fn take_back(&mut self, number: JobNumber, how: Return) {
-        let Some(queue) = self.queue_if(number, &[Phase::Lent]) else { return };
+        let Some(queue) = self.queue_if(number, &[Phase::Lent]) else {
+            return;
+        };
         if self.state.jobs.options(number).is_cancelled {
             self.finish(number, End::Cancelled);
             return;
@@ -787,10 +821,14 @@ impl Applier<'_> {
     }
 
     fn run_now(&mut self, queue: &Namespace, id: JobId) -> Outcome {
-        let Some(queue) = self.state.number_of(queue) else { return Outcome::NoQueue };
+        let Some(queue) = self.state.number_of(queue) else {
+            return Outcome::NoQueue;
+        };
         let delayed =
             self.state.jobs.by_id(queue, id).filter(|(_, job)| job.phase == Phase::Delayed);
-        let Some((number, _)) = delayed else { return Outcome::OK };
+        let Some((number, _)) = delayed else {
+            return Outcome::OK;
+        };
 
         let now = self.state.now;
         self.state.jobs.update(number, |job, _| schedule(job, now, 0));
@@ -816,7 +854,9 @@ impl Applier<'_> {
         self.charge_group(number);
         let is_dead = self.state.jobs.is_dead(number);
         let end = if is_dead { End::Cancelled } else { end };
-        let Some(job) = self.state.jobs.remove(number) else { return false };
+        let Some(job) = self.state.jobs.remove(number) else {
+            return false;
+        };
         let content = self.content_of(number, &job);
         let state = &mut *self.state;
         state.jobs.usages.subtract(job.queue, content);

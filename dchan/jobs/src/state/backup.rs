@@ -134,7 +134,9 @@ impl Snapshot {
             && let Some((queue, record)) = self.next_record()?
         {
             // The ids of a deleted queue are remembered to no effect.
-            let Some(name) = self.names.get(&queue) else { continue };
+            let Some(name) = self.names.get(&queue) else {
+                continue;
+            };
             weight += record.weight();
             let empty = || Section { queue: name.clone(), records: Vec::new() };
             sections.entry(queue).or_insert_with(empty).records.push(record);
@@ -165,8 +167,11 @@ impl Snapshot {
         };
         let is_lost = job.blobs(number).any(|blob| !self.blobs.has(blob));
         let blob = job.blobs(number).nth(self.next_part).unwrap_or(number);
-        let content =
-            if is_lost { Bytes::new() } else { Bytes::copy_from_slice(self.blobs.read(blob)?) };
+        let content = if is_lost {
+            Bytes::new()
+        } else {
+            Bytes::copy_from_slice(self.blobs.read(blob)?)
+        };
         if blob != number && !is_lost {
             self.next_part += 1;
             return Ok(Some((job.queue, Record::Part(content))));
@@ -188,7 +193,11 @@ impl Snapshot {
         let is_cut_short = self.tables.last_attempts.contains(&number);
         SavedJob {
             id: job.id(),
-            state: if is_cut_short { JobState::Failed } else { job.phase.idle_state() },
+            state: if is_cut_short {
+                JobState::Failed
+            } else {
+                job.phase.idle_state()
+            },
             time: self.wall(job.time),
             pushed_at: job.pushed_at,
             attempts: retries
@@ -220,11 +229,16 @@ impl Snapshot {
 impl Tables {
     /// Returns the first job from this number on. The usual case needs no search.
     fn first_from(&self, first: JobNumber) -> Option<(JobNumber, &Job)> {
-        self.jobs.get(first).map(|job| (first, job)).or_else(|| self.jobs.iter_from(first).next())
+        self.jobs
+            .get(first)
+            .map(|job| (first, job))
+            .or_else(|| self.jobs.iter_from(first).next())
     }
 
     fn is_cancelled(&self, number: JobNumber, job: &Job) -> bool {
-        let Some(options) = self.options.get(number) else { return false };
+        let Some(options) = self.options.get(number) else {
+            return false;
+        };
         let is_dead = |group| number < self.tombstones.end(job.queue, group, job.phase);
         options.is_cancelled || options.group.as_deref().is_some_and(is_dead)
     }

@@ -60,8 +60,11 @@ pub(super) fn freeze(state: &State) -> Frozen {
     let format_3 = (state.format >= Format::Three).then(|| freeze_format_3(state));
     let is_extended = additions.is_some()
         || !(throttles.is_empty() && schedules.is_empty() && options.is_empty());
-    let mark =
-        if is_extended && state.format == Format::One { EXTENDED } else { state.format as u32 };
+    let mark = if is_extended && state.format == Format::One {
+        EXTENDED
+    } else {
+        state.format as u32
+    };
     Box::new(move |to| {
         write_frame(to, &mark)?;
         write_frame(to, &head)?;
@@ -122,7 +125,11 @@ fn freeze_format_3(state: &State) -> Frozen {
 
 pub(super) fn load(from: &mut dyn Read, keep: Keep) -> io::Result<State> {
     let mark = read_frame(from)?;
-    let format = if mark == EXTENDED { Format::One } else { Format::from_number(mark)? };
+    let format = if mark == EXTENDED {
+        Format::One
+    } else {
+        Format::from_number(mark)?
+    };
     let is_extended = mark != Format::One as u32;
     let Head { now, entries, next_queue, evicted_until } = read_frame(from)?;
     let mut state = State { format, now, entries, next_queue, ..State::default() };

@@ -51,7 +51,9 @@ impl SharedDetails {
         queue: QueueNumber,
         details: &mut Option<Arc<Details>>,
     ) -> u64 {
-        let Some(details) = details else { return 0 };
+        let Some(details) = details else {
+            return 0;
+        };
         if !details.can_be_shared() {
             return usage::of_details(details);
         }
@@ -71,7 +73,9 @@ impl SharedDetails {
 
     /// Notes that a job does not have these details any more. Returns the memory that this frees.
     pub(super) fn release(&mut self, queue: QueueNumber, details: &Option<Arc<Details>>) -> u64 {
-        let Some(details) = details else { return 0 };
+        let Some(details) = details else {
+            return 0;
+        };
         if details.can_be_shared()
             && let Entry::Occupied(mut shared) = self.0.entry((queue, details.clone()))
         {

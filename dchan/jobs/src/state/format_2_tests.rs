@@ -70,7 +70,12 @@ fn dead_jobs_are_gone_before_their_sweep_and_evict_no_outcome() {
     reload(&mut replica);
 
     replica.now += 10;
-    assert!(replica.apply(vec![Op::Lend { job: last as u64, is_counted: false }]).lent.is_empty());
+    assert!(
+        replica
+            .apply(vec![Op::Lend { job: last as u64, is_counted: false }])
+            .lent
+            .is_empty()
+    );
     assert_eq!((replica.state.jobs().total(0), replica.state.jobs().ready().best(0)), (0, None));
     assert_eq!(replica.state.end_of(0, JobId(last), 0), Some(End::Cancelled));
     assert_eq!(replica.step(push(keyed(last, 0), "a")), Outcome::Added);

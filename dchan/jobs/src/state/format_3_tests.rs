@@ -35,7 +35,13 @@ fn run(replica: &mut Replica, queue: &str, jobs: usize, remember: Millis) {
     let pushes =
         (0..jobs).map(|id| push(queue, NewJob { remember, ..NewJob::new(JobId(id as u128)) }));
     replica.steps(pushes.collect());
-    let done = replica.state.jobs().table().iter().map(|(number, _)| Op::Done(number)).collect();
+    let done = replica
+        .state
+        .jobs()
+        .table()
+        .iter()
+        .map(|(number, _)| Op::Done(number))
+        .collect();
     replica.apply(done);
 }
 

@@ -40,7 +40,9 @@ impl IdIndex {
         let (table, wanted) = self.place(key, 0);
         let near = self.tables[table].iter_hash(wanted.spread());
         let added = self.added.iter().map(|(_, slot)| slot);
-        near.chain(added).filter(move |slot| slot.hash == wanted.hash).map(|slot| slot.low)
+        near.chain(added)
+            .filter(move |slot| slot.hash == wanted.hash)
+            .map(|slot| slot.low)
     }
 
     pub(super) fn insert(&mut self, key: Key, number: u64) {

@@ -183,7 +183,10 @@ impl Job {
 
     /// Returns the blobs with the content of the job that has this number, in order.
     pub(crate) fn blobs(&self, number: JobNumber) -> impl Iterator<Item = u64> {
-        self.details.iter().flat_map(|details| details.parts.iter().copied()).chain([number])
+        self.details
+            .iter()
+            .flat_map(|details| details.parts.iter().copied())
+            .chain([number])
     }
 
     /// Returns a number that identifies the present loan of the job among all loans of jobs with its id. Workers
@@ -215,7 +218,10 @@ impl Jobs {
     /// Returns the number of a job's attempts that have ended. The next one is never number `u32::MAX`, so a job with that
     /// limit is retried for ever.
     pub(crate) fn attempts(&self, number: JobNumber, job: &Job) -> u32 {
-        self.retries(number).overflow.saturating_add(job.attempts.into()).min(u32::MAX - 2)
+        self.retries(number)
+            .overflow
+            .saturating_add(job.attempts.into())
+            .min(u32::MAX - 2)
     }
 
     /// Returns whether a job is under the [tombstone](super::tombstones) of its group.
@@ -336,7 +342,9 @@ impl Jobs {
 
     /// Returns whether the first job with this key belongs to another group.
     fn collides(&self, queue: QueueNumber, key: GroupKey, group: &str) -> bool {
-        self.ready.any_of_group(queue, key).is_some_and(|number| !self.is_in_group(number, group))
+        self.ready
+            .any_of_group(queue, key)
+            .is_some_and(|number| !self.is_in_group(number, group))
     }
 
     fn is_in_group(&self, number: JobNumber, group: &str) -> bool {
@@ -358,7 +366,9 @@ impl Jobs {
     /// Iterates over the dead jobs, in the order in which they are swept.
     pub(super) fn dead(&self) -> impl Iterator<Item = JobNumber> {
         self.tombstones.iter().flat_map(move |(queue, group, end)| {
-            Phase::ALL.into_iter().flat_map(move |phase| self.covered(queue, group, phase, end))
+            Phase::ALL
+                .into_iter()
+                .flat_map(move |phase| self.covered(queue, group, phase, end))
         })
     }
 
@@ -431,7 +441,11 @@ impl Jobs {
 
         let after = Indexed::of(&job, &options);
         let group = options.group_key();
-        if options.group.as_deref().is_some_and(|name| self.collides(job.queue, group, name)) {
+        if options
+            .group
+            .as_deref()
+            .is_some_and(|name| self.collides(job.queue, group, name))
+        {
             self.collisions.insert((job.queue, group));
         }
         self.reindex(job.queue, group, number, None, Some(after));
@@ -452,7 +466,9 @@ impl Jobs {
         number: JobNumber,
         change: impl FnOnce(&mut Job, &mut Options),
     ) {
-        let Some(job) = self.table.get_mut(number) else { return };
+        let Some(job) = self.table.get_mut(number) else {
+            return;
+        };
         let mut default = Options::default();
         let options = self.options.get_mut(number).unwrap_or(&mut default);
         let queue = job.queue;
@@ -501,8 +517,12 @@ impl Jobs {
 
     /// Frees the unique key of a job, which stays in its queue.
     pub(super) fn drop_key(&mut self, number: JobNumber) {
-        let Some(job) = self.table.get(number) else { return };
-        let Some(key) = job.unique() else { return };
+        let Some(job) = self.table.get(number) else {
+            return;
+        };
+        let Some(key) = job.unique() else {
+            return;
+        };
         self.keys.remove(&(job.queue, key.into()));
 
         self.update(number, |job, _| {
@@ -560,7 +580,8 @@ impl Jobs {
             self.enter(queue, number, after);
         }
         let standing = |job: Indexed| job.standing;
-        self.ready.update(queue, group, number, before.map(standing), after.map(standing));
+        self.ready
+            .update(queue, group, number, before.map(standing), after.map(standing));
     }
 
     fn enter(&mut self, queue: QueueNumber, number: JobNumber, job: &Indexed) {

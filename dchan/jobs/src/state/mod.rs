@@ -147,7 +147,9 @@ impl State {
     }
 
     fn is_at_bound(&self, queue: QueueNumber) -> bool {
-        let Some(bound) = self.bound(queue) else { return false };
+        let Some(bound) = self.bound(queue) else {
+            return false;
+        };
 
         // A cancelled job stays in the tables until its worker has stopped it, but counts no more.
         let cancelled = self.jobs.cancelled().iter().filter_map(|job| self.jobs.get(*job));
@@ -267,7 +269,9 @@ impl State {
         after: Option<&Namespace>,
     ) -> impl Iterator<Item = QueueNumber> {
         let first = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.names.range::<Namespace, _>((first, Bound::Unbounded)).map(|(_, number)| *number)
+        self.names
+            .range::<Namespace, _>((first, Bound::Unbounded))
+            .map(|(_, number)| *number)
     }
 
     /// Returns how the last job with this id has ended, if that is still known at the time `now`.

@@ -23,7 +23,9 @@ impl NumberSet {
     }
 
     pub(super) fn remove(&mut self, number: u64) {
-        let Some(word) = self.words.get_mut(&(number / 64)) else { return };
+        let Some(word) = self.words.get_mut(&(number / 64)) else {
+            return;
+        };
         self.len -= usize::from(*word & bit(number) != 0);
         *word &= !bit(number);
         if *word == 0 {

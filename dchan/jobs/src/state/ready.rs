@@ -97,7 +97,9 @@ impl Ready {
     pub(crate) fn best(&self, queue: QueueNumber) -> Option<Priority> {
         let grouped = self.heads.range(Head { queue, priority: Priority::High, group: 0 }..).next();
         let grouped = grouped.filter(|head| head.queue == queue).map(|head| head.priority);
-        Priority::ALL.into_iter().find(|it| Some(*it) == grouped || self.has_ungrouped(queue, *it))
+        Priority::ALL
+            .into_iter()
+            .find(|it| Some(*it) == grouped || self.has_ungrouped(queue, *it))
     }
 
     /// Returns the highest priority of the waiting jobs of a group, whether or not its limit lets them be lent.
@@ -120,7 +122,10 @@ impl Ready {
         let earlier = self.heads.range(key(UNGROUPED)..=key(last));
         let best = Priority::ALL.into_iter().find(|it| self.has_ungrouped(queue, *it));
         let ungrouped = (best == Some(priority)).then_some(UNGROUPED);
-        later.map(|head| head.group).chain(ungrouped).chain(earlier.map(|head| head.group))
+        later
+            .map(|head| head.group)
+            .chain(ungrouped)
+            .chain(earlier.map(|head| head.group))
     }
 
     /// Iterates over the jobs of a group that may be lent together, in their order.
@@ -255,10 +260,16 @@ impl Ready {
         let is_grouped = group != UNGROUPED;
         let is_waiting = |it: &Standing| it.phase == Phase::Waiting;
         if let Some(Standing { priority, .. }) = before.filter(is_waiting) {
-            self.waiting.entry(Class { queue, priority, is_grouped }).or_default().remove(job);
+            self.waiting
+                .entry(Class { queue, priority, is_grouped })
+                .or_default()
+                .remove(job);
         }
         if let Some(Standing { priority, .. }) = after.filter(is_waiting) {
-            self.waiting.entry(Class { queue, priority, is_grouped }).or_default().insert(job);
+            self.waiting
+                .entry(Class { queue, priority, is_grouped })
+                .or_default()
+                .insert(job);
         }
         if is_grouped {
             self.update_group(queue, group, job, Roles::of(before), Roles::of(after));
@@ -373,7 +384,9 @@ impl Ready {
     }
 
     fn head(&self, queue: QueueNumber, group: GroupKey) -> Option<Head> {
-        self.grouped(queue, group).next().map(|(priority, _)| Head { queue, priority, group })
+        self.grouped(queue, group)
+            .next()
+            .map(|(priority, _)| Head { queue, priority, group })
     }
 
     fn has_ungrouped(&self, queue: QueueNumber, priority: Priority) -> bool {

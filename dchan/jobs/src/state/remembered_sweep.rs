@@ -38,7 +38,9 @@ impl RememberedSweep {
     }
 
     pub(super) fn step(&mut self, remembered: &mut History, queues: &Queues) {
-        let Some(first) = self.next else { return };
+        let Some(first) = self.next else {
+            return;
+        };
 
         let mut rest = remembered.ends().range(first..).map(|(place, _)| *place);
         let scanned: Vec<_> = rest.by_ref().take(MAX_SCANNED).collect();

@@ -132,11 +132,15 @@ pub(super) fn complete(
 
 pub(super) fn resume(applier: &mut Applier<'_>, name: &Namespace) -> Outcome {
     let state = &mut *applier.state;
-    let Some(queue) = state.number_of(name) else { return Outcome::NoQueue };
+    let Some(queue) = state.number_of(name) else {
+        return Outcome::NoQueue;
+    };
     if state.is_restoring(queue) {
         return Outcome::Restoring;
     }
-    let Some(mark) = state.restores.remove(&queue) else { return Outcome::OK };
+    let Some(mark) = state.restores.remove(&queue) else {
+        return Outcome::OK;
+    };
     for (key, schedule) in state.schedules.iter_mut().filter(|(key, _)| key.queue == queue) {
         schedule.skip_missed(state.now);
         applier.applied.schedules.push(key.clone());
@@ -156,7 +160,10 @@ impl Filler<'_, '_> {
             Record::Job(saved, _) => self.add_job(*saved, payload)?,
             Record::Remembered(id, end, until) => {
                 let until = self.group_time(until);
-                self.applier.state.remembered.insert((self.queue, id.0.to_le_bytes()), end, until);
+                self.applier
+                    .state
+                    .remembered
+                    .insert((self.queue, id.0.to_le_bytes()), end, until);
             }
         }
         Ok(())
@@ -182,7 +189,9 @@ impl Filler<'_, '_> {
         schedule.is_paused = saved.is_paused;
         schedule.last = LastTick { time: state.now, wall: None };
         schedule.elapsed = self.wall.saturating_sub(saved.last_tick);
-        state.last_jobs.extend(saved.last_job.map(|job| ((self.queue, job), saved.last_end)));
+        state
+            .last_jobs
+            .extend(saved.last_job.map(|job| ((self.queue, job), saved.last_end)));
         Ok(())
     }
 
@@ -191,7 +200,11 @@ impl Filler<'_, '_> {
         let queue = self.queue;
         self.applier.sweep_ahead(queue, id, unique.as_deref());
         let jobs = &self.applier.state.jobs;
-        if jobs.by_id(queue, id).or_else(|| jobs.by_key(queue, unique.as_deref()?)).is_some() {
+        if jobs
+            .by_id(queue, id)
+            .or_else(|| jobs.by_key(queue, unique.as_deref()?))
+            .is_some()
+        {
             return Err(Outcome::HasJobs);
         }
 

@@ -23,7 +23,10 @@ pub(crate) struct Singletons {
 impl Singletons {
     /// Returns the token of a lease that this offer has.
     pub(crate) fn token(&self, name: &str, offer: u64) -> Option<i64> {
-        self.holders.get(name).filter(|holder| holder.offer == offer).map(|holder| holder.token)
+        self.holders
+            .get(name)
+            .filter(|holder| holder.offer == offer)
+            .map(|holder| holder.token)
     }
 
     /// Returns whether the lease is granted.

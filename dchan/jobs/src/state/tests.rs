@@ -44,7 +44,9 @@ impl Replica {
 
     pub(super) fn apply(&mut self, ops: Vec<Op>) -> Applied {
         let entry = Entry { format: self.format, wall: 1_800_000_000, ops }.encode();
-        self.state.apply(&entry, Duration::from_millis(self.now), &mut self.blobs).unwrap()
+        self.state
+            .apply(&entry, Duration::from_millis(self.now), &mut self.blobs)
+            .unwrap()
     }
 
     pub(super) fn steps(&mut self, steps: Vec<Step>) {
@@ -324,12 +326,16 @@ fn a_damaged_checkpoint_causes_no_panic() {
         let mut flipped = intact.clone();
         flipped[cut] ^= 1 << rng.u8(..8);
         assert_eq!(State::check(&mut &flipped[..]).is_ok(), State::load(&mut &flipped[..]).is_ok());
-        let Ok(mut state) = State::load(&mut &flipped[..]) else { continue };
+        let Ok(mut state) = State::load(&mut &flipped[..]) else {
+            continue;
+        };
         let entry = Entry {
             format: super::Format::One,
             wall: 0,
             ops: (1..9).map(|job| Op::Lend { job, is_counted: false }).collect(),
         };
-        state.apply(&entry.encode(), Duration::from_secs(1), &mut replica.blobs.clone()).unwrap();
+        state
+            .apply(&entry.encode(), Duration::from_secs(1), &mut replica.blobs.clone())
+            .unwrap();
     }
 }

@@ -35,7 +35,9 @@ impl Tombstones {
     }
 
     pub(super) fn dead(&self, queue: QueueNumber, phase: Phase) -> usize {
-        self.0.get(&queue).map_or(0, |all| all.values().map(|it| it.dead[phase as usize]).sum())
+        self.0
+            .get(&queue)
+            .map_or(0, |all| all.values().map(|it| it.dead[phase as usize]).sum())
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (QueueNumber, &str, JobNumber)> {
@@ -60,8 +62,12 @@ impl Tombstones {
         if job >= self.end(queue, group, phase) {
             return false;
         }
-        let Some(all) = self.0.get_mut(&queue) else { return false };
-        let Some(Tombstone { dead, .. }) = all.get_mut(group) else { return false };
+        let Some(all) = self.0.get_mut(&queue) else {
+            return false;
+        };
+        let Some(Tombstone { dead, .. }) = all.get_mut(group) else {
+            return false;
+        };
         dead[phase as usize] = dead[phase as usize].saturating_sub(1);
         if *dead != [0; 4] {
             return false;

@@ -182,7 +182,11 @@ impl RestoredMemory {
 
 /// The end of a job is never refused, so one whose id will be remembered counts as that from its push on.
 fn of_id(will_be_remembered: bool) -> u64 {
-    if will_be_remembered { JOB.max(REMEMBERED_ID) } else { JOB }
+    if will_be_remembered {
+        JOB.max(REMEMBERED_ID)
+    } else {
+        JOB
+    }
 }
 
 fn of_options(group: Option<&str>, expires: bool) -> u64 {

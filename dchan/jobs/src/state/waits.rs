@@ -23,8 +23,10 @@ struct Cohort {
 
 impl Waits {
     pub(super) fn insert(&mut self, queue: QueueNumber, priority: Priority, since: Millis) {
-        let cohort =
-            self.0.entry((queue, priority, since / PERIOD)).or_insert(Cohort { jobs: 0, since });
+        let cohort = self
+            .0
+            .entry((queue, priority, since / PERIOD))
+            .or_insert(Cohort { jobs: 0, since });
         cohort.jobs += 1;
         cohort.since = cohort.since.min(since);
     }

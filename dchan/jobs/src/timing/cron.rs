@@ -100,12 +100,16 @@ impl Cron {
             .parsed
             .find_next_occurrence(&start.to_zoned_datetime(self.zone.clone()), false)
             .ok()?;
-        Millis::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > wall)
+        Millis::try_from(next.timestamp().as_millisecond())
+            .ok()
+            .filter(|next| *next > wall)
     }
 
     /// Describes the first tick after `now` that a change of the clocks moves, and the first that it does not repeat.
     pub(super) fn doubts_about_clock_changes(&self, now: SystemTime) -> Vec<String> {
-        let Ok(now) = Timestamp::try_from(now) else { return Vec::new() };
+        let Ok(now) = Timestamp::try_from(now) else {
+            return Vec::new();
+        };
         let changes = || {
             self.zone
                 .following(now)
@@ -156,7 +160,9 @@ impl Cron {
     }
 
     fn ticks_at(&self, second: i64) -> bool {
-        let Ok(wall @ 1..) = Millis::try_from(second * 1000) else { return false };
+        let Ok(wall @ 1..) = Millis::try_from(second * 1000) else {
+            return false;
+        };
         self.next_after_millis(wall - 1) == Some(wall)
     }
 }

@@ -82,7 +82,9 @@ pub(super) fn parse(expression: &str) -> Result<(String, croner::Cron), String> 
 /// Returns how a valid expression may differ from what its author means.
 pub(super) fn doubts(expression: &str) -> Vec<String> {
     let texts: Vec<_> = expression.split_whitespace().collect();
-    let [_, _, .., day, _, weekday] = texts[..] else { return Vec::new() };
+    let [_, _, .., day, _, weekday] = texts[..] else {
+        return Vec::new();
+    };
     let mut doubts: Vec<_> =
         with_fields(&texts).filter_map(|(field, text)| field.doubt_step(text)).collect();
 
@@ -106,8 +108,9 @@ pub(super) fn doubts(expression: &str) -> Vec<String> {
         ));
     }
     doubts.extend(texts.iter().filter_map(|text| doubt_list(text)));
-    let has_number =
-        weekday.split([',', '-']).any(|value| value.starts_with(|c: char| c.is_ascii_digit()));
+    let has_number = weekday
+        .split([',', '-'])
+        .any(|value| value.starts_with(|c: char| c.is_ascii_digit()));
     if day == "?" && has_number {
         doubts.push(format!(
             "in the day of the week `{weekday}`, 1 is Monday, whereas in Quartz it is Sunday. Names such as `MON` mean \
@@ -131,14 +134,17 @@ fn doubt_list(text: &str) -> Option<String> {
 }
 
 fn parse_strictly(expression: &str) -> Result<croner::Cron, String> {
-    let parser =
-        CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard);
+    let parser = CronParser::builder()
+        .year(Year::Disallowed)
+        .fixed_time_rule(FixedTimeRule::NoWildcard);
     parser.build().parse(expression).map_err(|error| error.to_string())
 }
 
 /// Pairs five or six texts with their fields.
 fn with_fields<'a>(texts: &[&'a str]) -> impl Iterator<Item = (&'static Field, &'a str)> {
-    FIELDS[FIELDS.len().saturating_sub(texts.len())..].iter().zip(texts.iter().copied())
+    FIELDS[FIELDS.len().saturating_sub(texts.len())..]
+        .iter()
+        .zip(texts.iter().copied())
 }
 
 impl Field {
@@ -148,8 +154,9 @@ impl Field {
             text = text.replace(name, &name[..3]);
         }
         let (sign, list) = text.split_at(usize::from(text.starts_with('+')));
-        let items =
-            list.split(',').map(|item| self.rewrite_item(item).unwrap_or_else(|| item.into()));
+        let items = list
+            .split(',')
+            .map(|item| self.rewrite_item(item).unwrap_or_else(|| item.into()));
         format!("{sign}{}", items.collect::<Vec<_>>().join(","))
     }
 
@@ -159,8 +166,11 @@ impl Field {
         let step: usize = step.parse().ok().filter(|step| *step > 0)?;
         let Some((start, end)) = range.split_once('-') else {
             let start = self.value(range).filter(|_| range != item)?;
-            let range =
-                if start == self.first { "*".into() } else { format!("{start}-{}", self.last) };
+            let range = if start == self.first {
+                "*".into()
+            } else {
+                format!("{start}-{}", self.last)
+            };
             return Some(format!("{range}/{step}"));
         };
         let start = self.value(start)?;

@@ -75,7 +75,9 @@ impl Timing {
     /// Returns the first time of a cron expression after `wall`, in milliseconds since 1970, if it has one.
     #[cfg(feature = "cron")]
     pub(crate) fn next_by_wall(&self, wall: Millis) -> Result<Option<Millis>, String> {
-        let Rule::Cron { expression, zone } = &self.0 else { return Ok(None) };
+        let Rule::Cron { expression, zone } = &self.0 else {
+            return Ok(None);
+        };
         let cron = Cron::new(expression).and_then(|cron| cron.zone(zone));
         Ok(cron.map_err(|error| error.to_string())?.next_after_millis(wall))
     }

@@ -127,8 +127,12 @@ impl Runs {
     /// Returns whether the store has ever contained the job of a copy. Release 0.3 neither creates
     /// nor stores marks.
     pub(crate) fn has_had(&self, copy: Option<CopyMark>) -> bool {
-        let Some(CopyMark { run, number }) = copy else { return self.is_inherited };
-        self.runs.iter().any(|(known, end)| *known == run && end.is_none_or(|end| number < end))
+        let Some(CopyMark { run, number }) = copy else {
+            return self.is_inherited;
+        };
+        self.runs
+            .iter()
+            .any(|(known, end)| *known == run && end.is_none_or(|end| number < end))
     }
 
     /// Returns `None` if the file is missing or damaged. The jobs of all copies then count as

@@ -86,7 +86,9 @@ impl KeptCopies {
     pub(crate) async fn open_all(&self) -> BTreeMap<Namespace, String> {
         let mut faults = BTreeMap::new();
         for home in list(self.dir.clone()).await {
-            let Ok(id) = u64::from_str_radix(&home, 16) else { continue };
+            let Ok(id) = u64::from_str_radix(&home, 16) else {
+                continue;
+            };
             for name in list(self.dir.join(&home)).await.iter().filter_map(|dir| name_of(dir)) {
                 if let Err(error) = self.store(&name, NodeId(id)).await {
                     faults.insert(name, format!("cannot open copies of jobs: {error}"));
@@ -118,7 +120,10 @@ impl KeptCopies {
         }
         let unique = Label { mark, unique }.to_key(id);
         let (schema, body) = (message.schema, body.into());
-        match store.push(NewJob { id: id.0, schema, body, delay, unique, attempts: 0 }).await? {
+        match store
+            .push(NewJob { id: id.0, schema, body, delay, unique, attempts: 0 })
+            .await?
+        {
             store::Insertion::Known(other) if other != id.0 => {
                 Err(Refusal::Disk(format!("the copy of job {} is in the way", JobId(other))))
             }
@@ -153,14 +158,17 @@ impl KeptCopies {
     /// Reads a copy, so that its home can restore the job.
     pub(crate) async fn read(&self, queue: Namespace, home: NodeId, job: JobId) -> Option<Pushed> {
         let store = self.find(&queue, home).await?;
-        let copy =
-            store.read_off_runtime(move |store| read_copy(store, &store.info(job.0)?)).await?;
+        let copy = store
+            .read_off_runtime(move |store| read_copy(store, &store.info(job.0)?))
+            .await?;
         Some(Pushed::new(queue, &copy.job))
     }
 
     /// Removes the copies of finished jobs, or marks copies as taken over by another node.
     pub async fn forget(&self, forget: Forget) -> usize {
-        let Some(store) = self.find(&forget.queue, forget.home).await else { return 0 };
+        let Some(store) = self.find(&forget.queue, forget.home).await else {
+            return 0;
+        };
         store.write_off_runtime(|store| apply_forget(store, forget)).await
     }
 

@@ -130,8 +130,9 @@ impl Copies {
                 let (home, holders) = (self.node.id(), holders.clone());
                 Request::Copy(CopyRequest { home, holders, job: job.clone(), mark: Some(mark) })
             };
-            let asked =
-                holders.iter().map(|to| ask(&self.node, *to, BETWEEN_KEEPERS, request, timeouts));
+            let asked = holders
+                .iter()
+                .map(|to| ask(&self.node, *to, BETWEEN_KEEPERS, request, timeouts));
             let before = out_of_reach.len();
             for (answer, to) in join_all(asked).await.into_iter().zip(&holders) {
                 let why = match answer {
@@ -247,7 +248,9 @@ impl Home {
             begun.map_err(|error| Refusal::Disk(format!("cannot prepare copies: {error}")))?;
         }
         // The job was discarded in the meantime.
-        let Some(number) = self.store.number(job.id.0) else { return Ok(()) };
+        let Some(number) = self.store.number(job.id.0) else {
+            return Ok(());
+        };
         let copy = Pushed::new(self.name.clone(), job);
         let made = self.copies.store(&copy, job.size(), history.mark(number), count).await?;
         if made < count

@@ -112,7 +112,9 @@ impl Home {
             let request = || Request::Copies { queue: self.name.clone(), home: me.id(), after };
             let answer = ask(me, node, BETWEEN_KEEPERS, request, COPIES_TIMEOUTS).await?;
             // Any other answer comes from an earlier release.
-            let Answer::Copies { kept, taken, next, marks } = answer else { return Ok(()) };
+            let Answer::Copies { kept, taken, next, marks } = answer else {
+                return Ok(());
+            };
             let as_of = self.next_mark();
             if !taken.is_empty() {
                 if let Some(held) = self.log.pass("taken over") {
@@ -131,7 +133,8 @@ impl Home {
                 .partition(|(_, mark)| self.copies.history.has_had(*mark));
             let fetched = self.fetch_all(node, missing.into_iter().map(|(job, _)| job).collect());
             let needless = fetched.await.into_iter().chain(over.into_iter().map(|(job, _)| job));
-            self.tell_over(node, &needless.map(|job| (job, as_of)).collect::<Vec<_>>()).await?;
+            self.tell_over(node, &needless.map(|job| (job, as_of)).collect::<Vec<_>>())
+                .await?;
             after = next;
             if after.is_none() {
                 return Ok(());

@@ -34,7 +34,9 @@ impl Queues {
     /// Watches the homes of this node's copies until the node stops, and takes over the jobs of
     /// homes that are gone.
     pub(crate) async fn watch_homes(self: Arc<Self>) {
-        let Some(copies) = self.copies() else { return };
+        let Some(copies) = self.copies() else {
+            return;
+        };
         let mut gone_since = BTreeMap::<NodeId, Instant>::new();
         // For each store, the process of its home that has been told about the copies.
         let mut reminded = BTreeMap::<(Namespace, NodeId), Boot>::new();
@@ -91,7 +93,9 @@ impl Queues {
                 let mut kept = states.flat_map(|state| store.list(state, None, 1));
                 kept.find_map(|copy| read_copy(store, &copy))
             });
-            let Some(copy) = reading.await else { break };
+            let Some(copy) = reading.await else {
+                break;
+            };
             let (queue, holder, copies) = (queue.clone(), self.node().id(), copy.holders.len());
             let request = Request::Reconcile { queue, holder, copies, has_dropped_deleted };
             match ask_only(self.node(), home, OPERATIONS, request, COPIES_TIMEOUTS).await {
@@ -113,7 +117,9 @@ impl Queues {
         store: &Arc<Store>,
         away: Duration,
     ) -> Result<(), String> {
-        let Some(delay) = self.copies().map(|copies| copies.takeover_delay) else { return Ok(()) };
+        let Some(delay) = self.copies().map(|copies| copies.takeover_delay) else {
+            return Ok(());
+        };
         let me = self.node().id();
         let is_due = move |orphan: &Orphan| {
             let turn = orphan.holders.iter().position(|holder| *holder == me);
@@ -123,7 +129,9 @@ impl Queues {
             let mut last = None;
             loop {
                 let page = store.list(state, last, PAGE_SIZE);
-                let Some(end) = page.last() else { break };
+                let Some(end) = page.last() else {
+                    break;
+                };
                 last = Some(end.number);
                 let reading = store.read_off_runtime(move |store| {
                     page.iter().filter_map(|job| read_copy(store, job)).filter(is_due).collect()
@@ -158,8 +166,9 @@ impl Queues {
             StateAtWorker::InHand => _ = in_hand.insert(job),
             StateAtWorker::Over(_) => {}
         };
-        let have_all =
-            QueueHost(self.node()).find_jobs(&mut processes, Some(queue), &ids, on_found).await;
+        let have_all = QueueHost(self.node())
+            .find_jobs(&mut processes, Some(queue), &ids, on_found)
+            .await;
         let (mut over, mut idle) = (Vec::new(), Vec::new());
         for orphan in orphans {
             if taken.contains(&orphan.job.id) || done.contains(&orphan.job.id) {
@@ -207,7 +216,11 @@ impl Queues {
         };
         // A queue that is here already keeps its own setting.
         let is_set = self.find(queue).is_some_and(|own| own.settings().has_copies_set());
-        let settings = if is_set { Settings::default() } else { Settings::with_copies(copies) };
+        let settings = if is_set {
+            Settings::default()
+        } else {
+            Settings::with_copies(copies)
+        };
         let own = self.open_here(queue.clone(), settings).await;
         let own = own.map_err(|error| error.to_string())?;
         // The last remaining keeper continues without copies.

@@ -176,8 +176,11 @@ impl Recent {
         self.stored.insert(key.clone(), Stored { at, is_discarded: false });
         self.order.push_back((key, at));
         while let Some((oldest, at)) = self.order.front() {
-            let kept_for =
-                if self.order.len() > MAX_RETAINED_IDS { PUSH_TIMEOUT } else { ID_RETENTION };
+            let kept_for = if self.order.len() > MAX_RETAINED_IDS {
+                PUSH_TIMEOUT
+            } else {
+                ID_RETENTION
+            };
             if at.elapsed() < kept_for {
                 break;
             }

@@ -205,7 +205,11 @@ impl Mover {
         if !self.home.copies.may_feed() {
             let silent = "a keeper that may have copies of them does not answer";
             let is_late = self.began.elapsed() > HOLDERS_TIMEOUT;
-            return if is_late { Err(silent.into()) } else { Ok(Progress::Wait) };
+            return if is_late {
+                Err(silent.into())
+            } else {
+                Ok(Progress::Wait)
+            };
         }
         let is_wanted = |number| !self.refused.contains_key(&number);
         let (page, is_running) = self.home.store.held(MAX_PAGE_JOBS, is_wanted);
@@ -274,8 +278,11 @@ impl Mover {
             warn!(target: targets::MOVING_MOVER, queue = %self.home.name, %error, "cannot write down the receipts of moved jobs: after a crash, the founders would keep them");
         }
         let as_of = self.home.copy_mark();
-        let removed =
-            self.home.store.write_off_runtime(move |store| store.finish_held(&arrived)).await;
+        let removed = self
+            .home
+            .store
+            .write_off_runtime(move |store| store.finish_held(&arrived))
+            .await;
         self.home.on_removed(&removed, as_of);
         self.moved += removed.len();
         result.map_err(|error| error.to_string())
@@ -287,8 +294,11 @@ impl Mover {
         }
         self.home.store.sync().await.map_err(|error| error.to_string())?;
         // A holder that is down keeps its copies, and takes them over if this node is gone by its return.
-        let keep =
-            if self.home.copy_mark().is_some() { TAKEOVER_RETENTION } else { RECEIPT_RETENTION };
+        let keep = if self.home.copy_mark().is_some() {
+            TAKEOVER_RETENTION
+        } else {
+            RECEIPT_RETENTION
+        };
         let client = self.queues.replicated().client();
         let released = client.release(&self.home.name, self.removed.clone(), millis(keep)).await;
         released.map_err(|error| error.to_string())?;
@@ -302,7 +312,9 @@ impl Mover {
     fn check_refused(&mut self) -> Result<(), String> {
         let store = &self.home.store;
         self.refused.retain(|number, (id, _)| store.number(id.0) == Some(*number));
-        let Some((id, reason)) = self.refused.values().next() else { return Ok(()) };
+        let Some((id, reason)) = self.refused.values().next() else {
+            return Ok(());
+        };
         store.end_hold();
         let jobs = self.refused.len();
         Err(format!("job {id} stays until it is done or discarded ({jobs} in all): {reason}"))

@@ -58,7 +58,9 @@ impl ReplicatedNames {
         change(&mut self.names.lock());
         let names = self.names.lock().clone();
         self.settings.lock().retain(|name, _| names.contains(name));
-        let Some(dir) = self.dir.clone().filter(|_| names != *written) else { return true };
+        let Some(dir) = self.dir.clone().filter(|_| names != *written) else {
+            return true;
+        };
         let writing = environment::spawn_blocking(move || write(&dir, &names).map(|()| names));
         let result = writing.await.unwrap_or_else(|error| Err(error.into()));
         if let Err(error) = &result

@@ -112,7 +112,9 @@ impl Queues {
         let offered = self.node().serve_nodes(MOVES, move |Move { queue }| {
             let this = known.upgrade();
             async move {
-                let Some(this) = this else { return Moved::failed("it has stopped") };
+                let Some(this) = this else {
+                    return Moved::failed("it has stopped");
+                };
                 let moved = this.request_move(&queue, Request::Complete).await;
                 moved.unwrap_or_else(|error| Moved::failed(describe(&error)))
             }
@@ -125,7 +127,9 @@ impl Queues {
     /// Begins to move this node's jobs of a name that is replicated. Once this returns, a restart goes on with that.
     pub async fn begin_move(self: &Arc<Self>, queue: &Namespace) -> Result<(), OpenQueueError> {
         let begun = self.request_move(queue, Request::Begin).await?;
-        begun.problem.map_or(Ok(()), |problem| Err(OpenQueueError::Store(problem, None)))
+        begun
+            .problem
+            .map_or(Ok(()), |problem| Err(OpenQueueError::Store(problem, None)))
     }
 
     async fn request_move(

@@ -68,8 +68,10 @@ impl Store {
     /// Removes a job that is not running. Returns `false` if there is no such job.
     pub(crate) fn discard(&self, id: u128) -> bool {
         let mut log = self.shared.log.lock();
-        let is_there =
-            log.catalog.lock().is_in(id, &[Status::Waiting, Status::Delayed, Status::Failed]);
+        let is_there = log
+            .catalog
+            .lock()
+            .is_in(id, &[Status::Waiting, Status::Delayed, Status::Failed]);
         if is_there {
             log.finish(&[id]);
         }

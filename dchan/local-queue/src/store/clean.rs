@@ -99,14 +99,20 @@ impl Log {
     /// space for a new segment. The last segment may then grow beyond its normal size.
     pub(super) fn clean(&mut self, is_idle: bool, can_rotate: bool) -> Result<Next, StoreError> {
         let oldest = self.segments.oldest().filter(|_| self.check_usable().is_ok());
-        let Some((number, oldest)) = oldest else { return Ok(Next::Rest) };
+        let Some((number, oldest)) = oldest else {
+            return Ok(Next::Rest);
+        };
         let (jobs, len) = (oldest.jobs, oldest.len);
         let is_last = number == self.tail.segment;
         if jobs == 0 && !is_last {
             let is_unsynced = self.cleaning.is_unsynced;
             return Ok(if is_unsynced { Next::Sync } else { Next::Remove(number) });
         }
-        let slack = if is_idle { self.sizes.idle_slack } else { self.sizes.slack };
+        let slack = if is_idle {
+            self.sizes.idle_slack
+        } else {
+            self.sizes.slack
+        };
         let mut most = 2 * self.segments.live() + slack;
         if self.cleaning.is_urgent {
             most = most.min(self.segments.live() + self.sizes.slack);
@@ -114,7 +120,11 @@ impl Log {
         if self.segments.len() <= most {
             return Ok(Next::Rest);
         }
-        let longest = if can_rotate { self.sizes.segment } else { 8 * self.sizes.segment };
+        let longest = if can_rotate {
+            self.sizes.segment
+        } else {
+            8 * self.sizes.segment
+        };
         if is_last || self.tail.len >= longest {
             return Ok(Next::Rotate);
         }

@@ -50,7 +50,13 @@ pub(super) fn load(dir: &Path, lock: &DirLock) -> Result<(Log, Watermark), Store
     let (disk, sizes) = real_disk(dir);
     let is_kept = is_watermark_kept(dir, lock)?;
     let (log, mut watermark) = replay::open(dir, disk, sizes, is_kept, Now::read())?;
-    let noted = || if is_kept { Ok(()) } else { lock.set_note(KEEPS_WATERMARK_NOTE) };
+    let noted = || {
+        if is_kept {
+            Ok(())
+        } else {
+            lock.set_note(KEEPS_WATERMARK_NOTE)
+        }
+    };
     // A full disk must not prevent workers from draining the queue.
     if let Err(error) = watermark.flush().and_then(|()| noted()) {
         warn!(target: targets::STORE_DIR, %error, ?dir, "cannot write the watermark of a queue: the loss of one of its files may not be detected");
@@ -72,14 +78,18 @@ pub(super) fn is_watermark_kept(dir: &Path, lock: &DirLock) -> Result<bool, Stor
 /// Deletes the directory of a store that is not in use. The rename is the atomic step that deletes
 /// the queue.
 pub(super) fn delete(dir: &Path) -> Result<(), StoreError> {
-    let Some(parent) = dir.parent() else { return Ok(()) };
+    let Some(parent) = dir.parent() else {
+        return Ok(());
+    };
     if !fs::try_exists(dir).map_err(StoreError::io(dir))? {
         return Ok(());
     }
     // Some systems cannot rename a directory that contains an open file.
     drop(lock(dir)?);
     let trash = parent.join(format!("{TRASH_PREFIX}{:016x}", fastrand::u64(..)));
-    fs::rename(dir, &trash).and_then(|()| sync_dir(parent)).map_err(StoreError::io(dir))?;
+    fs::rename(dir, &trash)
+        .and_then(|()| sync_dir(parent))
+        .map_err(StoreError::io(dir))?;
     if let Err(error) = empty_trash(parent) {
         warn!(target: targets::STORE_DIR, %error, path = ?parent, "the files of a deleted queue stay until the next start");
     }
@@ -107,7 +117,8 @@ pub(super) fn empty_trash(parent: &Path) -> io::Result<()> {
 
 /// Whether this is the directory of a deleted store.
 pub(super) fn is_trash(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TRASH_PREFIX))
+    path.file_name()
+        .is_some_and(|name| name.to_string_lossy().starts_with(TRASH_PREFIX))
 }
 
 /// Locks a directory. Fails at once if it is locked already.

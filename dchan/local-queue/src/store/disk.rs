@@ -156,7 +156,9 @@ impl DiskFile for RealFile {
 /// Returns the space of the file system that contains this path, or `None` if it is unknown.
 pub(super) fn space(path: &Path) -> Option<Space> {
     let simulated = fs::simulated(|disk| disk.space());
-    simulated.map(|(total, free)| Space { total, free }).or_else(|| real_space(path))
+    simulated
+        .map(|(total, free)| Space { total, free })
+        .or_else(|| real_space(path))
 }
 
 #[cfg(unix)]

@@ -190,7 +190,9 @@ impl Index {
     /// Updates a job: `change` may set its status, attempts, reason and delay. Returns whether the
     /// job exists.
     pub(super) fn update(&mut self, id: u128, change: impl FnOnce(&mut Job, &mut Details)) -> bool {
-        let Some(slot) = self.slot(id) else { return false };
+        let Some(slot) = self.slot(id) else {
+            return false;
+        };
         self.leave(slot);
         let mut details = self.details.remove(&slot).unwrap_or_default();
         change(&mut self.slots[slot as usize], &mut details);

@@ -291,7 +291,11 @@ impl Log {
 
 /// Returns the state of a job that is not running and has this delay.
 pub(super) fn status_after(delay: Option<Delay>) -> Status {
-    if delay.is_some() { Status::Delayed } else { Status::Waiting }
+    if delay.is_some() {
+        Status::Delayed
+    } else {
+        Status::Waiting
+    }
 }
 
 pub(super) fn stored_delay(delay: Option<Delay>, wall: u64) -> StoredDelay {

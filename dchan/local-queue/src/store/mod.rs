@@ -141,7 +141,9 @@ impl Store {
             log.catalog.lock().index.promote_due(now.instant);
             log.begin_next(now)
         };
-        let Some(attempt) = attempt.transpose() else { return Ok(None) };
+        let Some(attempt) = attempt.transpose() else {
+            return Ok(None);
+        };
         self.shared.sync_soon();
         let Attempt { id, number, reader } = attempt?;
         match reader.read() {
@@ -183,7 +185,9 @@ impl Store {
     pub(crate) fn read(&self, id: u128) -> Result<Option<Begun>, StoreError> {
         let (attempts, reader) = {
             let mut log = self.shared.log.lock();
-            let Some(job) = log.job(id) else { return Ok(None) };
+            let Some(job) = log.job(id) else {
+                return Ok(None);
+            };
             (job.attempts, log.reader(job.location)?)
         };
         Ok(Some(Begun::new(id, attempts, self.after_reading(reader.read())?)))
@@ -195,7 +199,9 @@ impl Store {
     pub(crate) fn preview(&self, id: u128, most: usize) -> Result<Option<Preview>, StoreError> {
         let (key_len, reader) = {
             let mut log = self.shared.log.lock();
-            let Some((job, details)) = log.job_with_details(id) else { return Ok(None) };
+            let Some((job, details)) = log.job_with_details(id) else {
+                return Ok(None);
+            };
             (details.unique.as_deref().map_or(0, str::len), log.reader(job.location)?)
         };
         self.after_reading(reader.preview(key_len, most)).map(Some)
@@ -216,7 +222,8 @@ impl Store {
         let mut catalog = self.shared.catalog.lock();
         self.promote_due(&mut catalog, now);
         let jobs = catalog.index.after(state.into(), after).take(most);
-        jobs.map(|job| JobInfo::new(state, job, catalog.index.details(job.id()), now)).collect()
+        jobs.map(|job| JobInfo::new(state, job, catalog.index.details(job.id()), now))
+            .collect()
     }
 
     /// Like [`list`](Self::list), for the jobs in all of `states` at one moment.
@@ -243,7 +250,8 @@ impl Store {
     pub(crate) fn last_failed(&self, most: usize) -> Vec<JobInfo> {
         let (now, catalog) = (Instant::now(), self.shared.catalog.lock());
         let jobs = catalog.index.last_failed().take(most);
-        jobs.map(|(job, details)| JobInfo::new(State::Failed, job, Some(details), now)).collect()
+        jobs.map(|(job, details)| JobInfo::new(State::Failed, job, Some(details), now))
+            .collect()
     }
 
     pub fn counts(&self) -> Counts {
@@ -291,8 +299,10 @@ impl Store {
     /// found. A fault lasts until the store is closed.
     pub(crate) fn fault(&self) -> Option<StoreError> {
         let catalog = self.shared.catalog.lock();
-        let failure =
-            catalog.failure.as_ref().filter(|error| !matches!(error, StoreError::Closed { .. }));
+        let failure = catalog
+            .failure
+            .as_ref()
+            .filter(|error| !matches!(error, StoreError::Closed { .. }));
         failure.or(catalog.damage.as_ref()).cloned()
     }
 

@@ -106,7 +106,10 @@ impl Log {
             status: Status::Unsynced,
         };
         let unique = job.unique.as_deref().map(Arc::from);
-        self.catalog.lock().index.insert(new, Details { unique, delay, ..Details::default() });
+        self.catalog
+            .lock()
+            .index
+            .insert(new, Details { unique, delay, ..Details::default() });
     }
 
     /// Records the final location of a job, whose batch was written at the offset `start`.

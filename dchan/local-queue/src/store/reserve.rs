@@ -62,7 +62,9 @@ impl Reserve {
         if self.bytes == 0 || plenty_until.is_some_and(|until| now < until) {
             return true;
         }
-        let Some(free) = self.disk.free() else { return true };
+        let Some(free) = self.disk.free() else {
+            return true;
+        };
         *plenty_until = (free >= bytes + PLENTY_BYTES).then(|| now + PLENTY_CACHE_DURATION);
         free >= bytes
     }

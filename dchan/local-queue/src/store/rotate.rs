@@ -54,7 +54,9 @@ impl Shared {
     pub(super) fn move_large(&self, id: u128) -> Result<(), StoreError> {
         let reader = {
             let mut log = self.log.lock();
-            let Some(location) = log.job(id).map(|job| job.location) else { return Ok(()) };
+            let Some(location) = log.job(id).map(|job| job.location) else {
+                return Ok(());
+            };
             log.reader(location)?
         };
         let bytes = reader.read_record()?;
@@ -119,7 +121,8 @@ impl Log {
         self.sync()?;
         let failed = StoreError::io(&self.path(next.segment));
         if let First::Copy(id) = first {
-            self.write_state(&mut next, id).map_err(StoreError::io(&self.path(next.segment)))?;
+            self.write_state(&mut next, id)
+                .map_err(StoreError::io(&self.path(next.segment)))?;
         }
         if let Err(error) = next.follow(&mut self.tail) {
             // The record may have reached the disk anyway. Writing continues in the current

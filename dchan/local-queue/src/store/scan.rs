@@ -73,7 +73,9 @@ impl<'a> Scan<'a> {
         }
         let start = self.unread.start;
         let bytes = &self.buffer[start..start + len];
-        let Some(content) = record::content(bytes) else { return Ok(None) };
+        let Some(content) = record::content(bytes) else {
+            return Ok(None);
+        };
         let at = self.at;
         self.at += len as u64;
         self.unread.start += len;

@@ -263,7 +263,11 @@ impl Shared {
     /// and must do nothing more.
     fn wait_for_work(&self) -> bool {
         let is_idle = |inbox: &mut Inbox| self.is_idle(inbox);
-        if !self.woken.wait_while_for(&mut self.inbox.lock(), is_idle, IDLE_TIMEOUT).timed_out() {
+        if !self
+            .woken
+            .wait_while_for(&mut self.inbox.lock(), is_idle, IDLE_TIMEOUT)
+            .timed_out()
+        {
             return true;
         }
         self.release_files();

@@ -87,7 +87,10 @@ impl Announcer {
             let is_busy = |home: &Arc<Home>| home.counts().running > 0;
             let mut others = witnesses::choose(this.node()).await;
             others.retain(|witness| *witness != this.node().id());
-            this.deliveries.lock().values_mut().for_each(|delivery| delivery.not_before = None);
+            this.deliveries
+                .lock()
+                .values_mut()
+                .for_each(|delivery| delivery.not_before = None);
             // Each round announces, because a short shutdown may leave no time for the next one.
             for checks_left in (0..=LAST_OUTCOMES_CHECKS).rev() {
                 let is_final = checks_left == 0 || !this.queues.all().iter().any(is_busy);
@@ -155,7 +158,9 @@ impl Announcer {
         if before.not_before.is_some_and(|time| Instant::now() < time) {
             return;
         }
-        let Some((news, request)) = self.news_since(before.confirmed) else { return };
+        let Some((news, request)) = self.news_since(before.confirmed) else {
+            return;
+        };
         let delivery = match witnesses::ask(self.node(), witness.0, request).await {
             Ok(_) => Delivery { confirmed: news, ..Delivery::default() },
             Err(error) => {
@@ -176,14 +181,20 @@ impl Announcer {
             return None;
         }
         let (own, stores) = own.clone().unzip();
-        let absent = if news.absent == confirmed.absent { Vec::new() } else { records.absent() };
+        let absent = if news.absent == confirmed.absent {
+            Vec::new()
+        } else {
+            records.absent()
+        };
         Some((news, Request { own, stores: stores.unwrap_or_default(), absent, is_query: false }))
     }
 
     /// Gives the node's inventory a new version if it has changed.
     fn take_stock(&self, view: &View) {
         let node = self.node().id();
-        let Some(entry) = view.nodes.get(&node) else { return };
+        let Some(entry) = view.nodes.get(&node) else {
+            return;
+        };
         let mut own = self.own.lock();
         let stores: Vec<_> = self.queues.all().iter().map(|home| home.seen.store).collect();
         if own.is_none() && stores.is_empty() {

@@ -70,7 +70,8 @@ pub(super) async fn choose(node: &Node) -> Vec<NodeId> {
 }
 
 pub(super) async fn ask(node: &Node, at: NodeId, request: Request) -> Result<Answer, CallError> {
-    node.ask_live_node(at, INVENTORIES, request, SILENCE_TIMEOUT, ANSWER_TIMEOUT).await
+    node.ask_live_node(at, INVENTORIES, request, SILENCE_TIMEOUT, ANSWER_TIMEOUT)
+        .await
 }
 
 /// Sends a request to all witnesses, and merges their answers. Fails if none answers, unless all run release 0.3.

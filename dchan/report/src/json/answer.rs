@@ -28,7 +28,11 @@ impl JsonAnswer {
     fn written(output: &Text) -> Self {
         let is_json = output.is_json() || serde_json::from_slice::<IgnoredAny>(output).is_ok();
         let text = String::from_utf8_lossy(output);
-        if is_json { Self::done(text.trim_end()) } else { Self::done(JsonText(&text)) }
+        if is_json {
+            Self::done(text.trim_end())
+        } else {
+            Self::done(JsonText(&text))
+        }
     }
 }
 

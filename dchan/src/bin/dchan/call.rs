@@ -98,8 +98,10 @@ async fn open_and_call<A: IntoAnswer>(
     stop: &Stop,
 ) -> Result<Exit, Failure> {
     let opening = node.client::<Payload, A>(args.service.as_str());
-    let client =
-        stop.unless_requested(opening).await?.map_err(|error| Failure::new(Exit::Start, error))?;
+    let client = stop
+        .unless_requested(opening)
+        .await?
+        .map_err(|error| Failure::new(Exit::Start, error))?;
     let done = if args.all {
         call_all(node, &client, args, request, stop).await
     } else {
@@ -170,7 +172,9 @@ async fn call_all<A: IntoAnswer>(
             1 => "waits for 1 answer".into(),
             count => format!("waits for {count} answers"),
         });
-        let Some((from, answer)) = unless_stopped(next, stop, LATE_STOP).await? else { break };
+        let Some((from, answer)) = unless_stopped(next, stop, LATE_STOP).await? else {
+            break;
+        };
         left = left.saturating_sub(1);
         missing.retain(|node| *node != from);
         match bytes_of(answer) {
@@ -229,7 +233,9 @@ fn call_failure(error: &CallError) -> Failure {
 fn addr_of(node: &Node, id: NodeId) -> String {
     let view = node.view();
     let view = view.borrow();
-    view.nodes.get(&id).map_or_else(|| format!("node {id}"), |entry| entry.addr.to_string())
+    view.nodes
+        .get(&id)
+        .map_or_else(|| format!("node {id}"), |entry| entry.addr.to_string())
 }
 
 #[cfg(test)]
@@ -251,7 +257,11 @@ mod tests {
         ] {
             let failure = call_failure(&error);
             assert_eq!(failure.exit, exit, "{error}");
-            let said = if error.may_have_run() { "may have run" } else { "has not run" };
+            let said = if error.may_have_run() {
+                "may have run"
+            } else {
+                "has not run"
+            };
             assert!(failure.error.to_string().ends_with(said), "{}", failure.error);
         }
     }

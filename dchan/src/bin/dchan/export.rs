@@ -93,7 +93,9 @@ impl<'a> Exporter<'a> {
         }
         let damage = reading.await.map_err(|error| Failure::new(Exit::Broken, error))??;
         self.finish(damage.is_none()).await?;
-        let Some(damage) = damage else { return Ok(Exit::Done) };
+        let Some(damage) = damage else {
+            return Ok(Exit::Done);
+        };
         Err(Failure::new(
             Exit::Broken,
             anyhow!("the copy was read up to its damage, so later changes are missing: {damage}"),
@@ -103,8 +105,11 @@ impl<'a> Exporter<'a> {
     /// Writes the remaining lines and a summary. Fails if jobs were skipped.
     pub(crate) async fn finish(mut self, is_complete: bool) -> Result<(), Failure> {
         self.flush().await?;
-        let note =
-            if is_complete && self.skipped == 0 { "" } else { ", but the export is incomplete" };
+        let note = if is_complete && self.skipped == 0 {
+            ""
+        } else {
+            ", but the export is incomplete"
+        };
         stderr::print(&format!("{} exported{note}\n", count_jobs(self.written)));
         match self.skipped {
             0 => Ok(()),
@@ -122,7 +127,11 @@ impl<'a> Exporter<'a> {
         self.buffer += &job_line::write(job);
         self.buffer.push('\n');
         self.written += 1;
-        if self.buffer.len() >= BUFFER_SIZE { self.flush().await } else { Ok(()) }
+        if self.buffer.len() >= BUFFER_SIZE {
+            self.flush().await
+        } else {
+            Ok(())
+        }
     }
 
     /// Leaves a damaged job out, which must not keep all later ones from their export.
@@ -147,7 +156,11 @@ fn open(dir: &Path, queue: &Namespace) -> Result<StoppedQueues, Failure> {
         return Ok(queues);
     }
     let names: Vec<_> = names.iter().map(|name| Quoted(name.as_str()).to_string()).collect();
-    let others = if names.is_empty() { "none".into() } else { names.join(", ") };
+    let others = if names.is_empty() {
+        "none".into()
+    } else {
+        names.join(", ")
+    };
     let error = anyhow!(
         "{} has no replicated queue {}: it has {others}",
         dir.display(),

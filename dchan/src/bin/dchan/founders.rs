@@ -94,7 +94,9 @@ async fn make_change(
 
 /// Returns whether the founders have changed, so that only the replicated queues can have been waited for.
 async fn is_moving(node: &Node, change: &FounderChange) -> bool {
-    let Ok(founders) = node.founders().await else { return false };
+    let Ok(founders) = node.founders().await else {
+        return false;
+    };
     let has = |addr: &Addr| founders.iter().any(|founder| founder.addr == *addr);
     let is_made = change.added.iter().all(has) && !change.removed.iter().any(has);
     is_made && internal::has_replicated_queues(node).await != Ok(false)
@@ -109,7 +111,11 @@ fn not_moved(error: &MembershipError) -> Failure {
 
 /// Returns the copies of the replicated queues. If the cluster has no leader, they are not waited for.
 async fn copies(node: &Node, has_leader: bool) -> Result<Vec<CopyRow>, QueueError> {
-    let copies = if has_leader { internal::copies(node).await? } else { None };
+    let copies = if has_leader {
+        internal::copies(node).await?
+    } else {
+        None
+    };
     Ok(copies.map(|(_, copies)| copies).unwrap_or_default())
 }
 

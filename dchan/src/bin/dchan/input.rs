@@ -165,7 +165,11 @@ fn read_lines(
     limit: u64,
     mut send: impl FnMut(Vec<Message>) -> bool,
 ) -> io::Result<()> {
-    let mut from = if format == Format::Bytes { Box::new(from) } else { to_utf8(from, Some(end))? };
+    let mut from = if format == Format::Bytes {
+        Box::new(from)
+    } else {
+        to_utf8(from, Some(end))?
+    };
     let (mut splitter, mut messages) =
         (LineSplitter::new(end, limit), Messages::new(format, end, limit));
     let (mut buffer, mut lines) = (BytesMut::new(), Vec::new());

@@ -97,10 +97,16 @@ async fn wait(node: &Node, queue: &Namespace, job: JobId) -> Result<String, Fail
 
 async fn limit(node: &Node, queue: &Namespace, limits: &LimitArgs) -> Result<String, Failure> {
     let opening = node.jobs::<()>(queue.as_str());
-    let opening = if limits.clear_limits { opening.clear_limits() } else { opening };
+    let opening = if limits.clear_limits {
+        opening.clear_limits()
+    } else {
+        opening
+    };
     let opening = limits.at_once.into_iter().fold(opening, |it, jobs| it.at_once(jobs));
-    let opening =
-        limits.at_once_per_group.into_iter().fold(opening, |it, jobs| it.at_once_per_group(jobs));
+    let opening = limits
+        .at_once_per_group
+        .into_iter()
+        .fold(opening, |it, jobs| it.at_once_per_group(jobs));
     let opening = limits.rate.into_iter().fold(opening, |it, (jobs, per)| it.rate(jobs, per));
     let opening = limits
         .rate_per_group

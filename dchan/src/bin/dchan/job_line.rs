@@ -120,7 +120,11 @@ pub(crate) fn read(line: &[u8]) -> Result<ExportedJob, String> {
     if let Some(len) = unique.as_deref().map(str::len).filter(|len| *len > MAX_KEY_LEN) {
         return Err(format!("`unique` has {len} bytes: expected at most {MAX_KEY_LEN}"));
     }
-    line.group.as_deref().map(short_name).transpose().map_err(|why| format!("`group`: {why}"))?;
+    line.group
+        .as_deref()
+        .map(short_name)
+        .transpose()
+        .map_err(|why| format!("`group`: {why}"))?;
     let headers: Headers = line.headers.into_iter().collect();
     headers.check().map_err(|error| format!("`headers`: {error}"))?;
     let message = StoredMessage {

@@ -53,7 +53,9 @@ pub(crate) async fn show(
 ) -> Result<Option<String>, QueueError> {
     // In this order, a job that ends in between is shown as ended.
     let content = internal::read_job(node, queue, id).await?;
-    let Some(found) = internal::find_job(node, queue, id).await? else { return Ok(None) };
+    let Some(found) = internal::find_job(node, queue, id).await? else {
+        return Ok(None);
+    };
     let mut details = found.view.map(Details::from);
     if let Some((details, (headers, message))) = details.as_mut().zip(content) {
         details.headers = headers.iter().map(|(key, value)| (key.into(), value.into())).collect();
@@ -69,7 +71,9 @@ impl Shown {
     fn to_text(&self) -> String {
         let state = self.state.to_string();
         let mut rows = vec![row("job", &self.id), row("queue", &self.queue), row("state", &state)];
-        let Some(details) = &self.details else { return table(&rows) };
+        let Some(details) = &self.details else {
+            return table(&rows);
+        };
         rows.extend(details.rows());
         let mut text = table(&rows);
         text += &section("content", details.text.as_deref().unwrap_or("(it cannot be shown)"));
@@ -97,7 +101,10 @@ impl Details {
         ];
         let headers =
             self.headers.iter().map(|(key, value)| row("header", &format!("{key}={value}")));
-        facts.into_iter().filter_map(|(name, value)| Some(row(name, &value?))).chain(headers)
+        facts
+            .into_iter()
+            .filter_map(|(name, value)| Some(row(name, &value?)))
+            .chain(headers)
     }
 }
 

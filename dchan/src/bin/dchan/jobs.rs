@@ -167,13 +167,16 @@ impl<'a> QueueQuery<'a> {
         if is_replicated {
             self.excuse_silent_nodes();
         } else if args.delete || args.export {
-            self.errors.extend(down.iter().map(|founder| (*founder, QueueError::FounderDown)));
+            self.errors
+                .extend(down.iter().map(|founder| (*founder, QueueError::FounderDown)));
         } else if change(args).is_none() || found.is_empty() {
             for addr in down.into_iter().map(|founder| self.addr(founder)) {
                 warn!(target: TARGET, "the founder {addr} is down: if it stores queues, their jobs are not included");
             }
         }
-        let Some(queue) = &args.queue else { return Ok(self.overview(&found, args.json)) };
+        let Some(queue) = &args.queue else {
+            return Ok(self.overview(&found, args.json));
+        };
         if found.is_empty() {
             let queue = Quoted(queue.as_str());
             return Err(match self.stranded.is_empty() {
@@ -234,7 +237,9 @@ impl<'a> QueueQuery<'a> {
         let own = join_all(node.nodes_with_queues().into_iter().map(ask));
         let (mut all, replicated) = join(own, find_replicated(node)).await;
         all.extend(
-            self.note_replicated(replicated).flatten().map(|(leader, queues)| (leader, Ok(queues))),
+            self.note_replicated(replicated)
+                .flatten()
+                .map(|(leader, queues)| (leader, Ok(queues))),
         );
         let mut found = Vec::new();
         for (id, queues) in all {
@@ -257,8 +262,13 @@ impl<'a> QueueQuery<'a> {
     async fn founders_down(&mut self) -> Vec<NodeId> {
         // A membership without votes has none.
         let founders = self.node.founders().await.unwrap_or_default();
-        self.addrs.extend(founders.iter().map(|founder| (founder.id, founder.addr.to_string())));
-        founders.iter().filter(|founder| !founder.listed).map(|founder| founder.id).collect()
+        self.addrs
+            .extend(founders.iter().map(|founder| (founder.id, founder.addr.to_string())));
+        founders
+            .iter()
+            .filter(|founder| !founder.listed)
+            .map(|founder| founder.id)
+            .collect()
     }
 
     /// Turns the errors of nodes that do not answer into warnings, as a replicated queue must be usable without them.
@@ -373,7 +383,9 @@ impl<'a> QueueQuery<'a> {
         change: &QueueChange,
         changed: Option<usize>,
     ) -> Result<String, Failure> {
-        let Some(changed) = changed else { return Ok(String::new()) };
+        let Some(changed) = changed else {
+            return Ok(String::new());
+        };
         let done = match change {
             QueueChange::Retry(Some(_)) | QueueChange::Discard(Some(_)) if changed == 0 => {
                 let error = anyhow!("no such job, or the job is running");
@@ -420,7 +432,8 @@ impl<'a> QueueQuery<'a> {
         }
         let stranded = self.stranded.iter().map(StrandedJobs::count).fold(0, usize::saturating_add);
         if stranded > 0 {
-            self.faults.push(format!("the export lacks {} (out of reach)", count_jobs(stranded)));
+            self.faults
+                .push(format!("the export lacks {} (out of reach)", count_jobs(stranded)));
         }
         exporter.finish(self.is_complete()).await?;
         Ok(String::new())
@@ -442,7 +455,9 @@ impl<'a> QueueQuery<'a> {
 
     /// Keeps an error of the replicated queues, which belongs to no node.
     fn note_replicated<T>(&mut self, answer: Result<T, QueueError>) -> Option<T> {
-        answer.map_err(|error| self.faults.push(Escaped(&error.to_string()).to_string())).ok()
+        answer
+            .map_err(|error| self.faults.push(Escaped(&error.to_string()).to_string()))
+            .ok()
     }
 
     fn note_of<T>(&mut self, at: &Found, answer: Result<T, QueueError>) -> Option<T> {
@@ -472,7 +487,9 @@ impl<'a> QueueQuery<'a> {
 
 /// Returns the leader of the replicated queues and their status, if the cluster has any.
 async fn find_replicated(node: &Node) -> Result<Option<(NodeId, Vec<QueueStatus>)>, QueueError> {
-    let Some((leader, _)) = internal::copies(node).await? else { return Ok(None) };
+    let Some((leader, _)) = internal::copies(node).await? else {
+        return Ok(None);
+    };
     Ok(Some((leader, internal::replicated_queues(node).try_status().await?)))
 }
 
@@ -580,7 +597,11 @@ fn queues_table(queues: &[QueueRow]) -> String {
         let notes = [note, &row.limits].into_iter().filter(|note| !note.is_empty());
         let note = Escaped(&notes.collect::<Vec<_>>().join(", ")).to_string();
         let name = Escaped(&row.queue).to_string();
-        let node = if row.replicated { "replicated".into() } else { row.addr.clone() };
+        let node = if row.replicated {
+            "replicated".into()
+        } else {
+            row.addr.clone()
+        };
         [name, node, waiting, delayed, running, failed, note]
     }));
     table(&rows)
@@ -691,8 +712,9 @@ impl From<ShownState> for JobState {
 /// Replaces the reason of jobs that no worker can read by what a worker reports. The queue itself does not learn that.
 async fn explain_unreadable(node: &Node, queue: &Namespace, rows: &mut [JobRow]) {
     let reasons = rows.iter_mut().filter_map(|row| row.reason.as_mut());
-    let mut vague =
-        reasons.filter(|reason| reason.starts_with("no free worker can read it")).peekable();
+    let mut vague = reasons
+        .filter(|reason| reason.starts_with("no free worker can read it"))
+        .peekable();
     if vague.peek().is_none() {
         return;
     }

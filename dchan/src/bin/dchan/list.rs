@@ -157,8 +157,10 @@ impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rows = vec![["NODE", "ID", ""].map(str::to_owned)];
         rows.extend(self.nodes.iter().map(|node| {
-            let tags =
-                node.tags.iter().map(|(key, value)| format!("{}={}", Escaped(key), Escaped(value)));
+            let tags = node
+                .tags
+                .iter()
+                .map(|(key, value)| format!("{}={}", Escaped(key), Escaped(value)));
             let role = match node {
                 Node { leader: true, .. } => Some("leader"),
                 Node { votes: true, .. } => Some("votes"),
@@ -207,7 +209,11 @@ fn replicated_table(channels: &[ChannelRow]) -> String {
         let [waiting, delayed, running, failed] = counts.map(|count| count.to_string());
         [Escaped(&row.name).to_string(), waiting, delayed, running, failed]
     }));
-    if rows.len() == 1 { String::new() } else { format!("\n{}", table(&rows)) }
+    if rows.len() == 1 {
+        String::new()
+    } else {
+        format!("\n{}", table(&rows))
+    }
 }
 
 /// A row for each name, with how many there are of it, and their addresses.

@@ -87,7 +87,10 @@ fn main() -> ExitCode {
     }
     // `dchan work` and `dchan serve` start this process themselves. Users do not.
     #[cfg(unix)]
-    if std::env::args_os().nth(1).is_some_and(|name| name == subprocess::watchdog::COMMAND_NAME) {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|name| name == subprocess::watchdog::COMMAND_NAME)
+    {
         return block_on(subprocess::watchdog::run());
     }
     let args = Args::read();

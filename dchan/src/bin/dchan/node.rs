@@ -45,7 +45,11 @@ pub(crate) async fn run(args: PlainNodeArgs, stop: Stop) -> Result<Exit, Failure
     if let Some(limit) = max_memory {
         builder = builder.max_memory(limit.0);
     }
-    let builder = if args.data.is_some() { builder.keep_queues() } else { builder };
+    let builder = if args.data.is_some() {
+        builder.keep_queues()
+    } else {
+        builder
+    };
     let node = start_serving(builder, http.as_ref(), proxy, &args, &stop).await?;
     match &args.data {
         Some(data) => info!(target: TARGET, addr = %node.addr(), data = %data.display(), "ready"),
@@ -125,7 +129,11 @@ pub(crate) fn has_quorum(node: &Node) -> bool {
 /// Adds the reasons from the node's health to `what`, a text that says what cannot be done yet.
 pub(crate) fn not_ready(node: &Node, what: &str) -> String {
     let reasons: Vec<_> = node.health().reasons.iter().map(ToString::to_string).collect();
-    if reasons.is_empty() { what.into() } else { format!("{what}: {}", reasons.join(", ")) }
+    if reasons.is_empty() {
+        what.into()
+    } else {
+        format!("{what}: {}", reasons.join(", "))
+    }
 }
 
 /// Starts the node of a command, and logs what it waits for.
@@ -150,12 +158,18 @@ async fn start_serving(
     args: &NodeArgs,
     stop: &Stop,
 ) -> Result<Node, Failure> {
-    let Some(http) = http else { return start_built(builder, args, stop).await };
+    let Some(http) = http else {
+        return start_built(builder, args, stop).await;
+    };
     let builder = match variable(HTTP_TOKEN) {
         Some(token) => builder.http(http).http_token(token.to_string_lossy()),
         None => builder.http(http),
     };
-    let builder = if proxy.http_behind_proxy { builder.http_behind_proxy() } else { builder };
+    let builder = if proxy.http_behind_proxy {
+        builder.http_behind_proxy()
+    } else {
+        builder
+    };
     let builder = proxy.http_connections.into_iter().fold(builder, Builder::http_connections);
     let node = start_built(builder, args, stop).await?;
     if let Some(http) = node.http_addr() {
@@ -374,7 +388,9 @@ mod tests {
     async fn a_stopped_node_is_broken() {
         let node = Node::builder("127.0.0.1:0").start().await.unwrap();
         assert!(
-            tokio::time::timeout(HEALTH_INTERVAL / 10, wait_until_broken(&node)).await.is_err()
+            tokio::time::timeout(HEALTH_INTERVAL / 10, wait_until_broken(&node))
+                .await
+                .is_err()
         );
         node.clone().shutdown().await.unwrap();
         assert_eq!(wait_until_broken(&node).await.exit, Exit::Broken);

@@ -22,9 +22,14 @@ pub(crate) fn raise_limit(command: &Command) {
         _ => u64::MAX,
     };
     // `None` is unlimited.
-    let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return };
+    let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else {
+        return;
+    };
     let wanted = wanted.min(maximum.unwrap_or(u64::MAX));
-    for limit in [wanted, wanted.min(PORTABLE_LIMIT)].into_iter().filter(|limit| *limit > current) {
+    for limit in [wanted, wanted.min(PORTABLE_LIMIT)]
+        .into_iter()
+        .filter(|limit| *limit > current)
+    {
         match setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum }) {
             Ok(()) => return,
             Err(error) => {

@@ -16,7 +16,11 @@ pub(crate) enum Payload {
 impl Payload {
     /// Takes a message as it is, or reads it [as JSON](Self::json).
     pub(crate) fn read(message: Bytes, is_json: bool, key: Option<&str>) -> Result<Self, String> {
-        if is_json { Self::json(&message, key) } else { Ok(Self::Bytes(message)) }
+        if is_json {
+            Self::json(&message, key)
+        } else {
+            Ok(Self::Bytes(message))
+        }
     }
 
     /// Reads a message as JSON. `key`: a field that it must have. An error says why it cannot be sent.

@@ -82,7 +82,11 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let counted = counts.clone();
     let count = move |read| _ = counted.read.fetch_add(read, Ordering::Relaxed);
     let format = Format::new(args.json || args.import, args.text);
-    let limit = if args.import { job_line::longest_line() } else { largest_message() };
+    let limit = if args.import {
+        job_line::longest_line()
+    } else {
+        largest_message()
+    };
     let mut pushing = Pushing {
         queue,
         args,
@@ -138,21 +142,31 @@ async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
             Target::Replicated(queue)
         });
     }
-    let opening =
-        || args.copies.into_iter().fold(node.queue(name), |opening, copies| opening.copies(copies));
+    let opening = || {
+        args.copies
+            .into_iter()
+            .fold(node.queue(name), |opening, copies| opening.copies(copies))
+    };
     let queue = opening().await?;
-    let Some(attempts) = args.attempts else { return Ok(Target::Own(queue)) };
+    let Some(attempts) = args.attempts else {
+        return Ok(Target::Own(queue));
+    };
     let homes = match has_disk(node) {
         true => vec![internal::own_queues(node, node.id())],
         false => node.nodes_with_queues().into_iter().map(|at| node.queues_at(at)).collect(),
     };
     warn_of_other_attempts(homes, args, attempts).await;
-    opening().attempts(attempts.try_into().unwrap_or(MAX_LOCAL_ATTEMPTS)).await.map(Target::Own)
+    opening()
+        .attempts(attempts.try_into().unwrap_or(MAX_LOCAL_ATTEMPTS))
+        .await
+        .map(Target::Own)
 }
 
 /// Reports that the queue did not open. Without a majority, that is like a push that no keeper takes.
 fn open_failure(error: OpenQueueError) -> Failure {
-    let OpenQueueError::NoQuorum(_) = error else { return Failure::new(Exit::Start, error) };
+    let OpenQueueError::NoQuorum(_) = error else {
+        return Failure::new(Exit::Start, error);
+    };
     stderr::print("not in the queue: all of the input\n");
     stderr::print_last("pushed=0 known=0 returned=0\n");
     Failure::new(Exit::Broken, anyhow!("{error}; no job is stored"))
@@ -279,8 +293,11 @@ impl Pushing {
                 let is_alone = is_large && !matches!(self.queue, Target::Own(_));
                 open.extend(self.begin(message));
                 // Until a keeper has answered, pushes may be repeated, which mixes up their order.
-                let at_once =
-                    if is_alone || self.pushed + self.known == 0 { 1 } else { MAX_IN_FLIGHT };
+                let at_once = if is_alone || self.pushed + self.known == 0 {
+                    1
+                } else {
+                    MAX_IN_FLIGHT
+                };
                 while open.len() >= at_once
                     && let Some(answered) = open.next().await
                 {
@@ -404,7 +421,9 @@ impl Pushing {
         let unconfirmed = name_runs(&self.source, &mut self.unconfirmed);
         let lines = [("not in the queue", left_out), ("perhaps in the queue", unconfirmed)];
         let lines = lines.into_iter().filter(|(_, names)| !names.is_empty());
-        lines.map(|(what, names)| format!("{what}: {}\n", Escaped(&names.join(", ")))).collect()
+        lines
+            .map(|(what, names)| format!("{what}: {}\n", Escaped(&names.join(", "))))
+            .collect()
     }
 }
 

@@ -81,7 +81,9 @@ impl<T: Printable> Received<T> {
             self.missed = from.take_missed();
             return Ok(count);
         };
-        let Some(delivery) = from.recv_delivery().await? else { return Ok(0) };
+        let Some(delivery) = from.recv_delivery().await? else {
+            return Ok(0);
+        };
         self.missed = delivery.missed;
         *headers = delivery.headers().clone();
         self.messages.push(delivery.value);

@@ -91,7 +91,9 @@ async fn show(survivor: &Survivor, stop: &Stop) -> Result<(), Failure> {
 /// Refuses to run as root in the directory of another user, whose node could not open the new files.
 pub(crate) fn check_owner(dir: &Path) -> Result<(), Failure> {
     // A directory that cannot be read is reported when it is opened.
-    let Ok(Some(owner)) = dchan::internal::other_owner(dir) else { return Ok(()) };
+    let Ok(Some(owner)) = dchan::internal::other_owner(dir) else {
+        return Ok(());
+    };
     let error = anyhow!("{} belongs to user {owner}: run this as that user", dir.display());
     Err(Failure::new(Exit::Usage, error))
 }
@@ -156,7 +158,10 @@ async fn confirm(stop: &Stop) -> Result<(), Failure> {
     stderr::print("\nType yes to recover:\n");
     let reading = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
     let answer = stop.unless_requested(reading).await?.map_err(io::Error::other);
-    match answer.and_then(|line| line).map_err(|error| Failure::new(Exit::Broken, error))? {
+    match answer
+        .and_then(|line| line)
+        .map_err(|error| Failure::new(Exit::Broken, error))?
+    {
         Some(line) if line.trim().eq_ignore_ascii_case("yes") => Ok(()),
         _ => Err(Failure::new(
             Exit::NotAllTaken,

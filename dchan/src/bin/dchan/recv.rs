@@ -107,7 +107,11 @@ async fn open_receiver<T: Printable>(
     stop: &Stop,
 ) -> Result<Receiver<T>, Failure> {
     let name = args.namespace.as_str();
-    let opening = if args.is_tap { node.tap(name) } else { node.receiver(name) };
+    let opening = if args.is_tap {
+        node.tap(name)
+    } else {
+        node.receiver(name)
+    };
     let mut opening = opening.settle_on_next();
     if args.may_miss {
         opening = opening.may_miss();
@@ -122,8 +126,10 @@ async fn open_receiver<T: Printable>(
     // Without a quorum, this waits until there is one.
     let opening =
         report_while_waiting(opening, || not_ready(node, "the receiver cannot be opened yet"));
-    let mut receiver =
-        stop.unless_requested(opening).await?.map_err(|error| Failure::new(Exit::Start, error))?;
+    let mut receiver = stop
+        .unless_requested(opening)
+        .await?
+        .map_err(|error| Failure::new(Exit::Start, error))?;
     if args.until_done {
         receiver.close_when_done();
     }

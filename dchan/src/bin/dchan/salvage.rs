@@ -96,7 +96,11 @@ fn replicated(data: &Path) -> Result<(String, Exit), Failure> {
     check_owner(data)?;
     let name = format!("the replicated queues in {}", data.display());
     let failure = |error: std::io::Error| {
-        let exit = if error.kind() == ErrorKind::ResourceBusy { Exit::Start } else { Exit::Broken };
+        let exit = if error.kind() == ErrorKind::ResourceBusy {
+            Exit::Start
+        } else {
+            Exit::Broken
+        };
         Failure::new(exit, anyhow!(error).context(format!("cannot salvage {name}")))
     };
     let queues = StoppedQueues::open(data).map_err(failure)?;

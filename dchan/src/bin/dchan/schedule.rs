@@ -71,7 +71,9 @@ pub(crate) async fn run(args: ScheduleArgs, stop: Stop) -> Result<Exit, Failure>
 }
 
 fn timing(args: &ScheduleArgs) -> Result<Option<Timing>, Failure> {
-    let Some(cron) = args.cron.clone() else { return Ok(args.every.map(every)) };
+    let Some(cron) = args.cron.clone() else {
+        return Ok(args.every.map(every));
+    };
     let cron = cron.zone(args.zone.as_deref().map_or("UTC", str::trim));
     Ok(Some(cron.map_err(|error| Failure::new(Exit::Usage, error))?.into()))
 }
@@ -112,9 +114,13 @@ async fn declare(
         .schedule(name, timing, job)
         .priority(args.priority.map(Into::into).unwrap_or_default());
     let schedule = args.group.iter().fold(schedule, |schedule, group| schedule.group(group));
-    if args.allow_overlap { schedule.allow_overlap() } else { schedule }
-        .await
-        .map_err(change_failure)?;
+    if args.allow_overlap {
+        schedule.allow_overlap()
+    } else {
+        schedule
+    }
+    .await
+    .map_err(change_failure)?;
     Ok(match first_tick(&queue, name).await {
         Ok(next) => format!("scheduled, {next}\n"),
         Err(why) => {
@@ -129,8 +135,10 @@ async fn first_tick(queue: &ReplicatedQueue<Payload>, name: &str) -> Result<Stri
     let deadline = Instant::now() + PLANNING_TIMEOUT;
     loop {
         let listed = queue.schedules().await.map_err(|error| error.to_string())?;
-        let schedule =
-            listed.into_iter().find(|it| it.name == name).ok_or("it has been removed since")?;
+        let schedule = listed
+            .into_iter()
+            .find(|it| it.name == name)
+            .ok_or("it has been removed since")?;
         if schedule.is_paused {
             return Ok("and still paused".into());
         }
@@ -230,7 +238,11 @@ fn schedules_table(rows: &[ScheduleRow]) -> String {
             (None, 0) => String::new(),
             (None, ticks) => format!("{ticks} skipped: its last job is not over"),
         };
-        let next = if row.paused { "paused" } else { row.next.as_deref().unwrap_or_default() };
+        let next = if row.paused {
+            "paused"
+        } else {
+            row.next.as_deref().unwrap_or_default()
+        };
         let last = row.last_status.as_deref().unwrap_or_default();
         [&*row.queue, &row.name, &row.timing, next, last, &note]
             .map(|text| Escaped(text).to_string())
@@ -246,7 +258,10 @@ pub(crate) fn rfc_3339(time: SystemTime) -> Option<String> {
 }
 
 pub(crate) fn change_failure(error: QueueError) -> Failure {
-    let exit =
-        if matches!(error, QueueError::Refused(_)) { Exit::NotAllTaken } else { Exit::Broken };
+    let exit = if matches!(error, QueueError::Refused(_)) {
+        Exit::NotAllTaken
+    } else {
+        Exit::Broken
+    };
     Failure { exit, ..broken(error) }
 }

@@ -105,7 +105,9 @@ async fn open_sender(
     if let Some(attempts) = args.attempts {
         opening = opening.attempts(attempts);
     }
-    let Some(channel) = &args.dead_letters else { return Ok((opening.await?, None)) };
+    let Some(channel) = &args.dead_letters else {
+        return Ok((opening.await?, None));
+    };
     let sender = opening.dead_letters(channel.as_str()).await?;
     Ok((sender, Some(DeadLetterSender::open(node, channel).await?)))
 }
@@ -173,7 +175,9 @@ impl SendSession {
                 () = &mut stopped => return Ok(InputRead::Part),
                 messages = input.recv() => messages,
             };
-            let Some(messages) = messages else { return Ok(InputRead::All) };
+            let Some(messages) = messages else {
+                return Ok(InputRead::All);
+            };
             for (number, message) in messages? {
                 self.number = number;
                 let message = match message {
@@ -273,8 +277,10 @@ impl SendSession {
                 Exit::Broken
             }
         };
-        if let Some(lost) =
-            self.dead_letters.map(|dead_letters| dead_letters.untaken()).filter(|lost| *lost > 0)
+        if let Some(lost) = self
+            .dead_letters
+            .map(|dead_letters| dead_letters.untaken())
+            .filter(|lost| *lost > 0)
         {
             stderr::print(&format!("{lost} dead letters were not taken, and are lost\n"));
         }

@@ -31,8 +31,10 @@ pub(crate) async fn run(args: ServeArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
     let variable = ("DCHAN_SERVICE", args.service.as_str());
-    let resident =
-        args.keep_running.then(|| Resident::start(runner.clone(), variable, &stop)).transpose()?;
+    let resident = args
+        .keep_running
+        .then(|| Resident::start(runner.clone(), variable, &stop))
+        .transpose()?;
     args.forms.apply();
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     let serving = serve(&node, &args, runner.clone(), resident, &stop);
@@ -67,8 +69,10 @@ async fn serve(
     // For as long as there is no quorum, this waits.
     let opening =
         report_while_waiting(opening, || not_ready(node, "the server cannot be opened yet"));
-    let server =
-        stop.unless_requested(opening).await?.map_err(|error| Failure::new(Exit::Start, error))?;
+    let server = stop
+        .unless_requested(opening)
+        .await?
+        .map_err(|error| Failure::new(Exit::Start, error))?;
     info!(target: TARGET, addr = %node.addr(), service = %args.service, "ready");
     let done = tokio::select! {
         () = stop.requested() => Ok(Exit::Done),
@@ -142,7 +146,9 @@ impl CommandService {
         let outcome = match &self.resident {
             Some(resident) => ask(resident, &request, &headers, cancelled).await,
             None => {
-                self.runner.run_for_output(&request, &variables, largest_payload(), cancelled).await
+                self.runner
+                    .run_for_output(&request, &variables, largest_payload(), cancelled)
+                    .await
             }
         };
         let answer = match outcome {

@@ -28,7 +28,9 @@ static QUEUE: Queue = Queue::new();
 
 /// Starts the thread that writes. Panics are printed by it, too.
 pub(crate) fn start() -> io::Result<FlushOnDrop> {
-    thread::Builder::new().name("stderr".into()).spawn(|| QUEUE.run(Blocking(io::stderr())))?;
+    thread::Builder::new()
+        .name("stderr".into())
+        .spawn(|| QUEUE.run(Blocking(io::stderr())))?;
     panic::set_hook(Box::new(print_panic));
     Ok(FlushOnDrop)
 }
@@ -238,7 +240,8 @@ impl Queue {
         let mut waiting = self.waiting.lock();
         waiting.is_writing = false;
         self.changed.notify_all();
-        self.changed.wait_while(&mut waiting, |waiting| waiting.text.is_empty() || waiting.is_held);
+        self.changed
+            .wait_while(&mut waiting, |waiting| waiting.text.is_empty() || waiting.is_held);
         waiting.report_lost();
         waiting.is_writing = true;
         std::mem::swap(text, &mut waiting.text);

@@ -39,8 +39,10 @@ pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
     let variable = ("DCHAN_CHANNEL", args.namespace.as_str());
-    let resident =
-        args.keep_running.then(|| Resident::start(runner.clone(), variable, &stop)).transpose()?;
+    let resident = args
+        .keep_running
+        .then(|| Resident::start(runner.clone(), variable, &stop))
+        .transpose()?;
     args.forms.apply();
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     let done = match open_worker(&node, &args, &stop).await {
@@ -69,8 +71,10 @@ async fn open_worker(node: &Node, args: &WorkArgs, stop: &Stop) -> Result<Worker
     // Without a quorum, this waits until there is one.
     let opening =
         report_while_waiting(opening, || not_ready(node, "the worker cannot be opened yet"));
-    let worker =
-        stop.unless_requested(opening).await?.map_err(|error| Failure::new(Exit::Start, error))?;
+    let worker = stop
+        .unless_requested(opening)
+        .await?
+        .map_err(|error| Failure::new(Exit::Start, error))?;
     info!(target: TARGET, addr = %node.addr(), namespace = %args.namespace, "ready");
     Ok(worker)
 }

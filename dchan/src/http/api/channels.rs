@@ -42,8 +42,9 @@ pub(super) async fn send(
         Ok::<_, Problem>(sender.send_tracked(message).await?)
     };
     let unsent = format!("no receiver had room within {within:?}; the message is not sent");
-    let mut receipt =
-        timeout_at(deadline, sending).await.map_err(|_| Problem::unavailable(unsent))??;
+    let mut receipt = timeout_at(deadline, sending)
+        .await
+        .map_err(|_| Problem::unavailable(unsent))??;
     match timeout_at(deadline, receipt.taken()).await {
         Ok(Ok(())) => Ok(json(StatusCode::OK, &json!({"receivers": 1}))),
         Ok(Err(error @ ReceiptError::Undecodable)) => Err(Problem::refused(error)),
@@ -112,8 +113,11 @@ async fn next_event(receiver: &mut Listener) -> Option<Bytes> {
     loop {
         return Some(match timeout(MISSED_INTERVAL, receiver.recv_delivery()).await {
             Ok(Ok(Some(delivery))) => {
-                let notice =
-                    if delivery.missed > 0 { missed(delivery.missed) } else { String::new() };
+                let notice = if delivery.missed > 0 {
+                    missed(delivery.missed)
+                } else {
+                    String::new()
+                };
                 let WithTextForms(JsonLine(json)) = &delivery.value;
                 [notice.as_bytes(), b"data: ", json, b"\n\n"].concat().into()
             }

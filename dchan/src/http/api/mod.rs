@@ -88,8 +88,10 @@ impl Api {
         let ignores_key = request.headers().contains_key(IDEMPOTENCY_KEY)
             && request.method() == Method::POST
             && !Target::of(request.uri().path()).is_ok_and(|it| it.route == Route::Jobs);
-        let mut answer =
-            self.try_answer(request, access, exchange).await.unwrap_or_else(Problem::into_answer);
+        let mut answer = self
+            .try_answer(request, access, exchange)
+            .await
+            .unwrap_or_else(Problem::into_answer);
         if ignores_key {
             let warning =
                 "`Idempotency-Key` has no effect here: only a push to a queue is deduplicated";

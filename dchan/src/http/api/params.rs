@@ -37,9 +37,9 @@ impl Params {
     ) -> Result<Option<T>, Problem> {
         match &self.take_all(name)[..] {
             [] => Ok(None),
-            [value] => {
-                parse(value).map(Some).map_err(|why| Problem::invalid(format!("`{name}`: {why}")))
-            }
+            [value] => parse(value)
+                .map(Some)
+                .map_err(|why| Problem::invalid(format!("`{name}`: {why}"))),
             _ => Err(Problem::invalid(format!("`{name}` is given more than once"))),
         }
     }
@@ -51,7 +51,8 @@ impl Params {
         name: &'static str,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Result<T, Problem> {
-        self.take(name, parse)?.ok_or_else(|| Problem::invalid(format!("`{name}` is missing")))
+        self.take(name, parse)?
+            .ok_or_else(|| Problem::invalid(format!("`{name}` is missing")))
     }
 
     pub(crate) fn flag(&mut self, name: &'static str) -> Result<bool, Problem> {
@@ -82,13 +83,22 @@ impl Params {
 
     /// Fails if a parameter is left, as that is probably misspelled.
     pub(crate) fn finish(self) -> Result<(), Problem> {
-        let Some((name, _)) = self.rest.first() else { return Ok(()) };
-        let known = if self.known.is_empty() { "none".into() } else { self.known.join(", ") };
+        let Some((name, _)) = self.rest.first() else {
+            return Ok(());
+        };
+        let known = if self.known.is_empty() {
+            "none".into()
+        } else {
+            self.known.join(", ")
+        };
         Err(Problem::invalid(format!("this path has no parameter `{name}`: it has {known}")))
     }
 
     fn take_all(&mut self, name: &'static str) -> Vec<String> {
         self.known.push(name);
-        self.rest.extract_if(.., |(key, _)| key == name).map(|(_, value)| value).collect()
+        self.rest
+            .extract_if(.., |(key, _)| key == name)
+            .map(|(_, value)| value)
+            .collect()
     }
 }

@@ -56,7 +56,9 @@ impl Problem {
         let body = json!({"title": status.canonical_reason(), "status": status.as_u16(), "detail": detail});
         let mut answer = whole(status, "application/problem+json", format!("{body}\n"));
         if status == StatusCode::UNAUTHORIZED {
-            answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            answer
+                .headers_mut()
+                .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if status == StatusCode::SERVICE_UNAVAILABLE {
             answer = retry_later(answer);

@@ -49,7 +49,9 @@ impl KnownQueues {
 pub(crate) struct ReplicaProbe(tokio::sync::Mutex<Option<(Instant, Option<String>)>>);
 
 pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
-    let Some(queues) = backend.queues.upgrade() else { return Some("the node has stopped".into()) };
+    let Some(queues) = backend.queues.upgrade() else {
+        return Some("the node has stopped".into());
+    };
     if queues.replicated().is_reading() {
         return Some("it is reading its directory".into());
     }
@@ -98,7 +100,9 @@ pub(super) fn pushed(outcome: PushOutcome, warnings: &[&str]) -> Answer {
 
 fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option<JobId>, Problem> {
     let mut keys = headers.get_all(IDEMPOTENCY_KEY).iter();
-    let Some(key) = keys.next() else { return Ok(None) };
+    let Some(key) = keys.next() else {
+        return Ok(None);
+    };
     if key.is_empty() || keys.next().is_some() {
         return Err(Problem::invalid("expected one `Idempotency-Key` that is not empty"));
     }
@@ -145,12 +149,20 @@ fn with_options(
     let due_in = after.or(at.map(doubts::delay_until)).unwrap_or_default();
     let warnings = doubts::of_push(unique.as_deref(), due_in, expiry).collect();
     let push = at.into_iter().fold(push, ReplicatedPush::at);
-    let push = params.take("attempts", positive)?.into_iter().fold(push, ReplicatedPush::attempts);
-    let push =
-        params.take("retry-after", backoff)?.into_iter().fold(push, ReplicatedPush::retry_after);
+    let push = params
+        .take("attempts", positive)?
+        .into_iter()
+        .fold(push, ReplicatedPush::attempts);
+    let push = params
+        .take("retry-after", backoff)?
+        .into_iter()
+        .fold(push, ReplicatedPush::retry_after);
     let push = after.into_iter().fold(push, ReplicatedPush::after);
     let push = expiry.into_iter().fold(push, ReplicatedPush::expires_after);
-    let push = params.take("priority", priority)?.into_iter().fold(push, ReplicatedPush::priority);
+    let push = params
+        .take("priority", priority)?
+        .into_iter()
+        .fold(push, ReplicatedPush::priority);
     let push = params.take("group", text)?.into_iter().fold(push, ReplicatedPush::group);
     let push = unique.into_iter().fold(push, ReplicatedPush::unique);
     let push = if params.flag("replace")? { push.replace() } else { push };
@@ -177,14 +189,20 @@ pub(super) async fn limit(
         queues.clone(),
         name.as_str(),
     );
-    let open = if params.flag("clear")? { open.clear_limits() } else { open };
+    let open = if params.flag("clear")? {
+        open.clear_limits()
+    } else {
+        open
+    };
     let open = params.take("at-once", positive)?.into_iter().fold(open, OpenJobs::at_once);
     let open = params
         .take("at-once-per-group", positive)?
         .into_iter()
         .fold(open, OpenJobs::at_once_per_group);
-    let open =
-        params.take("rate", rate)?.into_iter().fold(open, |it, (jobs, per)| it.rate(jobs, per));
+    let open = params
+        .take("rate", rate)?
+        .into_iter()
+        .fold(open, |it, (jobs, per)| it.rate(jobs, per));
     let open = params
         .take("rate-per-group", rate)?
         .into_iter()
@@ -247,7 +265,10 @@ pub(super) async fn check_exists(client: &Client, queue: &Namespace) -> Result<(
 }
 
 pub(super) fn queues(backend: &Backend) -> Result<Arc<Queues>, Problem> {
-    backend.queues.upgrade().ok_or_else(|| Problem::unavailable("the node has stopped"))
+    backend
+        .queues
+        .upgrade()
+        .ok_or_else(|| Problem::unavailable("the node has stopped"))
 }
 
 impl From<PushError<JsonBody>> for Problem {

@@ -56,7 +56,9 @@ mod stranded {
         stranded: &[StrandedJobs],
     ) -> Vec<Trouble> {
         let mut nodes = BTreeMap::<&str, Vec<&StrandedJobs>>::new();
-        stranded.iter().for_each(|jobs| nodes.entry(jobs.addr.as_str()).or_default().push(jobs));
+        stranded
+            .iter()
+            .for_each(|jobs| nodes.entry(jobs.addr.as_str()).or_default().push(jobs));
         troubles.extend(nodes.into_iter().map(|(addr, queues)| out_of_reach(addr, &queues)));
         troubles
     }
@@ -79,7 +81,11 @@ mod stranded {
             format!("{} of {} on {addr} {verb} out of reach", count(jobs, "job"), list(&names));
         let has_shut_down = queues.iter().all(|queue| queue.has_shut_down);
         let absent_for = queues.iter().map(|queue| queue.absent_for).max().unwrap_or_default();
-        let level = if has_shut_down && absent_for < RESTART_TIME { WARNING } else { CRITICAL };
+        let level = if has_shut_down && absent_for < RESTART_TIME {
+            WARNING
+        } else {
+            CRITICAL
+        };
         let why = format!(
             "The node {} {} ago. Its jobs do not run until its data directory is back.",
             if has_shut_down { "shut down" } else { "was lost" },

@@ -32,8 +32,9 @@ fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble
     let (node, refusal) =
         queues.find_map(|(node, queue)| Some((*node, queue.refusal.as_ref()?)))?;
     let what = format!("{node} is rejecting new jobs for {}", row.name);
-    let trouble =
-        Trouble::new(CRITICAL, "disk-full", what).on("channel", &row.name).on("node", node);
+    let trouble = Trouble::new(CRITICAL, "disk-full", what)
+        .on("channel", &row.name)
+        .on("node", node);
     Some(
         trouble
             .why(quoted(refusal))
@@ -88,8 +89,11 @@ fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trou
 
 fn skips(row: &ChannelRow) -> Option<Trouble> {
     let is_blocked = |status| matches!(status, "waiting" | "delayed" | "running");
-    let schedules =
-        row.dispatch.schedules.iter().filter(|it| !it.paused && is_blocked(&*it.last_status));
+    let schedules = row
+        .dispatch
+        .schedules
+        .iter()
+        .filter(|it| !it.paused && is_blocked(&*it.last_status));
     let worst = schedules
         .max_by_key(|it| it.skipped)
         .filter(|it| it.skipped >= MIN_SKIPPED && !row.paused)?;
@@ -182,7 +186,11 @@ fn stuck(row: &ChannelRow) -> impl Iterator<Item = Trouble> {
         (running + worker.running as f64, done + worker.done)
     });
     // How long jobs take on average, if workers are busy all the time.
-    let usual = if done > 0.0 { running * 60.0 / done } else { f64::INFINITY };
+    let usual = if done > 0.0 {
+        running * 60.0 / done
+    } else {
+        f64::INFINITY
+    };
     let is_stuck = move |worker: &&WorkerRow| worker.age > STUCK_SECONDS.max(usual * STUCK_FACTOR);
     // Without a queue, the job's sender may have chosen at-most-once delivery.
     let todo = if row.queue {

@@ -13,7 +13,9 @@ pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
     // The observer's own clock decides between two halves.
     sorted.extend(parts.wall_clock.filter(|_| sorted.len().is_multiple_of(2)));
     sorted.sort_by(f64::total_cmp);
-    let Some(median) = sorted.get(sorted.len() / 2) else { return Vec::new() };
+    let Some(median) = sorted.get(sorted.len() / 2) else {
+        return Vec::new();
+    };
     let skews = clocks.into_iter().map(|(node, clock)| (node, clock - median));
     skews.filter(|(_, skew)| skew.abs() >= MAX_SKEW_SECONDS).map(skewed).collect()
 }

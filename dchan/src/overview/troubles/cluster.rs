@@ -17,8 +17,10 @@ pub(super) const SILENT_SECONDS: f64 = 5.0;
 
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let silent = snapshot.nodes.iter().filter(|node| node.silent >= SILENT_SECONDS);
-    let faults =
-        parts.nodes.iter().filter_map(|(node, said)| Some((*node, said.fault.as_deref()?)));
+    let faults = parts
+        .nodes
+        .iter()
+        .filter_map(|(node, said)| Some((*node, said.fault.as_deref()?)));
     no_leader(snapshot, parts)
         .or_else(|| founders_down(snapshot, parts))
         .into_iter()
@@ -77,8 +79,11 @@ fn founders_down(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
         ),
     };
     let all = parts.founders.len();
-    let running =
-        snapshot.nodes.iter().filter(|node| node.votes && node.silent < SILENT_SECONDS).count();
+    let running = snapshot
+        .nodes
+        .iter()
+        .filter(|node| node.votes && node.silent < SILENT_SECONDS)
+        .count();
     let (level, risk) = match running.saturating_sub(all / 2 + 1) {
         0 => (
             CRITICAL,
@@ -167,10 +172,12 @@ fn silence(node: &NodeRow) -> Trouble {
             .why(format!("None of the {of} other nodes can reach it."))
             .todo("Check that its process is running and that its host is reachable."),
         (hears, of) => {
-            trouble.why(format!("{hears} of {of} other nodes can reach it.")).todo(match deaf[..] {
-                [] => "Check whether that node or this one is overloaded.".into(),
-                _ => format!("Check the network between it and {}.", list(&deaf)),
-            })
+            trouble
+                .why(format!("{hears} of {of} other nodes can reach it."))
+                .todo(match deaf[..] {
+                    [] => "Check whether that node or this one is overloaded.".into(),
+                    _ => format!("Check the network between it and {}.", list(&deaf)),
+                })
         }
     }
 }
@@ -181,7 +188,10 @@ fn links(snapshot: &Snapshot) -> Vec<Trouble> {
     let mut pairs = BTreeMap::new();
     for node in answering {
         let links = node.links.iter().filter(|link| {
-            snapshot.nodes.iter().any(|other| other.name == link.node && other.silent == 0.0)
+            snapshot
+                .nodes
+                .iter()
+                .any(|other| other.name == link.node && other.silent == 0.0)
         });
         for link in links {
             let (a, b) = (node.name.as_str().min(&link.node), node.name.as_str().max(&link.node));

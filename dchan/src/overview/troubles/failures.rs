@@ -44,7 +44,11 @@ pub(super) fn find(
         return critical;
     }
     let retried = retried(row, parts).filter(|_| !has_unreadable);
-    retried.or_else(|| bad_jobs(row, &failing)).into_iter().chain(failed(row)).collect()
+    retried
+        .or_else(|| bad_jobs(row, &failing))
+        .into_iter()
+        .chain(failed(row))
+        .collect()
 }
 
 /// Pairs the rows of workers with their reports. The rows are in the order of the reports, after a stable sort by node.
@@ -54,7 +58,8 @@ fn workers<'a>(row: &'a ChannelRow, parts: Option<&ChannelParts<'a>>) -> Vec<Wor
     reports.sort_by_key(|(node, _)| *node);
     let mut failures = reports.into_iter().map(|(_, report)| &report.failures[..]);
     let rows = row.workers.iter().filter(|worker| worker.places > 0);
-    rows.map(|row| Worker { row, failures: failures.next().unwrap_or_default() }).collect()
+    rows.map(|row| Worker { row, failures: failures.next().unwrap_or_default() })
+        .collect()
 }
 
 /// If many jobs fail and no worker succeeds, the cause is something that all jobs need. If others succeed, a worker is
@@ -74,7 +79,10 @@ fn blame(row: &ChannelRow, failing: &[Worker<'_>], others: &[Worker<'_>]) -> Vec
             nodes.entry(&worker.row.node).or_default().push(*worker);
         }
     }
-    nodes.into_iter().map(|(node, workers)| worker_fails(row, node, &workers)).collect()
+    nodes
+        .into_iter()
+        .map(|(node, workers)| worker_fails(row, node, &workers))
+        .collect()
 }
 
 /// Counts the jobs among the consecutive failures of these workers. A failure of an unknown job counts as another job.
@@ -163,8 +171,15 @@ fn in_a_row(workers: &[Worker<'_>]) -> String {
     }
     let groups: Vec<_> = group(reasons).into_iter().map(|one| (one.reason, one.count)).collect();
     let known = groups.iter().map(|(_, count)| *count).fold(0, usize::saturating_add);
-    let fails = workers.iter().map(|worker| worker.row.fails_in_row).fold(0, u64::saturating_add);
-    let last = if (known as u64) < fails { format!(". The last {known}") } else { String::new() };
+    let fails = workers
+        .iter()
+        .map(|worker| worker.row.fails_in_row)
+        .fold(0, u64::saturating_add);
+    let last = if (known as u64) < fails {
+        format!(". The last {known}")
+    } else {
+        String::new()
+    };
     format!("{} failures in a row{last}: {}.", short(fails as f64), by_reason(&groups, known))
 }
 
@@ -188,7 +203,11 @@ fn by_reason(groups: &[(String, usize)], all: usize) -> String {
 
 /// The end of the advice if there are failed jobs to retry. Only a queue keeps them.
 fn then_retry(row: &ChannelRow) -> &'static str {
-    if row.queue && row.failed > 0 { ", then retry the failed jobs" } else { "" }
+    if row.queue && row.failed > 0 {
+        ", then retry the failed jobs"
+    } else {
+        ""
+    }
 }
 
 fn used_up(row: &ChannelRow) -> String {
@@ -200,9 +219,15 @@ fn used_up(row: &ChannelRow) -> String {
 }
 
 fn failed(row: &ChannelRow) -> Option<Trouble> {
-    let verb = if row.failed == 1 { "has exhausted its" } else { "have exhausted their" };
+    let verb = if row.failed == 1 {
+        "has exhausted its"
+    } else {
+        "have exhausted their"
+    };
     let what = format!("{} of {} {verb} attempts", count(row.failed, "job"), row.name);
-    let trouble = Trouble::new(WARNING, "failed", what).on("channel", &row.name).cells(&["failed"]);
+    let trouble = Trouble::new(WARNING, "failed", what)
+        .on("channel", &row.name)
+        .cells(&["failed"]);
     let trouble = if row.queue {
         let groups: Vec<_> =
             row.reasons.iter().map(|one| (one.reason.clone(), one.count)).collect();

@@ -55,7 +55,11 @@ fn slow_relay(channel: &str, node: &str) -> Trouble {
 }
 
 fn by_position(node: &str, found: &PositionalReport) -> Trouble {
-    let name = if found.name.is_empty() { "a private channel" } else { &found.name };
+    let name = if found.name.is_empty() {
+        "a private channel"
+    } else {
+        &found.name
+    };
     let what = format!("{node} matches fields of {name} by position, because their names differ");
     Trouble::new(WARNING, "field-names", what)
         .on(if found.is_service { "service" } else { "channel" }, &found.name)

@@ -22,13 +22,17 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         .filter_map(|(node, said)| Some(broken(node, cause(parts, node, fault_of(said)?))));
     let mut troubles: Vec<_> = faults.collect();
     troubles.extend(restore(snapshot));
-    for (node, replica) in
-        parts.nodes.iter().filter_map(|(node, said)| Some((node, said.replica.as_ref()?)))
+    for (node, replica) in parts
+        .nodes
+        .iter()
+        .filter_map(|(node, said)| Some((node, said.replica.as_ref()?)))
     {
         troubles.extend(replica.slow_disk.as_deref().map(|reason| slow(node, reason)));
         troubles.extend(replica.diverged.as_deref().map(|path| diverged(node, path)));
     }
-    let Some(replicated) = parts.replicated else { return troubles };
+    let Some(replicated) = parts.replicated else {
+        return troubles;
+    };
     let Some(leader) = &replicated.leader else {
         troubles.extend(no_leader(snapshot, replicated));
         return troubles;
@@ -138,12 +142,22 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated) -> Option<Trouble> {
         return None;
     }
     let answers = |addr: &&str| {
-        snapshot.nodes.iter().any(|node| node.name == *addr && node.silent < SILENT_SECONDS)
+        snapshot
+            .nodes
+            .iter()
+            .any(|node| node.name == *addr && node.silent < SILENT_SECONDS)
     };
-    let down: Vec<&str> =
-        replicated.members.iter().map(String::as_str).filter(|addr| !answers(addr)).collect();
-    let shown =
-        if replicated.queues.is_empty() { "are not shown" } else { "are shown as last seen" };
+    let down: Vec<&str> = replicated
+        .members
+        .iter()
+        .map(String::as_str)
+        .filter(|addr| !answers(addr))
+        .collect();
+    let shown = if replicated.queues.is_empty() {
+        "are not shown"
+    } else {
+        "are shown as last seen"
+    };
     let cause = match &replicated.lack_of_majority {
         Some((node, lack)) => format!(" {node} reports “{lack}”."),
         None => String::new(),
@@ -228,7 +242,11 @@ fn shortage(kind: &str, resource: &str, report: &ShortageReport) -> Trouble {
 }
 
 fn full(reason: &str, all: &[CopyRow]) -> Trouble {
-    let or_work = if spare_votes(all).is_some() { ", or let workers finish jobs" } else { "" };
+    let or_work = if spare_votes(all).is_some() {
+        ", or let workers finish jobs"
+    } else {
+        ""
+    };
     Trouble::new(CRITICAL, "disk-full", "the replicated queues are rejecting new jobs".into())
         .why(format!("“{reason}”"))
         .todo(format!("Free disk space{or_work}. Do not delete queue files."))

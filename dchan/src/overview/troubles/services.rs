@@ -28,8 +28,9 @@ fn slow(row: &ServiceRow) -> Option<Trouble> {
         return None;
     }
     let what = format!("{} is slow: its p99 latency is {}", row.name, millis(now));
-    let trouble =
-        Trouble::new(WARNING, "slow", what).on("service", &row.name).cells(&["p99", "busy"]);
+    let trouble = Trouble::new(WARNING, "slow", what)
+        .on("service", &row.name)
+        .cells(&["p99", "busy"]);
     let before = format!("The usual p99 is {}.", millis(usual));
     Some(if row.busy >= row.places {
         trouble

@@ -29,7 +29,9 @@ fn found(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<[String; 4]> {
         assert!(KINDS.contains(&&*trouble.kind), "{trouble:?}");
         assert!(trouble.todo.chars().count() <= 75 && trouble.todo.ends_with('.'), "{trouble:?}");
     });
-    troubles.map(|trouble| [trouble.kind, trouble.what, trouble.why, trouble.todo]).collect()
+    troubles
+        .map(|trouble| [trouble.kind, trouble.what, trouble.why, trouble.todo])
+        .collect()
 }
 
 fn of_channel(row: ChannelRow) -> Vec<[String; 4]> {
@@ -43,7 +45,11 @@ fn kinds(found: &[[String; 4]]) -> Vec<&str> {
 
 /// `fails`: how many jobs it has failed at in a row.
 fn worker(node: &str, done: f64, fails: u64) -> WorkerRow {
-    let reason = if fails > 0 { "out of memory".into() } else { String::new() };
+    let reason = if fails > 0 {
+        "out of memory".into()
+    } else {
+        String::new()
+    };
     WorkerRow {
         node: node.into(),
         places: 1,
@@ -133,7 +139,11 @@ fn a_job_is_stuck_if_others_take_much_less_time() {
     let stuck = WorkerRow { age: 700.0, job: "map".into(), ..worker("a", 0.0, 0) };
     assert!(of_channel(queue(vec![stuck.clone()])).is_empty(), "all may take so long");
     let slow = worker("b", 2.0, 0);
-    assert!(of_channel(queue(vec![stuck.clone(), slow])).iter().all(|[kind, ..]| kind == "stuck"));
+    assert!(
+        of_channel(queue(vec![stuck.clone(), slow]))
+            .iter()
+            .all(|[kind, ..]| kind == "stuck")
+    );
     let found = of_channel(queue(vec![stuck, worker("b", 60.0, 0)]));
     assert_eq!(found[0][1], "a job of pictures has been running for 11 min on a");
 }
@@ -201,10 +211,14 @@ fn founders_that_have_left_the_view_are_missed() {
     };
     assert_eq!(what, "the founder f2:1 is down");
     assert!(why.starts_with("2 of 3 founders are running. If another one fails"), "{why}");
-    let [(WARNING, [_, _, why, _])] = &of(5, 4, true)[..] else { panic!("another one may fail") };
+    let [(WARNING, [_, _, why, _])] = &of(5, 4, true)[..] else {
+        panic!("another one may fail")
+    };
     assert_eq!(why, "4 of 5 founders are running.");
     assert_eq!(of(5, 3, true)[0].1[1], "the founders f3:1 and f4:1 are down");
-    let [(CRITICAL, [_, _, _, todo])] = &of(3, 1, false)[..] else { panic!("one trouble") };
+    let [(CRITICAL, [_, _, _, todo])] = &of(3, 1, false)[..] else {
+        panic!("one trouble")
+    };
     assert_eq!(todo, "Start the founders that are down: f1:1 and f2:1.");
 }
 

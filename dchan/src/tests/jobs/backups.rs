@@ -39,7 +39,10 @@ async fn token(cluster: &Cluster) -> i64 {
     let (sender, mut token) = watch::channel(0);
     cluster.spawn(
         WORKER,
-        cluster.node(WORKER).singleton("s").run(async move |lease| sender.send(lease.token())),
+        cluster
+            .node(WORKER)
+            .singleton("s")
+            .run(async move |lease| sender.send(lease.token())),
     );
     *timeout(LONG, token.wait_for(|token| *token > 0)).await.unwrap().unwrap()
 }
@@ -115,12 +118,20 @@ async fn check(file: &Path) {
     assert_eq!(node.resume_restored().await, Ok(2));
     let all = node.queues().replicated().client().queues().await.unwrap();
     assert!(
-        all.iter().map(|it| (it.is_paused, it.attempts)).eq([(true, Some(15)), (false, Some(25))])
+        all.iter()
+            .map(|it| (it.is_paused, it.attempts))
+            .eq([(true, Some(15)), (false, Some(25))])
     );
     assert_eq!(all[1].limits, "9 at once, 2 at once per group, 50 per 1s, 7 per 1s per group");
     let until = |next: SystemTime| hours(next.duration_since(noon()).unwrap());
     assert!(
-        queue.schedules().await.unwrap().iter().map(|it| it.next.map(until)).eq([None, Some(4.0)])
+        queue
+            .schedules()
+            .await
+            .unwrap()
+            .iter()
+            .map(|it| it.next.map(until))
+            .eq([None, Some(4.0)])
     );
     let job = next(&mut worker).await;
     let info = Job::info(&job).unwrap();
@@ -272,7 +283,14 @@ async fn large_jobs_arrive_once_although_leaders_die_and_the_restore_is_repeated
         _ = begun => {}
     }
     let queue = node.jobs::<String>("large").await.unwrap();
-    assert!(queue.push(String::new()).await.unwrap_err().to_string().contains("being restored"));
+    assert!(
+        queue
+            .push(String::new())
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("being restored")
+    );
     assert!(queue.resume().await.is_err());
     assert!(node.queues().replicated().client().all_jobs(queue.name(), None).await.is_err());
     assert!(node.resume_restored().await.is_err());

@@ -109,7 +109,13 @@ async fn at_once_holds_for_all_workers_together_and_across_a_failover() {
     done.done();
     let _third = next(&mut second).await;
     assert_idle(&mut second).await;
-    cluster.node(CLIENT).queue::<u32>("q").replicated().clear_limits().await.unwrap();
+    cluster
+        .node(CLIENT)
+        .queue::<u32>("q")
+        .replicated()
+        .clear_limits()
+        .await
+        .unwrap();
     finish(&mut second, 2).await;
 }
 
@@ -141,14 +147,22 @@ async fn one_at_once_per_group_keeps_the_order_through_failures_and_kills() {
             let lock = locks[(*job % GROUPS) as usize].try_lock();
             begun.lock().push((*job, lock.is_ok()));
             sleep(SECOND / 2).await;
-            if job.is_multiple_of(7) && job.attempt() == 1 { Err("not yet") } else { Ok(()) }
+            if job.is_multiple_of(7) && job.attempt() == 1 {
+                Err("not yet")
+            } else {
+                Ok(())
+            }
         };
         cluster.spawn(at, cluster.node(at).worker("q").at_once(3).run(handler));
     };
     [WORKER, 5].into_iter().for_each(start_worker);
     for round in 0..6 {
         sleep(3 * SECOND).await;
-        let victim = if round % 2 == 0 { WORKER } else { leader(&cluster, &queue).await };
+        let victim = if round % 2 == 0 {
+            WORKER
+        } else {
+            leader(&cluster, &queue).await
+        };
         cluster.kill(victim).await;
         cluster.restart(victim).await;
         (victim == WORKER).then(|| start_worker(victim));

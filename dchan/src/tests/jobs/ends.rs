@@ -44,7 +44,9 @@ async fn a_cancelled_handler_stops_within_a_second_also_during_a_failover() {
         let leader = leader(&cluster, &queue).await;
         cluster.delay(SECOND / 1000..SECOND / 500);
         let killing = async {
-            let Some(millis) = kills_after else { return };
+            let Some(millis) = kills_after else {
+                return;
+            };
             sleep(Duration::from_millis(millis)).await;
             cluster.kill(leader).await;
         };
@@ -96,7 +98,9 @@ async fn a_cancelled_job_is_gone_for_everybody_while_its_worker_stops_it() {
     // Its key goes to one of two pushes in the same entry.
     let began = Instant::now();
     let (first, second) = tokio::join!(queue.push(1).unique("k"), queue.push(2).unique("k"));
-    let Ok(PushOutcome::Added(added)) = first else { panic!("{first:?}") };
+    let Ok(PushOutcome::Added(added)) = first else {
+        panic!("{first:?}")
+    };
     assert!(matches!(second, Ok(PushOutcome::Known { id, .. }) if id == added), "{second:?}");
     assert!(began.elapsed() < SECOND);
 

@@ -44,7 +44,10 @@ async fn a_leader_that_is_cut_off_from_the_founders_hands_out_nothing_twice() {
         queue.push(n).await.unwrap();
     }
     let (old, mut job) = (leader(&cluster, &queue).await, next(&mut worker).await);
-    FOUNDERS.into_iter().filter(|at| *at != old).for_each(|at| cluster.partition(old, at));
+    FOUNDERS
+        .into_iter()
+        .filter(|at| *at != old)
+        .for_each(|at| cluster.partition(old, at));
     let mut seen = vec![*job];
     for _ in 1..6 {
         sleep(Duration::from_millis(400)).await;

@@ -44,7 +44,9 @@ async fn only_the_leader_reports_a_queue_beside_its_own_of_that_name() {
     let timeouts = Timeouts { silence: LONG, total: LONG };
     let as_old =
         async |request| ask_only(&client, leader.id(), QUEUES, request, timeouts).await.unwrap();
-    let Answer::Status(all) = as_old(Request::Status).await else { panic!("no status") };
+    let Answer::Status(all) = as_old(Request::Status).await else {
+        panic!("no status")
+    };
     assert_eq!(Vec::from_iter(all.iter().map(|one| one.jobs.waiting)), [3]);
     let change = QueueChange::Discard(Some(ids[2]));
     assert!(matches!(as_old(Request::Change { queue: name(), change }).await, Answer::Changed(1)));
@@ -70,8 +72,9 @@ async fn the_overview_keeps_failed_jobs_during_an_election_and_retries_them_afte
         assert_eq!((row.replicated, row.failed, &*row.reasons[0].jobs[0].job), (true, 1, "7"));
     }
     let failed = overview.next().await.channels.remove(0).reasons.remove(0);
-    let said =
-        overview.act(&Action::reason(Act::Retry, "q", &failed.reason, &failed.jobs[0].id)).await;
+    let said = overview
+        .act(&Action::reason(Act::Retry, "q", &failed.reason, &failed.jobs[0].id))
+        .await;
     assert!(said.unwrap().starts_with("1 job requeued."));
     assert_eq!(*next(&mut worker).await, 7);
 }

@@ -64,7 +64,12 @@ async fn an_option_that_can_have_no_use_gets_a_warning() {
 #[tokio::test(start_paused = true)]
 async fn a_backoff_that_begins_with_zero_grows() {
     let (cluster, queue) = start().await;
-    cluster.node(CLIENT).jobs::<u32>("q").retry_after(Duration::ZERO..=HOUR).await.unwrap();
+    cluster
+        .node(CLIENT)
+        .jobs::<u32>("q")
+        .retry_after(Duration::ZERO..=HOUR)
+        .await
+        .unwrap();
     let mut worker = worker(&cluster.node(WORKER), 1).await;
     queue.push(0).await.unwrap();
     let mut job = next(&mut worker).await;

@@ -29,7 +29,9 @@ async fn a_job_stops_if_another_worker_has_it_or_has_completed_it() {
         cluster.reconnect(WORKER);
         timeout(STOP_TIME, stale.cancelled()).await.expect("the stale job goes on");
         if let Some(current) = current {
-            timeout(LONG, current.cancelled()).await.expect_err("the current job is stopped");
+            timeout(LONG, current.cancelled())
+                .await
+                .expect_err("the current job is stopped");
         }
     }
 }

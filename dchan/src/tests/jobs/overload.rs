@@ -50,7 +50,9 @@ async fn shown(cluster: &Cluster, kind: &str) -> Trouble {
             }
         }
     };
-    timeout(LONG, found).await.unwrap_or_else(|_| panic!("the overview hides {kind}"))
+    timeout(LONG, found)
+        .await
+        .unwrap_or_else(|_| panic!("the overview hides {kind}"))
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,5 +236,10 @@ async fn a_restore_that_cannot_fit_is_refused_only_for_a_limit_that_was_set_by_h
         .until("the limit is known", || !node.nodes_with(MEMORY_TAG, &detected).is_empty())
         .await;
     assert_eq!(node.restore(&file).await.unwrap().jobs, 150);
-    node.jobs::<u32>("small").await.unwrap().push(1).await.expect("small queues keep their share");
+    node.jobs::<u32>("small")
+        .await
+        .unwrap()
+        .push(1)
+        .await
+        .expect("small queues keep their share");
 }

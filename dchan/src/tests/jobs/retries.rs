@@ -32,7 +32,11 @@ async fn the_hook_sees_each_failure_once_and_knows_the_last() {
         let (cluster, queue) = start().await;
         let failures = run_failing(
             &cluster,
-            if is_on_leader { leader(&cluster, &queue).await } else { WORKER },
+            if is_on_leader {
+                leader(&cluster, &queue).await
+            } else {
+                WORKER
+            },
         );
         for (job, status) in [(2, JobStatus::Running), (4, JobStatus::Delayed)] {
             let id = queue.push(job).await.unwrap().id();

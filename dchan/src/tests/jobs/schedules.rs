@@ -18,7 +18,8 @@ fn record_ticks(cluster: &Cluster) -> Ticks {
     let seen = ticks.clone();
     let handler = async move |job: Job<u32>| {
         assert_eq!(job.headers().get("schedule"), Some("s"));
-        seen.lock().push(Duration::from_millis(job.headers().get("tick-ms").unwrap().parse()?));
+        seen.lock()
+            .push(Duration::from_millis(job.headers().get("tick-ms").unwrap().parse()?));
         Ok::<(), std::num::ParseIntError>(())
     };
     cluster.spawn(WORKER, cluster.node(WORKER).worker("q").run(handler));
@@ -129,8 +130,10 @@ async fn half_past_two_ticks_once_each_day_of_a_year_with_outages() {
 
     for zone in [Berlin, New_York, Lord_Howe] {
         let noon = zone.with_ymd_and_hms(2026, 12, 31, 12, 0, 0).unwrap().timestamp();
-        let cluster =
-            Cluster::start(5).founders(3).wall_clock(UNIX_EPOCH + SECOND * noon as u32).await;
+        let cluster = Cluster::start(5)
+            .founders(3)
+            .wall_clock(UNIX_EPOCH + SECOND * noon as u32)
+            .await;
         let queue = cluster.node(CLIENT).queue("q").replicated().await.unwrap();
         let (ticks, cron) = (record_ticks(&cluster), crate::Cron::new("30 2 * * *").unwrap());
         // Each round has 73 days. Its last night is an outage.
@@ -147,8 +150,11 @@ async fn half_past_two_ticks_once_each_day_of_a_year_with_outages() {
         };
         let ticks: Vec<_> = ticks.lock().iter().map(local).collect();
         assert!(ticks.iter().map(Datelike::ordinal).eq(1..=365), "{zone}: {ticks:?}");
-        let moved: Vec<_> =
-            ticks.iter().map(|it| (it.hour(), it.minute())).filter(|it| *it != (2, 30)).collect();
+        let moved: Vec<_> = ticks
+            .iter()
+            .map(|it| (it.hour(), it.minute()))
+            .filter(|it| *it != (2, 30))
+            .collect();
         // The gap on Lord Howe Island ends at 02:30.
         assert_eq!(moved, if zone == Lord_Howe { vec![] } else { vec![(3, 0)] }, "{zone}");
     }
@@ -160,7 +166,11 @@ async fn one_tick_is_made_up_after_a_long_outage() {
     let cluster = Cluster::start(5).founders(3).wall_clock(UNIX_EPOCH + 20_000 * DAY + LONG).await;
     let queue = cluster.node(CLIENT).queue("q").replicated().await.unwrap();
     let ticks = record_ticks(&cluster);
-    queue.schedule("s", crate::Cron::new("@hourly").unwrap(), 0).allow_overlap().await.unwrap();
+    queue
+        .schedule("s", crate::Cron::new("@hourly").unwrap(), 0)
+        .allow_overlap()
+        .await
+        .unwrap();
     cluster.skip(7 * DAY).await;
     assert_eq!(ticks.lock().len(), 7 * 24);
     kill_founders(&cluster).await;

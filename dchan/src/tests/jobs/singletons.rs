@@ -28,7 +28,9 @@ impl Tenures {
 
     /// Waits for the tenure with this index, and returns its node.
     async fn holder(&self, index: usize, within: Duration) -> usize {
-        Wait::at_most(within).until("the next holder", || self.0.lock().len() > index).await;
+        Wait::at_most(within)
+            .until("the next holder", || self.0.lock().len() > index)
+            .await;
         let all = self.0.lock();
         assert_eq!(all.len(), index + 1);
         let (at, lease) = &all[index];
@@ -70,7 +72,9 @@ async fn it_outlives_its_leader_and_stops_without_a_quorum() {
     tenures.holder(0, SECOND).await;
 
     cluster.kill((old + 1) % 3).await;
-    Wait::at_most(11 * SECOND).until("it stops", || !tenures.0.lock()[0].1.is_valid()).await;
+    Wait::at_most(11 * SECOND)
+        .until("it stops", || !tenures.0.lock()[0].1.is_valid())
+        .await;
     cluster.reconnect(old);
     tenures.holder(1, LONG).await;
 }
@@ -84,7 +88,9 @@ async fn it_is_offered_again_with_backoff_after_it_returns_or_panics() {
         assert_ne!(starts.lock().len(), 2, "the second run panics");
         Ok::<_, String>(())
     };
-    timeout(12 * SECOND, cluster.node(0).singleton("s").run(task)).await.unwrap_err();
+    timeout(12 * SECOND, cluster.node(0).singleton("s").run(task))
+        .await
+        .unwrap_err();
     assert!(starts.lock().windows(2).map(|it| (it[1] - it[0]).as_secs()).eq([1, 2, 4]));
     assert!(matches!(
         cluster.node(0).singleton("").run(task).await,

@@ -28,8 +28,13 @@ async fn jobs_arrive_in_push_order_with_their_ids_and_headers() {
 #[tokio::test(start_paused = true)]
 async fn ids_and_keys_hold_for_the_cluster_until_the_job_is_over() {
     let (cluster, queue) = start().await;
-    let other =
-        cluster.node(0).queue::<u32>("q").replicated().keep_outcomes(LONG / 6).await.unwrap();
+    let other = cluster
+        .node(0)
+        .queue::<u32>("q")
+        .replicated()
+        .keep_outcomes(LONG / 6)
+        .await
+        .unwrap();
     let (id, mut worker) = (JobId(7), worker(&cluster.node(WORKER), 1).await);
     assert_eq!(queue.push(1).id(id).unique("k").await.unwrap(), PushOutcome::Added(id));
     let job = next(&mut worker).await;
@@ -55,7 +60,12 @@ async fn ids_and_keys_hold_for_the_cluster_until_the_job_is_over() {
 async fn a_job_fails_after_its_attempts_and_can_be_retried_and_discarded() {
     let (cluster, queue) = start().await;
     let node = cluster.node(WORKER);
-    node.queue::<u32>("q").replicated().attempts(3).retry_after(LONG / 6..=LONG / 6).await.unwrap();
+    node.queue::<u32>("q")
+        .replicated()
+        .attempts(3)
+        .retry_after(LONG / 6..=LONG / 6)
+        .await
+        .unwrap();
     let (id, mut worker) = (queue.push(1).await.unwrap().id(), worker(&node, 1).await);
     for round in 0..2 {
         let began = Instant::now();
@@ -74,7 +84,11 @@ async fn a_job_fails_after_its_attempts_and_can_be_retried_and_discarded() {
         );
         assert_eq!(queue.read(id).await, Ok(Some(1)));
         assert_eq!(
-            if round == 0 { queue.retry(id).await } else { queue.discard(id).await },
+            if round == 0 {
+                queue.retry(id).await
+            } else {
+                queue.discard(id).await
+            },
             Ok(true)
         );
     }
@@ -116,8 +130,10 @@ async fn a_change_of_more_jobs_than_fit_into_an_entry_reaches_all() {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_job_arrives_whole_and_one_beyond_the_limit_is_refused() {
-    let cluster =
-        Cluster::start(4).founders(3).config(|config| config.limits.message = 3 << 20).await;
+    let cluster = Cluster::start(4)
+        .founders(3)
+        .config(|config| config.limits.message = 3 << 20)
+        .await;
     let queue = cluster.node(CLIENT).queue::<Bytes>("q").replicated().await.unwrap();
     let large: Bytes = (0..2_900_000_u32).map(|n| (n % 251) as u8).collect();
     let id = queue.push(large.clone()).await.unwrap().id();
@@ -170,14 +186,21 @@ async fn an_option_out_of_range_is_refused_where_the_released_builder_clamps_it(
         (open().attempts(0), "`attempts` is 0: expected at least 1"),
         (open().retry_after(LONG..=LONG / 2), "`retry_after` is 60s..=30s"),
     ] {
-        let Err(OpenQueueError::Limit(found)) = opening.await else { panic!("not: {reason}") };
+        let Err(OpenQueueError::Limit(found)) = opening.await else {
+            panic!("not: {reason}")
+        };
         assert!(found.starts_with(reason), "{found}");
         assert_eq!(attempts().await, None, "the queue was created");
     }
     open().attempts(7).await.unwrap();
     assert_eq!(attempts().await, Some(7));
 
-    node.queue::<u32>("q").replicated().attempts(25).retry_after(LONG..=LONG / 2).await.unwrap();
+    node.queue::<u32>("q")
+        .replicated()
+        .attempts(25)
+        .retry_after(LONG..=LONG / 2)
+        .await
+        .unwrap();
     assert_eq!(attempts().await, Some(15));
     node.queue::<u32>("q").attempts(0).replicated().await.unwrap();
     assert_eq!(attempts().await, Some(1));
@@ -190,7 +213,9 @@ async fn a_reason_has_the_causes_of_its_error_up_to_the_limit() {
     let id = queue.push(1).await.unwrap().id();
 
     let mut worker = cluster.node(0).worker::<u32>("q").await.unwrap();
-    next(&mut worker).await.refuse(anyhow::anyhow!("x".repeat(2000)).context("db error"));
+    next(&mut worker)
+        .await
+        .refuse(anyhow::anyhow!("x".repeat(2000)).context("db error"));
 
     let reason = format!("db error: {}", "x".repeat(990));
     assert_eq!(queue.outcome(id).await, Ok(crate::JobEnd::Failed(reason)));

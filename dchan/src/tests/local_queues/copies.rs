@@ -33,7 +33,8 @@ async fn a_home_whose_queue_is_gone_gets_its_jobs_back() {
     // Nobody pushes, so only the holders know of the queue.
     let _home = cluster.keeper(1).await;
     assert_eq!(work(&holder, 20).await, (0..20).collect());
-    WAIT.until_async("the copies are gone", async || copies(&holder, 1).await.is_empty()).await;
+    WAIT.until_async("the copies are gone", async || copies(&holder, 1).await.is_empty())
+        .await;
     let is_removed = || !cluster.dir(2).join("queue-copies").join(NodeId(1).to_string()).exists();
     WAIT.until("their store is removed", is_removed).await;
 }
@@ -70,7 +71,8 @@ async fn copies_of_jobs_that_were_done_while_their_holder_was_down_bring_nothing
     work(&home, 10).await;
     home.shutdown().await.unwrap();
     let (holder, home) = (cluster.keeper(2).await, cluster.keeper(1).await);
-    WAIT.until_async("the copies are gone", async || copies(&holder, 1).await.is_empty()).await;
+    WAIT.until_async("the copies are gone", async || copies(&holder, 1).await.is_empty())
+        .await;
     push(&home, 10..11).await;
     assert_eq!(work(&home, 1).await, [10].into());
 }
@@ -134,7 +136,10 @@ async fn pushes_leave_room_for_their_copies_and_a_deleted_queue_leaves_none() {
     let stored = keepers.iter().map(|keeper| counts(keeper, "q").waiting);
     assert_eq!(stored.sum::<usize>(), 600);
     assert!(
-        web.change_queue(&name("q"), QueueChange::Pause).await.iter().all(|(_, made)| made.is_ok())
+        web.change_queue(&name("q"), QueueChange::Pause)
+            .await
+            .iter()
+            .all(|(_, made)| made.is_ok())
     );
     let at_first = counts(&keepers[0], "q").waiting;
     assert_eq!(copies(&keepers[1], 1).await.len(), at_first);

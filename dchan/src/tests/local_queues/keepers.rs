@@ -77,7 +77,8 @@ async fn each_stage_of_a_pipeline_under_one_id_runs_through_a_rolling_restart() 
             }
         };
         let restarting = async {
-            WAIT.until("the round has begun", || ran.lock().contains(&(0, round * ROUND))).await;
+            WAIT.until("the round has begun", || ran.lock().contains(&(0, round * ROUND)))
+                .await;
             let node = nodes.remove(0);
             let id = node.id().0;
             if round < 4 {
@@ -102,7 +103,10 @@ async fn pushes_that_are_under_way_together_keep_their_order() {
     queue.push(0).id(JobId(0)).await.unwrap();
     let pushes = stream::iter(1..1000).map(|job| queue.push(0).id(JobId(job)).into_future());
     pushes.buffer_unordered(256).for_each(async |pushed| _ = pushed.unwrap()).await;
-    let jobs = web.queues_at(keeper.id()).try_jobs(&name("q"), JobState::Waiting, None, 1000).await;
+    let jobs = web
+        .queues_at(keeper.id())
+        .try_jobs(&name("q"), JobState::Waiting, None, 1000)
+        .await;
     let ids: Vec<u128> = jobs.unwrap().iter().map(|job| job.id.0).collect();
     assert_eq!(ids, Vec::from_iter(0..1000));
 }
@@ -122,7 +126,12 @@ async fn a_damaged_queue_is_a_fault_and_other_keepers_take_its_pushes() {
         web.queue::<u32>("q").await.unwrap().push(job).await.unwrap();
     }
     assert_eq!(counts(&healthy, "q").waiting, 20);
-    assert!(damaged.metrics().to_prometheus().contains("dchan_faulty_queues{namespace=\"q\"} 1\n"));
+    assert!(
+        damaged
+            .metrics()
+            .to_prometheus()
+            .contains("dchan_faulty_queues{namespace=\"q\"} 1\n")
+    );
     let troubles = web.overview().next().await.troubles;
     let fault = troubles.iter().find(|trouble| trouble.kind == "queue-fault").unwrap();
     assert!(fault.level == 2 && fault.why.contains("damaged"), "{fault:?}");
@@ -134,7 +143,8 @@ async fn a_damaged_queue_is_a_fault_and_other_keepers_take_its_pushes() {
     // The same bit again.
     damage(&cluster.dir(1).join("queues/q"));
     WAIT.until("it opens by itself", || counts(&damaged, "q").waiting == 10).await;
-    WAIT.until("the fault is over", || damaged.metrics().queue_faults.is_empty()).await;
+    WAIT.until("the fault is over", || damaged.metrics().queue_faults.is_empty())
+        .await;
 }
 
 #[tokio::test]

@@ -74,7 +74,9 @@ async fn a_job_that_a_killed_node_may_have_stored_waits_for_its_restart() {
     sleep(RETRY_DELAY).await;
     let restarted = cluster.bare_keeper(first.0).await;
     sleep(RETRY_DELAY * 10).await;
-    restarted.serve_nodes(QUEUES, async |_: Request| Answer::Pushed(Ok(JobId(7)))).unwrap();
+    restarted
+        .serve_nodes(QUEUES, async |_: Request| Answer::Pushed(Ok(JobId(7))))
+        .unwrap();
     assert_eq!(pushing.await.unwrap(), Ok(PushOutcome::Added(JobId(7))));
     assert!(got.try_recv().is_err(), "another node was asked");
 }
@@ -208,7 +210,9 @@ async fn a_keeper_that_is_heard_may_take_long_and_gets_the_job_once() {
     let answer = move |request: Request| {
         asked.try_send(()).unwrap();
         async move {
-            let Request::Push(job) = request else { panic!("another request") };
+            let Request::Push(job) = request else {
+                panic!("another request")
+            };
             sleep(SOON * 5 * job.id.0 as u32).await;
             Answer::Pushed(Ok(job.id))
         }

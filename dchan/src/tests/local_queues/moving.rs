@@ -260,7 +260,9 @@ async fn the_file_of_receipts_lets_them_expire_after_a_crash() {
 async fn jobs_of_two_homes_are_one_only_if_id_and_content_are_equal() {
     let world = World::start().await;
     let other_content = Unstored { id: JobId(1), ..job(11) };
-    world.store(HOME, Settings::default(), vec![job(0), job(1), keyed(2, "key"), job(3)]).await;
+    world
+        .store(HOME, Settings::default(), vec![job(0), job(1), keyed(2, "key"), job(3)])
+        .await;
     world
         .store(OTHER, Settings::default(), vec![job(0), other_content, keyed(12, "key"), job(13)])
         .await;
@@ -275,7 +277,8 @@ async fn a_running_job_holds_up_no_other_and_moves_when_it_has_failed() {
     let mut slow = world.client.worker::<u32>("q").at_once(1).await.unwrap();
     let running = slow.recv().await.unwrap().unwrap();
     let queue = world.replicated().await;
-    WAIT.until_async("the others move", async || queue.counts().await.unwrap().waiting == 9).await;
+    WAIT.until_async("the others move", async || queue.counts().await.unwrap().waiting == 9)
+        .await;
     world.cluster.restart(HOME).await;
     let mut worker = world.worker().await;
     assert_eq!(drain(&mut worker).await, Vec::from_iter(1..10));
@@ -293,7 +296,10 @@ async fn a_pause_moves_once_and_the_replicated_queue_keeps_its_settings() {
     let world = World::start().await;
     for at in [HOME, OTHER] {
         let settings = three_attempts();
-        world.store(at, settings, vec![job(at as u32)]).await.set_paused(Some(Pause::Everywhere));
+        world
+            .store(at, settings, vec![job(at as u32)])
+            .await
+            .set_paused(Some(Pause::Everywhere));
     }
     world.cluster.kill(OTHER).await;
     let mut worker = world.worker().await;
@@ -374,7 +380,15 @@ async fn a_new_queue_on_a_disk_is_paused_until_the_replicated_queue_is_resumed()
     let (queue, mut worker) = (world.replicated().await, world.worker().await);
     queue.pause().await.unwrap();
     for at in [0, HOME, OTHER] {
-        world.cluster.node(at).queue::<u32>("q").await.unwrap().push(at as u32).await.unwrap();
+        world
+            .cluster
+            .node(at)
+            .queue::<u32>("q")
+            .await
+            .unwrap()
+            .push(at as u32)
+            .await
+            .unwrap();
     }
     world.cluster.node(0).queue::<u32>("q").await.unwrap().pause();
     world.cluster.restart(HOME).await;
@@ -433,10 +447,14 @@ async fn a_node_that_is_no_keeper_moves_a_queue_that_is_only_on_its_disk() {
 #[tokio::test(start_paused = true)]
 async fn a_job_that_is_refused_stays_with_a_fault_and_holds_up_no_other() {
     let world = World::start().await;
-    world.store(HOME, Settings::default(), vec![job(0), keyed(1, &"k".repeat(5000)), job(2)]).await;
+    world
+        .store(HOME, Settings::default(), vec![job(0), keyed(1, &"k".repeat(5000)), job(2)])
+        .await;
     let error = world.client.replicate_queue(&name("q")).await.unwrap_err().to_string();
     assert!(
-        ["2 jobs have moved", "node-3:7001: job", "5000 bytes"].iter().all(|it| error.contains(it)),
+        ["2 jobs have moved", "node-3:7001: job", "5000 bytes"]
+            .iter()
+            .all(|it| error.contains(it)),
         "{error}"
     );
     let status = world.home(HOME).unwrap().status();
@@ -452,11 +470,19 @@ async fn without_a_majority_a_restarted_keeper_stores_runs_and_changes_nothing()
     let world = World::start().await;
     let _opened = world.replicated().await;
     let node = world.cluster.node(HOME);
-    WAIT.until("the name is known", || node.queues().replicated_names.contains(&name("q"))).await;
+    WAIT.until("the name is known", || node.queues().replicated_names.contains(&name("q")))
+        .await;
     for founder in 0..3 {
         world.cluster.kill(founder).await;
     }
-    node.queue::<u32>("q").await.unwrap().push(1).id(JobId(1)).unique("key").await.unwrap();
+    node.queue::<u32>("q")
+        .await
+        .unwrap()
+        .push(1)
+        .id(JobId(1))
+        .unique("key")
+        .await
+        .unwrap();
     node.queues().begin_move(&name("q")).await.unwrap();
     world.cluster.restart(HOME).await;
     let mut worker = world.worker().await;
@@ -469,7 +495,10 @@ async fn without_a_majority_a_restarted_keeper_stores_runs_and_changes_nothing()
     let pushed = world.client.queue::<u32>("q").await.unwrap().push(4).with_outcome().await;
     assert!(matches!(pushed, Err(PushError::NoKeeper { .. })), "{pushed:?}");
     let at = world.client.queues_at(node.id());
-    let error = at.try_change(&name("q"), QueueChange::Discard(Some(JobId(1)))).await.unwrap_err();
+    let error = at
+        .try_change(&name("q"), QueueChange::Discard(Some(JobId(1))))
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("are moving"), "{error}");
     assert!(!world.home(HOME).unwrap().discard(JobId(1)));
 
@@ -544,7 +573,8 @@ async fn copies_of_moved_jobs_do_not_come_back_and_those_of_other_jobs_move() {
     drop(stores);
     assert_eq!(drain(&mut world.worker().await).await.len(), 10);
 
-    WAIT.until_async("the takeover", async || queue.counts().await.unwrap().waiting > 0).await;
+    WAIT.until_async("the takeover", async || queue.counts().await.unwrap().waiting > 0)
+        .await;
     let mut worker = world.worker().await;
     assert_eq!(BTreeSet::from_iter(drain(&mut worker).await), BTreeSet::from_iter(10..15));
     world.cluster.restart(HOME).await;

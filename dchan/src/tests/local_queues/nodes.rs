@@ -49,7 +49,8 @@ impl Cluster {
     }
 
     pub(super) async fn without_disk(&self, id: u64) -> Node {
-        self.start_node(number(id), Storage { dir: None, is_keeper: false, lane: LANE }).await
+        self.start_node(number(id), Storage { dir: None, is_keeper: false, lane: LANE })
+            .await
     }
 
     /// Starts a node that others take for a keeper of queues, before it offers that service.
@@ -106,7 +107,10 @@ pub(super) fn copy_dir(from: &Path, to: &Path) {
 /// Flips a bit in an early job of a queue.
 pub(super) fn damage(queue: &Path) {
     let files = fs::read_dir(queue).unwrap().map(|file| file.unwrap().path());
-    let log = files.filter(|file| file.extension().is_some_and(|end| end == "log")).min().unwrap();
+    let log = files
+        .filter(|file| file.extension().is_some_and(|end| end == "log"))
+        .min()
+        .unwrap();
     let mut bytes = fs::read(&log).unwrap();
     bytes[100] ^= 1;
     fs::write(log, bytes).unwrap();

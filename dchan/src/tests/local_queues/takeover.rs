@@ -32,9 +32,16 @@ async fn jobs_that_were_taken_over_are_no_longer_stranded() {
     }
     home.shutdown().await.unwrap();
     let stranded = async || -> Vec<_> {
-        holder.stranded_jobs().await.unwrap().into_iter().map(|jobs| jobs.queue).collect()
+        holder
+            .stranded_jobs()
+            .await
+            .unwrap()
+            .into_iter()
+            .map(|jobs| jobs.queue)
+            .collect()
     };
-    WAIT.until_async("only one queue is left", async || stranded().await == [name("plain")]).await;
+    WAIT.until_async("only one queue is left", async || stranded().await == [name("plain")])
+        .await;
     assert_eq!(holder.metrics().queues[&name("copied")].waiting, 1);
 }
 
@@ -48,6 +55,7 @@ async fn a_takeover_leaves_the_survivor_its_own_number_of_copies() {
     let before = own.settings();
     kill(home).await;
     cluster.remove(NodeId(1));
-    WAIT.until("it has the job", || holder.metrics().queues[&name("q")].waiting == 1).await;
+    WAIT.until("it has the job", || holder.metrics().queues[&name("q")].waiting == 1)
+        .await;
     assert_eq!(own.settings(), before);
 }

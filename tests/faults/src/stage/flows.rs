@@ -50,7 +50,8 @@ impl Stage {
         self.next_handle += 1;
         let (namespace, pause_micros) = (namespace.to_owned(), pause.as_micros() as u64);
         let endless = count == u64::MAX;
-        self.flows.insert(handle, Flow { seat: at, namespace: namespace.clone(), endless });
+        self.flows
+            .insert(handle, Flow { seat: at, namespace: namespace.clone(), endless });
         self.order(at, Order::Send { namespace, handle, count, pause_micros });
         handle
     }

@@ -13,8 +13,10 @@ impl Stage {
     /// The seat of the leader, as all say who are there.
     pub async fn leader(&self) -> usize {
         let leads = || {
-            let seen: BTreeSet<_> =
-                self.live().map(|(_, player)| player.notes.with(|told| told.seen.leader)).collect();
+            let seen: BTreeSet<_> = self
+                .live()
+                .map(|(_, player)| player.notes.with(|told| told.seen.leader))
+                .collect();
             let leader = seen.first().copied().flatten().filter(|_| seen.len() == 1)?;
             self.live().find(|(_, player)| player.id() == Some(leader)).map(|(at, _)| at)
         };
@@ -137,8 +139,12 @@ impl Stage {
     fn linked(&self) -> BTreeSet<(NodeId, NodeId)> {
         let mut linked = BTreeSet::new();
         for (_, player) in self.live() {
-            let Some(id) = player.id() else { continue };
-            player.notes.with(|told| linked.extend(told.linked.iter().map(|peer| pair(id, *peer))));
+            let Some(id) = player.id() else {
+                continue;
+            };
+            player
+                .notes
+                .with(|told| linked.extend(told.linked.iter().map(|peer| pair(id, *peer))));
         }
         linked
     }

@@ -103,7 +103,10 @@ impl Stage {
         let founders: Vec<_> = self.founders().iter().map(ToString::to_string).collect();
         command.args(["actor", "--transport", self.over.transport_name()]);
         command.args(["--listen", self.seats[at].addr.as_str()]);
-        command.args(["--founders", &founders.join(",")]).arg("--data").arg(self.dir.data(at));
+        command
+            .args(["--founders", &founders.join(",")])
+            .arg("--data")
+            .arg(self.dir.data(at));
         command.args(["--lane-millis", &self.tempo.lane.as_millis().to_string()]);
         command
     }
@@ -134,8 +137,12 @@ impl Stage {
     pub fn kill(&mut self, at: usize) {
         let player = self.seats[at].player.take();
         drop(player.unwrap_or_else(|| panic!("{at} is not there")));
-        let ended: Vec<u32> =
-            self.flows.iter().filter(|(_, flow)| flow.seat == at).map(|(id, _)| *id).collect();
+        let ended: Vec<u32> = self
+            .flows
+            .iter()
+            .filter(|(_, flow)| flow.seat == at)
+            .map(|(id, _)| *id)
+            .collect();
         for handle in ended {
             self.flows.remove(&handle);
             self.oracle.note_orphan(handle);

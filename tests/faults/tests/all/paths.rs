@@ -38,7 +38,9 @@ const QUEUE: &str = "tbf rate 10mbit burst 32kb latency 400ms";
 #[test]
 #[ignore = "a minute, and its bounds are times"]
 fn a_full_path_leaves_room_for_others() {
-    let Some(both) = both(QUEUE) else { return };
+    let Some(both) = both(QUEUE) else {
+        return;
+    };
     for measured in both {
         assert!(measured.rate > 0.5e6, "the path was full");
         assert_eq!(measured.elections, 0, "the leader stayed");
@@ -50,7 +52,9 @@ fn a_full_path_leaves_room_for_others() {
 #[test]
 #[ignore = "a minute, where there is netem"]
 fn over_quic_a_lane_waits_for_no_packet_of_another() {
-    let Some([_grpc, quic]) = both("netem delay 20ms loss 2%") else { return };
+    let Some([_grpc, quic]) = both("netem delay 20ms loss 2%") else {
+        return;
+    };
     assert_eq!(quic.elections, 0, "the leader stayed");
     let slower = quic.beside.percentile(50).saturating_sub(quic.alone.percentile(50));
     assert!(slower < Duration::from_millis(20), "it waits for the other: {slower:?}");

@@ -28,7 +28,9 @@ impl Nemesis {
     /// the queues go on.
     pub(super) async fn slow_down(&self, at: usize) {
         let world = &self.world;
-        let Ok(_one_at_a_time) = self.slowing.try_lock() else { return };
+        let Ok(_one_at_a_time) = self.slowing.try_lock() else {
+            return;
+        };
         let is_alone = world.plan.faults == [FaultKind::SlowDisk] && world.plan.founders == 3;
         let probe = if is_alone { self.open_probe().await } else { None };
         let time = Duration::from_millis(pick(&[300, 1000, 2000]));
@@ -84,7 +86,11 @@ impl Nemesis {
         } else {
             probe.commit_until(Instant::now() + HANDOVER_TIME).await;
             let has_stayed = world.leading_machine() == Some(leader);
-            let what = if has_stayed { "still leads" } else { "has stopped leading" };
+            let what = if has_stayed {
+                "still leads"
+            } else {
+                "has stopped leading"
+            };
             (has_stayed == is_leader_alone).then(|| format!("n{leader} {what}"))
         };
         world.history.record(
@@ -113,8 +119,12 @@ impl Nemesis {
     pub(super) async fn roll_back(&self, at: usize) {
         let world = &self.world;
         let machine = &world.machines[at % world.plan.founders];
-        let Ok(_one_at_a_time) = self.slowing.try_lock() else { return };
-        let Some(Probe(..)) = self.open_probe().await else { return };
+        let Ok(_one_at_a_time) = self.slowing.try_lock() else {
+            return;
+        };
+        let Some(Probe(..)) = self.open_probe().await else {
+            return;
+        };
         let backup = machine.disk.back_up(&machine.copy_dir());
         self.last().await;
         let _reserved = machine.reserved.lock().await;
@@ -132,10 +142,16 @@ impl Nemesis {
     pub(super) async fn cut_power_after_vote(self: &Arc<Self>) {
         let world = &self.world;
         let mut voter = world.watch.voter.subscribe();
-        let Ok(Ok(())) = timeout_at(world.calm_at(), voter.changed()).await else { return };
+        let Ok(Ok(())) = timeout_at(world.calm_at(), voter.changed()).await else {
+            return;
+        };
         let voter = *voter.borrow();
-        let Some(process) = voter.and_then(|voter| world.process(voter.machine)) else { return };
-        let Ok(_reserved) = process.machine.reserved.try_lock() else { return };
+        let Some(process) = voter.and_then(|voter| world.process(voter.machine)) else {
+            return;
+        };
+        let Ok(_reserved) = process.machine.reserved.try_lock() else {
+            return;
+        };
         let fault = self.begin(FaultKind::PowerLoss, process.machine.number, Vec::new());
         let directions = self.directions_of(process.machine.number);
         self.block(&directions);

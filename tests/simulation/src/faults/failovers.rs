@@ -20,7 +20,9 @@ impl Nemesis {
         let world = &self.world;
         loop {
             self.wait(world.plan.up_to(world.plan.fault_gap)).await;
-            let Some(leader) = self.recovered_leader().await else { return };
+            let Some(leader) = self.recovered_leader().await else {
+                return;
+            };
             let machine = &world.machines[leader];
             match fastrand::u8(..10) {
                 0..3 => _ = self.strike(FaultKind::Shutdown, machine).await,

@@ -25,7 +25,9 @@ impl Nemesis {
     /// Cuts the leader of the replicated queues off from the machines with a disk, until they have replaced it. It may
     /// also lose the other machines for a while, so that its last jobs reach them after the question of its successor.
     pub(super) async fn cut_off_leader(&self) {
-        let Some(at) = self.world.leading_machine() else { return };
+        let Some(at) = self.world.leading_machine() else {
+            return;
+        };
         let has_disk = |peer: &usize| self.world.plan.machines[*peer].has_disk;
         let (founders, clients): (Vec<_>, Vec<_>) = self.others(at).partition(has_disk);
         let mut phases = Vec::new();
@@ -59,7 +61,9 @@ impl Nemesis {
         let held = machines.filter_map(|it| Some((it.number, it.reserved.try_lock().ok()?)));
         let (victims, _reserved): (Vec<_>, Vec<_>) = held.unzip();
         let processes: Vec<_> = victims.iter().filter_map(|at| world.process(*at)).collect();
-        let Some(trigger) = fastrand::choice(&processes).cloned() else { return };
+        let Some(trigger) = fastrand::choice(&processes).cloned() else {
+            return;
+        };
         let mut faults = vec![self.begin(FaultKind::Blackout, trigger.machine.number, Vec::new())];
         faults.extend(victims.iter().map(|at| self.begin(FaultKind::PowerLoss, *at, Vec::new())));
         let directions: Vec<_> = victims.iter().flat_map(|at| self.directions_of(*at)).collect();
@@ -156,7 +160,11 @@ impl Nemesis {
         let founders =
             process.run(async move { asked.founders().await.unwrap_or_default() }).await?;
         let change = draw(&founders.into_iter().map(|founder| founder.addr).collect());
-        let losses = if change.added.is_none() { Some(self.losses.try_lock().ok()?) } else { None };
+        let losses = if change.added.is_none() {
+            Some(self.losses.try_lock().ok()?)
+        } else {
+            None
+        };
         let since = self.world.history.now();
         let fault = self.begin(FaultKind::FounderChange, at, Vec::new());
         self.open_commands.fetch_add(1, Relaxed);
@@ -173,14 +181,19 @@ impl Nemesis {
         } else if let Some(mut losses) = losses {
             losses.on_open_removal();
         }
-        self.world.history.record(None, Event::Commanded(since, self.seats(&change), effect));
+        self.world
+            .history
+            .record(None, Event::Commanded(since, self.seats(&change), effect));
         self.end(fault);
         (effect == Effect::Applied).then_some(change)
     }
 
     fn seats(&self, change: &FounderChange) -> Seats {
         let machine_of = |addr: &Option<Addr>| {
-            self.world.machines.iter().position(|machine| Some(&machine.addr) == addr.as_ref())
+            self.world
+                .machines
+                .iter()
+                .position(|machine| Some(&machine.addr) == addr.as_ref())
         };
         Seats { added: machine_of(&change.added), removed: machine_of(&change.removed) }
     }
@@ -191,6 +204,8 @@ impl Nemesis {
     }
 
     pub(super) fn kill(&self, machine: &Machine) {
-        self.world.process(machine.number).inspect(|process| process.end(Ending::Killed));
+        self.world
+            .process(machine.number)
+            .inspect(|process| process.end(Ending::Killed));
     }
 }

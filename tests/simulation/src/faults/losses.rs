@@ -45,7 +45,9 @@ impl Nemesis {
             }
             return;
         }
-        let Ok(mut losses) = self.losses.try_lock() else { return };
+        let Ok(mut losses) = self.losses.try_lock() else {
+            return;
+        };
         let has_copies = plan.channels.iter().any(|channel| channel.has_replicated);
         if losses.is_closed || (kind == FaultKind::CopyDamage && !has_copies) {
             return;

@@ -180,7 +180,11 @@ impl Nemesis {
         // A leader that is cut off from the founders alone still reaches workers.
         let is_of_founders = self.world.plan.focus == Some(Focus::Replicated) && chance(0.3);
         let is_peer = |peer: &usize| {
-            if is_of_founders { *peer < self.world.plan.founders } else { chance(share) }
+            if is_of_founders {
+                *peer < self.world.plan.founders
+            } else {
+                chance(share)
+            }
         };
         let peers: Vec<_> = self.others(at).filter(is_peer).collect();
         let (outward, inward) = match kind {
@@ -304,10 +308,15 @@ async fn crash(process: &Process, end: impl FnOnce() + Send + 'static) {
 
 /// Shuts a node down while its program is running, and then ends the process.
 async fn shut_down(process: &Arc<Process>, may_be_hasty: bool) {
-    let Some(node) = process.node.lock().take() else { return };
+    let Some(node) = process.node.lock().take() else {
+        return;
+    };
     let (exiting, began) = (process.clone(), Instant::now());
-    let within =
-        Duration::from_millis(if may_be_hasty { pick(&[300, 10_000, 10_000]) } else { 10_000 });
+    let within = Duration::from_millis(if may_be_hasty {
+        pick(&[300, 10_000, 10_000])
+    } else {
+        10_000
+    });
     process.record(Event::ShuttingDown(within));
     process.spawn(async move {
         let is_ok = node.shutdown_within(within).await.is_ok();

@@ -24,7 +24,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
 }
 
 fn receipt(run: &Run<'_>, message: &Message<'_>) -> Verdict {
-    let Some((moment, result)) = message.receipt else { return Ok(()) };
+    let Some((moment, result)) = message.receipt else {
+        return Ok(());
+    };
     let has_cause = match result {
         // On another thread, the receiver may record the message after the sender has recorded the receipt.
         Ok(()) => message.done().is_some_and(|done| done < moment || !run.timeline.is_timed()),

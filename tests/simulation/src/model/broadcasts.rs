@@ -23,7 +23,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     gaps(run)?;
     subscriptions(run)?;
     for end in run.facts.ends.values() {
-        let End::Receiver(options) = end.kind else { continue };
+        let End::Receiver(options) = end.kind else {
+            continue;
+        };
         let reads_to_the_end = options.is_steady && run.timeline.ending(end.process).is_none();
         if run.is_complete && reads_to_the_end {
             completeness(run, end, options)?;
@@ -41,20 +43,32 @@ fn gaps(run: &Run<'_>) -> Verdict {
         if let Event::Missed(end, count) = event {
             *unreported.entry(*end).or_default() -= *count as i64;
         }
-        let Event::Received(end, content, arrival) = event else { continue };
+        let Event::Received(end, content, arrival) = event else {
+            continue;
+        };
         let (receiver, unreported) = (&run.facts.ends[end], unreported.entry(*end).or_default());
         *unreported -= arrival.missed as i64;
-        let End::Receiver(options) = receiver.kind else { continue };
+        let End::Receiver(options) = receiver.kind else {
+            continue;
+        };
         let message = run.facts.messages.get(&content.id);
-        let Some(message) = message.filter(|message| is_copied(message, options)) else { continue };
-        let Some(before) = last.insert((end, message.origin), message.id) else { continue };
+        let Some(message) = message.filter(|message| is_copied(message, options)) else {
+            continue;
+        };
+        let Some(before) = last.insert((end, message.origin), message.id) else {
+            continue;
+        };
         require!(before != message.id, "{end:?} gets the copy {before:?} twice");
         let skipped = copies(run, message.origin, options)
             .filter(|one| before < one.id && one.id < message.id);
         let skipped: Vec<_> = skipped.map(|one| one.id).collect();
         let is_calm = run.timeline.is_calm(run.facts.messages[&before].offered.at..*at);
         // A tap does not count what is sent while its node is absent from the view.
-        *unreported += if options.is_tap && !is_calm { 0 } else { skipped.len() as i64 };
+        *unreported += if options.is_tap && !is_calm {
+            0
+        } else {
+            skipped.len() as i64
+        };
         require!(*unreported <= 0, "{end:?} is not told that it has missed {skipped:?}");
         let may_miss = options.may_miss || options.is_tap || !is_calm;
         require!(skipped.is_empty() || may_miss, "{end:?} misses {skipped:?} without a cause");
@@ -80,7 +94,11 @@ fn completeness(run: &Run<'_>, end: &OpenEnd, options: ReceiverOptions) -> Verdi
                 false if sender.process == end.process => copy.offered > end.opened,
                 false => copy.offered.at > end.opened.at + TRANSIT,
             };
-            let until = if options.may_miss { FOREVER } else { copy.returned_at() + 10 * TRANSIT };
+            let until = if options.may_miss {
+                FOREVER
+            } else {
+                copy.returned_at() + 10 * TRANSIT
+            };
             is_subscribed && run.timeline.is_calm(copy.offered.at.saturating_sub(TRANSIT)..until)
         };
         // Only a publisher is sure to stay open until it has told a receiver what that has missed at the end.
@@ -90,7 +108,11 @@ fn completeness(run: &Run<'_>, end: &OpenEnd, options: ReceiverOptions) -> Verdi
             );
         }
     }
-    let allowed = if options.may_miss { reported_misses(run, end.id) } else { 0 };
+    let allowed = if options.may_miss {
+        reported_misses(run, end.id)
+    } else {
+        0
+    };
     require!(
         lacking.len() as u64 <= allowed,
         "{:?} lacks {lacking:?}, and is told of {allowed}",

@@ -23,7 +23,10 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     for request in run.facts.messages.values() {
         if let Offer::Call { within, mode } = request.offer {
             runs(request, mode)?;
-            request.handouts.iter().try_for_each(|one| handler(run, request, one, within, mode))?;
+            request
+                .handouts
+                .iter()
+                .try_for_each(|one| handler(run, request, one, within, mode))?;
         }
     }
     for Entry { at, process, event } in run.history {
@@ -78,7 +81,11 @@ fn handler(
     } else if handout.ended.is_some() && timeline.is_calm(period) {
         // The cancellation shares its connection with other messages.
         let is_remote = handout.process != request.process;
-        let transfer = if is_remote { run.plan.transfer_time() } else { Duration::ZERO };
+        let transfer = if is_remote {
+            run.plan.transfer_time()
+        } else {
+            Duration::ZERO
+        };
         let deadline = request.offered.at + within + TRANSIT / 4 + transfer;
         require!(handout.ended_at() <= deadline, "the handler of {id:?} outlasts its deadline");
     }
@@ -92,13 +99,17 @@ fn end_of_call(
     error: Option<&CallError>,
 ) -> Verdict {
     let (id, timeline) = (request.id, &run.timeline);
-    let Offer::Call { within, mode } = request.offer else { return Ok(()) };
+    let Offer::Call { within, mode } = request.offer else {
+        return Ok(());
+    };
     let (period, deadline) = (request.offered.at..at, request.offered.at + within);
     let is_frozen =
         timeline.has_fault(FaultKind::Freeze, Some(request.process.machine), period.clone());
     let is_in_time = at <= deadline + TIMER_SLACK || is_frozen || !timeline.is_timed();
     require!(is_in_time, "the call {id:?} ends at {at:?}, after its timeout");
-    let Some(error) = error else { return Ok(()) };
+    let Some(error) = error else {
+        return Ok(());
+    };
     let has_run = !request.handouts.is_empty() && mode != CallMode::All;
     require!(error.may_have_run() || !has_run, "the call {id:?} has run, but says {error:?}");
     let mut servers = run.facts.consumers(request.channel);

@@ -21,7 +21,9 @@ pub(super) const FAILOVER: Duration = Duration::from_millis(2500);
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for message in run.facts.messages.values() {
         let channel = run.plan.channel(message.channel).filter(|channel| channel.is_prompt);
-        let Some(channel) = channel.filter(|_| !message.options.only_tagged) else { continue };
+        let Some(channel) = channel.filter(|_| !message.options.only_tagged) else {
+            continue;
+        };
         match message.offer {
             // Jobs behind a busy key can use up the memory of the channel.
             Offer::Broadcast if channel.is_keyed && channel.has_sends && channel.has_workers => {}
@@ -52,9 +54,14 @@ fn broadcast(run: &Run<'_>, message: &Message<'_>) -> Verdict {
     let recently = period.start.saturating_sub(FAILOVER)..period.end;
     let is_recent = |process: &&ProcessId| recently.contains(&run.timeline.end_of(**process));
     let kills = run.facts.nodes.keys().filter(is_recent).count() as u32;
-    let own = run.facts.ends[&message.origin].messages.iter().map(|id| &run.facts.messages[id]);
-    let first =
-        own.filter(|one| matches!(one.offer, Offer::Broadcast)).map(|one| one.offered.at).min();
+    let own = run.facts.ends[&message.origin]
+        .messages
+        .iter()
+        .map(|id| &run.facts.messages[id]);
+    let first = own
+        .filter(|one| matches!(one.offer, Offer::Broadcast))
+        .map(|one| one.offered.at)
+        .min();
     let first = first.unwrap_or(period.start);
     let mut victims = run.facts.nodes.keys().filter(|process| {
         (period.start.saturating_sub(run.plan.lane())..period.end)
@@ -86,7 +93,11 @@ fn job(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) ->
     let is_due = has_worker && !is_own && message.content.kind != Kind::Refunded;
     // A further fault can hit the job while it waits for its turn.
     let next_turn = |due: Duration, other: Duration| {
-        if other <= due { due.max(other + TRANSIT / 2) } else { due }
+        if other <= due {
+            due.max(other + TRANSIT / 2)
+        } else {
+            due
+        }
     };
     let turns = last_attempts_before(run, message, next);
     let due = turns.iter().copied().fold(killed + FAILOVER, next_turn);
@@ -109,8 +120,11 @@ fn last_attempts_before(run: &Run<'_>, message: &Message<'_>, next: &Handout) ->
     let jobs = run.facts.replicated().filter(|job| job.channel == message.channel);
     let has_turn = matches!(message.offer, Offer::Replicate(_)) && is_last(next);
     let is_ahead = |one: &&Handout| has_turn && is_last(one) && one.began < next.began;
-    let mut times: Vec<_> =
-        jobs.flat_map(|job| &job.handouts).filter(is_ahead).map(|one| one.began.at).collect();
+    let mut times: Vec<_> = jobs
+        .flat_map(|job| &job.handouts)
+        .filter(is_ahead)
+        .map(|one| one.began.at)
+        .collect();
     times.sort();
     times
 }
@@ -133,9 +147,14 @@ fn may_be_undialled(run: &Run<'_>, killed: ProcessId, since: Duration) -> bool {
 /// the kill only once it has started (`docs/internals/faults.md#killed-processes`).
 fn has_slow_start(run: &Run<'_>, period: &Range<Duration>) -> bool {
     let boots = run.history.iter().filter(|entry| matches!(entry.event, Event::Booted));
-    boots.filter_map(|entry| Some((entry.at, entry.process?))).any(|(booted, process)| {
-        let started =
-            run.facts.nodes.get(&process).map_or(run.timeline.end_of(process), |(_, at)| *at);
-        started > booted + TRANSIT / 2 && booted <= period.end && period.start <= started
-    })
+    boots
+        .filter_map(|entry| Some((entry.at, entry.process?)))
+        .any(|(booted, process)| {
+            let started = run
+                .facts
+                .nodes
+                .get(&process)
+                .map_or(run.timeline.end_of(process), |(_, at)| *at);
+            started > booted + TRANSIT / 2 && booted <= period.end && period.start <= started
+        })
 }

@@ -117,12 +117,16 @@ impl<'a> Facts<'a> {
     }
 
     fn own_jobs(&self) -> impl Iterator<Item = &Message<'a>> {
-        self.messages.values().filter(|message| matches!(message.offer, Offer::Push { .. }))
+        self.messages
+            .values()
+            .filter(|message| matches!(message.offer, Offer::Push { .. }))
     }
 
     /// Returns the jobs that were pushed to replicated queues.
     pub(super) fn replicated(&self) -> impl Iterator<Item = &Message<'a>> {
-        self.messages.values().filter(|message| matches!(message.offer, Offer::Replicate(_)))
+        self.messages
+            .values()
+            .filter(|message| matches!(message.offer, Offer::Replicate(_)))
     }
 
     /// Returns the size of all jobs of all queues that were pushed by this time.
@@ -133,12 +137,17 @@ impl<'a> Facts<'a> {
 
     /// Returns the receivers, workers and servers of a channel. Taps do not count.
     pub(super) fn consumers(&self, channel: &str) -> impl Iterator<Item = &OpenEnd> {
-        self.ends.values().filter(move |end| end.channel == channel && end.is_consumer())
+        self.ends
+            .values()
+            .filter(move |end| end.channel == channel && end.is_consumer())
     }
 
     /// Returns the processes that had this node id, which are all on one machine.
     pub(super) fn processes_of(&self, node: NodeId) -> impl Iterator<Item = ProcessId> {
-        self.nodes.iter().filter(move |(_, (id, _))| *id == node).map(|(process, _)| *process)
+        self.nodes
+            .iter()
+            .filter(move |(_, (id, _))| *id == node)
+            .map(|(process, _)| *process)
     }
 
     /// Returns `None` if the event is about an unknown message or end, which the check of values reports.

@@ -11,7 +11,9 @@ use crate::{
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for Entry { at, process, event } in run.history {
-        let Some(process) = *process else { continue };
+        let Some(process) = *process else {
+            continue;
+        };
         let has_had =
             |kind| run.timeline.has_fault(kind, Some(process.machine), Duration::ZERO..*at);
         match event {
@@ -33,8 +35,11 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             }
             Event::QueueRefused(queue, why) => {
                 let is_damaged = why.contains("is damaged");
-                let has_cause =
-                    if is_damaged { has_had(FaultKind::Damage) } else { why.contains("full") };
+                let has_cause = if is_damaged {
+                    has_had(FaultKind::Damage)
+                } else {
+                    why.contains("full")
+                };
                 require!(has_cause, "{process:?} does not open the queue {queue}: {why}");
             }
             Event::QueueAbandoned(queue, is_reported) => {

@@ -28,7 +28,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             let count = opening.entry(*process).or_default();
             *count = count.saturating_add_signed(change_of_opening(event));
         }
-        let Event::Measured(seen) = event else { continue };
+        let Event::Measured(seen) = event else {
+            continue;
+        };
         let is_new = |end: &&OpenEnd| {
             // The lanes to a process that has ended in a churn keep their messages until they are given up.
             let ended = run.timeline.end_of(end.process);
@@ -43,7 +45,11 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         let lanes = (opened + opening.values().sum::<usize>()).max(MAX_LANES);
         let may_lead = run.plan.channels.iter().any(|channel| channel.has_replicated)
             && process.is_some_and(|process| run.plan.machines[process.machine].has_disk);
-        let entries = if may_lead { run.plan.founders.saturating_sub(1) * ENTRY_BYTES } else { 0 };
+        let entries = if may_lead {
+            run.plan.founders.saturating_sub(1) * ENTRY_BYTES
+        } else {
+            0
+        };
         let most = run.plan.retained() as usize + (lanes * run.plan.max_message).max(entries);
         // Dead letters that wait for a receiver have a limit of their own.
         let is_letter = |message: &&Message<'_>| {
@@ -52,8 +58,13 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
                 && !message.handouts.is_empty()
                 && message.offered.at < *at
         };
-        let letters =
-            || run.facts.sent().filter(is_letter).map(|letter| letter.content.len).sum::<usize>();
+        let letters = || {
+            run.facts
+                .sent()
+                .filter(is_letter)
+                .map(|letter| letter.content.len)
+                .sum::<usize>()
+        };
         let retained = seen.retained as usize;
         require!(
             retained <= most || retained <= most + letters(),
@@ -61,7 +72,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         );
     }
     let mut by_sender = BTreeMap::<_, Vec<_>>::new();
-    run.facts.sent().for_each(|message| by_sender.entry(message.origin).or_default().push(message));
+    run.facts
+        .sent()
+        .for_each(|message| by_sender.entry(message.origin).or_default().push(message));
     by_sender.values().try_for_each(|messages| of_sender(run, messages))
 }
 

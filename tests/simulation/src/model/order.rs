@@ -22,8 +22,12 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
 fn in_lanes(run: &Run<'_>) -> Verdict {
     let mut last = BTreeMap::new();
     for Entry { event, .. } in run.history {
-        let Event::Received(end, content, arrival) = event else { continue };
-        let Some(message) = run.facts.messages.get(&content.id) else { continue };
+        let Event::Received(end, content, arrival) = event else {
+            continue;
+        };
+        let Some(message) = run.facts.messages.get(&content.id) else {
+            continue;
+        };
         if arrival.rerouted
             || arrival.redelivered
             || matches!(message.offer, Offer::Push { .. } | Offer::Replicate(_))

@@ -40,7 +40,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
 }
 
 fn result_of_push(run: &Run<'_>, job: &Message<'_>) -> Verdict {
-    let (id, Some(result)) = (job.id, job.push) else { return Ok(()) };
+    let (id, Some(result)) = (job.id, job.push) else {
+        return Ok(());
+    };
     let is_calm = run.timeline.is_calm(job.offered.at..job.returned_at());
     let has_run = !job.handouts.is_empty();
     match result {
@@ -78,15 +80,21 @@ fn failover(run: &Run<'_>, job: &Message<'_>) -> Verdict {
         return Ok(());
     }
     // In a burst of large jobs, a push first waits for those before it.
-    let before =
-        run.facts.pushed().filter(|other| other.process == job.process && other.id < job.id);
+    let before = run
+        .facts
+        .pushed()
+        .filter(|other| other.process == job.process && other.id < job.id);
     let turn = before.map(|other| other.returned_at()).filter(|at| period.contains(at)).max();
     let took = period.end - turn.unwrap_or(period.start);
     if took <= FAILOVER {
         return Ok(());
     }
-    let keepers =
-        || run.facts.nodes.keys().filter(|process| run.plan.machines[process.machine].is_keeper);
+    let keepers = || {
+        run.facts
+            .nodes
+            .keys()
+            .filter(|process| run.plan.machines[process.machine].is_keeper)
+    };
     let ends = || keepers().map(|process| timeline.end_of(*process));
     let is_due = matches!(job.offer, Offer::Push { unique: None, .. })
         && timeline.is_connected(period.clone())
@@ -160,8 +168,10 @@ fn may_hold(run: &Run<'_>, holder: &Message<'_>, job: &Message<'_>) -> bool {
     let is_remembered =
         same_id && is_remote(job) && job.offered.at < holder.returned_at() + ID_WINDOW;
     let last_done = holder.handouts.iter().filter(|one| one.outcome == Some(Outcome::Done));
-    let over =
-        last_done.map(Handout::ended_at).chain(holder.discarded.map(|moment| moment.at)).max();
+    let over = last_done
+        .map(Handout::ended_at)
+        .chain(holder.discarded.map(|moment| moment.at))
+        .max();
     let is_gone = over.is_some_and(|over| {
         over + TRANSIT < job.offered.at
             && run.timeline.is_calm(holder.offered.at..job.returned_at())
@@ -194,7 +204,11 @@ fn must_hold(run: &Run<'_>, holder: &Message<'_>, job: &Message<'_>) -> bool {
 fn may_be_duplicate(run: &Run<'_>, job: &Message<'_>) -> bool {
     let is_retried = !run.plan.machines[job.process.machine].has_disk
         && !run.timeline.is_calm(job.offered.at..job.returned_at());
-    is_retried && run.facts.pushed().any(|other| collide(other, job).0 && may_hold(run, other, job))
+    is_retried
+        && run
+            .facts
+            .pushed()
+            .any(|other| collide(other, job).0 && may_hold(run, other, job))
 }
 
 /// Returns the machine that stores a job, if there is only one possibility.
@@ -231,7 +245,9 @@ pub(super) fn may_be_destroyed(run: &Run<'_>, job: &Message<'_>) -> bool {
 }
 
 fn start(run: &Run<'_>, job: &Message<'_>, handout: &Handout) -> Verdict {
-    let (id, Offer::Push { delay, .. }) = (job.id, job.offer) else { return Ok(()) };
+    let (id, Offer::Push { delay, .. }) = (job.id, job.offer) else {
+        return Ok(());
+    };
     let period = job.offered.at..handout.began.at;
     // After a restart, the rest of a delay is computed from the wall clock, in whole milliseconds.
     let has_jumped = run.timeline.has_fault(FaultKind::ClockJump, None, period.clone());
@@ -266,7 +282,9 @@ fn fate(run: &Run<'_>, job: &Message<'_>) -> Verdict {
 /// Checks that no push eats into the reserve of a disk, which is a quarter of it.
 fn reserves(run: &Run<'_>) -> Verdict {
     for (line, Entry { event, .. }) in run.history.iter().enumerate() {
-        let Event::StoredWithFree(id, free) = event else { continue };
+        let Event::StoredWithFree(id, free) = event else {
+            continue;
+        };
         // Another program may have freed the space and taken it again.
         let mut meanwhile = run.history[run.facts.messages[id].offered.line..line].iter();
         let has_changed = meanwhile.any(|entry| matches!(entry.event, Event::FaultBegan(..)));
@@ -283,7 +301,9 @@ fn pauses(run: &Run<'_>) -> Verdict {
     // When each worker has last finished a job.
     let mut freed = BTreeMap::new();
     for Entry { at, process, event } in run.history {
-        let Some(process) = process else { continue };
+        let Some(process) = process else {
+            continue;
+        };
         match event {
             Event::Settled(worker, ..) => _ = freed.insert(*worker, *at),
             Event::Paused(queue) => _ = paused.insert((*queue, process.machine), *at),
@@ -297,8 +317,14 @@ fn pauses(run: &Run<'_>) -> Verdict {
                 else {
                     continue;
                 };
-                let pauser = if is_everywhere(run, job.channel) { 0 } else { home.machine };
-                let Some(since) = paused.get(&(job.channel, pauser)).copied() else { continue };
+                let pauser = if is_everywhere(run, job.channel) {
+                    0
+                } else {
+                    home.machine
+                };
+                let Some(since) = paused.get(&(job.channel, pauser)).copied() else {
+                    continue;
+                };
                 // A local pause survives a restart. A node that is down misses a pause of all nodes.
                 let period = since.saturating_sub(TRANSIT)..*at;
                 let is_calm =
@@ -327,7 +353,11 @@ fn last_start(run: &Run<'_>, job: &Message<'_>, paused: Duration) -> Duration {
                 && end.opened.at <= arrived
                 && end.closing_at() + TRANSIT / 4 >= paused
         });
-    if is_unreadable { arrived + UNREADABLE_WAIT } else { arrived }
+    if is_unreadable {
+        arrived + UNREADABLE_WAIT
+    } else {
+        arrived
+    }
 }
 
 fn is_moving(run: &Run<'_>, queue: &str) -> bool {
@@ -335,20 +365,26 @@ fn is_moving(run: &Run<'_>, queue: &str) -> bool {
 }
 
 fn is_everywhere(run: &Run<'_>, queue: &str) -> bool {
-    run.plan.channel(queue).is_some_and(|channel| channel.pauses == Pauses::Everywhere)
+    run.plan
+        .channel(queue)
+        .is_some_and(|channel| channel.pauses == Pauses::Everywhere)
 }
 
 /// Checks that a queue lists the pushes of one task in their order, and that only jobs at workers count as running.
 fn inspections(run: &Run<'_>) -> Verdict {
     for Entry { at, process, event } in run.history {
-        let Event::Inspected(queue, counts, lists) = event else { continue };
+        let Event::Inspected(queue, counts, lists) = event else {
+            continue;
+        };
         if is_moving(run, queue) {
             continue;
         }
         for list in lists {
             let mut last = BTreeMap::new();
             for job in list.iter().filter_map(|id| run.facts.messages.get(id)) {
-                let Some(before) = last.insert(job.origin, job) else { continue };
+                let Some(before) = last.insert(job.origin, job) else {
+                    continue;
+                };
                 let is_retried = !run.timeline.is_calm(job.offered.at..job.returned_at())
                     || run
                         .facts

@@ -26,7 +26,10 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     }
     for message in run.facts.pushed() {
         let mut by_home = BTreeMap::<_, Vec<_>>::new();
-        message.handouts.iter().for_each(|one| by_home.entry(one.from).or_default().push(one));
+        message
+            .handouts
+            .iter()
+            .for_each(|one| by_home.entry(one.from).or_default().push(one));
         by_home.values().try_for_each(|handouts| attempts(run, message, handouts))?;
         let may_fail_over = !run.timeline.is_healthy(message.offered.at..message.returned_at());
         require!(by_home.len() <= 1 || may_fail_over, "{:?} is in two queues", message.id);
@@ -52,7 +55,9 @@ fn attempts(run: &Run<'_>, message: &Message<'_>, handouts: &[&Handout]) -> Verd
     let jobs: Vec<_> = handouts.iter().filter_map(|handout| handout.attempt).collect();
     require!(jobs.iter().all(|job| job.job == jobs[0].job), "the id of the job {id:?} changes");
     if handouts.iter().all(is_known) && message.retried.is_empty() {
-        handouts.windows(2).try_for_each(|pair| backoff(run, message, pair[0], pair[1]))?;
+        handouts
+            .windows(2)
+            .try_for_each(|pair| backoff(run, message, pair[0], pair[1]))?;
     }
     let most = run.plan.channel(message.channel).map_or(0, |channel| channel.max_attempts());
     let is_counted = |handout: &&&Handout| {
@@ -72,11 +77,15 @@ fn attempts(run: &Run<'_>, message: &Message<'_>, handouts: &[&Handout]) -> Verd
 fn backoff(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) -> Verdict {
     let id = message.id;
     require!(first.ended.is_some_and(|ended| ended < next.began), "two attempts of {id:?} overlap");
-    let Some(Outcome::Failed(delay)) = first.outcome else { return Ok(()) };
+    let Some(Outcome::Failed(delay)) = first.outcome else {
+        return Ok(());
+    };
     let period = first.began.at..next.began.at;
     // A sender that shuts down makes its last attempt at once, and a restarted queue trusts the wall clock.
     let may_be_early = run.timeline.has_fault(FaultKind::Shutdown, None, period)
-        || run.timeline.has_fault(FaultKind::ClockJump, None, Duration::ZERO..next.began.at)
+        || run
+            .timeline
+            .has_fault(FaultKind::ClockJump, None, Duration::ZERO..next.began.at)
         || !run.timeline.is_timed();
     let is_early = next.began.at < first.ended_at() + delay;
     require!(!is_early || may_be_early, "{id:?} is retried before {delay:?} have passed");
@@ -138,7 +147,9 @@ fn repeats_of_push(run: &Run<'_>, job: &Message<'_>, handout: &Handout) -> usize
 /// Whether the queue may have lost the record of what happened to an attempt at this time.
 fn may_be_unrecorded(run: &Run<'_>, handout: &Handout, at: Duration) -> bool {
     run.facts.processes_of(handout.from).any(|home| {
-        let Some((end, _)) = run.timeline.ending(home) else { return false };
+        let Some((end, _)) = run.timeline.ending(home) else {
+            return false;
+        };
         let (machine, since) = (Some(home.machine), handout.began.at.saturating_sub(TRANSIT)..end);
         let is_late = run.timeline.is_separated(
             home.machine,

@@ -7,11 +7,15 @@ use super::{Run, Verdict, require};
 use crate::history::{Entry, Event, ProcessId, SingletonEvent};
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
-    let upgraded =
-        run.plan.has_old_founder().then(|| run.timeline.end_of(ProcessId { machine: 0, run: 0 }));
+    let upgraded = run
+        .plan
+        .has_old_founder()
+        .then(|| run.timeline.end_of(ProcessId { machine: 0, run: 0 }));
     let mut last = 0;
     for Entry { at, event, .. } in run.history {
-        let Event::Singleton(event) = event else { continue };
+        let Event::Singleton(event) = event else {
+            continue;
+        };
         match event {
             SingletonEvent::Began(token, valid) => {
                 require!(valid.is_empty(), "the lease {token} overlaps {valid:?}");

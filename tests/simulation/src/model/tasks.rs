@@ -75,7 +75,9 @@ struct Tasks<'a> {
 }
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
-    let Some(plan) = run.plan.tasks else { return Ok(()) };
+    let Some(plan) = run.plan.tasks else {
+        return Ok(());
+    };
     let tasks = Tasks::of(run, plan);
     tasks.jobs.iter().try_for_each(|(id, task)| tasks.check_end(*id, task))?;
     for (at, attempt) in tasks.attempts.iter().enumerate() {
@@ -90,7 +92,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     tasks.jobs.iter().try_for_each(|(id, task)| tasks.check_attempts(*id, task))?;
     plan.rate.into_iter().try_for_each(|most| tasks.check_rate(most, None))?;
     if let Some(Format2::WithGroupRate(most)) = plan.format_2 {
-        TaskPlan::GROUPS.into_iter().try_for_each(|group| tasks.check_rate(most, Some(group)))?;
+        TaskPlan::GROUPS
+            .into_iter()
+            .try_for_each(|group| tasks.check_rate(most, Some(group)))?;
     }
     run.history.iter().try_for_each(|entry| tasks.check_event(entry))?;
     tasks.check_ticks()?;
@@ -106,7 +110,9 @@ impl<'a> Tasks<'a> {
         // When each cancellation of a group was confirmed.
         let mut cancellations = BTreeMap::new();
         for &Entry { at, process, ref event } in run.history {
-            let (Event::Task(event), Some(process)) = (event, process) else { continue };
+            let (Event::Task(event), Some(process)) = (event, process) else {
+                continue;
+            };
             let opened = openings.get(&process).copied().unwrap_or_default();
             let task = |offered, options| Task {
                 options: Some(options),
@@ -195,7 +201,8 @@ impl<'a> Tasks<'a> {
         let has_spare = run.plan.founders > 1 && run.plan.has_fixed_founders();
         let period = self.jobs[&attempt.job].offered..until.min(FOREVER - TRANSIT) + TRANSIT;
         // A node that shuts down without a leader is given up before its process ends.
-        !run.timeline.may_cut_off(run.plan, machine, has_spare, run.plan.lease(), &period)
+        !run.timeline
+            .may_cut_off(run.plan, machine, has_spare, run.plan.lease(), &period)
             && !run.timeline.has_fault(
                 FaultKind::Shutdown,
                 Some(machine),
@@ -261,7 +268,9 @@ impl<'a> Tasks<'a> {
     fn check_backup(&self, period: Range<Duration>, file: &BackupFile) -> Verdict {
         let restored = restored_tasks(file)?;
         for (id, task) in self.jobs.iter().filter(|(id, _)| !self.may_be_rewound(**id, FOREVER)) {
-            let Some(options) = task.options else { continue };
+            let Some(options) = task.options else {
+                continue;
+            };
             let Some(job) = restored.iter().find(|job| job.id == *id) else {
                 let was_there = task.added.is_some_and(|added| added < period.start)
                     && !task.may_be_cancelled
@@ -285,8 +294,10 @@ impl<'a> Tasks<'a> {
 
     /// Checks a task's own limit on attempts, and that the hook knows the last one.
     fn check_attempts(&self, id: JobId, task: &Task<'_>) -> Verdict {
-        let Some(most) =
-            task.options.and_then(|it| it.attempts).filter(|_| !self.may_be_rewound(id, FOREVER))
+        let Some(most) = task
+            .options
+            .and_then(|it| it.attempts)
+            .filter(|_| !self.may_be_rewound(id, FOREVER))
         else {
             return Ok(());
         };
@@ -297,8 +308,11 @@ impl<'a> Tasks<'a> {
             used <= most as usize || !is_exact,
             "the task {id} has had {used} of {most} attempts"
         );
-        let is_true =
-            task.reports.iter().zip(1..).all(|(is_last, attempt)| *is_last == (attempt == most));
+        let is_true = task
+            .reports
+            .iter()
+            .zip(1..)
+            .all(|(is_last, attempt)| *is_last == (attempt == most));
         require!(is_true || !is_exact, "the hook has seen {:?} for the task {id}", task.reports);
         Ok(())
     }
@@ -309,8 +323,9 @@ impl<'a> Tasks<'a> {
         let cancelled =
             self.jobs[job].cancelled.filter(|_| !self.may_be_rewound(*job, period.start));
         let cancelled = cancelled.map(|(at, _)| at.max(period.start) + TRANSIT);
-        let deadline =
-            cancelled.unwrap_or(FOREVER).min(period.start + self.plan.time_limit + TRANSIT / 10);
+        let deadline = cancelled
+            .unwrap_or(FOREVER)
+            .min(period.start + self.plan.time_limit + TRANSIT / 10);
         let is_due = self.run.is_complete && self.run.timeline.is_calm(period.start..deadline);
         require!(period.end <= deadline || !is_due, "the task {job} still runs at {deadline:?}");
         Ok(())
@@ -324,7 +339,11 @@ impl<'a> Tasks<'a> {
             began > time + TRANSIT && self.run.timeline.is_calm(time..time + TRANSIT)
         };
         if let Some((at, status)) = task.cancelled {
-            let is_late = if status == JobStatus::Running { is_after(at) } else { began > at };
+            let is_late = if status == JobStatus::Running {
+                is_after(at)
+            } else {
+                began > at
+            };
             let is_known = self.attempts_of(id).all(|it| self.is_connected(it));
             require!(!is_late || !is_known, "the task {id} begins after its cancellation");
         }
@@ -359,7 +378,9 @@ impl<'a> Tasks<'a> {
         );
         let is_behind = |other: &Attempt| {
             let later = &self.jobs[&other.job];
-            later.options.is_some_and(|it| it.group == own.group && it.priority >= own.priority)
+            later
+                .options
+                .is_some_and(|it| it.group == own.group && it.priority >= own.priority)
                 && task.precedes(later)
                 && self.is_connected(other)
         };
@@ -379,8 +400,11 @@ impl<'a> Tasks<'a> {
         let is_final = |done: &Attempt| {
             let reported = done.period.end + TRANSIT;
             // Otherwise, a later leader may have to ask the worker.
-            let until =
-                if timeline.is_calm(done.period.start..reported) { reported } else { began };
+            let until = if timeline.is_calm(done.period.start..reported) {
+                reported
+            } else {
+                began
+            };
             self.is_connected_until(done, until) && timeline.end_of(done.process) > until + TRANSIT
         };
         let mut done = earlier
@@ -417,7 +441,9 @@ impl<'a> Tasks<'a> {
     /// Checks that no task with a lower priority has begun while this one was waiting for its first attempt.
     fn check_priority(&self, attempt: &Attempt) -> Verdict {
         let (id, began, task) = (attempt.job, attempt.period.start, &self.jobs[&attempt.job]);
-        let Some(own) = task.options else { return Ok(()) };
+        let Some(own) = task.options else {
+            return Ok(());
+        };
         let is_first = self.attempts_of(id).all(|it| it.period.start >= began);
         if !is_first || !self.run.timeline.is_calm(task.offered..began) {
             return Ok(());
@@ -519,7 +545,9 @@ impl<'a> Tasks<'a> {
         for ((tick, own), next) in ticks.iter().zip(ticks.values().skip(1)) {
             // Each tick has the time of one founder's clock, and it is unknown whose.
             let times = || own.iter().chain(next).copied();
-            let Some((first, last)) = times().min().zip(times().max()) else { continue };
+            let Some((first, last)) = times().min().zip(times().max()) else {
+                continue;
+            };
             // A leader notices only after a while that it has lost its majority.
             let period = first.saturating_sub(TRANSIT)..last + self.slack();
             let down = (0..plan.founders).filter(|at| timeline.is_down(*at, &period)).count();
@@ -548,7 +576,9 @@ impl<'a> Tasks<'a> {
             (0..plan.founders).filter(agrees).count() > plan.founders / 2
         };
         for attempt in &self.attempts {
-            let Some(Tick::Cron(tick)) = attempt.tick else { continue };
+            let Some(Tick::Cron(tick)) = attempt.tick else {
+                continue;
+            };
             // A leader whose clock is ahead makes up a tick that lies between its own time and that of its predecessor.
             let elapsed = (attempt.period.start + self.slack()).as_millis() as u64;
             let majority = (0..plan.founders).filter(is_agreed);
@@ -570,7 +600,9 @@ impl<'a> Tasks<'a> {
         let in_run = |tick: u64| Duration::from_millis(tick.saturating_sub(WALL_CLOCK_START));
         let mut starts = BTreeMap::new();
         for attempt in &self.attempts {
-            let Some(Tick::Cron(tick)) = attempt.tick else { continue };
+            let Some(Tick::Cron(tick)) = attempt.tick else {
+                continue;
+            };
             require!(tick.is_multiple_of(step), "cron has ticked at {tick}");
             let is_early = attempt.period.start + self.slack() < in_run(tick);
             require!(!is_early || !has_right_clocks, "the tick at {:?} is early", in_run(tick));

@@ -279,10 +279,15 @@ impl Timeline {
                 false => is_whole(fault.kind) || fault.peers.contains(&worker),
             }
         };
-        let outages =
-            self.faults.iter().filter(separates).map(|(own, _)| own.start..own.end + RECOVERY);
+        let outages = self
+            .faults
+            .iter()
+            .filter(separates)
+            .map(|(own, _)| own.start..own.end + RECOVERY);
         let is_long = |outage: &Period| outage.end - outage.start >= patience;
-        merged(outages.collect()).iter().any(|outage| is_long(outage) && meet(outage, period))
+        merged(outages.collect())
+            .iter()
+            .any(|outage| is_long(outage) && meet(outage, period))
     }
 
     /// Whether any fault kept frames from passing between two machines in the period.

@@ -15,7 +15,10 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     contents(run)?;
     conversions(run)?;
     for message in run.facts.messages.values() {
-        message.handouts.iter().try_for_each(|handout| destination(run, message, handout))?;
+        message
+            .handouts
+            .iter()
+            .try_for_each(|handout| destination(run, message, handout))?;
     }
     Ok(())
 }

@@ -30,7 +30,8 @@ impl Operator {
         let replicated = format!("{queue}.replicated");
         let has_replicated = fleet.world.plan.has(Feature::Replicated);
         if has_replicated {
-            self.on(survivor, "pushing", |node| push_replicated(node, replicated.clone())).await?;
+            self.on(survivor, "pushing", |node| push_replicated(node, replicated.clone()))
+                .await?;
             sleep(CATCH_UP_TIME).await;
         }
         let bystanders: Vec<usize> =
@@ -127,7 +128,9 @@ pub(crate) async fn recover(world: &World, machine: &Arc<Machine>) -> Verdict {
         let victim = process.clone();
         let is_interrupted = chance(0.4);
         if is_interrupted {
-            machine.disk.set_fuse(fastrand::u32(..80), move || victim.end(Ending::PowerLost));
+            machine
+                .disk
+                .set_fuse(fastrand::u32(..80), move || victim.end(Ending::PowerLost));
         }
         let done = process.run(async move { Recovery::open(dir).await?.run().await }).await;
         let done = done.filter(|_| process.is_alive());

@@ -83,7 +83,10 @@ impl Fleet {
     }
 
     pub(super) fn kill(&self, at: usize) {
-        self.world.process(at).into_iter().for_each(|process| process.end(Ending::Killed));
+        self.world
+            .process(at)
+            .into_iter()
+            .for_each(|process| process.end(Ending::Killed));
     }
 
     pub(super) fn wipe(&self, at: usize) {

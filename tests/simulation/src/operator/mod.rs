@@ -48,8 +48,10 @@ struct Operator {
 
 /// Plays the whole run. The error is the first promise that it breaks.
 pub(crate) async fn play(world: Arc<World>) -> Verdict {
-    let founders =
-        world.machines[..world.plan.founders].iter().map(|first| first.addr.clone()).collect();
+    let founders = world.machines[..world.plan.founders]
+        .iter()
+        .map(|first| first.addr.clone())
+        .collect();
     let mut operator = Operator {
         fleet: Fleet::start(world.clone(), &founders),
         cluster: None,
@@ -113,7 +115,9 @@ impl Operator {
         drop(held);
         fleet.heal();
         self.emptied = wiped;
-        let Some(wiped) = wiped else { return Ok(()) };
+        let Some(wiped) = wiped else {
+            return Ok(());
+        };
         if chance(0.5) {
             // No founder can then tell it of its mistake.
             fleet.cut_off(wiped, 0..NODES);
@@ -138,7 +142,9 @@ impl Operator {
 
     /// Takes note of new founders. The operator updates the options of few nodes.
     fn adopt(&mut self, founders: Founders) {
-        (0..NODES).filter(|_| chance(0.15)).for_each(|at| self.fleet.set_options(at, &founders));
+        (0..NODES)
+            .filter(|_| chance(0.15))
+            .for_each(|at| self.fleet.set_options(at, &founders));
         self.founders = founders;
     }
 
@@ -162,7 +168,9 @@ impl Operator {
 
     fn check_cluster(&self, (_, node): &Running) -> Verdict {
         let is_right = node.view().borrow().cluster == self.cluster;
-        is_right.then_some(()).ok_or_else(|| format!("{} is in a second cluster", node.addr()))
+        is_right
+            .then_some(())
+            .ok_or_else(|| format!("{} is in a second cluster", node.addr()))
     }
 
     /// Returns the founders once no change is in progress. Fails if the cluster has no quorum without the `victims`.
@@ -269,7 +277,9 @@ impl Operator {
         let (process, node) = running;
         let (health, founders) = (node.health(), node.founders().await.unwrap_or_default());
         let is_running = |id| {
-            (0..NODES).filter_map(|at| self.fleet.running(at)).any(|(_, node)| node.id() == id)
+            (0..NODES)
+                .filter_map(|at| self.fleet.running(at))
+                .any(|(_, node)| node.id() == id)
         };
         let all_vote = founders.iter().all(|founder| founder.listed && is_running(founder.id));
         if !health.ready
@@ -289,7 +299,10 @@ impl Operator {
         let is_behind =
             |copy: &&CopyRow| copy.founder && !(copy.votes && copy.state == CopyState::InStep);
         let copies = copies.ok_or("has ended")?;
-        copies.iter().find(is_behind).map_or(Ok(()), |copy| Err(format!("shows the copy {copy:?}")))
+        copies
+            .iter()
+            .find(is_behind)
+            .map_or(Ok(()), |copy| Err(format!("shows the copy {copy:?}")))
     }
 }
 

@@ -42,7 +42,13 @@ pub(super) fn start(app: &App) {
     let own = app.clone();
     app.repeat("a client".into(), 4000, move || {
         let app = own.clone();
-        async move { if app.is_old() { session::<Old>(app).await } else { session::<New>(app).await } }
+        async move {
+            if app.is_old() {
+                session::<Old>(app).await
+            } else {
+                session::<New>(app).await
+            }
+        }
     });
 }
 
@@ -126,7 +132,11 @@ async fn call<T: Message>(app: App, end: EndId, client: Client<T, T>, content: C
         }
     };
     // Some calls are dropped before they end.
-    let patience = if chance(0.1) { app.plan().up_to(100) } else { Duration::MAX };
+    let patience = if chance(0.1) {
+        app.plan().up_to(100)
+    } else {
+        Duration::MAX
+    };
     if let Ok(answer) = timeout(patience, call).await {
         on_answer(answer);
     }

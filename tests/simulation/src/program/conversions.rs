@@ -103,7 +103,9 @@ pub(super) fn start(app: &App) {
 
 async fn receive(app: App) {
     let opened = app.node.receiver::<Transfer>(CHANNEL).skip_unreadable().await;
-    let Some(mut transfers) = app.expect("opening a receiver", opened) else { return };
+    let Some(mut transfers) = app.expect("opening a receiver", opened) else {
+        return;
+    };
     while let Some(Some(Transfer { id, to, from, small, .. })) =
         app.expect("recv", transfers.recv().await)
     {
@@ -113,7 +115,9 @@ async fn receive(app: App) {
 
 async fn receive_json(app: App) {
     let opened = app.node.receiver::<Box<RawValue>>(JSON_CHANNEL).await;
-    let Some(mut texts) = app.expect("opening a receiver", opened) else { return };
+    let Some(mut texts) = app.expect("opening a receiver", opened) else {
+        return;
+    };
     while let Some(Some(json)) = app.expect("recv", texts.recv().await) {
         if json.get() != JSON {
             app.record(Event::Unexpected(format!("a `RawValue` has arrived as {json}")));

@@ -168,7 +168,11 @@ impl App {
 }
 
 pub(super) fn headers_of(content: Content) -> Headers {
-    content.has_header.then(|| (HEADER, header_of(content.id))).into_iter().collect()
+    content
+        .has_header
+        .then(|| (HEADER, header_of(content.id)))
+        .into_iter()
+        .collect()
 }
 
 pub(super) fn header_of(id: MessageId) -> String {

@@ -76,7 +76,10 @@ fn start_queue(channel: Channel) {
 pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
     // A channel without sends has receivers that may miss and are never read. Their copies stay in flight.
     let channels = plan.channels.iter().filter(|channel| channel.has_sends);
-    for name in channels.flat_map(|channel| [Some(channel.name), channel.dead_letters]).flatten() {
+    for name in channels
+        .flat_map(|channel| [Some(channel.name), channel.dead_letters])
+        .flatten()
+    {
         let ledger = node.ledger(name);
         if ledger.in_flight > 0 {
             return Some(format!("channel {name} has {ledger}"));

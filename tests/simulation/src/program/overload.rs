@@ -26,11 +26,13 @@ pub(super) fn conclude(app: &App) {
         return;
     }
     let app = app.clone();
-    app.process.clone().spawn_work("emptying the queues of overload".into(), async move {
-        for name in [RUNAWAY, BOUNDED] {
-            empty(&app, name).await;
-        }
-    });
+    app.process
+        .clone()
+        .spawn_work("emptying the queues of overload".into(), async move {
+            for name in [RUNAWAY, BOUNDED] {
+                empty(&app, name).await;
+            }
+        });
 }
 
 async fn empty(app: &App, name: &'static str) -> Option<()> {

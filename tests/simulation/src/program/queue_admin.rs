@@ -43,7 +43,9 @@ pub(super) fn conclude(channel: &Channel) {
     }
     let channel = channel.clone();
     channel.process.clone().spawn_work("the last inspection".into(), async move {
-        let Some(queue) = open::<New>(&channel).await else { return };
+        let Some(queue) = open::<New>(&channel).await else {
+            return;
+        };
         for (job, id) in list(&queue, JobState::Failed, usize::MAX) {
             channel.record(Event::LeftFailed(id));
             if queue.discard(job) {
@@ -99,7 +101,10 @@ async fn open_or_replace(channel: &Channel) -> Queue<New> {
         sleep(REOPEN_DELAY).await;
         let name = channel.name();
         let faults = channel.node.metrics().queue_faults;
-        if !faults.iter().any(|(queue, why)| queue.as_str() == name && why.contains("is damaged")) {
+        if !faults
+            .iter()
+            .any(|(queue, why)| queue.as_str() == name && why.contains("is damaged"))
+        {
             continue;
         }
         channel.record(Event::QueueAbandoned(name, shows_fault(channel).await));
@@ -111,7 +116,13 @@ async fn open_or_replace(channel: &Channel) -> Queue<New> {
 async fn shows_fault(channel: &Channel) -> bool {
     let mut overview = channel.node.overview();
     for _ in 0..MAX_SNAPSHOTS {
-        if overview.next().await.troubles.iter().any(|trouble| trouble.kind == "queue-fault") {
+        if overview
+            .next()
+            .await
+            .troubles
+            .iter()
+            .any(|trouble| trouble.kind == "queue-fault")
+        {
             return true;
         }
     }
@@ -120,7 +131,9 @@ async fn shows_fault(channel: &Channel) -> bool {
 
 fn change_one(channel: &Channel, queue: &Queue<New>) {
     let state = pick(&[JobState::Waiting, JobState::Delayed, JobState::Failed, JobState::Failed]);
-    let Some((job, id)) = fastrand::choice(list(queue, state, MAX_LISTED)) else { return };
+    let Some((job, id)) = fastrand::choice(list(queue, state, MAX_LISTED)) else {
+        return;
+    };
     if state != JobState::Waiting && chance(0.6) {
         channel.record(Event::Retried(id));
         queue.retry(job);
@@ -144,5 +157,9 @@ async fn pause_everywhere(channel: Channel) -> Option<()> {
 
 fn list(queue: &Queue<New>, state: JobState, most: usize) -> Vec<(JobId, MessageId)> {
     let read = |id| Some((id, queue.read(id)?.content(&Headers::default()).id));
-    queue.jobs(state, None, most).into_iter().filter_map(|job| read(job.id)).collect()
+    queue
+        .jobs(state, None, most)
+        .into_iter()
+        .filter_map(|job| read(job.id))
+        .collect()
 }

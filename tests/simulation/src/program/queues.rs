@@ -46,7 +46,9 @@ pub(super) fn conclude(channel: &Channel) {
     }
     let channel = channel.clone();
     channel.process.clone().spawn_work("the last push".into(), async move {
-        let Some(queue) = open::<New>(&channel).await else { return };
+        let Some(queue) = open::<New>(&channel).await else {
+            return;
+        };
         let end = channel.opened(channel.name(), End::Queue);
         if let Err(error @ (PushError::NoKeeper { .. } | PushError::Unconfirmed { .. })) =
             push(&channel, end, &queue, channel.draw_content()).await
@@ -94,13 +96,21 @@ async fn push<T: Message>(
     content: Content,
 ) -> Result<PushOutcome, PushError<T>> {
     let plan = channel.plan();
-    let content = if channel.own().is_moving { channel.fit_to_disks(content) } else { content };
+    let content = if channel.own().is_moving {
+        channel.fit_to_disks(content)
+    } else {
+        content
+    };
     // All queues use the same few ids and keys.
     // Jobs with the same id may meet in a move, and the model could not tell which of them is then replaced.
     let id = (!channel.own().is_moving && plan.uses(Feature::JobIds, 0.3))
         .then(|| JobId(fastrand::u128(..8)));
     let unique = plan.uses(Feature::UniqueJobs, 0.2).then(|| pick(&["x", "y", "z"]));
-    let delay = if plan.uses(Feature::Delays, 0.3) { plan.up_to(5000) } else { Duration::ZERO };
+    let delay = if plan.uses(Feature::Delays, 0.3) {
+        plan.up_to(5000)
+    } else {
+        Duration::ZERO
+    };
     let mut push = queue.push(T::new(content)).headers(headers_of(content)).after(delay);
     if let Some(id) = id {
         push = push.id(id);

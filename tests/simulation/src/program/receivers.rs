@@ -63,7 +63,9 @@ pub(super) fn conclude(channel: &Channel) {
     let options = ReceiverOptions { is_steady: true, ..draw_options(channel) };
     let opening = Session::<New>::open(channel.clone(), options);
     channel.process.spawn_work("the last receiver".into(), async move {
-        let Some(session) = opening.await else { return };
+        let Some(session) = opening.await else {
+            return;
+        };
         session.channel.process.clone().spawn(session.run_steady());
         sleep(QUIET_TIME).await;
     });
@@ -87,9 +89,17 @@ async fn session(channel: Channel, is_tap: bool) -> Option<()> {
     // Some of these are cancelled while they open.
     let deadline = channel.deadline(pick(&[20, 20_000, 20_000, 20_000]));
     if options.is_old {
-        timeout_at(deadline, Session::<Old>::open(channel, options)).await.ok()??.run().await
+        timeout_at(deadline, Session::<Old>::open(channel, options))
+            .await
+            .ok()??
+            .run()
+            .await
     } else {
-        timeout_at(deadline, Session::<New>::open(channel, options)).await.ok()??.run().await
+        timeout_at(deadline, Session::<New>::open(channel, options))
+            .await
+            .ok()??
+            .run()
+            .await
     }
 }
 
@@ -116,7 +126,9 @@ async fn churn(channel: Channel) {
         let options = ReceiverOptions { may_miss: true, ..draw_options(&channel) };
         let opening = Session::<New>::open(channel.clone(), options);
         channel.process.spawn(async move {
-            let Some(session) = opening.await else { return };
+            let Some(session) = opening.await else {
+                return;
+            };
             sleep(CHURN_LIFETIME).await;
             session.channel.record(Event::Closing(session.id));
         });
@@ -126,7 +138,9 @@ async fn churn(channel: Channel) {
 async fn read_dead_letters(channel: Channel, name: &'static str) {
     channel.steady_start(false).await;
     let opened = channel.node.receiver::<DeadLetter<New>>(name).await;
-    let Some(mut letters) = channel.expect("opening a receiver", opened) else { return };
+    let Some(mut letters) = channel.expect("opening a receiver", opened) else {
+        return;
+    };
     while let Some(Some(letter)) = channel.expect("a dead letter", letters.recv_delivery().await) {
         let content = letter.value.message.content(letter.headers());
         channel.record(Event::DeadLetter(content, letter.value.attempts));
@@ -136,7 +150,11 @@ async fn read_dead_letters(channel: Channel, name: &'static str) {
 impl<T: Message> Session<T> {
     async fn open(channel: Channel, options: ReceiverOptions) -> Option<Self> {
         let (node, name) = (&channel.node, channel.name());
-        let open = if options.is_tap { node.tap::<T>(name) } else { node.receiver::<T>(name) };
+        let open = if options.is_tap {
+            node.tap::<T>(name)
+        } else {
+            node.receiver::<T>(name)
+        };
         let mut open = open.capacity(options.capacity).capacity_bytes(options.capacity_bytes);
         if options.may_miss {
             open = open.may_miss();

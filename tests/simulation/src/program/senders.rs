@@ -32,7 +32,9 @@ struct Session<T> {
 pub(super) fn start(channel: &Channel) {
     let (own, name) = (channel.own(), channel.name());
     if channel.process.id.machine < own.publishers {
-        channel.process.spawn_work(format!("the publisher of {name}"), publish(channel.clone()));
+        channel
+            .process
+            .spawn_work(format!("the publisher of {name}"), publish(channel.clone()));
     }
     if own.has_broadcasts && own.is_prompt && channel.process.id.machine < 2 {
         channel.process.spawn_work(format!("the feed of {name}"), feed(channel.clone()));
@@ -65,7 +67,9 @@ async fn session(channel: Channel) -> Option<()> {
 /// Broadcasts with `keep_last`, and keeps the sender open for as long as the process lives.
 async fn publish(channel: Channel) {
     let options = SenderOptions { keeps_last: true, ..SenderOptions::default() };
-    let Some(session) = Session::<New>::open(channel.clone(), options).await else { return };
+    let Some(session) = Session::<New>::open(channel.clone(), options).await else {
+        return;
+    };
     loop {
         for _ in 0..fastrand::u8(1..10) {
             session.broadcast(channel.draw_content()).await;
@@ -196,7 +200,10 @@ impl<T: Message> Session<T> {
         if chance(0.3) {
             self.channel.pause(50).await;
         }
-        permit.header(HEADER, header_of(content.id)).send(T::new(content)).map_err(why_not_now)
+        permit
+            .header(HEADER, header_of(content.id))
+            .send(T::new(content))
+            .map_err(why_not_now)
     }
 
     async fn send_tracked(&self, content: Content) -> Result<(), &'static str> {
@@ -210,7 +217,11 @@ impl<T: Message> Session<T> {
 
     async fn broadcast(&self, content: Content) {
         self.channel.record(Event::Offered(self.id, content, Offer::Broadcast));
-        let patience = if chance(0.1) { self.channel.plan().up_to(100) } else { Duration::MAX };
+        let patience = if chance(0.1) {
+            self.channel.plan().up_to(100)
+        } else {
+            Duration::MAX
+        };
         let sending = self.sender.broadcast_with(headers_of(content), T::new(content));
         self.on_result(content, cancel_after(patience, sending).await);
     }
@@ -238,7 +249,11 @@ async fn cancel_after<T, R>(
     patience: Duration,
     sending: impl Future<Output = Result<R, SendError<T>>>,
 ) -> Result<(), &'static str> {
-    timeout(patience, sending).await.map_err(|_| "cancelled")?.map(drop).map_err(why)
+    timeout(patience, sending)
+        .await
+        .map_err(|_| "cancelled")?
+        .map(drop)
+        .map_err(why)
 }
 
 fn why<T>(error: SendError<T>) -> &'static str {

@@ -47,8 +47,14 @@ pub(super) fn conclude(app: &App) {
 }
 
 async fn hold(app: &App, lease: Lease) -> Result<(), &'static str> {
-    let valid =
-        app.world.leases.lock().iter().filter(|it| it.is_valid()).map(Lease::token).collect();
+    let valid = app
+        .world
+        .leases
+        .lock()
+        .iter()
+        .filter(|it| it.is_valid())
+        .map(Lease::token)
+        .collect();
     app.world.leases.lock().push(lease.clone());
     app.record(Event::Singleton(SingletonEvent::Began(lease.token(), valid)));
     while !(app.is_active() && chance(0.1)) {

@@ -27,7 +27,9 @@ pub(super) fn start(app: &App) {
 
 async fn publish(app: App) {
     let opened = app.node.sender::<u64>(CHANNEL).await;
-    let Some(sender) = app.expect("opening a sender", opened) else { return };
+    let Some(sender) = app.expect("opening a sender", opened) else {
+        return;
+    };
     let handler = move |number: u64| {
         let sender = sender.clone();
         async move { sender.broadcast(number).await.is_ok() }

@@ -21,7 +21,9 @@ const KEEP_OUTCOMES: Duration = Duration::from_secs(365 * 24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn start(app: &App) {
-    let Some(plan) = app.plan().tasks else { return };
+    let Some(plan) = app.plan().tasks else {
+        return;
+    };
     let own = app.clone();
     app.process.spawn(async move {
         let (worker, handling) = (own.node.worker(TaskPlan::QUEUE), own.clone());
@@ -80,8 +82,11 @@ async fn retry_groups(app: &App, queue: &ReplicatedQueue<()>) -> Option<()> {
     let all = app.expect("listing tasks", queue.jobs(JobState::Failed, None, usize::MAX).await)?;
     for name in TaskPlan::GROUPS {
         let group = queue.group(name);
-        let own: Vec<_> =
-            all.iter().filter(|job| job.group.as_deref() == Some(name)).map(|job| job.id).collect();
+        let own: Vec<_> = all
+            .iter()
+            .filter(|job| job.group.as_deref() == Some(name))
+            .map(|job| job.id)
+            .collect();
         let listed =
             app.expect("listing a group", group.jobs(JobState::Failed, None, usize::MAX).await)?;
         assert_eq!(Vec::from_iter(listed.iter().map(|job| job.id)), own);
@@ -230,9 +235,15 @@ async fn push(app: &App, queue: &ReplicatedQueue<()>) -> Option<JobId> {
     let job = JobId(app.world.history.next_number().into());
     let push = queue.push(()).id(job).priority(options.priority);
     let push = options.group.into_iter().fold(push, |push, group| push.group(group));
-    let push = options.expires_after.into_iter().fold(push, |push, time| push.expires_after(time));
+    let push = options
+        .expires_after
+        .into_iter()
+        .fold(push, |push, time| push.expires_after(time));
     let push = options.key.into_iter().fold(push, |push, key| push.unique(key).replace());
-    let push = options.attempts.into_iter().fold(push, |push, attempts| push.attempts(attempts));
+    let push = options
+        .attempts
+        .into_iter()
+        .fold(push, |push, attempts| push.attempts(attempts));
     record(app, TaskEvent::Offered(job, options));
     push.await.ok()?;
     record(app, TaskEvent::Added(job));
@@ -244,7 +255,10 @@ async fn push_all(app: &App, queue: &ReplicatedQueue<()>) -> Option<()> {
     let (options, began) = (draw_options(app), app.world.history.now());
     let push = queue.push_all(vec![(); fastrand::usize(2..8)]).priority(options.priority);
     let push = options.group.into_iter().fold(push, |push, group| push.group(group));
-    let push = options.expires_after.into_iter().fold(push, |push, time| push.expires_after(time));
+    let push = options
+        .expires_after
+        .into_iter()
+        .fold(push, |push, time| push.expires_after(time));
     let added = push.await.unwrap_or_else(|error| error.added);
     app.world.tasks.lock().extend(&added);
     record(app, TaskEvent::AddedAll(began, options, added));

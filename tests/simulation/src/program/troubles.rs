@@ -66,7 +66,9 @@ async fn expect_none(app: &App) {
         troubles.retain(|trouble| trouble.kind != "no-vote" || !has_changes);
         // A relay is replaced only by a dial, which backs off for up to a minute.
         troubles.retain(|trouble| !trouble.why.ends_with("relayed by another node."));
-        let Some(Trouble { kind, what, why, .. }) = troubles.first() else { return };
+        let Some(Trouble { kind, what, why, .. }) = troubles.first() else {
+            return;
+        };
         if Instant::now() >= deadline - TIMEOUT / 2 {
             make_room(app, why);
         }

@@ -40,18 +40,34 @@ pub(super) fn start(channel: &Channel) {
         return;
     }
     let name = channel.name();
-    for _ in 0..if channel.own().has_changing_workers { pick(&[0, 1, 1, 2]) } else { 0 } {
+    for _ in 0..if channel.own().has_changing_workers {
+        pick(&[0, 1, 1, 2])
+    } else {
+        0
+    } {
         let own = channel.clone();
         channel.repeat(format!("a worker of {name}"), 5000, move || session(own.clone()));
     }
-    channel.process.spawn_work(format!("opening a worker of {name}"), open_steady(channel.clone()));
+    channel
+        .process
+        .spawn_work(format!("opening a worker of {name}"), open_steady(channel.clone()));
 }
 
 async fn session(channel: Channel) -> Option<()> {
     let (app, slots) = (channel.app.clone(), pick(&[1, 1, 3, 40]));
     match channel.is_old() {
-        true => app.while_active(Session::<Old>::open(channel, slots, false)).await??.run().await,
-        false => app.while_active(Session::<New>::open(channel, slots, false)).await??.run().await,
+        true => {
+            app.while_active(Session::<Old>::open(channel, slots, false))
+                .await??
+                .run()
+                .await
+        }
+        false => {
+            app.while_active(Session::<New>::open(channel, slots, false))
+                .await??
+                .run()
+                .await
+        }
     }
 }
 
@@ -60,7 +76,9 @@ async fn open_steady(channel: Channel) {
     channel.steady_start(is_prompt).await;
     let slots = if is_prompt { AMPLE_SLOTS } else { pick(&[1, 4]) };
     if let Some(mut session) = Session::<New>::open(channel.clone(), slots, true).await {
-        channel.process.spawn(async move { while session.begin_next().await.is_some() {} });
+        channel
+            .process
+            .spawn(async move { while session.begin_next().await.is_some() {} });
     }
 }
 

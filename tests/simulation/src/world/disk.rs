@@ -199,7 +199,10 @@ impl Disk {
         let is_aside = |path: &Path| path.to_string_lossy().contains("/replicated/damaged-");
         let mut state = self.0.lock();
         state.names.retain(|path, _| !is_aside(path));
-        state.journal.iter_mut().for_each(|(_, names)| names.retain(|path, _| !is_aside(path)));
+        state
+            .journal
+            .iter_mut()
+            .for_each(|(_, names)| names.retain(|path, _| !is_aside(path)));
     }
 
     /// Damages one of the segments in a queue's directory.
@@ -209,7 +212,12 @@ impl Disk {
 
     /// Removes a founder's copy of the replicated queues, or damages some of its files.
     pub(crate) fn damage_copy(&self, dir: &Path) {
-        self.0.lock().names.values().flatten().for_each(|file| file.lock().unsynced.clear());
+        self.0
+            .lock()
+            .names
+            .values()
+            .flatten()
+            .for_each(|file| file.lock().unsynced.clear());
         match pick(&[0, 1, 1, 1, 3]) {
             0 => self.erase_dir(dir),
             _ if chance(0.25) => self.make_unreadable(&dir.join("copy")),
@@ -226,10 +234,15 @@ impl Disk {
             .filter(|(path, _)| path.starts_with(dir))
             .filter_map(|(_, file)| file.as_ref())
             .collect();
-        let Some(file) = fastrand::choice(files) else { return };
+        let Some(file) = fastrand::choice(files) else {
+            return;
+        };
         let mut content = file.lock();
-        content.bad_byte =
-            content.bytes.iter().rposition(|byte| *byte != 0).map(|last| fastrand::usize(..=last));
+        content.bad_byte = content
+            .bytes
+            .iter()
+            .rposition(|byte| *byte != 0)
+            .map(|last| fastrand::usize(..=last));
     }
 
     /// Removes, empties, truncates or corrupts one of these files.
@@ -238,7 +251,9 @@ impl Disk {
         state.journal.clear();
         let files = state.names.iter().filter(|(path, file)| file.is_some() && is_target(path));
         let files: Vec<_> = files.map(|(path, _)| path.clone()).collect();
-        let Some(path) = fastrand::choice(&files) else { return };
+        let Some(path) = fastrand::choice(&files) else {
+            return;
+        };
         if chance(0.3) {
             state.names.remove(path);
         } else if let Some(Some(file)) = state.names.get(path) {
@@ -307,7 +322,9 @@ impl Content {
 
     fn damage(&mut self) {
         self.unsynced.clear();
-        let Some(last) = self.bytes.iter().rposition(|byte| *byte != 0) else { return };
+        let Some(last) = self.bytes.iter().rposition(|byte| *byte != 0) else {
+            return;
+        };
         let at = fastrand::usize(..=last);
         match fastrand::u8(..4) {
             0 => self.bytes.clear(),
@@ -438,7 +455,10 @@ impl OpenFile for File {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.mount.read(|_| {
             let (content, offset) = (self.content.lock(), offset as usize);
-            if content.bad_byte.is_some_and(|bad| (offset..offset + buffer.len()).contains(&bad)) {
+            if content
+                .bad_byte
+                .is_some_and(|bad| (offset..offset + buffer.len()).contains(&bad))
+            {
                 return Err(io::Error::from_raw_os_error(if cfg!(windows) { 23 } else { 5 }));
             }
             let bytes = content.bytes.get(offset..offset + buffer.len());
@@ -471,6 +491,9 @@ impl OpenFile for File {
     }
 
     fn unlock(&self) {
-        self.content.lock().holder.take_if(|holder| Arc::ptr_eq(holder, &self.mount.life));
+        self.content
+            .lock()
+            .holder
+            .take_if(|holder| Arc::ptr_eq(holder, &self.mount.life));
     }
 }

@@ -139,7 +139,8 @@ impl World {
     pub(crate) fn set_path(&self, a: usize, b: usize, cut_every: u64) {
         let longest = Duration::from_millis(self.plan.latency) / pick(&[1, 1, 10]);
         let faults = Faults { delay: longest / 2..longest, cut_every };
-        self.network.set_faults_between(&self.machines[a].addr, &self.machines[b].addr, faults);
+        self.network
+            .set_faults_between(&self.machines[a].addr, &self.machines[b].addr, faults);
     }
 
     /// Creates the next process of a machine.
@@ -192,7 +193,9 @@ impl World {
     }
 
     pub(crate) fn enlarge_disks(&self) {
-        self.machines.iter().for_each(|machine| machine.disk.resize(4 * Machine::DISK_BYTES));
+        self.machines
+            .iter()
+            .for_each(|machine| machine.disk.resize(4 * Machine::DISK_BYTES));
     }
 
     /// Returns the builder for the node of a machine.

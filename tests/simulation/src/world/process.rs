@@ -118,7 +118,9 @@ impl Process {
     }
 
     pub(crate) fn set_frozen(&self, is_frozen: bool) {
-        self.scheduler.iter().for_each(|scheduler| scheduler.set_frozen(&self.life, is_frozen));
+        self.scheduler
+            .iter()
+            .for_each(|scheduler| scheduler.set_frozen(&self.life, is_frozen));
     }
 
     /// Ends the process at once. Nothing that it still writes, sends or records has an effect.
@@ -171,7 +173,9 @@ fn watch_copy(id: ProcessId, machine: &Machine, history: Arc<History>) -> Arc<On
 
 impl Environment for Process {
     fn adopt(self: Arc<Self>, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-        let Some(scheduler) = self.scheduler.clone() else { return task };
+        let Some(scheduler) = self.scheduler.clone() else {
+            return task;
+        };
         if log::is_enabled() {
             task = log::record_in(self.clone(), task);
         }

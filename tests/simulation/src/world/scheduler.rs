@@ -95,7 +95,11 @@ impl Scheduler {
             if state.turn.is_none() {
                 state.next_turn();
             }
-            if state.is_livelocked { Poll::Ready(()) } else { Poll::Pending }
+            if state.is_livelocked {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }
@@ -109,7 +113,9 @@ impl Scheduler {
     ) -> BoxFuture<'static, ()> {
         let mut state = self.0.lock();
         let number = state.tasks.len();
-        state.tasks.push(Some(Task { life: life.clone(), gate: None, is_queued: false }));
+        state
+            .tasks
+            .push(Some(Task { life: life.clone(), gate: None, is_queued: false }));
         state.wake(number);
         let task = Arc::new(TaskWaker { scheduler: self.clone(), number });
         Box::pin(Gate { task, life, environment, future: Some(future) })
@@ -152,7 +158,9 @@ impl Life {
 
 impl State {
     fn wake(&mut self, number: usize) {
-        let Some(task) = &mut self.tasks[number] else { return };
+        let Some(task) = &mut self.tasks[number] else {
+            return;
+        };
         if task.life.is_dead() {
             self.dying.push_back(number);
         } else if !std::mem::replace(&mut task.is_queued, true) {
@@ -174,7 +182,9 @@ impl State {
         while !self.is_livelocked
             && let Some(number) = self.dying.pop_front().or_else(|| self.take_ready())
         {
-            let Some(task) = &mut self.tasks[number] else { continue };
+            let Some(task) = &mut self.tasks[number] else {
+                continue;
+            };
             if task.life.is_frozen.load(SeqCst) && !task.life.is_dead() {
                 self.parked.push(number);
                 continue;

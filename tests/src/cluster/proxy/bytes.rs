@@ -31,8 +31,12 @@ pub(super) async fn serve(listener: TcpListener, shared: Arc<Shared>) {
 async fn connect(near: TcpStream, shared: Arc<Shared>) {
     let mut orders = shared.orders.subscribe();
     let at_first = *orders.borrow_and_update();
-    let Some(at) = shared.find(&mut orders, at_first).await else { return };
-    let Ok(far) = TcpStream::connect(at.as_str()).await else { return };
+    let Some(at) = shared.find(&mut orders, at_first).await else {
+        return;
+    };
+    let Ok(far) = TcpStream::connect(at.as_str()).await else {
+        return;
+    };
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
     let live = Live::new(&shared);
     let (mut near_read, mut near_write) = near.into_split();

@@ -36,9 +36,15 @@ pub(super) async fn serve(
 async fn connect(incoming: Incoming, transport: Arc<dyn Transport>, shared: Arc<Shared>) {
     let mut orders = shared.orders.subscribe();
     let at_first = *orders.borrow_and_update();
-    let Some(at) = shared.find(&mut orders, at_first).await else { return };
-    let Ok(far) = transport.dial(&at).await else { return };
-    let Ok(near) = incoming.ready.await else { return };
+    let Some(at) = shared.find(&mut orders, at_first).await else {
+        return;
+    };
+    let Ok(far) = transport.dial(&at).await else {
+        return;
+    };
+    let Ok(near) = incoming.ready.await else {
+        return;
+    };
     let live = Live::new(&shared);
     let Connection { sink, stream: mut near_stream, .. } = near;
     let mut near_sink = Some(sink);

@@ -152,12 +152,18 @@ impl Shared {
 
 /// Waits until the connection is cut: `None`, or broken for one end only.
 async fn broken(orders: &mut watch::Receiver<Orders>, at_first: Orders) -> Option<End> {
-    let changed = orders.wait_for(|now| (now.cut, now.half) != (at_first.cut, at_first.half)).await;
+    let changed = orders
+        .wait_for(|now| (now.cut, now.half) != (at_first.cut, at_first.half))
+        .await;
     let now = changed.map_or(at_first, |now| *now);
     if now.cut != at_first.cut {
         return None;
     }
-    if now.half[0] != at_first.half[0] { Some(End::Dialler) } else { Some(End::Node) }
+    if now.half[0] != at_first.half[0] {
+        Some(End::Dialler)
+    } else {
+        Some(End::Node)
+    }
 }
 
 /// Lets the end that was not told go on as if nothing had happened, until the road is cut or healed.

@@ -62,7 +62,11 @@ impl World {
     pub(crate) async fn round(&mut self, round: u64) {
         self.incarnation += 1;
         // The same node again, or another one that nobody knows.
-        let id = if round.is_multiple_of(2) { NodeId(9) } else { NodeId(1000 + round) };
+        let id = if round.is_multiple_of(2) {
+            NodeId(9)
+        } else {
+            NodeId(1000 + round)
+        };
         let incarnation = Incarnation(self.incarnation);
         let list = self.cluster.list.member();
         let guest = self.cluster.start(&self.place, (id, incarnation), list, set).await.unwrap();
@@ -238,7 +242,11 @@ impl Channel {
     async fn send(&mut self, count: u64, impatience: &mut Impatience) {
         for (handle, (_, sender)) in self.senders.iter().enumerate() {
             for turn in 0..count {
-                let size = if turn == 3 { 100_000 } else { impatience.chance().usize(..200) };
+                let size = if turn == 3 {
+                    100_000
+                } else {
+                    impatience.chance().usize(..200)
+                };
                 let message = message(handle as u32, self.sent[handle], size);
                 let accepted = match turn % 3 {
                     0 => impatience.run(sender.send(message)).await.ready().is_some(),

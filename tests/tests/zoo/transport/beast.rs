@@ -136,7 +136,11 @@ impl BrokenListener {
 impl Listener for BrokenListener {
     fn local_addr(&self) -> Addr {
         let at = self.inner.as_ref().expect("there until it is dropped").local_addr();
-        if self.beast == Beast::KeepsPortZero { at.with_port(0) } else { at }
+        if self.beast == Beast::KeepsPortZero {
+            at.with_port(0)
+        } else {
+            at
+        }
     }
 
     async fn accept(&mut self) -> Result<Incoming, TransportError> {

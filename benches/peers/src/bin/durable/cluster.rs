@@ -32,7 +32,8 @@ impl Cluster {
         for (number, listen) in self.addresses.iter().enumerate() {
             let mut command = server::command(std::env::current_exe()?);
             command.args(["found", listen]).arg(self.dir.path().join(number.to_string()));
-            self.processes.push(command.args(&self.addresses).envs(MALLOC_SETTINGS).spawn()?);
+            self.processes
+                .push(command.args(&self.addresses).envs(MALLOC_SETTINGS).spawn()?);
         }
         Ok(())
     }

@@ -137,7 +137,10 @@ impl Queue {
 #[async_trait]
 impl system::Queue for Queue {
     async fn push(&self, number: u64, size: usize) -> anyhow::Result<()> {
-        self.context.publish(self.name.clone(), to_bytes(number, size).into()).await?.await?;
+        self.context
+            .publish(self.name.clone(), to_bytes(number, size).into())
+            .await?
+            .await?;
         Ok(())
     }
 

@@ -128,7 +128,9 @@ impl system::Queue for Queue {
     }
 
     async fn clear(&self) -> anyhow::Result<()> {
-        self.pushing.queue_delete(self.name.as_str().into(), QueueDeleteOptions::default()).await?;
+        self.pushing
+            .queue_delete(self.name.as_str().into(), QueueDeleteOptions::default())
+            .await?;
         self.working.close(200, "done".into()).await?;
         Ok(self.pushing.close(200, "done".into()).await?)
     }

@@ -87,7 +87,13 @@ impl system::Queue for Queue {
     async fn work(&self, slots: u16, tally: Tally) -> anyhow::Result<()> {
         let mut connection = connect(&self.at).await?;
         let mut read = cmd("XREADGROUP");
-        read.arg("GROUP").arg(GROUP).arg("worker").arg("COUNT").arg(slots).arg("BLOCK").arg(0);
+        read.arg("GROUP")
+            .arg(GROUP)
+            .arg("worker")
+            .arg("COUNT")
+            .arg(slots)
+            .arg("BLOCK")
+            .arg(0);
         read.arg("STREAMS").arg(&self.name).arg(">");
         while !tally.is_complete() {
             let reply: StreamReadReply = read.query_async(&mut connection).await?;

@@ -38,8 +38,10 @@ impl fmt::Display for Report {
         let Self(all) = self;
         writeln!(f, "| what | system | figure | the first system / this one |\n|---|---|---|---|")?;
         for Series { what, unit, system, values } in all {
-            let first =
-                all.iter().find(|first| first.what == *what).map_or(values, |first| &first.values);
+            let first = all
+                .iter()
+                .find(|first| first.what == *what)
+                .map_or(values, |first| &first.values);
             let ratios = first.iter().zip(values).map(|(first, value)| first / value).collect();
             writeln!(
                 f,

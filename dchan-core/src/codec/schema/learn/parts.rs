@@ -144,7 +144,11 @@ impl<'a> Parts<'a> {
 
     fn finish(self) -> Result<Shape, Varies> {
         self.learner.depth += 1;
-        if self.at == self.len { Ok(self.shape.end()) } else { Err(SEVERAL_KINDS) }
+        if self.at == self.len {
+            Ok(self.shape.end())
+        } else {
+            Err(SEVERAL_KINDS)
+        }
     }
 }
 

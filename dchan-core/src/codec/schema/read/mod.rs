@@ -193,7 +193,9 @@ impl<'de> Input<'de> {
         self.count_steps(1)?;
         self.has_two_forms.set(false);
         self.text_form = None;
-        let At::Id(mut id) = at else { return self.named_part(None) };
+        let At::Id(mut id) = at else {
+            return self.named_part(None);
+        };
         let nodes = self.nodes;
         // A damaged schema may have a newtype that contains itself.
         for _ in 0..MAX_DEPTH {

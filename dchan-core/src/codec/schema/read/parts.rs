@@ -85,11 +85,15 @@ impl<'de> SeqAccess<'de> for &mut List<'_, 'de> {
             Items::Fields([(name, _), ..]) => name,
             _ => "",
         };
-        let Some(part) = self.input.next_item(&mut self.items)? else { return Ok(None) };
+        let Some(part) = self.input.next_item(&mut self.items)? else {
+            return Ok(None);
+        };
         let depth = self.input.depth;
         let value = seed.deserialize(Value { input: self.input, part });
         self.input.leave(depth);
-        value.map(Some).map_err(|why| if field.is_empty() { why } else { why.within(field) })
+        value
+            .map(Some)
+            .map_err(|why| if field.is_empty() { why } else { why.within(field) })
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -162,11 +166,19 @@ impl<'de> MapAccess<'de> for &mut Map<'_, 'de> {
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, Misfit> {
-        let Some(at) = self.value.take() else { return misfit("a value was read before its key") };
+        let Some(at) = self.value.take() else {
+            return misfit("a value was read before its key");
+        };
         let depth = self.input.depth;
         let value = seed.deserialize(self.input.open(at)?);
         self.input.leave(depth);
-        value.map_err(|why| if self.field.is_empty() { why } else { why.within(self.field) })
+        value.map_err(|why| {
+            if self.field.is_empty() {
+                why
+            } else {
+                why.within(self.field)
+            }
+        })
     }
 
     fn size_hint(&self) -> Option<usize> {

@@ -97,7 +97,9 @@ impl<'de> SeqAccess<'de> for Group<'_, '_, 'de> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, Misfit> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         self.left = left;
         let depth = self.parts.input.depth;
         let value = seed.deserialize(&mut *self.parts);

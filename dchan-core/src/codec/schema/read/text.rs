@@ -87,7 +87,9 @@ impl<'de> Value<'_, 'de> {
 impl<'de> Input<'de> {
     /// Reads the current value as a text, if it has a text form.
     pub(super) fn read_text_form(&mut self) -> Result<Option<String>, Misfit> {
-        let Some((form, start)) = self.text_form.take() else { return Ok(None) };
+        let Some((form, start)) = self.text_form.take() else {
+            return Ok(None);
+        };
         let Some((text, rest)) = form.read(start) else {
             return misfit("it is not the uuid or address that its sender has announced");
         };
@@ -172,7 +174,11 @@ impl<'de> Deserializer<'de> for Byte<'_, 'de> {
     /// In JSON, a byte array is a list of numbers, but a string is not.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         self.list.has_only_u8 = false;
-        if self.list.is_text { misfit(NO_LIST) } else { visitor.visit_u8(self.byte) }
+        if self.list.is_text {
+            misfit(NO_LIST)
+        } else {
+            visitor.visit_u8(self.byte)
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(

@@ -237,7 +237,10 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Parts<'_, A> {
 
     /// Limited, as some types allocate memory for all announced elements.
     fn size_hint(&self) -> Option<usize> {
-        self.of.inner.size_hint().map(|announced| announced.min(MAX_PREALLOCATED_ELEMENTS))
+        self.of
+            .inner
+            .size_hint()
+            .map(|announced| announced.min(MAX_PREALLOCATED_ELEMENTS))
     }
 }
 
@@ -261,7 +264,10 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Parts<'_, A> {
 
     /// Limited, as some types allocate memory for all announced entries.
     fn size_hint(&self) -> Option<usize> {
-        self.of.inner.size_hint().map(|announced| announced.min(MAX_PREALLOCATED_ELEMENTS))
+        self.of
+            .inner
+            .size_hint()
+            .map(|announced| announced.min(MAX_PREALLOCATED_ELEMENTS))
     }
 }
 

@@ -115,14 +115,26 @@ impl<'a, 'de> Value<'a, 'de> {
                 input.is_plain &= !is_single;
                 let value = f64::deserialize(&mut input.bytes)?;
                 let is_exact = !is_single || value.is_nan() || f64::from(value as f32) == value;
-                if is_exact || input.is_named { visitor.visit_f64(value) } else { inexact() }
+                if is_exact || input.is_named {
+                    visitor.visit_f64(value)
+                } else {
+                    inexact()
+                }
             }
             Part::Leaf(leaf) if is_whole_number(leaf) => {
                 input.is_plain = false;
                 let value = input.leaf(leaf, WholeNumber)?;
-                let nearest = if is_single { f64::from(value as f32) } else { value as f64 };
+                let nearest = if is_single {
+                    f64::from(value as f32)
+                } else {
+                    value as f64
+                };
                 let is_exact = nearest as i128 == value;
-                if is_exact || input.is_named { visitor.visit_f64(nearest) } else { inexact() }
+                if is_exact || input.is_named {
+                    visitor.visit_f64(nearest)
+                } else {
+                    inexact()
+                }
             }
             part => Value { input, part }.any(visitor),
         }

@@ -145,7 +145,8 @@ impl<'de> MapAccess<'de> for NamedContent<'_, 'de> {
         seed: T,
     ) -> Result<Option<T::Value>, Misfit> {
         let name = self.name.take();
-        name.map(|name| seed.deserialize(BorrowedStrDeserializer::new(name))).transpose()
+        name.map(|name| seed.deserialize(BorrowedStrDeserializer::new(name)))
+            .transpose()
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, Misfit> {

@@ -168,7 +168,11 @@ impl<'de, const BY_NUMBER: bool> DeserializeSeed<'de> for HandWritten<BY_NUMBER>
     type Value = Self;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, from: D) -> Result<Self, D::Error> {
-        if BY_NUMBER { u64::deserialize(from).map(Self) } else { from.deserialize_identifier(self) }
+        if BY_NUMBER {
+            u64::deserialize(from).map(Self)
+        } else {
+            from.deserialize_identifier(self)
+        }
     }
 }
 

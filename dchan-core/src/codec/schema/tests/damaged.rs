@@ -52,8 +52,9 @@ fn a_schema_has_a_bound() {
         let fields = (0..2000).map(|at| (at.to_string(), 0)).collect();
         postcard::to_stdvec(&(id, Node::Struct("Wide".into(), fields))).unwrap()
     };
-    let taken =
-        (0..MAX_SCHEMA_NODES as u32).take_while(|id| schema.merge(&wide(*id)).is_ok()).count();
+    let taken = (0..MAX_SCHEMA_NODES as u32)
+        .take_while(|id| schema.merge(&wide(*id)).is_ok())
+        .count();
     assert!(taken < 20, "{taken} structs of 2,000 fields");
 }
 
@@ -100,7 +101,10 @@ fn earlier_messages_can_be_read_after_their_type_has_become_too_large() {
     let earlier = Described::new(&Called(0, "Short"), &schema).unwrap();
     assert!(Described::new(&Called(1, &LONG), &schema).unwrap().is_named());
     let mut value = None::<Value>;
-    schema.describe(earlier.message).decode(&mut value, crate::codec::Matching::Name).unwrap();
+    schema
+        .describe(earlier.message)
+        .decode(&mut value, crate::codec::Matching::Name)
+        .unwrap();
     assert_eq!(value.unwrap(), "Short");
 }
 

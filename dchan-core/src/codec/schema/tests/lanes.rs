@@ -143,7 +143,12 @@ fn a_recorded_message_is_read_by_later_versions() {
     for damaged in [&recorded[..recorded.len() - 1], &[], b"x"] {
         replay::<Old>(damaged).unwrap_err();
     }
-    assert!(replay::<Remark>(&record(&old(1)).unwrap()).unwrap_err().0.contains("add an alias"));
+    assert!(
+        replay::<Remark>(&record(&old(1)).unwrap())
+            .unwrap_err()
+            .0
+            .contains("add an alias")
+    );
 }
 
 proptest! {

@@ -124,7 +124,9 @@ fn a_false_or_unknown_note_changes_no_value() {
         let note = Node::Struct("$dchan::TextForm".into(), vec![(form.into(), id)]);
         let schema =
             postcard::to_allocvec(&((0_u32, Node::Leaf(Leaf::Str)), (1_u32, note))).unwrap();
-        StoredMessage { schema: schema.into(), value: b"\x02ab"[..].into() }.read::<String>().ok()
+        StoredMessage { schema: schema.into(), value: b"\x02ab"[..].into() }
+            .read::<String>()
+            .ok()
     };
     assert_eq!(read("uuid", 0).as_deref(), Some("ab"));
     assert_eq!(read("uuid", Id::MAX).as_deref(), Some("ab"));

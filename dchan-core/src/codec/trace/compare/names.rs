@@ -61,7 +61,9 @@ impl Reader<'_, '_> {
         if !self.is_compared() || self.is_in_text {
             return Ok(());
         }
-        let Some((other, sent)) = self.tokens.next_struct() else { return Ok(()) };
+        let Some((other, sent)) = self.tokens.next_struct() else {
+            return Ok(());
+        };
         let here = |sent: &&str| fields.iter().position(|field| compared_part(field) == *sent);
         let places: Vec<_> = sent.iter().map(here).collect();
         let text = || {

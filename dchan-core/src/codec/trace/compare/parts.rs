@@ -66,7 +66,9 @@ impl<'a, 'de, 't> Elements<'a, 'de, 't> {
 
     /// Decodes the next element of a list, or the next key of a map. `None` at the end.
     fn next<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Stop> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        let Some(left) = self.left.checked_sub(1) else {
+            return Ok(None);
+        };
         (self.left, self.begun) = (left, self.begun + 1);
         self.read(seed).map(Some)
     }
@@ -165,7 +167,9 @@ impl<'de> SeqAccess<'de> for Fields<'_, 'de, '_> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Stop> {
-        let Some(field) = self.fields.get(self.at) else { return Ok(None) };
+        let Some(field) = self.fields.get(self.at) else {
+            return Ok(None);
+        };
         self.reader.place = Location::Field(self.name, field);
         self.at += 1;
         seed.deserialize(&mut *self.reader).map(Some)

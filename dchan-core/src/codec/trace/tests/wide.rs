@@ -13,7 +13,9 @@ use super::{Order, TypeMatch, order, sent};
 struct Wide;
 
 static NAMES: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
-    (0..300).map(|number| &*Box::leak(format!("field_{number}").into_boxed_str())).collect()
+    (0..300)
+        .map(|number| &*Box::leak(format!("field_{number}").into_boxed_str()))
+        .collect()
 });
 
 impl Serialize for Wide {

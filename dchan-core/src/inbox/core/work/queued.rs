@@ -39,7 +39,10 @@ impl Core {
 
     /// The jobs of nodes' own queues that wait here or are being processed.
     pub(crate) fn queued_jobs(&self) -> Vec<StampedJob> {
-        self.begun_stored().chain(self.waiting_stored()).filter_map(StoredJob::own).collect()
+        self.begun_stored()
+            .chain(self.waiting_stored())
+            .filter_map(StoredJob::own)
+            .collect()
     }
 
     /// The fenced jobs that are being processed or wait here, each with whether it waits in vain, as it cannot pass `fence`.
@@ -58,7 +61,10 @@ impl Core {
             let is_detached =
                 matches!(lane.source, Source::Remote { .. }) && !lane.inbound.has_connection();
             let is_orphan = lane.ended || lane.work.lost || is_detached;
-            lane.work.queued.values().filter_map(move |job| Some((job.fenced()?, is_orphan)))
+            lane.work
+                .queued
+                .values()
+                .filter_map(move |job| Some((job.fenced()?, is_orphan)))
         });
         of_lanes.collect()
     }
@@ -70,7 +76,9 @@ impl Core {
 
     /// Records that a job has left the inbox.
     pub(super) fn on_begun(&mut self, job: InboxJobId, body: &JobBody) {
-        let Some(stored) = body.meta().and_then(StoredJob::of) else { return };
+        let Some(stored) = body.meta().and_then(StoredJob::of) else {
+            return;
+        };
         // A node's own queue ends together with its workers in the same process, but a leader does not.
         if let Some(lane) = self.lanes.get_mut(&job.slot)
             && (matches!(lane.source, Source::Remote { .. }) || stored.fenced().is_some())
@@ -84,7 +92,9 @@ impl Core {
     #[inline]
     pub(super) fn is_fenced_off(&self, job: InboxJobId, body: &JobBody) -> bool {
         let fenced = body.meta().and_then(StoredJob::of).and_then(StoredJob::fenced);
-        let (Some(fenced), Some(memory)) = (fenced, &self.memory) else { return false };
+        let (Some(fenced), Some(memory)) = (fenced, &self.memory) else {
+            return false;
+        };
         let is_off = !memory.fence.pass(fenced)
             || self.lanes.get(&job.slot).is_none_or(|lane| lane.ended || lane.work.lost);
         if !is_off {
@@ -110,7 +120,9 @@ impl Work {
         nack: Option<&NackReason>,
         memory: Option<&Memory>,
     ) {
-        let Some((job, memory)) = self.queued.remove(&number).zip(memory) else { return };
+        let Some((job, memory)) = self.queued.remove(&number).zip(memory) else {
+            return;
+        };
         match (job, nack) {
             // The job goes on to another worker under the same stamp, so this is not its outcome.
             (_, Some(NackReason::Undecodable)) => {}
@@ -131,9 +143,11 @@ impl Batch {
                 records.clone().filter_map(|record| read(record.flags, record.body)).collect()
             }
             Body::Single { meta: Some(meta), .. } => StoredJob::of(meta).into_iter().collect(),
-            Body::Single { flags, pieces, meta: None } => {
-                pieces.first().and_then(|first| read(*flags, first.clone())).into_iter().collect()
-            }
+            Body::Single { flags, pieces, meta: None } => pieces
+                .first()
+                .and_then(|first| read(*flags, first.clone()))
+                .into_iter()
+                .collect(),
             // Queues send their jobs encoded, also within a process.
             Body::Values(_) => Vec::new(),
         }

@@ -55,7 +55,8 @@ fn worker() -> (std::sync::Arc<Inbox>, Source, Attach) {
 }
 
 fn done(core: &mut Core, slot: SlotId, number: u64) -> u64 {
-    core.settle_job(InboxJobId { slot, number }, Flags::default(), None, None).unwrap()
+    core.settle_job(InboxJobId { slot, number }, Flags::default(), None, None)
+        .unwrap()
 }
 
 /// The confirmation of a report covers all before it. So after a break these must have been repeated first.

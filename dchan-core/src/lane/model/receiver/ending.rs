@@ -26,7 +26,9 @@ impl World {
         receiver.state = State::Closed;
         let returned = std::mem::take(&mut receiver.inbox);
         if receiver.is_worker {
-            returned.iter().for_each(|job| receiver.settle_job(job, Some(NackReason::Returned)));
+            returned
+                .iter()
+                .for_each(|job| receiver.settle_job(job, Some(NackReason::Returned)));
             let keys: Vec<Key> = receiver.lanes.keys().copied().collect();
             keys.into_iter().for_each(|key| self.tell_credit(r, key));
         }

@@ -16,7 +16,9 @@ impl World {
     }
 
     pub(super) fn stop_lane(&mut self, s: usize, lane: u64) {
-        let Some(state) = self.senders[s].lanes.get_mut(&lane) else { return };
+        let Some(state) = self.senders[s].lanes.get_mut(&lane) else {
+            return;
+        };
         let requeued = state.out.stop();
         self.requeue(s, lane, requeued, None);
     }
@@ -51,7 +53,9 @@ impl World {
     }
 
     pub(super) fn lane_not_found(&mut self, rules: &Rules, s: usize, lane: u64) {
-        let Some(state) = self.senders[s].lanes.get_mut(&lane) else { return };
+        let Some(state) = self.senders[s].lanes.get_mut(&lane) else {
+            return;
+        };
         if rules.mutation == Mutation::NotFoundReroutes {
             let requeued = state.out.on_closed(0, &Skipped::default()).unwrap();
             self.requeue(s, lane, requeued, None);
@@ -128,7 +132,9 @@ impl World {
             self.fail("a message came back that is not as it was");
             return None;
         };
-        self.senders[s].requeued.push_back(Stray { id, flags, pieces, receipt: meta.receipt });
+        self.senders[s]
+            .requeued
+            .push_back(Stray { id, flags, pieces, receipt: meta.receipt });
         Some(id)
     }
 

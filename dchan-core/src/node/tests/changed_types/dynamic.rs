@@ -250,11 +250,17 @@ impl<'de> Visitor<'de> for &Type {
     }
 
     fn visit_none<E: Error>(self) -> Result<Value, E> {
-        if matches!(self, Type::Option(_)) { Ok(Value::Null) } else { Err(E::custom("no option")) }
+        if matches!(self, Type::Option(_)) {
+            Ok(Value::Null)
+        } else {
+            Err(E::custom("no option"))
+        }
     }
 
     fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        let Type::Option(of) = self else { return Err(Error::custom("no option")) };
+        let Type::Option(of) = self else {
+            return Err(Error::custom("no option"));
+        };
         of.deserialize(from)
     }
 
@@ -264,9 +270,10 @@ impl<'de> Visitor<'de> for &Type {
             Type::List(of) => {
                 std::iter::from_fn(|| seq.next_element_seed(&**of).transpose()).collect()
             }
-            Type::Tuple(parts) => {
-                parts.iter().map(|of| seq.next_element_seed(of)?.ok_or_else(too_short)).collect()
-            }
+            Type::Tuple(parts) => parts
+                .iter()
+                .map(|of| seq.next_element_seed(of)?.ok_or_else(too_short))
+                .collect(),
             Type::Struct(_, fields) => {
                 let next = |field: &Member| {
                     let default = field.has_default.then(|| json!("default"));
@@ -313,7 +320,9 @@ impl<'de> Visitor<'de> for &Type {
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, of: A) -> Result<Value, A::Error> {
-        let Type::Enum(variants) = self else { return Err(Error::custom("no enum")) };
+        let Type::Enum(variants) = self else {
+            return Err(Error::custom("no enum"));
+        };
         let (index, content) = of.variant_seed(Identifier(variants))?;
         let Member { name, of, .. } =
             variants.get(index as usize).ok_or_else(|| Error::custom("unknown variant"))?;
@@ -365,7 +374,10 @@ impl Visitor<'_> for Identifier<'_> {
     }
 
     fn visit_str<E: Error>(self, name: &str) -> Result<Index, E> {
-        let at = self.0.iter().position(|member| member.name == name || member.alias == Some(name));
+        let at = self
+            .0
+            .iter()
+            .position(|member| member.name == name || member.alias == Some(name));
         self.visit_u64(at.map_or(u64::MAX, |at| at as u64))
     }
 }

@@ -146,7 +146,11 @@ impl<'a> Outcomes<'a> {
         let here = matches.filter(|found| found.channel.as_ref() == Some(&self.channel));
         let before =
             std::mem::replace(&mut self.by_position, here.map(|found| found.messages).sum());
-        let outcome = if self.by_position > before { Outcome::ByPosition } else { Outcome::ByName };
+        let outcome = if self.by_position > before {
+            Outcome::ByPosition
+        } else {
+            Outcome::ByName
+        };
         self.all.push(got.map_or(Outcome::Refused, outcome));
     }
 }
@@ -176,8 +180,10 @@ async fn requests<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Out
 async fn answers<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Outcomes<'a> {
     let mut outcomes = Outcomes::new(to, &format!("{}{name}", Namespace::SERVICE));
     let all = pair.messages.clone();
-    let _server =
-        from.serve(name, move |at: usize| std::future::ready(all[at].clone())).await.unwrap();
+    let _server = from
+        .serve(name, move |at: usize| std::future::ready(all[at].clone()))
+        .await
+        .unwrap();
     let client: Client<usize, Received> = to.client(name).await.unwrap();
     for at in 0..pair.messages.len() {
         let got = soon("a call", client.call(at)).await.map(|got| got.0);

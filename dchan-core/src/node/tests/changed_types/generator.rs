@@ -52,11 +52,15 @@ impl Generator {
     fn leaf(&mut self) -> Type {
         use Type::*;
         // Equal kinds are frequent, as only these can be mistaken for each other.
-        self.random.choice([Bool, U8, I8, U32, U32, U32, I32, U64, Char, Text, Text]).unwrap()
+        self.random
+            .choice([Bool, U8, I8, U32, U32, U32, I32, U64, Char, Text, Text])
+            .unwrap()
     }
 
     fn any(&mut self, depth: u8) -> Type {
-        let Some(depth) = depth.checked_sub(1) else { return self.leaf() };
+        let Some(depth) = depth.checked_sub(1) else {
+            return self.leaf();
+        };
         match self.random.u8(..13) {
             0 => optional(self.any(depth)),
             1 | 2 => Type::List(self.any(depth).into()),
@@ -98,9 +102,10 @@ impl Generator {
                 let len = self.random.choice([0, 1, 1, 2, 2, 10]).unwrap();
                 (0..len).map(|_| self.value(of)).collect()
             }
-            Type::Map(of) => {
-                NAMES[..self.random.usize(..3)].iter().map(|key| (*key, self.value(of))).collect()
-            }
+            Type::Map(of) => NAMES[..self.random.usize(..3)]
+                .iter()
+                .map(|key| (*key, self.value(of)))
+                .collect(),
             Type::Tuple(parts) => parts.iter().map(|part| self.value(part)).collect(),
             Type::Struct(_, fields) => {
                 fields.iter().map(|field| (field.name, self.value(&field.of))).collect()

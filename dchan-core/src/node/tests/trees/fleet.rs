@@ -136,7 +136,9 @@ impl Fleet {
     pub(super) fn top_relay(&self) -> usize {
         let peers = self.origin.metrics().peers;
         let relays = (0..self.nodes.len()).filter(|at| relayed(&self.nodes[*at]) > 0);
-        relays.max_by_key(|at| peers[&self.nodes[*at].id()].sent.bytes).expect("there is a tree")
+        relays
+            .max_by_key(|at| peers[&self.nodes[*at].id()].sent.bytes)
+            .expect("there is a tree")
     }
 }
 

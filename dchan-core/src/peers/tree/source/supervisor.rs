@@ -20,7 +20,9 @@ const KEPT_FOR_LANES: u64 = 8 << 20;
 impl Source {
     /// Starts the stream and its supervisor, if copies would queue. `coming` bytes are about to be appended.
     pub(super) fn start_if_needed(self: &Arc<Self>, coming: u64) {
-        let Some(peers) = self.peers.upgrade() else { return };
+        let Some(peers) = self.peers.upgrade() else {
+            return;
+        };
         let survey = self.survey();
         let mut state = self.state.lock();
         let load = survey.load(state.pending.bytes() + coming);

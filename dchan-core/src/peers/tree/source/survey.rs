@@ -34,7 +34,9 @@ impl Survey {
     pub(super) fn of(lanes: &[Weak<OutLane>]) -> Self {
         let mut nodes = BTreeMap::new();
         for lane in lanes.iter().filter_map(Weak::upgrade) {
-            let Some((may_miss, needs)) = lane.read(survey_lane) else { continue };
+            let Some((may_miss, needs)) = lane.read(survey_lane) else {
+                continue;
+            };
             let node = nodes.entry(lane.node).or_insert_with(|| {
                 let peer = lane.peer().filter(|peer| peer.is_heard());
                 let outbox = peer.and_then(|peer| peer.direct_outbox());

@@ -90,7 +90,10 @@ impl Rebuild<'_> {
         }
         let watermark = names.into_iter().filter(|name| name == watermark::FILE);
         for name in old.into_iter().map(file_name).chain(watermark) {
-            self.disk.remove(&name).and_then(|()| self.disk.sync_names()).map_err(failed())?;
+            self.disk
+                .remove(&name)
+                .and_then(|()| self.disk.sync_names())
+                .map_err(failed())?;
         }
         Ok(tally)
     }
@@ -131,8 +134,12 @@ impl Rebuild<'_> {
         let mut copied = 0;
         for &segment in old {
             for piece in Pieces::new(&self.read(segment)?) {
-                let Piece::Record { at, content } = piece else { continue };
-                let Some(Record::Job(job)) = record::parse(&content) else { continue };
+                let Piece::Record { at, content } = piece else {
+                    continue;
+                };
+                let Some(Record::Job(job)) = record::parse(&content) else {
+                    continue;
+                };
                 let found = survey.jobs.get(&u128::from_le_bytes(job.id));
                 let Some(found) = found.filter(|found| found.location == (segment, at)) else {
                     continue;

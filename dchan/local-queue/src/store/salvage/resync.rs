@@ -53,7 +53,9 @@ impl<'a> Pieces<'a> {
     }
 
     fn is_record_at(&self, at: usize) -> bool {
-        let Some(framed) = self.bytes.get(at..).and_then(framed) else { return false };
+        let Some(framed) = self.bytes.get(at..).and_then(framed) else {
+            return false;
+        };
         // Parsing comes before the checksum, because it rejects random bytes without reading their
         // whole claimed length.
         let parsed = postcard::take_from_bytes::<Record<'_>>(&framed[HEADER_LEN..]);

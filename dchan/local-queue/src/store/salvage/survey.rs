@@ -135,7 +135,8 @@ impl Survey {
         let original = self.jobs.remove(&id).filter(|original| original.number == number);
         let schema = schema.or_else(|| original?.schema);
         let (state, attempts, reason) = (job.state, job.attempts, job.reason.map(Box::from));
-        self.jobs.insert(id, Found { location, number, state, attempts, reason, schema });
+        self.jobs
+            .insert(id, Found { location, number, state, attempts, reason, schema });
     }
 
     fn finish(&mut self, id: u128) {

@@ -270,7 +270,11 @@ fn found(store: &Store, model: &Model) -> HashMap<u128, ModelJob> {
     let jobs = states.into_iter().flat_map(|state| store.list(state, None, usize::MAX));
     jobs.map(|job| {
         model.check_content(&store.read(job.id).unwrap().unwrap());
-        let state = if job.state == State::Delayed { State::Waiting } else { job.state };
+        let state = if job.state == State::Delayed {
+            State::Waiting
+        } else {
+            job.state
+        };
         (job.id, ModelJob { state, attempts: job.attempts, reason: job.reason })
     })
     .collect()

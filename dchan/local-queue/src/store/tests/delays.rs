@@ -96,7 +96,10 @@ async fn a_job_waits_from_when_it_is_ready_even_across_compaction_and_a_restart(
     let disk = FaultyDisk::new(1);
     let (store, now) = (disk::open(&disk).unwrap(), Now::read());
     let push = |job: NewJob, hours_ago: u64| {
-        store.shared.push(job, Now { wall: now.wall - hours_ago * 3_600_000, ..now }).unwrap();
+        store
+            .shared
+            .push(job, Now { wall: now.wall - hours_ago * 3_600_000, ..now })
+            .unwrap();
         write_all(&store);
     };
     let hours = |store: &Store| store.activity().oldest_waiting.as_secs() / 3600;

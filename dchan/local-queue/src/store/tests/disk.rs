@@ -136,7 +136,11 @@ impl FaultyDisk {
     /// The name and the size of each file.
     pub(super) fn files(&self) -> Vec<(String, usize)> {
         let state = self.0.lock();
-        state.names.iter().map(|(name, file)| (name.clone(), file.lock().seen.len())).collect()
+        state
+            .names
+            .iter()
+            .map(|(name, file)| (name.clone(), file.lock().seen.len()))
+            .collect()
     }
 
     /// A disk with the same files, one byte of which differs.
@@ -237,7 +241,11 @@ impl Disk for FaultyDisk {
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let exists = self.0.lock().names.contains_key(name);
-        if exists { self.create(name) } else { Err(io::ErrorKind::NotFound.into()) }
+        if exists {
+            self.create(name)
+        } else {
+            Err(io::ErrorKind::NotFound.into())
+        }
     }
 
     fn free(&self) -> Option<u64> {
@@ -302,7 +310,11 @@ impl DiskFile for FaultyFile {
         if ends || fails || is_full {
             let part = bytes[..state.rng.usize(0..=bytes.len())].to_vec();
             content.change(Change::Write(offset, part));
-            let kind = if is_full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
+            let kind = if is_full {
+                io::ErrorKind::StorageFull
+            } else {
+                io::ErrorKind::Other
+            };
             return Err(kind.into());
         }
         content.change(Change::Write(offset, bytes.to_vec()));
@@ -339,6 +351,10 @@ impl DiskFile for FaultyFile {
             }
         }
         state.is_synced = !fails;
-        if fails { Err(io::Error::other("the disk is broken")) } else { Ok(()) }
+        if fails {
+            Err(io::Error::other("the disk is broken"))
+        } else {
+            Ok(())
+        }
     }
 }

@@ -90,7 +90,12 @@ impl Harm {
             Self::Zeroed(_) => bytes[left..].fill(0),
             _ => bytes.truncate(left),
         }
-        if self == Self::Removed { fs::remove_file(path) } else { fs::write(path, bytes) }.unwrap();
+        if self == Self::Removed {
+            fs::remove_file(path)
+        } else {
+            fs::write(path, bytes)
+        }
+        .unwrap();
         left
     }
 }

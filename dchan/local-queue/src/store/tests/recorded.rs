@@ -36,8 +36,10 @@ async fn a_directory_of_the_first_release_is_read() {
     assert_eq!(read(4), job(1, "schema", "fails"));
     assert_eq!(read(6), job(1, "schema", "fails in the last file"));
     let failed = store.list(State::Failed, None, 9);
-    let reasons: HashMap<_, _> =
-        failed.iter().map(|job| (job.id, (job.reason.as_deref(), job.unique.as_deref()))).collect();
+    let reasons: HashMap<_, _> = failed
+        .iter()
+        .map(|job| (job.id, (job.reason.as_deref(), job.unique.as_deref())))
+        .collect();
     assert_eq!(reasons[&id(4)], (Some("no ink"), Some("invoice 4")));
     assert_eq!(reasons[&id(6)], (Some("no paper"), None));
     let seconds = failed[0].pushed_at.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();

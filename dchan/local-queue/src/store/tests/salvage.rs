@@ -54,7 +54,11 @@ fn a_flipped_bit_anywhere_costs_nothing() {
     fill(&store);
     let (jobs, bodies, end) = (all_jobs(&store), contents(&store), store.shared.log.lock().end());
     for (name, len) in disk.files().into_iter().filter(|(name, _)| name.ends_with(".log")) {
-        let len = if name == file_name(end.segment) { end.len as usize } else { len };
+        let len = if name == file_name(end.segment) {
+            end.len as usize
+        } else {
+            len
+        };
         for at in (0..len).filter(|at| *at < 50 || at % 37 == 0) {
             let damaged = disk.damaged(&name, at);
             let tally = rebuild(&damaged, true).unwrap();
@@ -133,8 +137,10 @@ fn records_in_the_body_of_a_damaged_job_are_not_taken_for_records() {
     let place = store.shared.catalog.lock().index.get(2).unwrap().location;
     overwrite(&disk, place.segment, place.offset + 4, b"oops");
     assert_eq!(rebuild(&disk, true).unwrap().lost, 1);
-    let bodies: Vec<_> =
-        contents(&disk::open(&disk).unwrap()).into_iter().map(|(_, body)| body).collect();
+    let bodies: Vec<_> = contents(&disk::open(&disk).unwrap())
+        .into_iter()
+        .map(|(_, body)| body)
+        .collect();
     assert_eq!(bodies, ["before", "behind"]);
 }
 

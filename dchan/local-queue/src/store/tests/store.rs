@@ -29,7 +29,10 @@ async fn all_states_survive_a_restart() {
     for id in 1..=5 {
         let unique = (id == 5).then(|| "invoice 5".into());
         let delay = Duration::from_secs(if id == 5 { 60 } else { 0 });
-        store.push(NewJob { unique, delay, ..job(id, vec![id as u8; 10]) }).await.unwrap();
+        store
+            .push(NewJob { unique, delay, ..job(id, vec![id as u8; 10]) })
+            .await
+            .unwrap();
     }
     for id in 1..=3 {
         assert_eq!(store.begin_next().unwrap().unwrap().id, id);
@@ -94,7 +97,9 @@ async fn a_large_job_has_a_file_of_its_own_until_it_is_done() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), is_gone).await.expect("its file is removed");
+    tokio::time::timeout(Duration::from_secs(30), is_gone)
+        .await
+        .expect("its file is removed");
 }
 
 #[tokio::test]

@@ -25,6 +25,10 @@ impl AddrList {
         let addrs = parts.filter(|part| !part.is_empty()).map(str::parse);
         let addrs: Vec<_> = addrs.collect::<Result<_, _>>()?;
         // An empty list must not fall back to the default founder.
-        if addrs.is_empty() { text.parse().map(|addr| Self(vec![addr])) } else { Ok(Self(addrs)) }
+        if addrs.is_empty() {
+            text.parse().map(|addr| Self(vec![addr]))
+        } else {
+            Ok(Self(addrs))
+        }
     }
 }

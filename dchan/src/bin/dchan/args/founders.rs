@@ -42,7 +42,9 @@ enum Change {
 impl FoundersArgs {
     /// The change to make, if any. Fails if the number of addresses does not fit it.
     pub(crate) fn change(&self) -> Result<Option<FounderChange>, Failure> {
-        let Some(change) = self.change else { return Ok(None) };
+        let Some(change) = self.change else {
+            return Ok(None);
+        };
         let wrong = |expected| {
             let error = anyhow!("expected {expected}, found {} addresses", self.addrs.len());
             Err(Failure::new(Exit::Usage, error))
@@ -59,7 +61,11 @@ impl FoundersArgs {
                 );
             }
         };
-        let change = if self.without_data_dir { change.without_data_dir() } else { change };
+        let change = if self.without_data_dir {
+            change.without_data_dir()
+        } else {
+            change
+        };
         Ok(Some(if self.force { change.force() } else { change }))
     }
 }

@@ -43,7 +43,11 @@ impl Limit {
         };
         let number: f64 = number.trim_end().parse().map_err(|_| EXPECTED)?;
         let bytes = (number * factor as f64) as u64;
-        if bytes < MIN_MEMORY { Err(EXPECTED) } else { Ok(Self(Some(bytes))) }
+        if bytes < MIN_MEMORY {
+            Err(EXPECTED)
+        } else {
+            Ok(Self(Some(bytes)))
+        }
     }
 }
 

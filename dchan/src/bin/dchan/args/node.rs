@@ -189,7 +189,11 @@ impl NodeArgs {
     /// because it would take the address of the founder that runs there.
     pub(crate) fn plain_node_builder(&self) -> Result<dchan::Builder, Failure> {
         let builder = self.builder()?;
-        Ok(if self.data.is_some() { builder.join_unless_founder() } else { builder })
+        Ok(if self.data.is_some() {
+            builder.join_unless_founder()
+        } else {
+            builder
+        })
     }
 
     /// Returns the builder of the node. Fails if a founder is on another machine and both `--listen` and `--identity`

@@ -48,7 +48,9 @@ fn meant(given: &Path) -> Result<PathBuf, &'static str> {
     }
 
     let path = text.map_or(given, Path::new);
-    let Ok(below_home) = path.strip_prefix("~") else { return Ok(path.into()) };
+    let Ok(below_home) = path.strip_prefix("~") else {
+        return Ok(path.into());
+    };
     let home = std::env::home_dir().filter(|home| home.is_absolute());
     let home = home.ok_or("the home directory is unknown: write it instead of `~`")?;
     Ok(resolve(home)?.join(below_home))
@@ -57,7 +59,8 @@ fn meant(given: &Path) -> Result<PathBuf, &'static str> {
 /// Removes what an env file can leave around a value: the carriage return of Windows, spaces and quotes.
 pub(super) fn unwrapped(text: &str) -> &str {
     let text = text.trim();
-    let within =
-        ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
+    let within = ['"', '\'']
+        .into_iter()
+        .find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
     within.unwrap_or(text)
 }

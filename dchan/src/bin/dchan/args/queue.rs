@@ -242,11 +242,18 @@ impl LimitArgs {
 
 /// Checks the name of a group or a schedule. The queue would refuse it only after it was created.
 pub(crate) fn short_name(text: &str) -> Result<String, &'static str> {
-    (1..=256).contains(&text.len()).then(|| text.into()).ok_or("expected 1 to 256 bytes")
+    (1..=256)
+        .contains(&text.len())
+        .then(|| text.into())
+        .ok_or("expected 1 to 256 bytes")
 }
 
 fn unique_key(text: &str) -> Result<String, &'static str> {
-    if text.len() > 4096 { Err("expected at most 4096 bytes") } else { Ok(text.into()) }
+    if text.len() > 4096 {
+        Err("expected at most 4096 bytes")
+    } else {
+        Ok(text.into())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -294,7 +301,11 @@ pub(crate) enum Cancelled {
 
 impl Cancelled {
     fn parse(text: &str) -> Result<Self, &'static str> {
-        if text == "all" { Ok(Self::Group) } else { job_id(text).map(Self::One) }
+        if text == "all" {
+            Ok(Self::Group)
+        } else {
+            job_id(text).map(Self::One)
+        }
     }
 }
 

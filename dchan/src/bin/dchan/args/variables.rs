@@ -62,7 +62,9 @@ fn hide_secrets(error: Error) -> Error {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         _ => ContextKind::InvalidValue,
     };
-    let Some(ContextValue::String(text)) = error.get(typed) else { return error };
+    let Some(ContextValue::String(text)) = error.get(typed) else {
+        return error;
+    };
 
     let token = variable(HTTP_TOKEN);
     let has_token = token.is_some_and(|token| text.contains(unwrapped(&token.to_string_lossy())));

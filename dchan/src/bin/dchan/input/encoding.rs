@@ -90,7 +90,11 @@ pub(super) fn to_utf8<'a>(
     while head.len() < 4 && !has_ended && end.is_none_or(|end| !head.contains(&end)) {
         has_ended = read_more(&mut from, &mut head)? == 0;
     }
-    let detect = if end == Some(0) { WideEncoding::by_bom } else { WideEncoding::detect };
+    let detect = if end == Some(0) {
+        WideEncoding::by_bom
+    } else {
+        WideEncoding::detect
+    };
     let encoding = detect(&head);
     // A terminal reports its end only once.
     let from = Cursor::new(head).chain(from.take(if has_ended { 0 } else { u64::MAX }));

@@ -80,7 +80,11 @@ impl JsonSplitter {
 
     /// The number of the line from which on nothing is used, if the stream has ended at an error.
     pub(super) fn broken_at(&self) -> Option<u64> {
-        if let Layout::Broken(number) = self.layout { Some(number) } else { None }
+        if let Layout::Broken(number) = self.layout {
+            Some(number)
+        } else {
+            None
+        }
     }
 
     /// A line is a message, unless it is blank or part of a pretty-printed value. Such a value is a line that ends with an
@@ -126,7 +130,9 @@ impl JsonSplitter {
 
     /// Adds a line to the open value of a stream, or of what may be one.
     fn continue_value(&mut self, number: u64, line: &Bytes, found: &mut Vec<Message>) {
-        let Some(open) = &mut self.open else { return };
+        let Some(open) = &mut self.open else {
+            return;
+        };
         // The text is kept beyond the limit, as it may have to be read again as lines.
         open.append(line, u64::MAX);
         let is_too_long = open.len > self.limit;
@@ -157,7 +163,9 @@ impl JsonSplitter {
     /// Handles an open value that cannot be completed. If it is the first one, the input is no stream, and its lines are read
     /// again.
     fn give_up_value(&mut self, found: &mut Vec<Message>) {
-        let Some(open) = self.open.take() else { return };
+        let Some(open) = self.open.take() else {
+            return;
+        };
         if self.layout == Layout::Stream {
             return self.break_at(open.into_message(self.limit), found);
         }
@@ -219,8 +227,11 @@ impl OpenValue {
     }
 
     fn into_message(self, limit: u64) -> Message {
-        let line =
-            if self.len > limit { Line::TooLong(self.len) } else { Line::Whole(self.text.into()) };
+        let line = if self.len > limit {
+            Line::TooLong(self.len)
+        } else {
+            Line::Whole(self.text.into())
+        };
         (self.first_line, line)
     }
 }

@@ -86,7 +86,9 @@ impl Messages {
         if let Some(last) = last {
             self.push(last, found);
         }
-        let Mode::Json(mut values) = self.mode else { return };
+        let Mode::Json(mut values) = self.mode else {
+            return;
+        };
         values.finish(found);
         if let Some(number) = values.broken_at() {
             error!(

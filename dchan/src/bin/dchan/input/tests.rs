@@ -68,7 +68,10 @@ fn encodings(text: &str) -> Vec<Vec<u8>> {
             text.into_bytes(),
         ]
     };
-    [text.to_owned(), format!("\u{feff}{text}")].into_iter().flat_map(encode).collect()
+    [text.to_owned(), format!("\u{feff}{text}")]
+        .into_iter()
+        .flat_map(encode)
+        .collect()
 }
 
 #[test]
@@ -154,7 +157,9 @@ fn json_and_text_are_the_same_in_each_encoding() {
         assert_eq!([messages(&input, Format::Json), messages(&input, Format::Text)], [[""; 0]; 2]);
     }
     for input in encodings("7").into_iter().chain(encodings("\n7\n")) {
-        let Line::Whole(text) = read_file(&*input, Format::Json, 9).unwrap() else { panic!() };
+        let Line::Whole(text) = read_file(&*input, Format::Json, 9).unwrap() else {
+            panic!()
+        };
         assert_eq!(Json::read(&text), Json::read(b"7"));
         assert_eq!(read_file(&*input, Format::Bytes, 99).unwrap(), Line::Whole(input.into()));
     }

@@ -36,7 +36,11 @@ impl Child {
         let ((stdin, input), (output, stdout)) = (io::pipe()?, io::pipe()?);
         let input = pipe::Sender::from_owned_fd(OwnedFd::from(input))?;
         let output = pipe::Receiver::from_owned_fd(OwnedFd::from(output))?;
-        let stderr = if io::stderr().is_terminal() { Stdio::inherit() } else { Stdio::piped() };
+        let stderr = if io::stderr().is_terminal() {
+            Stdio::inherit()
+        } else {
+            Stdio::piped()
+        };
         let exits = signal(SignalKind::child())?;
         let mut child = command.stdin(stdin).stdout(stdout).stderr(stderr).spawn()?;
         Ok(Self {
@@ -120,7 +124,9 @@ impl Input {
 
     /// Returns how far the command has read. Where the system does not tell, all that is written counts as read.
     pub(super) fn position(&self) -> u64 {
-        let Some(pipe) = &self.pipe else { return self.read };
+        let Some(pipe) = &self.pipe else {
+            return self.read;
+        };
         self.written.saturating_sub(rustix::io::ioctl_fionread(pipe).unwrap_or(0))
     }
 

@@ -55,7 +55,9 @@ impl OpenTasks {
 
     /// Settles a task by the command's answer. Returns `false` if the command has no such task.
     pub(super) fn settle(&mut self, id: JobId, outcome: Outcome) -> bool {
-        let Some(OpenTask { task, cancelled, .. }) = self.0.remove(&id) else { return false };
+        let Some(OpenTask { task, cancelled, .. }) = self.0.remove(&id) else {
+            return false;
+        };
         task.settle(match (outcome, cancelled) {
             (Outcome::Failed(reason), Some((_, why))) => {
                 Outcome::Failed(format!("{why}: {reason}"))

@@ -71,8 +71,9 @@ pub(super) fn salvage(
     let whole: Vec<_> = embedded_objects(line).into_iter().filter_map(as_answer).collect();
     let text = String::from_utf8_lossy(line);
     // The command may have printed a task, whose job has the key `outcome`.
-    let is_task =
-        ["attempt", "headers", "job"].iter().all(|key| values_of(&text, key).next().is_some());
+    let is_task = ["attempt", "headers", "job"]
+        .iter()
+        .all(|key| values_of(&text, key).next().is_some());
     if !whole.is_empty() || is_task {
         return whole;
     }
@@ -84,8 +85,10 @@ pub(super) fn salvage(
         ["refuse"] => Ok(Outcome::Refused(quoted())),
         _ => Err("it is not valid JSON"),
     };
-    let id =
-        values_of(&text, "id").map(word).find(|id| id.len() == 32).and_then(|id| id.parse().ok());
+    let id = values_of(&text, "id")
+        .map(word)
+        .find(|id| id.len() == 32)
+        .and_then(|id| id.parse().ok());
     Vec::from_iter(id.map(|id| (id, outcome)))
 }
 
@@ -145,7 +148,8 @@ fn outcome(answer: &Value) -> Result<Outcome, &'static str> {
         Some("snooze") => {
             let time =
                 answer["seconds"].as_f64().and_then(|it| Duration::try_from_secs_f64(it).ok());
-            time.map(Outcome::Snoozed).ok_or("`snooze` needs `seconds`, a number of at least 0")
+            time.map(Outcome::Snoozed)
+                .ok_or("`snooze` needs `seconds`, a number of at least 0")
         }
         _ => Err("expected the outcome `done`, `fail`, `refuse` or `snooze`"),
     }

@@ -178,8 +178,9 @@ impl Supervisor {
         }
         self.log_end(&ending, &session);
         if let (Ending::Failed(reason), Some(stderr)) = (&mut ending, child.stderr) {
-            *reason +=
-                &stderr.last_lines(MAX_JOB_REASON.saturating_sub(reason.len() + ": ".len())).await;
+            *reason += &stderr
+                .last_lines(MAX_JOB_REASON.saturating_sub(reason.len() + ": ".len()))
+                .await;
         }
         session.open.abandon(&name, &ending, child.input.position());
         if !self.noise.is_empty() {
@@ -376,7 +377,11 @@ impl Supervisor {
 
     fn log_end(&self, ending: &Ending, session: &Session) {
         let (name, open) = (self.runner.command().name(), session.open.len());
-        let next = if self.phases.closed.is_cancelled() { "" } else { "; it is started again" };
+        let next = if self.phases.closed.is_cancelled() {
+            ""
+        } else {
+            "; it is started again"
+        };
         match ending {
             Ending::Failed(_)
                 if self.phases.finished.is_cancelled()

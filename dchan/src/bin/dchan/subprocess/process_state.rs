@@ -7,7 +7,9 @@ use std::fs;
 /// Whether a group has processes, and all of them have ended. Reads `/proc`: `false` if the system has none, or does not
 /// show the processes of the group.
 pub(super) fn only_zombies_left(group: i32) -> bool {
-    let Ok(processes) = fs::read_dir("/proc") else { return false };
+    let Ok(processes) = fs::read_dir("/proc") else {
+        return false;
+    };
     // One that has vanished meanwhile has no file.
     let stats = processes.flatten().filter_map(|entry| {
         let is_process = entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit);

@@ -91,11 +91,16 @@ impl JobRunner {
         given_up: impl Future<Output = ()>,
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
-        let stderr = if io::stderr().is_terminal() { Stdio::inherit } else { Stdio::piped };
+        let stderr = if io::stderr().is_terminal() {
+            Stdio::inherit
+        } else {
+            Stdio::piped
+        };
         match self.start(job, variables, [Stdio::inherit, stderr], given_up).await {
             Ok(started) => {
                 let stdout = |_: &mut Child| CapturedStdout::default();
-                self.supervise_with_stderr(started, job, stdout, MAX_JOB_REASON, cancelled).await
+                self.supervise_with_stderr(started, job, stdout, MAX_JOB_REASON, cancelled)
+                    .await
             }
             Err(outcome) => outcome,
         }
@@ -260,7 +265,9 @@ fn stdin_for(_job: &[u8]) -> io::Result<Stdio> {
 /// stdin early.
 async fn write_job(stdin: Option<ChildStdin>, job: &[u8]) -> io::Error {
     let writing = async {
-        let Some(stdin) = stdin else { return Ok(()) };
+        let Some(stdin) = stdin else {
+            return Ok(());
+        };
         pipe::Sender::from_owned_fd(OwnedFd::from(stdin))?.write_all(job).await
     };
     match writing.await {

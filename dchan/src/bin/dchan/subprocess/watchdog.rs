@@ -43,7 +43,11 @@ impl Watchdog {
             let mut watchdog = Command::new(std::env::current_exe()?);
             // Ctrl-C on a terminal sends SIGINT to the group of this process.
             watchdog.arg(COMMAND_NAME).process_group(0);
-            watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+            watchdog
+                .stdin(Stdio::piped())
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()
         };
         let started = start().context("cannot start the process that ends commands with this one");
         let watchdog = started.map_err(|error| Failure::new(Exit::Start, error))?;
@@ -71,7 +75,9 @@ impl Watchdog {
 
     /// Ends the commands that still run: SIGTERM, and after 5 s SIGKILL. From now on, none can be [added](Self::add).
     async fn end_commands(&self) {
-        let Some(mut watchdog) = self.0.lock().take() else { return };
+        let Some(mut watchdog) = self.0.lock().take() else {
+            return;
+        };
         drop(watchdog.stdin.take());
         let ending =
             async { wait_for_exit(&mut watchdog, &mut signal(SignalKind::child())?).await };

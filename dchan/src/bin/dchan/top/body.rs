@@ -74,7 +74,11 @@ impl<'a> Body<'a> {
     /// The numbers of the thing that is open, and its last hour.
     fn numbers(&self, thing: Entity<'_>) -> Vec<Line<'static>> {
         let facts = thing.facts(self.state.look).into_iter().flat_map(|(name, fact)| {
-            let name = if name.is_empty() { "  ".into() } else { format!("  {name} ") };
+            let name = if name.is_empty() {
+                "  ".into()
+            } else {
+                format!("  {name} ")
+            };
             [Span::styled(name, look::SOFT), fact.into()]
         });
         let facts = [Span::raw(" ")].into_iter().chain(facts).collect();
@@ -98,7 +102,11 @@ impl<'a> Body<'a> {
     /// The tables that there is room for.
     fn tables(&self, room: usize) -> Vec<Line<'static>> {
         let has_all = self.state.opened().is_none() && self.height >= ALL_TABLES_HEIGHT;
-        let shown = if has_all { 0..self.page.grids.len() } else { self.page.active.clone() };
+        let shown = if has_all {
+            0..self.page.grids.len()
+        } else {
+            self.page.active.clone()
+        };
         let gap = self.gap().into_iter().len();
         let needs: Vec<_> =
             shown.clone().map(|at| gap + 1 + self.page.grids[at].rows.len()).collect();

@@ -14,7 +14,9 @@ pub(super) fn chart(past: &[f64], least: f64, width: usize) -> String {
         let known = minutes.start.saturating_sub(missing)..minutes.end.saturating_sub(missing);
         past.get(known).filter(|values| !values.is_empty())
     };
-    (0..width).map(|at| column(at).map_or(' ', |values| block(mean(values), top))).collect()
+    (0..width)
+        .map(|at| column(at).map_or(' ', |values| block(mean(values), top)))
+        .collect()
 }
 
 fn mean(values: &[f64]) -> f64 {
@@ -23,7 +25,11 @@ fn mean(values: &[f64]) -> f64 {
 
 /// One of the eight blocks `▁` to `█`, the highest for `top`.
 fn block(value: f64, top: f64) -> char {
-    let eighths = if top > 0.0 { (value / top * 8.0).ceil().clamp(1.0, 8.0) } else { 1.0 };
+    let eighths = if top > 0.0 {
+        (value / top * 8.0).ceil().clamp(1.0, 8.0)
+    } else {
+        1.0
+    };
     char::from_u32(0x2580 + eighths as u32).unwrap_or(' ')
 }
 

@@ -106,7 +106,9 @@ impl<'a> Entity<'a> {
                 }
             }
         }
-        grids.iter_mut().for_each(|grid| grid.rows.sort_by_key(|row| Reverse(row.level)));
+        grids
+            .iter_mut()
+            .for_each(|grid| grid.rows.sort_by_key(|row| Reverse(row.level)));
         grids.retain(|grid| !grid.rows.is_empty());
         grids
     }
@@ -134,7 +136,11 @@ fn facts_of_channel(channel: &ChannelRow, look: Capabilities) -> Vec<(&'static s
 
 /// Returns an empty text for 0, which hides the fact.
 fn size(bytes: u64) -> String {
-    if bytes == 0 { String::new() } else { dchan_report::bytes::ByteSize(bytes).to_string() }
+    if bytes == 0 {
+        String::new()
+    } else {
+        dchan_report::bytes::ByteSize(bytes).to_string()
+    }
 }
 
 fn facts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<(&'static str, String)> {
@@ -152,8 +158,11 @@ fn facts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<(&'static s
 fn parts_of_channel(channel: &ChannelRow, look: Capabilities) -> Vec<Grid> {
     let has_workers = channel.queue || channel.running.is_some();
     let all = channel.workers.iter().map(|one| {
-        let cells =
-            if has_workers { worker(one, look) } else { vec![Cell::number(one.done, short)] };
+        let cells = if has_workers {
+            worker(one, look)
+        } else {
+            vec![Cell::number(one.done, short)]
+        };
         part("node", &one.node, cells, look)
     });
     let all = if has_workers {
@@ -162,12 +171,18 @@ fn parts_of_channel(channel: &ChannelRow, look: Capabilities) -> Vec<Grid> {
         grid("RECEIVERS", &RECEIVERS, all.collect())
     };
     let failed = channel.reasons.iter().map(|one| failed(one, look));
-    [all].into_iter().chain(failed).chain(dispatch::grids(&channel.dispatch, look)).collect()
+    [all]
+        .into_iter()
+        .chain(failed)
+        .chain(dispatch::grids(&channel.dispatch, look))
+        .collect()
 }
 
 fn parts_of_service(service: &ServiceRow, look: Capabilities) -> Vec<Grid> {
-    let servers =
-        service.servers.iter().map(|one| part("node", &one.node, server(one, look), look));
+    let servers = service
+        .servers
+        .iter()
+        .map(|one| part("node", &one.node, server(one, look), look));
     vec![grid("SERVERS", &servers_columns(), servers.collect())]
 }
 

@@ -70,7 +70,13 @@ fn of_queue(state: &State) -> Vec<(&'static str, String)> {
 
 /// Leaves out the first ones until the others fit.
 fn keys(names: &[(&'static str, String)], columns: usize, look: Capabilities) -> Line<'static> {
-    let text = |text: &str| if text.is_empty() { "  ".into() } else { format!(" {text}  ") };
+    let text = |text: &str| {
+        if text.is_empty() {
+            "  ".into()
+        } else {
+            format!(" {text}  ")
+        }
+    };
     let item = |(key, name): &(&str, String)| (look.spell(key), text(name));
     let mut items: Vec<_> = names.iter().map(item).collect();
     let wide = |items: &[(String, String)]| {

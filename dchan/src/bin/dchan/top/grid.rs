@@ -91,8 +91,9 @@ impl Grid {
         }
         let names = self.rows.iter().map(|row| &row.name).chain([&self.title]);
         let name = names.map(|name| text::width(name)).max().unwrap_or(0).max(MIN_NAME);
-        let shown =
-            (0..self.columns.len()).filter(|at| self.columns[*at].rank != CHART_RANK).collect();
+        let shown = (0..self.columns.len())
+            .filter(|at| self.columns[*at].rank != CHART_RANK)
+            .collect();
         self.draw(&ColumnLayout { name, gap: 2, shown }, 0..self.rows.len(), None, look)
     }
 
@@ -105,7 +106,11 @@ impl Grid {
     ) -> Vec<Line<'static>> {
         let row = |at: usize| {
             let line = self.row(&self.rows[at], shape, look);
-            if marked == Some(at) { line.style(look::MARKED) } else { line }
+            if marked == Some(at) {
+                line.style(look::MARKED)
+            } else {
+                line
+            }
         };
         [self.head(shape, look)].into_iter().chain(rows.map(row)).collect()
     }
@@ -134,7 +139,11 @@ impl Grid {
         let mut spans = vec![Span::raw(" ".repeat(MARK_WIDTH)), Span::styled(title, look::BOLD)];
         for at in &shape.shown {
             let Column { head, width, side, .. } = self.columns[*at];
-            let style = if self.sorted == Some(*at) { look::BOLD } else { look::SOFT };
+            let style = if self.sorted == Some(*at) {
+                look::BOLD
+            } else {
+                look::SOFT
+            };
             spans.push(" ".repeat(shape.gap).into());
             spans.push(Span::styled(fill(head, width, side, look), style));
         }

@@ -94,7 +94,10 @@ impl State {
 
     fn sort_by_next_column(&mut self) {
         let columns = self.list.table.columns(&self.news().snapshot);
-        let by = self.list.sort_by_next(columns).map_or("severity and name", |column| column.head);
+        let by = self
+            .list
+            .sort_by_next(columns)
+            .map_or("severity and name", |column| column.head);
         self.message = Some(format!("Sorted by {by}"));
     }
 

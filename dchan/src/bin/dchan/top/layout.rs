@@ -26,7 +26,9 @@ pub(super) fn window(
 pub(super) fn share(needs: &[usize], room: usize) -> Vec<usize> {
     let mut shares = needs.to_vec();
     while shares.iter().sum::<usize>() > room {
-        let Some(largest) = shares.iter_mut().max() else { break };
+        let Some(largest) = shares.iter_mut().max() else {
+            break;
+        };
         *largest -= 1;
     }
     shares

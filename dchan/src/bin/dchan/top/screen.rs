@@ -78,8 +78,9 @@ impl Taken {
 impl Drop for Taken {
     fn drop(&mut self) {
         // The terminal may be closed.
-        let _closed =
-            stdout().map(Blocking).and_then(|mut to| execute!(to, Show, LeaveAlternateScreen));
+        let _closed = stdout()
+            .map(Blocking)
+            .and_then(|mut to| execute!(to, Show, LeaveAlternateScreen));
         let _closed = disable_raw_mode();
     }
 }

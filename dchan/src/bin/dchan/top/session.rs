@@ -106,5 +106,8 @@ fn press(state: &mut State, event: Event) -> KeyOutcome {
 
 /// Changes a queue, and returns what is to be said about it.
 async fn act(node: Node, action: Action) -> String {
-    node.overview().act(&action).await.unwrap_or_else(|error| format!("Error: {error}"))
+    node.overview()
+        .act(&action)
+        .await
+        .unwrap_or_else(|error| format!("Error: {error}"))
 }

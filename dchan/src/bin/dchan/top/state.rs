@@ -118,7 +118,11 @@ impl State {
     }
 
     pub(super) fn freeze_or_go_on(&mut self) {
-        self.frozen = if self.frozen.is_none() { Some(self.newest.clone()) } else { None };
+        self.frozen = if self.frozen.is_none() {
+            Some(self.newest.clone())
+        } else {
+            None
+        };
     }
 
     /// The thing that is open: `channel/NAME`, `service/NAME` or `node/NAME`.
@@ -134,7 +138,9 @@ impl State {
     /// What the screen shows between its first and its last line.
     pub(super) fn page(&self) -> Page<'_> {
         let snapshot = &self.news().snapshot;
-        let Some(on) = self.opened() else { return self.first_page(snapshot) };
+        let Some(on) = self.opened() else {
+            return self.first_page(snapshot);
+        };
         let troubles = snapshot
             .troubles
             .iter()
@@ -168,7 +174,10 @@ impl State {
     /// Marks another line.
     pub(super) fn mark(&mut self, at: usize) {
         let stops = self.page().stops();
-        self.opened.last_mut().map_or(&mut self.mark, |opened| &mut opened.mark).set(at, &stops);
+        self.opened
+            .last_mut()
+            .map_or(&mut self.mark, |opened| &mut opened.mark)
+            .set(at, &stops);
     }
 
     /// Opens a thing, and marks its first failed job.

@@ -100,12 +100,16 @@ impl Table {
     /// The rows, each with the words that a filter finds it by.
     fn rows(self, of: &Snapshot, look: Capabilities) -> Vec<(Row, String)> {
         match self {
-            Self::Channels => {
-                of.channels.iter().map(|one| (channel(one, look), words_of_channel(one))).collect()
-            }
-            Self::Services => {
-                of.services.iter().map(|one| (service(one, look), words_of_service(one))).collect()
-            }
+            Self::Channels => of
+                .channels
+                .iter()
+                .map(|one| (channel(one, look), words_of_channel(one)))
+                .collect(),
+            Self::Services => of
+                .services
+                .iter()
+                .map(|one| (service(one, look), words_of_service(one)))
+                .collect(),
             Self::Nodes => {
                 of.nodes.iter().map(|one| (node(of, one, look), one.name.clone())).collect()
             }
@@ -123,7 +127,11 @@ impl Table {
             mark(row, self.columns(of), &of.troubles, &[&on]);
         }
         rows.sort_by_key(|row| std::cmp::Reverse(row.level));
-        let found = if rows.len() < count { format!("{} of ", rows.len()) } else { String::new() };
+        let found = if rows.len() < count {
+            format!("{} of ", rows.len())
+        } else {
+            String::new()
+        };
         Grid::new(format!("{} {found}{count}", self.title().to_uppercase()), self.columns(of), rows)
     }
 }
@@ -141,7 +149,11 @@ fn words_of_channel(channel: &ChannelRow) -> String {
 }
 
 fn words_of_service(service: &ServiceRow) -> String {
-    join([&service.name].into_iter().chain(service.servers.iter().map(|server| &server.node)))
+    join(
+        [&service.name]
+            .into_iter()
+            .chain(service.servers.iter().map(|server| &server.node)),
+    )
 }
 
 /// Joins words by a character that nobody types.

@@ -13,7 +13,9 @@ pub(super) fn escaped(text: &str, look: Capabilities) -> String {
 /// How many columns a text takes.
 pub(super) fn width(text: &str) -> usize {
     let text = Span::raw(text);
-    text.styled_graphemes(Style::new()).map(|one| usize::from(one.symbol.cell_width())).sum()
+    text.styled_graphemes(Style::new())
+        .map(|one| usize::from(one.symbol.cell_width()))
+        .sum()
 }
 
 /// Returns a text as it is or, if it is too wide, its beginning with `…`.
@@ -22,7 +24,9 @@ pub(super) fn cut(text: &str, most: usize, look: Capabilities) -> String {
         return text.into();
     }
     let end = look.spell("…");
-    let Some(room) = most.checked_sub(width(&end)) else { return take(text, most) };
+    let Some(room) = most.checked_sub(width(&end)) else {
+        return take(text, most);
+    };
     take(text, room) + &end
 }
 

@@ -48,7 +48,11 @@ impl Form {
         let Trouble { level, what, why, todo, .. } = trouble;
         let style = look::of_level(*level);
         let style = if is_marked { style.patch(look::MARKED) } else { style };
-        let mark = if *level == 0 { "i".into() } else { "!".repeat((*level).into()) };
+        let mark = if *level == 0 {
+            "i".into()
+        } else {
+            "!".repeat((*level).into())
+        };
         let mark = Span::styled(format!("{mark:3}"), style);
         let what = Span::styled(escaped(what, look), style);
         let why = Line::styled(format!("   {}", escaped(why, look)), look::SOFT);

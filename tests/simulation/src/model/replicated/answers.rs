@@ -100,7 +100,10 @@ fn may_be_delayed(queue: &Queue<'_>, job: &Job<'_>, period: &Period) -> bool {
     let message = job.message;
     period.start <= message.returned_at() + job.options.delay + TRANSIT
         || message.content.kind == Kind::Refunded
-        || message.handouts.iter().any(|one| one.has_failed() && one.ended_at() <= period.end)
+        || message
+            .handouts
+            .iter()
+            .any(|one| one.has_failed() && one.ended_at() <= period.end)
         || !queue.run.timeline.is_calm(message.offered.at..period.end)
 }
 

@@ -70,7 +70,11 @@ fn repeats(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
 fn limit(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
     let (id, most) = (job.message.id, queue.plan.max_attempts());
     let rounds = 1 + queue.retries(job).count();
-    let used = job.message.handouts.iter().filter(|one| one.outcome != Some(Outcome::HandedBack));
+    let used = job
+        .message
+        .handouts
+        .iter()
+        .filter(|one| one.outcome != Some(Outcome::HandedBack));
     let used = used.filter(|one| !queue.run.timeline.may_rewind(&(one.began.at..one.began.at)));
     let number = |one: &Handout| Some(one.attempt?.number as usize);
     let numbers: Vec<_> = match queue.lowered_at {
@@ -98,7 +102,9 @@ fn start(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout) -> Verdict {
     let has_id = handout.attempt.is_some_and(|attempt| attempt.job == Some(job.options.id));
     require!(has_id, "{id:?} has another id than its push");
     let is_retried_after = |time| {
-        queue.retries(job).any(|retry| retry.period.end >= time && retry.period.start <= began)
+        queue
+            .retries(job)
+            .any(|retry| retry.period.end >= time && retry.period.start <= began)
     };
     require!(
         began >= message.offered.at + delay
@@ -124,7 +130,9 @@ fn start(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout) -> Verdict {
 /// Checks that a paused queue starts no job, apart from those that were on their way.
 fn pause(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout) -> Verdict {
     let (run, began) = (queue.run, handout.began.at);
-    let Some(since) = queue.paused_since(&(began..began)) else { return Ok(()) };
+    let Some(since) = queue.paused_since(&(began..began)) else {
+        return Ok(());
+    };
     let (timeline, way) = (&run.timeline, since.saturating_sub(TRANSIT)..since + TRANSIT);
     let is_held_up = run.facts.processes_of(handout.from).any(|leader| {
         timeline.is_separated(leader.machine, handout.process.machine, way.clone())
@@ -149,16 +157,23 @@ fn last_inbox(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout, arrived: Dura
         let end = idle.end.min(death) + TRANSIT;
         // The leader learns only afterwards that it must pass the job on.
         let is_cut_off = queue.run.facts.processes_of(handout.from).any(|leader| {
-            queue.run.timeline.is_separated(leader.machine, worker.process.machine, idle.start..end)
+            queue
+                .run
+                .timeline
+                .is_separated(leader.machine, worker.process.machine, idle.start..end)
         });
         (worker.id == handout.end || is_unreadable || death < idle.end)
             .then_some(idle.start..if is_cut_off { Duration::MAX } else { end })
     };
     let mut stays: Vec<_> = queue.run.facts.consumers(queue.plan.name).filter_map(stay).collect();
     stays.sort_by_key(|stay| stay.start);
-    stays
-        .iter()
-        .fold(arrived, |until, stay| if stay.start <= until { until.max(stay.end) } else { until })
+    stays.iter().fold(arrived, |until, stay| {
+        if stay.start <= until {
+            until.max(stay.end)
+        } else {
+            until
+        }
+    })
 }
 
 /// Whether the job can have failed for good by this time. An attempt also counts if its worker or, for the last one, its
@@ -167,11 +182,16 @@ pub(super) fn may_be_failed(queue: &Queue<'_>, job: &Job<'_>, by: Duration) -> b
     let run = queue.run;
     let message = job.message;
     let is_final = |handout: &Handout| {
-        let is_last =
-            handout.attempt.is_some_and(|it| it.number as usize >= queue.plan.max_attempts());
+        let is_last = handout
+            .attempt
+            .is_some_and(|it| it.number as usize >= queue.plan.max_attempts());
         handout.outcome == Some(Outcome::Refused) || (is_last && handout.has_failed())
     };
-    if message.handouts.iter().any(|handout| handout.ended_at() <= by && is_final(handout)) {
+    if message
+        .handouts
+        .iter()
+        .any(|handout| handout.ended_at() <= by && is_final(handout))
+    {
         return true;
     }
 
@@ -187,7 +207,8 @@ pub(super) fn may_be_failed(queue: &Queue<'_>, job: &Job<'_>, by: Duration) -> b
 
 /// Whether no leader and no worker is lost in the period. Leaders may hand over, and nodes may shut down in good time.
 fn is_undisturbed(run: &Run<'_>, period: Period) -> bool {
-    run.timeline.has_only_planned_changes(period, |process| is_graceful(run, process))
+    run.timeline
+        .has_only_planned_changes(period, |process| is_graceful(run, process))
 }
 
 /// Whether a process has shut down in good time, while the other founders were there to hear its last outcomes.
@@ -218,7 +239,9 @@ pub(super) fn may_be_forgotten(
 /// Whether the process of the worker has ended before a leader has certainly committed the outcome.
 fn is_killed(run: &Run<'_>, handout: &Handout, until: Duration) -> bool {
     let timeline = &run.timeline;
-    let Some((death, ending)) = timeline.ending(handout.process) else { return false };
+    let Some((death, ending)) = timeline.ending(handout.process) else {
+        return false;
+    };
     let (ended, machine) = (handout.ended_at(), handout.process.machine);
     if ending == (Ending::ShutDown { is_clean: false }) && death <= ended.saturating_add(TRANSIT) {
         // A shutdown that runs out of time gives up its jobs before the process ends.

@@ -16,7 +16,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     // When each machine has given up its previous copy.
     let mut previous = BTreeMap::new();
     for Entry { at, process, event } in run.history {
-        let (Event::CopyGivenUp(disposal), Some(process)) = (event, process) else { continue };
+        let (Event::CopyGivenUp(disposal), Some(process)) = (event, process) else {
+            continue;
+        };
         let (machine, timeline) = (process.machine, &run.timeline);
         let life = previous.insert(machine, *at).unwrap_or_default()..*at;
         let has_cause = match disposal {

@@ -43,7 +43,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
 
 fn result_of_push(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
     let (run, message) = (queue.run, job.message);
-    let (id, Some(result)) = (message.id, message.push) else { return Ok(()) };
+    let (id, Some(result)) = (message.id, message.push) else {
+        return Ok(());
+    };
     let period = message.offered.at..message.returned_at();
     require!(job.may_be_stored || message.handouts.is_empty(), "{id:?} runs despite {result:?}");
     let mut rivals = queue.jobs.iter().filter(|other| other.message.id != id);
@@ -83,7 +85,11 @@ fn result_of_push(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
 fn must_hold(run: &Run<'_>, holder: &Job<'_>, job: &Job<'_>, period: &Period) -> bool {
     let (same_id, same_key) = holder.collides(job);
     let is_remembered = same_id && !may_skip_time(run, period.end);
-    let extra = if is_remembered { holder.options.remember } else { Duration::ZERO };
+    let extra = if is_remembered {
+        holder.options.remember
+    } else {
+        Duration::ZERO
+    };
     (same_id || same_key)
         && holder.surely_present.start < period.start
         && period.end < holder.surely_present.end + extra
@@ -148,15 +154,19 @@ fn waits_for_room(run: &Run<'_>, period: &Period) -> bool {
         }
         _ => false,
     });
-    lost.zip(made_room).is_some_and(|(from, to)| meet(&(from.at..to.at + RECOVERY), period))
+    lost.zip(made_room)
+        .is_some_and(|(from, to)| meet(&(from.at..to.at + RECOVERY), period))
 }
 
 /// Whether a disk was really about as full as the refusal `why` says.
 fn may_be_full(run: &Run<'_>, period: &Period, why: &str) -> bool {
     let recently = period.start.saturating_sub(RECOVERY)..period.end + TRANSIT;
     // The leader goes by the last report of a member that it cannot reach.
-    let since =
-        if run.timeline.is_calm(recently.clone()) { recently.start } else { Duration::ZERO };
+    let since = if run.timeline.is_calm(recently.clone()) {
+        recently.start
+    } else {
+        Duration::ZERO
+    };
     let mut low = BTreeSet::new();
     for entry in run.history.iter().take_while(|entry| entry.at <= recently.end) {
         match entry.event {

@@ -48,7 +48,9 @@ fn delay(run: &Run<'_>, job: &Message<'_>) -> Verdict {
     };
     let may_be_early = !job.retried.is_empty()
         || may_skip_time(run, first.began.at)
-        || run.timeline.has_fault(FaultKind::ClockJump, None, job.offered.at..first.began.at);
+        || run
+            .timeline
+            .has_fault(FaultKind::ClockJump, None, job.offered.at..first.began.at);
     let is_early = first.began.at < job.offered.at + delay;
     require!(
         !is_early || may_be_early,
@@ -60,13 +62,17 @@ fn delay(run: &Run<'_>, job: &Message<'_>) -> Verdict {
 
 /// Checks that a job which is pushed during a pause does not begin in it, whichever queue has the job.
 fn pause(run: &Run<'_>, job: &Message<'_>) -> Verdict {
-    let Some(began) = job.handouts.first().map(|first| first.began) else { return Ok(()) };
+    let Some(began) = job.handouts.first().map(|first| first.began) else {
+        return Ok(());
+    };
     let last_change = run.history[..began.line].iter().rev().find_map(|entry| match entry.event {
         Event::Paused(queue) if queue == job.channel => Some(Some(entry.at)),
         Event::Resuming(queue) if queue == job.channel => Some(None),
         _ => None,
     });
-    let Some(since) = last_change.flatten() else { return Ok(()) };
+    let Some(since) = last_change.flatten() else {
+        return Ok(());
+    };
     let must_wait = since < job.offered.at
         && run.timeline.is_calm(since.saturating_sub(TRANSIT)..began.at)
         && !is_being_created(run, since);

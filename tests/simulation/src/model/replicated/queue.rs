@@ -94,12 +94,14 @@ impl<'a> Queue<'a> {
     /// Returns the states that the queue has reported for a job with an id of its own, unless a recovery can have undone
     /// them.
     pub(super) fn states(&self, id: JobId) -> impl Iterator<Item = (&Period, JobStatus)> {
-        self.answers.iter().filter_map(move |Answered { period, answer, .. }| match answer {
-            Answer::Status(job, status) if *job == id && !PushOptions::is_shared(id) => {
-                (!self.run.timeline.may_rewind(period)).then_some((period, *status))
-            }
-            _ => None,
-        })
+        self.answers
+            .iter()
+            .filter_map(move |Answered { period, answer, .. }| match answer {
+                Answer::Status(job, status) if *job == id && !PushOptions::is_shared(id) => {
+                    (!self.run.timeline.may_rewind(period)).then_some((period, *status))
+                }
+                _ => None,
+            })
     }
 
     /// Returns since when the queue was certainly paused, if it was during the whole period.
@@ -114,7 +116,9 @@ impl<'a> Queue<'a> {
     }
 
     fn job(&self, message: &'a Message<'a>) -> Option<Job<'a>> {
-        let Offer::Replicate(options) = message.offer else { return None };
+        let Offer::Replicate(options) = message.offer else {
+            return None;
+        };
         let pushing = message.offered.at..message.returned_at();
         let is_added = matches!(message.push, Some(PushResult::Added(_)));
         let mut job = Job {
@@ -143,8 +147,9 @@ impl<'a> Queue<'a> {
         let done = done.filter(|period| timeline.is_calm(period.clone())).map(|period| period.end);
         let discarded = self.discards(job).filter(|it| it.effect == Effect::Applied);
         let discarded = discarded.filter(|_| !PushOptions::is_shared(id)).map(|it| it.period.end);
-        let seen =
-            self.states(id).filter(|(_, it)| matches!(it, JobStatus::Done | JobStatus::Cancelled));
+        let seen = self
+            .states(id)
+            .filter(|(_, it)| matches!(it, JobStatus::Done | JobStatus::Cancelled));
         done.chain(discarded).chain(seen.map(|(period, _)| period.end)).min()
     }
 }
@@ -166,7 +171,9 @@ fn requests(run: &Run<'_>, name: &str) -> Vec<Request> {
                 all.insert(number, Request { change, effect, period, process });
             }
             (&Event::Changed(number, _, effect), _) if effect != Effect::Unknown => {
-                let Some(request) = all.get_mut(&number) else { continue };
+                let Some(request) = all.get_mut(&number) else {
+                    continue;
+                };
                 (request.effect, request.period.end) = (effect, *at);
                 let (process, began) = (request.process, request.period.start);
                 if effect == Effect::Applied {

@@ -65,8 +65,11 @@ pub(super) async fn conclude(channel: &Channel) -> Option<()> {
     let failed = channel.expect("listing jobs", failed)?;
     // Each machine knows that its own last job is over, so each lists the failed jobs. One reads the older ones.
     let is_first = channel.process.id.machine == 0;
-    let skipped =
-        if is_first || channel.own().is_moving { 0 } else { failed.len().saturating_sub(8) };
+    let skipped = if is_first || channel.own().is_moving {
+        0
+    } else {
+        failed.len().saturating_sub(8)
+    };
     let record = async |job: JobId| {
         admin.read(job).await.inspect(|id| channel.record(Event::LeftFailed(*id)));
     };
@@ -92,7 +95,9 @@ async fn pause(channel: Channel) -> Option<()> {
 async fn inspect(channel: Channel) -> Option<()> {
     let admin = Admin { channel: &channel, queue: &open(&channel).await? };
     while channel.pause(700).await {
-        let Some(job) = admin.draw_job().await else { continue };
+        let Some(job) = admin.draw_job().await else {
+            continue;
+        };
         match fastrand::u8(..8) {
             0 => _ = admin.ask(admin.queue.counts(), Answer::Counts).await,
             1 => _ = admin.read(job).await,
@@ -142,7 +147,8 @@ impl Admin<'_> {
     async fn read(&self, job: JobId) -> Option<MessageId> {
         let since = self.channel.world.history.now();
         let content = self.or_record(self.queue.read(job)).await??.content(&Headers::default());
-        self.channel.record(Event::Asked(self.channel.name(), since, Answer::Read(job, content)));
+        self.channel
+            .record(Event::Asked(self.channel.name(), since, Answer::Read(job, content)));
         Some(content.id)
     }
 

@@ -170,7 +170,11 @@ fn draw_options(channel: &Channel, content: Content) -> PushOptions {
     let is_shared = plan.uses(Feature::JobIds, 0.2);
     let own = PushOptions::SHARED_IDS + u128::from(content.id.0);
     PushOptions {
-        id: JobId(if is_shared { fastrand::u128(..PushOptions::SHARED_IDS) } else { own }),
+        id: JobId(if is_shared {
+            fastrand::u128(..PushOptions::SHARED_IDS)
+        } else {
+            own
+        }),
         unique: plan.uses(Feature::UniqueJobs, 0.15).then(|| pick(&["x", "y", "z"])),
         delay: time(plan.uses(Feature::Delays, 0.3)),
         remember: time(is_shared && chance(0.4)),

@@ -48,7 +48,9 @@ async fn session(channel: Channel) -> Option<()> {
 
 /// Ends the pauses whose resume a fault has prevented.
 async fn keep_resuming(channel: Channel) {
-    let Some(name) = channel.expect("a name", Namespace::new(channel.name())) else { return };
+    let Some(name) = channel.expect("a name", Namespace::new(channel.name())) else {
+        return;
+    };
     sleep_until(channel.world.calm_at()).await;
     channel.record(Event::Resuming(channel.name()));
     loop {

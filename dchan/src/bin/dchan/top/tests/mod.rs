@@ -140,7 +140,12 @@ fn old_news_are_called_old() {
 fn a_terminal_gets_only_what_it_can_show() {
     let state = State::new(news(snapshot()), Capabilities { is_utf8: false, has_colour: false });
     let shown = screen(&state, 120, 40);
-    assert!(shown.content.iter().all(|cell| cell.symbol().is_ascii() && cell.fg == Color::Reset));
+    assert!(
+        shown
+            .content
+            .iter()
+            .all(|cell| cell.symbol().is_ascii() && cell.fg == Color::Reset)
+    );
     let shown = text(&state, 120, 40).join("\n");
     assert!(shown.contains("pictures -> Fix") && !shown.contains("last hour"), "{shown}");
 }

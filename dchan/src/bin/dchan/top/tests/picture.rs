@@ -96,8 +96,11 @@ impl Run {
             let blank = text.len() - text.trim_start().len();
             let x = x + blank as f64 * WIDTH;
             let width = width - (self.text.len() - text.len() + blank) as f64 * WIDTH;
-            let weight =
-                if modifier.contains(Modifier::BOLD) { " font-weight=\"bold\"" } else { "" };
+            let weight = if modifier.contains(Modifier::BOLD) {
+                " font-weight=\"bold\""
+            } else {
+                ""
+            };
             let text = text.trim_start().replace('&', "&amp;").replace('<', "&lt;");
             let _written = writeln!(
                 svg,
