@@ -23,8 +23,10 @@ const FOUNDERS: [usize; 3] = [0, 1, 2];
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the overview may take to report a survivor after its return.
 const REPORT_TIME: Duration = Duration::from_secs(30);
-/// The time after which each running founder has recorded that the last job is committed.
+/// The time after which elections are over, and the lease of a leader that is cut off has ended.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The time that the slowest paths and disks need to bring a job and its commit into the files of each founder.
+const COMMIT_TRAVEL_TIME: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 type Verdict<T = ()> = Result<T, String>;
@@ -78,7 +80,14 @@ impl Founders {
         self.kill(lagging.as_slice());
 
         let running: Vec<_> = FOUNDERS.into_iter().filter(|at| Some(*at) != lagging).collect();
-        let lost = self.live(&running).await?;
+        let lost = if chance(0.25) {
+            // The copies lack a single job, which the survivor has only just got.
+            let job = self.push(pick(&running), 1).await?;
+            sleep(COMMIT_TRAVEL_TIME).await;
+            job
+        } else {
+            self.live(&running).await?
+        };
         let keeps_running = chance(0.25);
         if keeps_running {
             self.set_cut_off(survivor, true);

@@ -86,6 +86,11 @@ impl Watermark {
         *self.committed.lock() = Some(id);
     }
 
+    /// Returns the last entry that was noted as committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        *self.committed.lock()
+    }
+
     /// Writes the mark, if a clock has been set or an entry has been committed since the last one.
     pub(crate) fn update(&self, clocks: Reading) -> io::Result<()> {
         let written = *self.state.lock();

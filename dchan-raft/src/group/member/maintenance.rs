@@ -1,4 +1,5 @@
-//! What each member does for its copy: it takes checkpoints, purges the log, deletes files, and verifies blobs.
+//! What each member does for its copy: it records commits, takes checkpoints, purges the log, deletes files, and
+//! verifies blobs.
 
 use std::{convert::Infallible, io, time::Duration};
 
@@ -17,6 +18,9 @@ use crate::group::{
 /// The interval at which the watermark is fsynced, the free space is measured, and a checkpoint is considered.
 const TICK: Duration = Duration::from_millis(500);
 
+/// The least time between two announcements of a leader. It bounds their cost while one commit follows another.
+const ANNOUNCEMENT_PAUSE: Duration = Duration::from_millis(10);
+
 /// The time after a checkpoint from which on a small gain of space justifies another.
 const CALM_AFTER: Duration = Duration::from_secs(3);
 
@@ -29,6 +33,7 @@ pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
     let mut compactor = Compactor { running, timers, last: Instant::now(), has_failed: false };
     let Err(error) = tokio::select! {
         biased;
+        failed = record_commits(running, timers) => failed,
         failed = watch_disk(running, timers) => failed,
         failed = compactor.run() => failed,
         failed = scrub(running, timers) => failed,
@@ -36,6 +41,32 @@ pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
     };
     running.store.disk.fail(&error);
     std::future::pending().await
+}
+
+/// Writes each commit that no entry follows to the watermark, and announces it if this member leads.
+///
+/// Only a member that knows an entry as committed notices that others have lost it (protocol rule 81). While entries
+/// follow each other, each one brings the commit before it to the followers, and its fsync writes the watermark.
+async fn record_commits(running: &Running, timers: &Timers) -> io::Result<Infallible> {
+    let Running { raft, store, .. } = running;
+    loop {
+        store.log.all_committed.notified().await;
+        let leads = running.term.lock().is_some();
+
+        if store.log.is_all_committed() {
+            if leads {
+                // Heartbeats travel apart from entries, so the next entry does not wait for this one.
+                raft.trigger().heartbeat().await.map_err(io::Error::other)?;
+            }
+            let log = store.log.clone();
+            store.disk.run(move || log.write_mark()).await?;
+        }
+
+        // A leader commits one entry at a time, so each of its commits is the last one for a moment.
+        if leads {
+            timers.sleep(ANNOUNCEMENT_PAUSE).await;
+        }
+    }
 }
 
 async fn watch_disk(running: &Running, timers: &Timers) -> io::Result<Infallible> {

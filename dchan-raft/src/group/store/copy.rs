@@ -195,7 +195,7 @@ impl Store {
         self.disk
             .set_checkpoint_size(self.disk.checkpoint_size() + applied.backlog.growth - growth);
         self.clock.raise(applied.header.time);
-        self.log.mark.note_committed(entry.log_id);
+        self.log.note_committed(entry.log_id);
         Ok(Output { value: Mutex::new(output) })
     }
 

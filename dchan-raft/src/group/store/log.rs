@@ -27,11 +27,13 @@ pub(crate) struct Log {
     /// The changes that wait for the writing job. `None` if no job is running.
     queue: Mutex<Option<Vec<Change>>>,
     writer: Mutex<LogWriter>,
-    pub(super) mark: Arc<Watermark>,
+    mark: Arc<Watermark>,
     pub(crate) election_hold: ElectionHold,
     flushed: Notify,
     /// Notified when the log has got or lost a segment.
     pub(crate) segments_changed: Notify,
+    /// Notified when the last entry of the log has been applied.
+    pub(crate) all_committed: Notify,
 }
 
 enum Change {
@@ -76,6 +78,7 @@ impl Log {
             writer: Mutex::new(writer),
             flushed: Notify::new(),
             segments_changed: Notify::new(),
+            all_committed: Notify::new(),
         }
     }
 
@@ -241,9 +244,27 @@ impl Log {
         self.complete(Some(Change::Roll)).await
     }
 
+    /// Notes that an entry is committed. The next write of the watermark records that.
+    pub(super) fn note_committed(&self, id: LogId) {
+        self.mark.note_committed(id);
+        if self.is_all_committed() {
+            self.all_committed.notify_one();
+        }
+    }
+
+    /// Returns whether no entry follows the last one that was noted as committed.
+    pub(crate) fn is_all_committed(&self) -> bool {
+        self.mark.committed() == self.last()
+    }
+
+    /// Writes the watermark if it is outdated. It then outlasts the process, but not yet a power failure. Blocks.
+    pub(crate) fn write_mark(&self) -> io::Result<()> {
+        self.mark.update(self.clock.reading())
+    }
+
     /// Fsyncs the watermark, with the present reading of the clocks. Blocks.
     pub(crate) fn sync_mark(&self) -> io::Result<()> {
-        self.mark.update(self.clock.reading())?;
+        self.write_mark()?;
         self.mark.sync()
     }
 

@@ -1,6 +1,6 @@
 //! Founders that are started from older files, or from those of another founder.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use dchan_core::{NodeId, internal::fs};
 use dchan_test_support::Wait;
@@ -133,6 +133,25 @@ async fn the_survivor_of_a_cold_restore_keeps_its_entries() {
 async fn the_survivor_of_a_live_restore_keeps_its_entries() {
     for (lost, new) in [(SHORT, LONG), (LONG, SHORT), (RESTARTED, SHORT)] {
         restore_a_majority(false, lost, new).await;
+    }
+}
+
+/// The others go on in a later term, so only the survivor's record of the commit tells that the entry was confirmed.
+#[tokio::test(start_paused = true)]
+async fn a_survivor_that_is_killed_just_after_the_only_lost_commit_is_noticed() {
+    for survivor in 1..=3 {
+        let mut cluster = Cluster::running(3).await;
+        cluster.add(10..13, 10).await;
+        let backup = cluster.back_up(&others(survivor), false).await;
+        cluster.add(100..101, 10).await;
+        sleep(Duration::from_millis(30)).await;
+        cluster.kill(survivor).await;
+        cluster.kill_all().await;
+
+        cluster.restore(backup).await;
+        cluster.live(SHORT, 200).await;
+        cluster.start(survivor).await;
+        cluster.assert_keeps_lost_key(survivor, &format!("{survivor}")).await;
     }
 }
 
