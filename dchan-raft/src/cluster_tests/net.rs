@@ -55,6 +55,8 @@ struct State {
     identified: HashMap<Addr, u64>,
     /// Ports of nodes that answer as those of the first releases.
     old: HashSet<u16>,
+    /// Whether requests for the summary of a log time out.
+    loses_summaries: bool,
 }
 
 /// A running node as others reach it.
@@ -103,6 +105,11 @@ impl Net {
     /// Makes the nodes at these ports answer as those of the first releases, which serve no views.
     pub(crate) fn set_old(&self, ports: impl IntoIterator<Item = u16>) {
         self.state.lock().unwrap().old = ports.into_iter().collect();
+    }
+
+    /// Lets all requests for the summary of a log time out, or not.
+    pub(crate) fn lose_summaries(&self, are_lost: bool) {
+        self.state.lock().unwrap().loses_summaries = are_lost;
     }
 
     /// How many requests a node has sent.
@@ -190,6 +197,10 @@ impl Net {
             let _ = reply.send(Err(RequestError::Broken));
             return;
         };
+        let loses_summaries = self.state.lock().unwrap().loses_summaries;
+        if loses_summaries && Envelope::decode(&body).unwrap().cluster == Some(Envelope::SUMMARY) {
+            return time_out(deadline, reply);
+        }
         let question = Question { from: id, body, reply: respond };
         let asked = {
             let state = self.state.lock().unwrap();

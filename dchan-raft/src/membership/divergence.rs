@@ -104,7 +104,8 @@ pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
         return false;
     };
     let asking = shared.peers.summary_of(leader, &addr, shared.config.times.request);
-    let Some(theirs) = asking.await else {
+    // Without an answer the log stays as it is, until `keep_comparing` asks again.
+    let Ok(Some(theirs)) = asking.await else {
         return false;
     };
     // A leader of an earlier term may have been deposed. If not, it steps down when this node rejects it.

@@ -52,7 +52,13 @@ pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
             shared.telemetry().report_malformed(Malformed::Request, &reason);
             continue;
         }
-        let permits = if request.is_raft_rpc() { &for_raft } else { &for_others };
+        // No pre-vote counts without the summary, so other requests must not crowd that out either.
+        let is_summary = matches!(request, Request::Status) && cluster == Some(Envelope::SUMMARY);
+        let permits = if request.is_raft_rpc() || is_summary {
+            &for_raft
+        } else {
+            &for_others
+        };
         let Ok(permit) = permits.clone().try_acquire_many_owned(units(body.len())) else {
             shared.telemetry().report_refused_request();
             continue;

@@ -88,20 +88,24 @@ impl PeerClient {
         }
     }
 
-    /// Asks a node for the summary of its log. Returns `None` if there is nothing to compare: the node does not answer,
-    /// is of release 0.5 or earlier, or has a log of another epoch, which the fence keeps apart.
+    /// Asks a node for the summary of its log. Returns `None` if it answers, but there is nothing to compare: it is of
+    /// release 0.5 or earlier, or its log is empty or of another epoch, which the fence keeps apart.
     pub(crate) async fn summary_of(
         &self,
         to: NodeId,
         at: &Addr,
         timeout: Duration,
-    ) -> Option<Summary> {
+    ) -> Result<Option<Summary>, CallError> {
         let envelope = Envelope { cluster: Some(Envelope::SUMMARY), request: Request::Status };
-        let Ok(Response::Summary(summary)) = self.send(to, at, envelope, timeout).await else {
-            return None;
+        let summary = match self.send(to, at, envelope, timeout).await? {
+            Response::Summary(summary) => summary,
+            Response::Status(_) => return Ok(None),
+            _ => return Err(CallError::Unexpected),
         };
-        let epoch = Epoch::of(summary.log.lineage.last()?.index);
-        (epoch == self.epoch() && !self.is_fenced()).then_some(summary)
+
+        let epoch = summary.log.lineage.last().map(|last| Epoch::of(last.index));
+        let is_comparable = epoch == Some(self.epoch()) && !self.is_fenced();
+        Ok(is_comparable.then_some(summary))
     }
 
     /// Sends a request to the node `to`, expected at the address `at`, and returns its validated response.

@@ -115,17 +115,21 @@ impl RaftPeer {
         }
     }
 
-    /// Returns whether this node's log is known to lack something that the other node must keep.
-    async fn lacks_its_entries(&self, timeout: Duration) -> bool {
+    /// Returns whether this node's log lacks something that the other node must keep. It lacks nothing of a node that
+    /// answers without a log to compare.
+    async fn lacks_its_entries(&self, timeout: Duration) -> Result<bool, CallError> {
         let peers = &self.network.peers;
-        let Some(addr) = self.addr() else {
-            return false;
-        };
+        let addr = self.addr().ok_or(CallError::UnknownAddr)?;
         let asking = peers.summary_of(self.id, &addr, timeout);
-        let Some(Some(theirs)) = self.network.stopped.run_until_cancelled(asking).await else {
-            return false;
+        let Some(answer) = self.network.stopped.run_until_cancelled(asking).await else {
+            return Err(RequestError::Broken.into());
         };
-        peers.store.summary().is_ok_and(|own| !own.covers(&theirs.log))
+        let Some(theirs) = answer? else {
+            return Ok(false);
+        };
+
+        let own = peers.store.summary().map_err(|error| CallError::Refused(error.to_string()))?;
+        Ok(!own.covers(&theirs.log))
     }
 
     /// Sends a snapshot chunk by chunk. Returns when the node has installed it, or answers that it knows a later vote.
@@ -211,7 +215,10 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         let voting = self.request_vote(Request::PreVote(rpc.into()), option.soft_ttl());
         let (response, is_unfit) = join(voting, self.lacks_its_entries(option.soft_ttl())).await;
         let mut response = response?;
-        response.vote_granted &= !is_unfit;
+        // A refusal needs no comparison, and may tell of a later term.
+        if response.vote_granted {
+            response.vote_granted = !is_unfit.map_err(rpc_error)?;
+        }
         Ok(response)
     }
 
