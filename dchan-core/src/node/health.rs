@@ -19,7 +19,8 @@ pub struct Health {
     /// The reasons why the node is not live or not ready. Empty if the node is healthy.
     pub reasons: Vec<NotReady>,
     /// Whether the process should be restarted: the node is not live, or it has a [fault](NotReady::Fault) that a
-    /// restart mends. That is so after a disk error, and once the founders have become another cluster.
+    /// restart mends. That is so after a disk error, once the founders have become another cluster, and on a founder
+    /// that has outlived a restore of the others.
     #[serde(skip)]
     pub needs_restart: bool,
 }

@@ -231,6 +231,33 @@ async fn a_pre_vote_counts_only_with_a_summary_unless_the_voter_is_too_old_for_o
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_running_survivor_of_a_restored_majority_needs_a_restart() {
+    let cluster = Cluster::new(config(3));
+    kill_all(&cluster, cluster.start_founders().await).await;
+    for port in [1, 2] {
+        copy(&cluster.path(port), &cluster.path(port + 10));
+    }
+    let mut nodes = start_all(&cluster, &[1, 2, 3]).await;
+    let survivor = nodes.pop().unwrap();
+    survivor.raft.apply(vec![survivor.receiver(1)]).await.unwrap();
+    cluster.net.isolate(&survivor);
+    kill_all(&cluster, nodes).await;
+    // If the survivor leads, its lease ends meanwhile.
+    sleep(Duration::from_secs(3)).await;
+
+    for port in [1, 2] {
+        cluster.wipe(port);
+        copy(&cluster.path(port + 10), &cluster.path(port));
+    }
+    let _restored = start_all(&cluster, &[1, 2]).await;
+    assert!(!survivor.raft.status().needs_restart);
+    cluster.net.heal();
+    WAIT.until("it needs a restart", || survivor.raft.status().needs_restart).await;
+    let fault = survivor.raft.status().fault.unwrap();
+    assert!(fault.contains("started from older files"), "{fault}");
+}
+
 /// The lost log has the same term as the new one or later ones, each founder survives once, and either log is longer.
 #[tokio::test(start_paused = true)]
 async fn the_survivor_of_a_restored_majority_takes_its_log() {

@@ -4,7 +4,10 @@
 //! and would splice the two logs. The server keeps a leader from openraft whose ids contradict the committed ones, and
 //! a task compares the contents. Either wakes the maintenance task once this node has to give up its log.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use dchan_core::{MembershipError, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -135,6 +138,9 @@ pub(super) async fn give_up_log(shared: &Shared, raft: &Raft) {
         ),
     };
     error!(target: targets::MEMBERSHIP, "{fault}");
-    let _has_failed_before = shared.state.raft_fault.set(fault);
+    // Only now may the process end, or the next one would find the same log.
+    if shared.state.raft_fault.set(fault).is_ok() {
+        shared.state.has_raft_failed.store(true, Relaxed);
+    }
     shared.publish_leader(None, shared.term());
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use dchan::{
-    JobId, JobState, Node, NotReady,
+    JobId, JobState, Node,
     overview::{CopyState, Snapshot},
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -161,8 +161,7 @@ impl Founders {
     async fn restart_if_told(&self, at: usize) {
         let deadline = Instant::now() + REPORT_TIME;
         while Instant::now() < deadline {
-            let reasons = self.node(at).map(|node| node.health().reasons).unwrap_or_default();
-            if reasons.iter().any(|reason| matches!(reason, NotReady::Fault { .. })) {
+            if self.node(at).is_some_and(|node| node.health().needs_restart) {
                 self.kill(&[at]);
                 return self.start(&[at]);
             }
