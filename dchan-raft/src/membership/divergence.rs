@@ -16,7 +16,7 @@ use tracing::error;
 use crate::{
     leadership::has_quorum,
     network::{Request, Summary},
-    state::Shared,
+    state::{LogErased, Shared},
     storage::Raft,
     telemetry::targets,
     types::{LogId, Vote},
@@ -31,7 +31,7 @@ const ERASED: &str = "It is erased, and the node takes their log. Unless it is s
 
 /// Returns whether a membership has failed to start only because it has given up its log, so that a new one will start.
 pub fn is_log_erased(error: &MembershipError) -> bool {
-    matches!(error, MembershipError::Refused(reason) if reason.ends_with(ERASED))
+    matches!(error, MembershipError::Storage(cause) if cause.is::<LogErased>())
 }
 
 /// Checks a request against the committed entries. Returns whether openraft may get it.
@@ -132,7 +132,10 @@ pub(super) async fn give_up_log(shared: &Shared, raft: &Raft) {
         shared.store.erase_log().await
     };
     let fault = match erasing.await {
-        Ok(()) => format!("{DIVERGED}. {ERASED}"),
+        Ok(()) => {
+            let _was_set = shared.state.log_erased.set(());
+            format!("{DIVERGED}. {ERASED}")
+        }
         Err(error) => format!(
             "{DIVERGED}. It cannot be erased ({error}): check the disk, and start this node again"
         ),

@@ -12,6 +12,6 @@ pub(crate) use address_claim::AddressClaim;
 pub(crate) use leader_hint::LeaderHint;
 pub(crate) use leases::Leases;
 pub(crate) use member_changes::MemberChanges;
-pub(crate) use shared::{Proposal, Shared, State, Tasks};
+pub(crate) use shared::{LogErased, Proposal, Shared, State, Tasks};
 pub(crate) use watchers::{Known, Notification, Watchers};
 pub(crate) use watching::{Watching, raise};

@@ -62,6 +62,11 @@ pub(crate) struct Proposal {
     pub(crate) reply: oneshot::Sender<Result<Version, String>>,
 }
 
+/// The cause of the errors of a membership that has erased its log, with the text of its fault.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct LogErased(String);
+
 /// The tasks of one membership, and the signals that end them.
 #[derive(Debug)]
 pub(crate) struct Tasks {
@@ -104,6 +109,8 @@ pub(crate) struct State {
     pub(crate) contradicting_leader: Mutex<Option<Vote>>,
     /// Set once a majority follows such a leader.
     pub(crate) diverged: SetOnce<()>,
+    /// Set once the log that has diverged is erased, and before the fault says so.
+    pub(crate) log_erased: SetOnce<()>,
     /// Why this node may not register: another process with its identity is in the view.
     pub(crate) superseded: watch::Sender<Option<String>>,
     /// This node's tags after their last change, or `None` if it still has the tags that it started with.
@@ -152,6 +159,7 @@ impl State {
             other_cluster_at: Mutex::default(),
             contradicting_leader: Mutex::default(),
             diverged: SetOnce::new(),
+            log_erased: SetOnce::new(),
             superseded: watch::Sender::new(None),
             changed_tags: Mutex::default(),
             address_claim: AddressClaim::default(),
@@ -253,7 +261,9 @@ impl Shared {
     pub(crate) fn error_for_fault(&self, fault: &str) -> MembershipError {
         match &*self.state.superseded.borrow() {
             Some(reason) => MembershipError::Refused(reason.clone()),
-            None if self.state.diverged.initialized() => MembershipError::Refused(fault.into()),
+            None if self.state.log_erased.initialized() => {
+                MembershipError::Storage(Box::new(LogErased(fault.into())))
+            }
             None => MembershipError::Storage(fault.into()),
         }
     }
