@@ -68,6 +68,8 @@ async fn of_two_founders_with_the_same_identity_only_the_later_one_votes() {
             .await;
         let refused = older.raft.apply(vec![older.receiver(1)]).await;
         assert!(matches!(refused, Err(MembershipError::Refused(_))), "{refused:?}");
+        let reason = refused.unwrap_err().to_string();
+        assert!(!reason.contains("older files"), "{reason}");
         nodes.insert(at, newer);
         sleep(Duration::from_secs(30)).await;
         for node in &nodes {
@@ -96,6 +98,8 @@ async fn of_two_nodes_with_the_same_incarnation_the_second_does_not_start() {
     let original = cluster.spawn(3).await;
     assert_eq!(original.me.incarnation, copied.me.incarnation);
     let reason = wait_for_refusal(original).await;
+    // A node that starts cannot tell a copy that runs from a later run of its own.
+    assert!(reason.contains("started from older files"), "{reason}");
     assert!(reason.contains("was its data directory copied?"), "{reason}");
     sleep(Duration::from_secs(20)).await;
     assert_eq!(nodes[0].view().nodes[&id].boot, copied.me.boot);

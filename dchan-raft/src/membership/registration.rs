@@ -89,7 +89,7 @@ async fn keep_registered(shared: &Shared) {
                 was_registered |= is_done;
                 is_done
             }
-            Ok(Action::GiveUp) => return give_up(shared).await,
+            Ok(Action::GiveUp) => return give_up(shared, was_registered).await,
             Ok(Action::Retry) | Err(_) => false,
         };
         was_registered |= is_registered;
@@ -258,9 +258,16 @@ fn raise_incarnation(shared: &Shared) -> bool {
 
 /// Stops openraft on this node permanently, because another process has its identity and two voters must not share one
 /// vote.
-async fn give_up(shared: &Shared) {
+async fn give_up(shared: &Shared, was_registered: bool) {
+    // A process that has displaced this one runs beside it. One that was there first may have ended long ago.
+    let causes = if was_registered {
+        ":"
+    } else {
+        ". If that process has ended, this node was started from older files: repeat its start until it is accepted. \
+         If it still runs,"
+    };
     let reason = format!(
-        "a later process of node {} has registered: was its data directory copied? Give each node an empty \
+        "a later process of node {} has registered{causes} was its data directory copied? Give each node an empty \
          directory of its own, but keep `queues` and `queue-copies` if they hold jobs that no other node has",
         shared.me.id
     );

@@ -108,7 +108,7 @@ fn describe(survivor: &Survivor) -> String {
         ("last log entry", format!("term {last_term}, index {last_index}")),
         ("view", format!("nodes: {nodes}, receivers: {receivers}")),
         ("replicated queues", describe_queues(&survivor.queues)),
-        ("their last entry", describe_time(survivor.queues_changed_at)),
+        ("their last entry", describe_last_change(&survivor.queues, survivor.queues_changed_at)),
     ];
     table(&rows.map(|(name, value)| [name.to_owned(), value]))
 }
@@ -123,9 +123,10 @@ fn describe_queues(queues: &SurvivingQueues) -> String {
     }
 }
 
-fn describe_time(time: Option<SystemTime>) -> String {
+fn describe_last_change(queues: &SurvivingQueues, time: Option<SystemTime>) -> String {
     match time {
         Some(time) => humantime::format_rfc3339_seconds(time).to_string(),
+        None if matches!(queues, SurvivingQueues::Damaged(_)) => "not known".into(),
         None => "none".into(),
     }
 }
@@ -179,5 +180,17 @@ fn failure(error: RecoveryError) -> Failure {
         }
         RecoveryError::DataDir(DataDirError::Io { .. }) => Failure::new(Exit::Broken, error),
         error => Failure::new(Exit::Usage, error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_entry_of_a_damaged_copy_is_not_known() {
+        let damaged = SurvivingQueues::Damaged("a checksum does not match".into());
+        assert_eq!(describe_last_change(&damaged, None), "not known");
+        assert_eq!(describe_last_change(&SurvivingQueues::Absent, None), "none");
     }
 }
