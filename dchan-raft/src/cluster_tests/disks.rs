@@ -239,22 +239,22 @@ async fn a_pre_vote_counts_only_with_a_summary_unless_the_voter_is_too_old_for_o
 async fn a_running_survivor_of_a_restored_majority_needs_a_restart() {
     let cluster = Cluster::new(config(3));
     kill_all(&cluster, cluster.start_founders().await).await;
-    for port in [1, 2] {
+    for port in 1..=3 {
         copy(&cluster.path(port), &cluster.path(port + 10));
     }
     let mut nodes = start_all(&cluster, &[1, 2, 3]).await;
-    let survivor = nodes.pop().unwrap();
+    let follower = (leader(&nodes, None).await + 1) % 3;
+    let survivor = nodes.remove(follower);
+    let restored: Vec<u16> = nodes.iter().map(|node| node.addr.port()).collect();
     survivor.raft.apply(vec![survivor.receiver(1)]).await.unwrap();
     cluster.net.isolate(&survivor);
     kill_all(&cluster, nodes).await;
-    // If the survivor leads, its lease ends meanwhile.
-    sleep(Duration::from_secs(3)).await;
 
-    for port in [1, 2] {
-        cluster.wipe(port);
-        copy(&cluster.path(port + 10), &cluster.path(port));
+    for port in &restored {
+        cluster.wipe(*port);
+        copy(&cluster.path(port + 10), &cluster.path(*port));
     }
-    let _restored = start_all(&cluster, &[1, 2]).await;
+    let _majority = start_all(&cluster, &restored).await;
     assert!(!survivor.raft.status().needs_restart);
     cluster.net.heal();
     WAIT.until("it needs a restart", || survivor.raft.status().needs_restart).await;
