@@ -54,19 +54,22 @@ pub(crate) struct FieldMatching {
     channels: Mutex<BTreeMap<Option<Namespace>, Channel>>,
 }
 
+/// The matches by position on one channel.
 #[derive(Debug)]
 struct Channel {
+    /// Ordered by their most recent message, oldest first.
     types: Vec<MatchedType>,
     log: LogLimit,
 }
 
+/// What is recorded for a [`PositionalMatch`].
 #[derive(Debug)]
 struct MatchedType {
     description: String,
     from: NodeId,
     messages: u64,
-    last: Instant,
-    warned: Option<Instant>,
+    last_message: Instant,
+    last_warning: Option<Instant>,
 }
 
 impl FieldMatching {
@@ -80,6 +83,7 @@ impl FieldMatching {
         Self { allowed, channels: Mutex::default() }
     }
 
+    /// Returns the ways of matching that the node may use.
     pub(crate) fn allowed(&self) -> Matching {
         self.allowed
     }
@@ -91,30 +95,41 @@ impl FieldMatching {
         from: NodeId,
         description: &str,
     ) -> Option<Held> {
-        let listed = || namespace.tapped().unwrap_or_else(|| namespace.clone());
-        let key = (!namespace.is_unlisted()).then(listed);
+        // All private channels share one entry, and a tap counts for the channel that it taps.
+        let key = if namespace.is_unlisted() {
+            None
+        } else {
+            Some(namespace.tapped().unwrap_or_else(|| namespace.clone()))
+        };
+
         let mut channels = self.channels.lock();
         if channels.len() >= MAX_CHANNELS && !channels.contains_key(&key) {
-            let oldest = channels.iter().min_by_key(|(_, channel)| channel.last());
-            let oldest = oldest.map(|(key, _)| key.clone());
-            oldest.and_then(|oldest| channels.remove(&oldest));
+            let oldest = channels.iter().min_by_key(|(_, channel)| channel.last_message());
+            if let Some(oldest_key) = oldest.map(|(key, _)| key.clone()) {
+                channels.remove(&oldest_key);
+            }
         }
-        channels.entry(key).or_insert_with(Channel::new).on_position(from, description)
+
+        let channel = channels.entry(key).or_insert_with(Channel::new);
+        channel.on_position(from, description)
     }
 
     /// Returns the recorded matches, ordered by channel.
     pub(crate) fn matches(&self) -> Vec<PositionalMatch> {
         let channels = self.channels.lock();
-        let all = channels.iter().flat_map(|(channel, Channel { types, .. })| {
-            types.iter().map(|matched| PositionalMatch {
-                channel: channel.clone(),
-                description: matched.description.clone(),
-                from: matched.from,
-                messages: matched.messages,
-                age: matched.last.elapsed(),
-            })
-        });
-        all.collect()
+        let mut matches = Vec::new();
+        for (namespace, channel) in channels.iter() {
+            for matched in &channel.types {
+                matches.push(PositionalMatch {
+                    channel: namespace.clone(),
+                    description: matched.description.clone(),
+                    from: matched.from,
+                    messages: matched.messages,
+                    age: matched.last_message.elapsed(),
+                });
+            }
+        }
+        matches
     }
 }
 
@@ -124,25 +139,35 @@ impl Channel {
     }
 
     /// When the last message was matched by position.
-    fn last(&self) -> Option<Instant> {
-        self.types.last().map(|matched| matched.last)
+    fn last_message(&self) -> Option<Instant> {
+        self.types.last().map(|matched| matched.last_message)
     }
 
     /// Records a match and moves its type to the end of the list, which keeps the list ordered by most recent message.
     fn on_position(&mut self, from: NodeId, description: &str) -> Option<Held> {
-        let last = Instant::now();
-        let mut matched =
-            match self.types.iter().rposition(|known| known.description == description) {
-                Some(at) => self.types.remove(at),
-                None => {
-                    let description = description.into();
-                    MatchedType { description, from, messages: 0, last, warned: None }
-                }
-            };
-        (matched.from, matched.messages, matched.last) = (from, matched.messages + 1, last);
-        let is_due = matched.warned.is_none_or(|warned| last - warned >= WARNING_INTERVAL);
-        let warning = is_due.then(|| self.log.pass("renamed")).flatten();
-        matched.warned = warning.map(|_| last).or(matched.warned);
+        let now = Instant::now();
+        let index = self.types.iter().rposition(|known| known.description == description);
+        let mut matched = match index {
+            Some(index) => self.types.remove(index),
+            None => MatchedType {
+                description: description.into(),
+                from,
+                messages: 0,
+                last_message: now,
+                last_warning: None,
+            },
+        };
+        matched.from = from;
+        matched.messages += 1;
+        matched.last_message = now;
+
+        // A warning that the log limit suppresses stays due, so that a later message makes up for it.
+        let is_due = matched.last_warning.is_none_or(|warned| now - warned >= WARNING_INTERVAL);
+        let warning = if is_due { self.log.pass("renamed") } else { None };
+        if warning.is_some() {
+            matched.last_warning = Some(now);
+        }
+
         if self.types.len() >= MAX_TYPES as usize {
             self.types.remove(0);
         }

@@ -13,7 +13,8 @@
 //! | [names](schema::names) | The self-describing encoding, for types that postcard cannot represent. | Yes |
 //! | [trace](self::trace) | The *type trace*: the type description for nodes of version 0.1 and 0.2. | Yes |
 //!
-//! A type trace has nothing to do with OpenTelemetry traces.
+//! A type trace has nothing to do with OpenTelemetry traces. *Plain postcard* means decoding with postcard alone,
+//! without a schema. In errors, *here* is the receiver's type, and *there* is the sender's.
 //!
 //! The fingerprints are cache keys. A type may make different serde calls for each value, so the codec reuses what it
 //! has learned from one message only for messages with the same shape (when encoding) or path (when decoding).
@@ -68,8 +69,12 @@ pub(crate) enum EncodeError {
 impl EncodeError {
     /// Returns whether the value should be encoded with [names](schema::names) instead.
     pub(crate) fn needs_names(&self) -> bool {
-        let unknown_length = postcard::Error::SerializeSeqLengthUnknown;
-        matches!(self, Self::LeftOut(_) | Self::Varies(_)) || *self == Self::Other(unknown_length)
+        matches!(
+            self,
+            Self::LeftOut(_)
+                | Self::Varies(_)
+                | Self::Other(postcard::Error::SerializeSeqLengthUnknown)
+        )
     }
 }
 
@@ -98,7 +103,8 @@ where
 /// Returns the encoded size of a value in bytes.
 #[inline]
 pub(crate) fn size<T: Serialize + ?Sized>(value: &T) -> Result<u64, EncodeError> {
-    Ok(encode_shaped(value, postcard::ser_flavors::Size::default())?.0 as u64)
+    let (bytes, _shape) = encode_shaped(value, postcard::ser_flavors::Size::default())?;
+    Ok(bytes as u64)
 }
 
 /// Decodes a postcard value from an untrusted source. This function is intended for membership implementations, which

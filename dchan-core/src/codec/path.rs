@@ -7,11 +7,15 @@ use std::{
     mem::discriminant,
 };
 
-use super::shape::{Sequence, hash_name, kind};
+use super::shape::{Sequence, hash_kind, hash_name};
 
 /// The hash multiplier. It fits in 32 bits, so that it can be an immediate operand.
 const FACTOR: u64 = 0x6A09_E667;
 
+/// A 64-bit hash is shifted right by this many bits before it is added, so that it fits in 32 bits like [`FACTOR`].
+const NARROWING_SHIFT: u32 = 34;
+
+/// A running hash of the [steps](Step) so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Path(u64);
 
@@ -46,7 +50,9 @@ pub(super) enum Step {
     Tuple,
     Struct,
     Enum,
+    /// The number of a variant, as the message has it.
     Number,
+    /// The variant that the receiver's type has selected.
     Chosen,
     UnitVariant,
     NewtypeVariant,
@@ -56,22 +62,23 @@ impl Path {
     /// The initial path of a message or list element, before anything is decoded.
     pub(super) const START: Self = Self(0x243F_6A88_85A3_08D3);
 
+    /// Adds a step that has no arguments.
     #[inline(always)]
     pub(super) fn add(&mut self, step: Step) {
-        self.mix(kind(step as u64) >> 34);
+        self.mix(hash_kind(step as u64) >> NARROWING_SHIFT);
     }
 
     /// Adds a call that reads `len` fields.
     #[inline(always)]
     pub(super) fn add_fields(&mut self, step: Step, len: usize) {
-        self.mix((kind(step as u64) >> 34) + len as u64);
+        self.mix((hash_kind(step as u64) >> NARROWING_SHIFT) + len as u64);
     }
 
     /// Adds a call for a struct.
     #[inline(always)]
     pub(super) fn add_struct(&mut self, name: &'static str, len: usize) {
         self.add_fields(Step::Struct, len);
-        self.mix(hash_name(name) >> 34);
+        self.mix(hash_name(name) >> NARROWING_SHIFT);
     }
 
     /// Adds the number of a variant.
@@ -113,7 +120,9 @@ impl Hasher for Path {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.mix((*byte).into()));
+        for &byte in bytes {
+            self.mix(byte.into());
+        }
     }
 
     #[inline(always)]

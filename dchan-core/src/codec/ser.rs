@@ -1,4 +1,7 @@
 //! Encodes values with postcard, and computes their shape (the fingerprint of the serialize calls).
+//!
+//! This module calls postcard's serializer only for primitives, tags and lengths. It visits the parts of a value
+//! itself, so that it can limit their depth and collect their shapes.
 
 use postcard::ser_flavors::Flavor;
 use serde::ser::{
@@ -12,14 +15,15 @@ use super::{
     shape::{self, Sequence, Shape},
 };
 
+/// The error for a list or map that has more or fewer elements than it has declared.
 const WRONG_LENGTH: EncodeError =
     EncodeError::Varies("it has a list of another length than it says");
 
 /// The destination of an encoded value.
 pub(super) struct Output<F: Flavor> {
     postcard: postcard::Serializer<F>,
-    /// The error of the first part that could not be encoded.
-    fault: Option<EncodeError>,
+    /// Why a part could not be encoded. The serde calls themselves return only [`Failed`].
+    error: Option<EncodeError>,
 }
 
 /// Encodes a value or a part of one, and returns its shape. The output is identical to postcard's.
@@ -31,24 +35,24 @@ pub(super) struct Encoder<'a, F: Flavor> {
 
 /// The fields of a struct or a tuple.
 pub(super) struct Parts<'a, F: Flavor> {
-    of: Encoder<'a, F>,
+    encoder: Encoder<'a, F>,
     shape: shape::Parts,
 }
 
 /// The elements of a list or a map.
 pub(super) struct Elements<'a, F: Flavor> {
-    of: Encoder<'a, F>,
+    encoder: Encoder<'a, F>,
     shape: shape::Parts,
     elements: Sequence,
     /// The shape of the last key.
-    key: u64,
-    /// The number of elements still expected.
+    key_shape: u64,
+    /// The number of elements still expected. It wraps around if there are too many, and so is not 0 at the end.
     left: usize,
 }
 
 impl<F: Flavor> Output<F> {
     pub(super) fn new(output: F) -> Self {
-        Self { postcard: postcard::Serializer { output }, fault: None }
+        Self { postcard: postcard::Serializer { output }, error: None }
     }
 
     /// Encodes a whole value. Fails even if the value's `Serialize` ignores the failure of a part, because the receiver
@@ -59,29 +63,31 @@ impl<F: Flavor> Output<F> {
         value: &T,
     ) -> Result<(F::Output, u64), EncodeError> {
         let encoded = value.serialize(Encoder { output: &mut self, depth: MAX_DEPTH });
-        match (encoded, self.fault) {
+
+        match (encoded, self.error) {
             (Ok(shape), None) => Ok((self.postcard.output.finalize()?, shape.get())),
-            (_, fault) => Err(fault.unwrap_or(postcard::Error::SerdeSerCustom.into())),
+            // If no error is recorded, the value's own `Serialize` has failed.
+            (_, error) => Err(error.unwrap_or(postcard::Error::SerdeSerCustom.into())),
         }
     }
 
     /// Records the error, unless an earlier one is already recorded.
     #[cold]
-    fn fail(&mut self, fault: EncodeError) -> Failed {
-        self.fault.get_or_insert(fault);
+    fn fail(&mut self, error: EncodeError) -> Failed {
+        self.error.get_or_insert(error);
         Failed
     }
 
-    /// Writes something with postcard.
+    /// Calls postcard's serializer, and records its error if it fails.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn put<'a, R>(
         &'a mut self,
-        put: impl FnOnce(&'a mut postcard::Serializer<F>) -> postcard::Result<R>,
+        write: impl FnOnce(&'a mut postcard::Serializer<F>) -> postcard::Result<R>,
     ) -> Result<(), Failed> {
-        match put(&mut self.postcard) {
+        match write(&mut self.postcard) {
             Ok(_) => Ok(()),
             Err(error) => {
-                self.fault = Some(error.into());
+                self.error = Some(error.into());
                 Err(Failed)
             }
         }
@@ -98,22 +104,29 @@ impl<'a, F: Flavor> Encoder<'a, F> {
         }
     }
 
-    /// Encodes a part of this value.
+    /// Encodes a part of this value. A failure is recorded, because the `Serialize` of this value may ignore it.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn part<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Shape, Failed> {
         let encoded = value.serialize(Encoder { output: &mut *self.output, depth: self.depth });
         encoded.map_err(|Failed| self.output.fail(postcard::Error::SerdeSerCustom.into()))
     }
 
+    /// Starts a struct or a tuple.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn parts(self, shape: shape::Parts) -> Result<Parts<'a, F>, Failed> {
-        Ok(Parts { of: self.enter()?, shape })
+        Ok(Parts { encoder: self.enter()?, shape })
     }
 
+    /// Starts a list or a map, whose length has been written.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn elements(self, shape: shape::Parts, len: Option<usize>) -> Result<Elements<'a, F>, Failed> {
-        let (elements, left) = (Sequence::default(), len.unwrap_or_default());
-        Ok(Elements { of: self.enter()?, shape, elements, key: 0, left })
+        Ok(Elements {
+            encoder: self.enter()?,
+            shape,
+            elements: Sequence::default(),
+            key_shape: 0,
+            left: len.unwrap_or_default(),
+        })
     }
 }
 
@@ -122,14 +135,15 @@ impl<F: Flavor> Elements<'_, F> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn finish(self) -> Result<Shape, Failed> {
         if self.left != 0 {
-            return Err(self.of.output.fail(WRONG_LENGTH));
+            return Err(self.encoder.output.fail(WRONG_LENGTH));
         }
         Ok(self.shape.with_elements(&self.elements).end())
     }
 }
 
-macro_rules! flat {
-    ($($name:ident($type:ty) $leaf:ident)*) => {
+/// Implements the methods for primitive values, each with the [`Leaf`] that is its shape.
+macro_rules! primitives {
+    ($($name:ident($type:ty) => $leaf:ident;)*) => {
         $(
             // If a program sends a type in several ways, this method has several callers. Without forced inlining, the
             // compiler would then emit a call for each field.
@@ -153,13 +167,24 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
     type SerializeStruct = Parts<'a, F>;
     type SerializeStructVariant = Parts<'a, F>;
 
-    flat! {
-        serialize_bool(bool) Bool serialize_i8(i8) I8 serialize_i16(i16) I16 serialize_i32(i32) I32
-        serialize_i64(i64) I64 serialize_i128(i128) I128 serialize_u8(u8) U8 serialize_u16(u16) U16
-        serialize_u32(u32) U32 serialize_u64(u64) U64 serialize_u128(u128) U128
-        serialize_f32(f32) F32 serialize_f64(f64) F64 serialize_char(char) Char
-        serialize_str(&str) Str serialize_bytes(&[u8]) Bytes
-        serialize_unit_struct(&'static str) Unit
+    primitives! {
+        serialize_bool(bool) => Bool;
+        serialize_i8(i8) => I8;
+        serialize_i16(i16) => I16;
+        serialize_i32(i32) => I32;
+        serialize_i64(i64) => I64;
+        serialize_i128(i128) => I128;
+        serialize_u8(u8) => U8;
+        serialize_u16(u16) => U16;
+        serialize_u32(u32) => U32;
+        serialize_u64(u64) => U64;
+        serialize_u128(u128) => U128;
+        serialize_f32(f32) => F32;
+        serialize_f64(f64) => F64;
+        serialize_char(char) => Char;
+        serialize_str(&str) => Str;
+        serialize_bytes(&[u8]) => Bytes;
+        serialize_unit_struct(&'static str) => Unit;
     }
 
     #[inline]
@@ -176,15 +201,18 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
     /// Counts as one nesting level, like `Some`, because the decoder checks the depth for both cases alike.
     #[inline]
     fn serialize_none(self) -> Result<Shape, Failed> {
-        self.enter()?.output.put(|to| to.serialize_none())?;
+        let entered = self.enter()?;
+        entered.output.put(|to| to.serialize_none())?;
         Ok(Shape::NONE)
     }
 
     #[inline]
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Shape, Failed> {
         let mut entered = self.enter()?;
+        // A unit has no bytes, so this writes only the tag.
         entered.output.put(|to| to.serialize_some(&()))?;
-        Ok(shape::Parts::SOME.with(entered.part(value)?).end())
+        let content = entered.part(value)?;
+        Ok(shape::Parts::SOME.with(content).end())
     }
 
     #[inline]
@@ -193,7 +221,9 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
         _: &'static str,
         value: &T,
     ) -> Result<Shape, Failed> {
-        Ok(shape::Parts::NEWTYPE.with(self.enter()?.part(value)?).end())
+        let mut entered = self.enter()?;
+        let content = entered.part(value)?;
+        Ok(shape::Parts::NEWTYPE.with(content).end())
     }
 
     /// Counts as one level, as the other variants do.
@@ -204,7 +234,8 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
         index: u32,
         variant: &'static str,
     ) -> Result<Shape, Failed> {
-        self.enter()?.output.put(|to| to.serialize_unit_variant(name, index, variant))?;
+        let entered = self.enter()?;
+        entered.output.put(|to| to.serialize_unit_variant(name, index, variant))?;
         Ok(shape::Parts::of_variant(index, variant).end())
     }
 
@@ -217,8 +248,10 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
         value: &T,
     ) -> Result<Shape, Failed> {
         let mut entered = self.enter()?;
+        // Every kind of variant begins with its index, which is all that postcard writes for a unit variant.
         entered.output.put(|to| to.serialize_unit_variant(name, index, variant))?;
-        Ok(shape::Parts::of_variant(index, variant).with(entered.part(value)?).end())
+        let content = entered.part(value)?;
+        Ok(shape::Parts::of_variant(index, variant).with(content).end())
     }
 
     #[inline]
@@ -284,7 +317,7 @@ impl<F: Flavor> SerializeSeq for Elements<'_, F> {
 
     #[inline]
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-        let element = self.of.part(value)?;
+        let element = self.encoder.part(value)?;
         self.elements.add(element.get());
         self.left = self.left.wrapping_sub(1);
         Ok(())
@@ -302,14 +335,14 @@ impl<F: Flavor> SerializeMap for Elements<'_, F> {
 
     #[inline]
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Failed> {
-        self.key = self.of.part(key)?.get();
+        self.key_shape = self.encoder.part(key)?.get();
         Ok(())
     }
 
     #[inline]
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-        let value = self.of.part(value)?;
-        self.elements.add_entry(self.key, value);
+        let value_shape = self.encoder.part(value)?;
+        self.elements.add_entry(self.key_shape, value_shape);
         self.left = self.left.wrapping_sub(1);
         Ok(())
     }
@@ -320,6 +353,7 @@ impl<F: Flavor> SerializeMap for Elements<'_, F> {
     }
 }
 
+/// Implements serde's traits for fields without names.
 macro_rules! parts {
     ($($part:ident: $name:ident;)*) => {
         $(
@@ -329,7 +363,8 @@ macro_rules! parts {
 
                 #[cfg_attr(not(debug_assertions), inline(always))]
                 fn $name<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-                    self.shape = self.shape.with(self.of.part(value)?);
+                    let field = self.encoder.part(value)?;
+                    self.shape = self.shape.with(field);
                     Ok(())
                 }
 
@@ -342,6 +377,7 @@ macro_rules! parts {
     };
 }
 
+/// Implements serde's traits for fields with names. The names are part of the shape, but are not written.
 macro_rules! named_parts {
     ($($part:ident)*) => {
         $(
@@ -355,7 +391,7 @@ macro_rules! named_parts {
                     key: &'static str,
                     value: &T,
                 ) -> Result<(), Failed> {
-                    let field = self.of.part(value)?;
+                    let field = self.encoder.part(value)?;
                     self.shape = self.shape.with_name(key).with(field);
                     Ok(())
                 }
@@ -363,7 +399,7 @@ macro_rules! named_parts {
                 /// Fails: postcard writes no field names, so the receiver would decode the next field in place of the
                 /// skipped one.
                 fn skip_field(&mut self, key: &'static str) -> Result<(), Failed> {
-                    Err(self.of.output.fail(EncodeError::LeftOut(key)))
+                    Err(self.encoder.output.fail(EncodeError::LeftOut(key)))
                 }
 
                 #[cfg_attr(not(debug_assertions), inline(always))]

@@ -7,7 +7,24 @@ use std::num::NonZeroU64;
 
 use super::schema::Leaf;
 
+/// The hash multiplier.
 const FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
+
+/// The hash of a name starts from this number plus its length, which is above every [`Leaf`] and [`Compound`].
+const NAME_KIND: u64 = 64;
+
+/// The kinds of values that are not primitive. Their numbers are above those of [`Leaf`], so that no two kinds have the
+/// same hash.
+enum Compound {
+    None = 32,
+    Some,
+    Newtype,
+    List,
+    Map,
+    Tuple,
+    Struct,
+    Variant,
+}
 
 /// The shape of a value. It is never 0, so that a `Result<Shape, _>` fits into a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,16 +37,17 @@ pub(super) struct Parts(u64);
 /// Combines the fingerprints of the elements of a list or map. Consecutive equal fingerprints count once.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sequence {
-    all: u64,
+    hash: u64,
+    /// The fingerprint of the previous element.
     last: u64,
 }
 
 impl Shape {
-    pub(super) const NONE: Self = Self::new(kind(32));
+    pub(super) const NONE: Self = Self::new(hash_kind(Compound::None as u64));
 
     #[inline(always)]
     pub(super) const fn leaf(leaf: Leaf) -> Self {
-        Self::new(kind(leaf as u64))
+        Self::new(hash_kind(leaf as u64))
     }
 
     #[inline(always)]
@@ -39,6 +57,7 @@ impl Shape {
 
     #[inline(always)]
     const fn new(shape: u64) -> Self {
+        // The lowest bit is set, so the second arm is never taken.
         match NonZeroU64::new(shape | 1) {
             Some(shape) => Self(shape),
             None => Self(NonZeroU64::MIN),
@@ -47,24 +66,24 @@ impl Shape {
 }
 
 impl Parts {
-    pub(super) const SOME: Self = Self(kind(33));
-    pub(super) const NEWTYPE: Self = Self(kind(34));
-    pub(super) const LIST: Self = Self(kind(35));
-    pub(super) const MAP: Self = Self(kind(36));
+    pub(super) const SOME: Self = Self(hash_kind(Compound::Some as u64));
+    pub(super) const NEWTYPE: Self = Self(hash_kind(Compound::Newtype as u64));
+    pub(super) const LIST: Self = Self(hash_kind(Compound::List as u64));
+    pub(super) const MAP: Self = Self(hash_kind(Compound::Map as u64));
 
     #[inline(always)]
     pub(super) fn of_tuple(len: usize) -> Self {
-        Self(kind(37).wrapping_add(len as u64))
+        Self(hash_kind(Compound::Tuple as u64).wrapping_add(len as u64))
     }
 
     #[inline(always)]
     pub(super) fn of_struct(name: &'static str, len: usize) -> Self {
-        Self(kind(38).wrapping_add(len as u64)).with_name(name)
+        Self(hash_kind(Compound::Struct as u64).wrapping_add(len as u64)).with_name(name)
     }
 
     #[inline(always)]
     pub(super) fn of_variant(number: u32, name: &'static str) -> Self {
-        Self(kind(39) ^ u64::from(number)).with_name(name)
+        Self(hash_kind(Compound::Variant as u64) ^ u64::from(number)).with_name(name)
     }
 
     #[inline(always)]
@@ -74,7 +93,8 @@ impl Parts {
 
     #[inline(always)]
     pub(super) fn of_struct_variant(number: u32, name: &'static str, len: usize) -> Self {
-        Self::of_variant(number, name).mix(kind(38).wrapping_add(len as u64))
+        Self::of_variant(number, name)
+            .mix(hash_kind(Compound::Struct as u64).wrapping_add(len as u64))
     }
 
     /// Adds the next part.
@@ -109,10 +129,11 @@ impl Parts {
 }
 
 impl Sequence {
+    /// Adds an element of a list. Skipping repetitions makes the hash independent of the length of a uniform list.
     #[inline(always)]
     pub(super) fn add(&mut self, element: u64) {
         if element != self.last {
-            self.all = self.all.wrapping_mul(FACTOR).wrapping_add(element);
+            self.hash = self.hash.wrapping_mul(FACTOR).wrapping_add(element);
             self.last = element;
         }
     }
@@ -125,21 +146,22 @@ impl Sequence {
 
     #[inline(always)]
     pub(super) fn get(&self) -> u64 {
-        self.all
+        self.hash
     }
 }
 
-/// Returns the hash constant for a kind of call.
+/// Spreads the number of a kind of call over 64 bits.
 #[inline(always)]
-pub(super) const fn kind(at: u64) -> u64 {
-    (at + 1).wrapping_mul(0xD6E8_FEB8_6659_FD93) ^ 0xA409_3822_299F_31D0
+pub(super) const fn hash_kind(number: u64) -> u64 {
+    (number + 1).wrapping_mul(0xD6E8_FEB8_6659_FD93) ^ 0xA409_3822_299F_31D0
 }
 
 /// Hashes a name. The compiler unrolls the loop if it knows the name, as it does in derived code.
 #[inline(always)]
 pub(super) fn hash_name(name: &'static str) -> u64 {
-    let (bytes, mut at) = (name.as_bytes(), 0);
-    let mut hash = kind(64 + bytes.len() as u64);
+    let bytes = name.as_bytes();
+    let mut hash = hash_kind(NAME_KIND + bytes.len() as u64);
+    let mut at = 0;
     while at < bytes.len() {
         hash = hash.wrapping_mul(0xFF51_AFD7_ED55_8CCD).wrapping_add(bytes[at] as u64);
         at += 1;

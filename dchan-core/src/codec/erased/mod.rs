@@ -1,12 +1,21 @@
 //! Type erasure for the deserializers that are off the hot path.
 //!
-//! The compiler generates a `Deserialize` implementation once for each deserializer, and its visitors once for each kind
-//! of list or map that a deserializer offers. For the [schema reader](super::schema) and the
-//! [trace comparison](super::trace), that would be thousands of functions for each message type, in the user's crate.
-//! This module puts trait objects between the two sides: [`typed`] is compiled once for each message type, and
-//! [`source`] once for each deserializer, in this crate.
+//! The compiler generates a `Deserialize` implementation once for each deserializer, and its visitors once for each
+//! kind of list or map that a deserializer offers. For the [schema reader](super::schema) and the [trace
+//! comparison](super::trace), that would be thousands of functions for each message type, in the user's crate. This
+//! module puts trait objects between the two sides: [`typed`] is compiled once for each message type, and [`source`]
+//! once for each deserializer, in this crate.
 //!
-//! The crate `erased-serde` cannot do this job, as it hides which variant a type has chosen, and the [`Path`] needs that.
+//! One value crosses the boundary like this:
+//!
+//! 1. The message type calls a method of `Deserializer` on an [`Erased`], which names that method as a [`Wanted`].
+//! 2. The [`Source`] calls that method on the real deserializer, with a [`Bridge`] as the visitor.
+//! 3. The bridge names the method of `Visitor` that the deserializer has called as a [`Found`].
+//! 4. The [`Sink`] calls that method on the real visitor. A trait object cannot return a value of the visitor's type,
+//!    so the sink stores the value, and the method of step 1 takes it from there.
+//!
+//! The crate `erased-serde` cannot do this job, as it hides which variant a type has chosen, and the [`Path`] needs
+//! that.
 
 mod source;
 mod typed;
@@ -16,8 +25,9 @@ use std::{cell::Cell, fmt};
 pub(super) use self::{source::deserialize, typed::Target};
 use super::{Misfit, path::Path};
 
-/// What a type has done so far to decode one message.
+/// The state that both sides share while they decode one message.
 pub(super) struct Walk {
+    /// The path through the receiver's type so far.
     pub(super) path: Cell<Path>,
     /// Whether the path will show the variant that the type is about to choose. It does if the type identifies its
     /// variants by an enum, as derived code does.
@@ -37,6 +47,7 @@ pub(super) trait Seed<'de> {
 
 /// A [`Seed`] whose value borrows nothing from the message.
 pub(super) trait OwnedSeed {
+    /// Returns the seed for a message of any lifetime.
     fn lend<'de>(&mut self) -> &mut dyn Seed<'de>;
 }
 
@@ -54,14 +65,14 @@ pub(super) trait Source<'de> {
 
 /// An erased [`SeqAccess`](serde::de::SeqAccess).
 trait Items<'de> {
-    /// Returns `false` at the end.
+    /// Decodes the next element into `seed`, and returns whether there was one.
     fn next(&mut self, seed: SeedBridge<'_, 'de>) -> Result<bool, Misfit>;
     fn size_hint(&self) -> Option<usize>;
 }
 
 /// An erased [`MapAccess`](serde::de::MapAccess).
 trait Entries<'de> {
-    /// Returns `false` at the end.
+    /// Decodes the next key into `seed`, and returns whether there was one.
     fn next_key(&mut self, seed: SeedBridge<'_, 'de>) -> Result<bool, Misfit>;
     fn next_value(&mut self, seed: SeedBridge<'_, 'de>) -> Result<(), Misfit>;
     fn size_hint(&self) -> Option<usize>;
@@ -144,7 +155,7 @@ enum Found<'a, 'de> {
     F64(f64),
     Char(char),
     Str(&'de str),
-    /// A string that is not part of the message.
+    /// A string that is not borrowed from the message, such as the text form of a uuid.
     TextForm(&'a str),
     Bytes(&'de [u8]),
     None,
@@ -164,7 +175,8 @@ enum Content<'a, 'de> {
     Struct(&'static [&'static str], Bridge<'a, 'de>),
 }
 
-/// The error for a deserializer that breaks serde's contract. The types of serde rule that out for all but this module.
+/// The error for a seed, visitor or deserializer that is used twice, or not at all. serde's traits prevent that by
+/// taking `self` by value. Trait objects cannot, so this module checks it at run time.
 #[cold]
 fn out_of_turn() -> Misfit {
     serde::de::Error::custom("its parts were read out of turn")

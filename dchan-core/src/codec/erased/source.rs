@@ -1,4 +1,5 @@
-//! The deserializer's side of the erasure: trait objects for its parts, and a visitor that forwards to the message type.
+//! The deserializer's side of the erasure: trait objects for its parts, and a visitor that forwards to the message
+//! type.
 //!
 //! Errors cross the boundary as their text, which is all that a [`Misfit`] has.
 
@@ -32,9 +33,11 @@ impl<'de> DeserializeSeed<'de> for SeedBridge<'_, 'de> {
     }
 }
 
+/// A deserializer is consumed by its use, so it is kept in an `Option` from which `read` can take it.
 impl<'de, D: Deserializer<'de>> Source<'de> for Option<D> {
     fn read(&mut self, wanted: Wanted, visitor: Bridge<'_, 'de>) -> Result<(), Misfit> {
         let from = self.take().ok_or_else(out_of_turn)?;
+
         let read = match wanted {
             Wanted::Any => from.deserialize_any(visitor),
             Wanted::IgnoredAny => from.deserialize_ignored_any(visitor),
@@ -76,8 +79,9 @@ impl<'de, D: Deserializer<'de>> Source<'de> for Option<D> {
     }
 }
 
+/// Implements the methods for primitive values, each with the [`Found`] that names it.
 macro_rules! visits {
-    ($($name:ident($type:ty) $found:ident)*) => {
+    ($($name:ident($type:ty) => $found:ident;)*) => {
         $(
             fn $name<E: Error>(self, value: $type) -> Result<(), E> {
                 self.forward(Found::$found(value))
@@ -87,6 +91,7 @@ macro_rules! visits {
 }
 
 impl<'de> Bridge<'_, 'de> {
+    /// Passes what the deserializer has found to the visitor of the message type.
     #[inline]
     fn forward<E: Error>(self, found: Found<'_, 'de>) -> Result<(), E> {
         self.sink.visit(found).map_err(E::custom)
@@ -97,12 +102,23 @@ impl<'de> Visitor<'de> for Bridge<'_, 'de> {
     type Value = ();
 
     visits! {
-        visit_bool(bool) Bool visit_i8(i8) I8 visit_i16(i16) I16 visit_i32(i32) I32
-        visit_i64(i64) I64 visit_i128(i128) I128 visit_u8(u8) U8 visit_u16(u16) U16
-        visit_u32(u32) U32 visit_u64(u64) U64 visit_u128(u128) U128 visit_f32(f32) F32
-        visit_f64(f64) F64 visit_char(char) Char visit_borrowed_str(&'de str) Str
-        visit_str(&str) TextForm
-        visit_borrowed_bytes(&'de [u8]) Bytes
+        visit_bool(bool) => Bool;
+        visit_i8(i8) => I8;
+        visit_i16(i16) => I16;
+        visit_i32(i32) => I32;
+        visit_i64(i64) => I64;
+        visit_i128(i128) => I128;
+        visit_u8(u8) => U8;
+        visit_u16(u16) => U16;
+        visit_u32(u32) => U32;
+        visit_u64(u64) => U64;
+        visit_u128(u128) => U128;
+        visit_f32(f32) => F32;
+        visit_f64(f64) => F64;
+        visit_char(char) => Char;
+        visit_borrowed_str(&'de str) => Str;
+        visit_str(&str) => TextForm;
+        visit_borrowed_bytes(&'de [u8]) => Bytes;
     }
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -169,8 +185,11 @@ impl<'de, A: MapAccess<'de>> Entries<'de> for A {
 
 /// How far an enum has been read.
 enum Choice<'de, A: EnumAccess<'de>> {
+    /// The variant is still to be chosen.
     Open(A),
+    /// The variant is chosen, and its content comes next.
     Made(A::Variant),
+    /// The content was read, or reading has failed.
     Ended,
 }
 
@@ -179,6 +198,7 @@ impl<'de, A: EnumAccess<'de>> Variant<'de> for Choice<'de, A> {
         let Self::Open(variants) = replace(self, Self::Ended) else {
             return Err(out_of_turn());
         };
+
         let ((), variant) = variants.variant_seed(seed).map_err(Misfit::custom)?;
         *self = Self::Made(variant);
         Ok(())
@@ -188,6 +208,7 @@ impl<'de, A: EnumAccess<'de>> Variant<'de> for Choice<'de, A> {
         let Self::Made(variant) = replace(self, Self::Ended) else {
             return Err(out_of_turn());
         };
+
         let read = match content {
             Content::Unit => variant.unit_variant(),
             Content::Newtype(seed) => variant.newtype_variant_seed(seed),

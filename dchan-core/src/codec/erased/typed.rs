@@ -28,11 +28,12 @@ impl<T: DeserializeOwned> Target<T> {
         Self(Slot::Before(PhantomData))
     }
 
+    /// Returns the seed to decode the message into. It can be used once.
     pub(in crate::codec) fn seed(&mut self) -> &mut dyn OwnedSeed {
         &mut self.0
     }
 
-    /// Returns the value that was decoded into the seed.
+    /// Returns the value that was decoded into the seed. Fails if there is none.
     pub(in crate::codec) fn into_value(self) -> Result<T, Misfit> {
         self.0.into_value(Ok(()))
     }
@@ -40,12 +41,16 @@ impl<T: DeserializeOwned> Target<T> {
 
 /// A seed or a visitor, and after its use the value that it has made.
 enum Slot<I, O> {
+    /// The seed or visitor is still unused.
     Before(I),
+    /// The seed or visitor is running, or has failed.
     Busy,
+    /// The value is made.
     After(O),
 }
 
 impl<I, O> Slot<I, O> {
+    /// Keeps the value that the seed or visitor has made, or passes on its error.
     fn store(&mut self, made: Result<O, Misfit>) -> Result<(), Misfit> {
         match made {
             Ok(value) => *self = Self::After(value),
@@ -79,7 +84,8 @@ impl<'de, S: DeserializeSeed<'de>> Seed<'de> for Slot<S, S::Value> {
         let Self::Before(seed) = replace(self, Self::Busy) else {
             return Err(out_of_turn());
         };
-        self.store(seed.deserialize(from))
+        let made = seed.deserialize(from);
+        self.store(made)
     }
 }
 
@@ -94,7 +100,8 @@ impl<'de, V: Visitor<'de>> Sink<'de> for Slot<V, V::Value> {
         let Self::Before(visitor) = replace(self, Self::Busy) else {
             return Err(out_of_turn());
         };
-        self.store(match found {
+
+        let made = match found {
             Found::Bool(value) => visitor.visit_bool(value),
             Found::I8(value) => visitor.visit_i8(value),
             Found::I16(value) => visitor.visit_i16(value),
@@ -119,7 +126,8 @@ impl<'de, V: Visitor<'de>> Sink<'de> for Slot<V, V::Value> {
             Found::Seq(items) => visitor.visit_seq(items),
             Found::Map(entries) => visitor.visit_map(entries),
             Found::Enum(variants) => visitor.visit_enum(variants),
-        })
+        };
+        self.store(made)
     }
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -130,8 +138,10 @@ impl<'de, V: Visitor<'de>> Sink<'de> for Slot<V, V::Value> {
     }
 }
 
+/// Implements the methods of `Deserializer`, each with the [`Wanted`] that names it. The rules with `@` build that
+/// `Wanted`, without and with arguments.
 macro_rules! wants {
-    ($($name:ident($($arg:ident: $type:ty),*) $wanted:ident)*) => {
+    ($($name:ident($($arg:ident: $type:ty),*) => $wanted:ident;)*) => {
         $(
             fn $name<V: Visitor<'de>>(self, $($arg: $type,)* visitor: V) -> Result<V::Value, Misfit> {
                 let mut slot = Slot::Before(visitor);
@@ -149,20 +159,37 @@ impl<'de> Deserializer<'de> for Erased<'_, dyn Source<'de> + '_> {
     type Error = Misfit;
 
     wants! {
-        deserialize_any() Any deserialize_ignored_any() IgnoredAny
-        deserialize_identifier() Identifier deserialize_bool() Bool deserialize_i8() I8
-        deserialize_i16() I16 deserialize_i32() I32 deserialize_i64() I64 deserialize_i128() I128
-        deserialize_u8() U8 deserialize_u16() U16 deserialize_u32() U32 deserialize_u64() U64
-        deserialize_u128() U128 deserialize_f32() F32 deserialize_f64() F64 deserialize_char() Char
-        deserialize_str() Str deserialize_string() String deserialize_bytes() Bytes
-        deserialize_byte_buf() ByteBuf deserialize_option() Option deserialize_unit() Unit
-        deserialize_seq() Seq deserialize_map() Map
-        deserialize_unit_struct(name: &'static str) UnitStruct
-        deserialize_newtype_struct(name: &'static str) Newtype
-        deserialize_tuple(len: usize) Tuple
-        deserialize_tuple_struct(name: &'static str, len: usize) TupleStruct
-        deserialize_struct(name: &'static str, fields: &'static [&'static str]) Struct
-        deserialize_enum(name: &'static str, variants: &'static [&'static str]) Enum
+        deserialize_any() => Any;
+        deserialize_ignored_any() => IgnoredAny;
+        deserialize_identifier() => Identifier;
+        deserialize_bool() => Bool;
+        deserialize_i8() => I8;
+        deserialize_i16() => I16;
+        deserialize_i32() => I32;
+        deserialize_i64() => I64;
+        deserialize_i128() => I128;
+        deserialize_u8() => U8;
+        deserialize_u16() => U16;
+        deserialize_u32() => U32;
+        deserialize_u64() => U64;
+        deserialize_u128() => U128;
+        deserialize_f32() => F32;
+        deserialize_f64() => F64;
+        deserialize_char() => Char;
+        deserialize_str() => Str;
+        deserialize_string() => String;
+        deserialize_bytes() => Bytes;
+        deserialize_byte_buf() => ByteBuf;
+        deserialize_option() => Option;
+        deserialize_unit() => Unit;
+        deserialize_seq() => Seq;
+        deserialize_map() => Map;
+        deserialize_unit_struct(name: &'static str) => UnitStruct;
+        deserialize_newtype_struct(name: &'static str) => Newtype;
+        deserialize_tuple(len: usize) => Tuple;
+        deserialize_tuple_struct(name: &'static str, len: usize) => TupleStruct;
+        deserialize_struct(name: &'static str, fields: &'static [&'static str]) => Struct;
+        deserialize_enum(name: &'static str, variants: &'static [&'static str]) => Enum;
     }
 
     fn is_human_readable(&self) -> bool {
@@ -216,11 +243,15 @@ impl<'de> EnumAccess<'de> for Erased<'_, dyn Variant<'de> + '_> {
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Misfit> {
         let walk = self.walk;
-        // The discriminant of any type but an enum has one byte.
-        walk.shows_variant.set(size_of::<Discriminant<S::Value>>() > 1);
+        // The path gets the discriminant of the identifier, which tells variants apart only if the identifier is an
+        // enum. The `Discriminant` of any other type has one byte.
+        let identifier_is_enum = size_of::<Discriminant<S::Value>>() > 1;
+        walk.shows_variant.set(identifier_is_enum);
+
         let mut slot = Slot::Before(seed);
         let read = self.inner.choose(SeedBridge { seed: &mut slot, walk });
         let chosen = slot.into_value(read)?;
+
         let mut path = walk.path.get();
         path.add_chosen(&chosen);
         walk.path.set(path);
