@@ -60,6 +60,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    /// All kinds, indexed by the byte that stands for them.
     const ALL: [Self; 13] = [
         Self::End,
         Self::Bool,
@@ -76,6 +77,7 @@ impl Kind {
         Self::Last,
     ];
 
+    /// Returns the words for this kind in an error.
     fn name(self) -> &'static str {
         match self {
             Self::End | Self::Last => "an end",
@@ -96,10 +98,11 @@ impl Kind {
 
 /// Cuts a name to its first [`MAX_COMPARED_NAME_BYTES`] bytes, as the rest is not compared.
 fn compared_part(name: &str) -> &str {
-    let end = (0..=MAX_COMPARED_NAME_BYTES.min(name.len()))
-        .rev()
-        .find(|end| name.is_char_boundary(*end));
-    &name[..end.unwrap_or_default()]
+    let mut end = name.len().min(MAX_COMPARED_NAME_BYTES);
+    while !name.is_char_boundary(end) {
+        end -= 1;
+    }
+    &name[..end]
 }
 
 /// Aborts the serde traversal, because the type trace is complete or the message cannot be encoded or decoded.

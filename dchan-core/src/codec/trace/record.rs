@@ -14,13 +14,17 @@ use crate::codec::MAX_DEPTH;
 /// The result has at most [`MAX_TRACE_BYTES`] bytes, and ends early if the value cannot be encoded.
 pub(crate) fn trace<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut recorder = Recorder { trace: Vec::new(), depth: MAX_DEPTH };
-    if value.serialize(&mut recorder).is_ok() {
+    let recorded = value.serialize(&mut recorder);
+    if recorded.is_ok() {
         recorder.trace.push(Kind::Last as u8);
     }
+
+    // Names are added without checking the size limit, so the type trace may be too long.
     recorder.trace.truncate(MAX_TRACE_BYTES);
     recorder.trace
 }
 
+/// A serializer whose output is the type trace.
 struct Recorder {
     trace: Vec<u8>,
     /// How many more levels of nesting are allowed.
@@ -30,6 +34,7 @@ struct Recorder {
 /// A list or a map.
 struct Elements<'a> {
     recorder: &'a mut Recorder,
+    /// The number of elements or entries that have begun.
     count: usize,
 }
 
@@ -43,7 +48,7 @@ struct Fields<'a> {
 }
 
 /// Fields without names.
-struct Places<'a>(&'a mut Recorder);
+struct TupleFields<'a>(&'a mut Recorder);
 
 impl Recorder {
     /// Appends the kind of a value to the type trace. Ends the recording if the type trace is full.
@@ -57,7 +62,7 @@ impl Recorder {
     }
 
     /// Records an enum by the name of its variant. The content of the variant must be recorded next.
-    fn variant(&mut self, name: &str) -> Result<(), Stop> {
+    fn record_variant(&mut self, name: &str) -> Result<(), Stop> {
         self.record_kind(Kind::Variant)?;
         put_name(&mut self.trace, name);
         Ok(())
@@ -71,14 +76,14 @@ impl Recorder {
     }
 
     /// Records a value that is the only content of another one, such as that of an option.
-    fn within<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Stop> {
+    fn record_nested<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Stop> {
         value.serialize(&mut *self.enter()?)?;
         self.depth += 1;
         Ok(())
     }
 
-    /// Starts a struct, or a variant with named fields. The names are collected, and inserted before the fields when
-    /// these are complete.
+    /// Starts a struct, or a variant with named fields. serde gives each name together with its field, but the type
+    /// trace has all names first. They are therefore collected, and inserted after the last field is recorded.
     fn fields(&mut self, name: &'static str) -> Result<Fields<'_>, Stop> {
         let start = self.trace.len();
         Ok(Fields { recorder: self.enter()?, start, name, fields: Vec::new() })
@@ -92,8 +97,9 @@ pub(in crate::codec) fn put_name(trace: &mut Vec<u8>, name: &str) {
     trace.extend_from_slice(name.as_bytes());
 }
 
-macro_rules! flat {
-    ($($name:ident($type:ty) $kind:ident)*) => {
+/// Implements the methods for primitive values, each with the [`Kind`] that it records.
+macro_rules! primitives {
+    ($($name:ident($type:ty) => $kind:ident;)*) => {
         $(
             fn $name(self, _: $type) -> Result<(), Stop> {
                 self.record_kind(Kind::$kind)
@@ -106,20 +112,30 @@ impl<'a> Serializer for &'a mut Recorder {
     type Ok = ();
     type Error = Stop;
     type SerializeSeq = Elements<'a>;
-    type SerializeTuple = Places<'a>;
-    type SerializeTupleStruct = Places<'a>;
-    type SerializeTupleVariant = Places<'a>;
+    type SerializeTuple = TupleFields<'a>;
+    type SerializeTupleStruct = TupleFields<'a>;
+    type SerializeTupleVariant = TupleFields<'a>;
     type SerializeMap = Elements<'a>;
     type SerializeStruct = Fields<'a>;
     type SerializeStructVariant = Fields<'a>;
 
-    flat! {
-        serialize_bool(bool) Bool serialize_i8(i8) Byte serialize_u8(u8) Byte
-        serialize_i16(i16) Signed serialize_i32(i32) Signed serialize_i64(i64) Signed
-        serialize_i128(i128) Signed serialize_u16(u16) Unsigned serialize_u32(u32) Unsigned
-        serialize_u64(u64) Unsigned serialize_u128(u128) Unsigned serialize_f32(f32) F32
-        serialize_f64(f64) F64 serialize_char(char) Text serialize_str(&str) Text
-        serialize_bytes(&[u8]) Text
+    primitives! {
+        serialize_bool(bool) => Bool;
+        serialize_i8(i8) => Byte;
+        serialize_u8(u8) => Byte;
+        serialize_i16(i16) => Signed;
+        serialize_i32(i32) => Signed;
+        serialize_i64(i64) => Signed;
+        serialize_i128(i128) => Signed;
+        serialize_u16(u16) => Unsigned;
+        serialize_u32(u32) => Unsigned;
+        serialize_u64(u64) => Unsigned;
+        serialize_u128(u128) => Unsigned;
+        serialize_f32(f32) => F32;
+        serialize_f64(f64) => F64;
+        serialize_char(char) => Text;
+        serialize_str(&str) => Text;
+        serialize_bytes(&[u8]) => Text;
     }
 
     /// Records the kind only, so the text need not be formatted.
@@ -144,7 +160,7 @@ impl<'a> Serializer for &'a mut Recorder {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Stop> {
         self.record_kind(Kind::Option)?;
-        self.within(value)
+        self.record_nested(value)
     }
 
     /// Records the content only, as a newtype has no bytes of its own.
@@ -153,7 +169,7 @@ impl<'a> Serializer for &'a mut Recorder {
         _: &'static str,
         value: &T,
     ) -> Result<(), Stop> {
-        self.within(value)
+        self.record_nested(value)
     }
 
     fn serialize_unit_variant(
@@ -162,7 +178,7 @@ impl<'a> Serializer for &'a mut Recorder {
         _: u32,
         variant: &'static str,
     ) -> Result<(), Stop> {
-        self.variant(variant)
+        self.record_variant(variant)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -172,8 +188,8 @@ impl<'a> Serializer for &'a mut Recorder {
         variant: &'static str,
         value: &T,
     ) -> Result<(), Stop> {
-        self.variant(variant)?;
-        self.within(value)
+        self.record_variant(variant)?;
+        self.record_nested(value)
     }
 
     /// Starts a list, of which only the first `MAX_COMPARED_ELEMENTS` elements are recorded.
@@ -188,13 +204,13 @@ impl<'a> Serializer for &'a mut Recorder {
     }
 
     /// Records the fields only, as a tuple has no bytes of its own.
-    fn serialize_tuple(self, _: usize) -> Result<Places<'a>, Stop> {
-        self.enter().map(Places)
+    fn serialize_tuple(self, _: usize) -> Result<TupleFields<'a>, Stop> {
+        self.enter().map(TupleFields)
     }
 
     /// Records the fields only, as a struct without field names is encoded like a tuple.
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Places<'a>, Stop> {
-        self.enter().map(Places)
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<TupleFields<'a>, Stop> {
+        self.enter().map(TupleFields)
     }
 
     /// Records the name of the variant, then its fields.
@@ -204,9 +220,9 @@ impl<'a> Serializer for &'a mut Recorder {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Places<'a>, Stop> {
-        self.variant(variant)?;
-        self.enter().map(Places)
+    ) -> Result<TupleFields<'a>, Stop> {
+        self.record_variant(variant)?;
+        self.enter().map(TupleFields)
     }
 
     /// Records the name of the struct and of its fields, then the fields.
@@ -222,7 +238,7 @@ impl<'a> Serializer for &'a mut Recorder {
         variant: &'static str,
         _: usize,
     ) -> Result<Fields<'a>, Stop> {
-        self.variant(variant)?;
+        self.record_variant(variant)?;
         self.fields(variant)
     }
 
@@ -233,15 +249,12 @@ impl<'a> Serializer for &'a mut Recorder {
 }
 
 impl Elements<'_> {
-    /// Records an element, key or value if it belongs to one of the first `MAX_COMPARED_ELEMENTS` entries. `begins` is
-    /// true if it starts a new entry, and false for a map value.
-    fn put<T: Serialize + ?Sized>(&mut self, value: &T, begins: bool) -> Result<(), Stop> {
-        self.count += usize::from(begins);
+    /// Records an element, key or value if it belongs to one of the first `MAX_COMPARED_ELEMENTS` entries.
+    fn record<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Stop> {
         if self.count > MAX_COMPARED_ELEMENTS {
-            Ok(())
-        } else {
-            value.serialize(&mut *self.recorder)
+            return Ok(());
         }
+        value.serialize(&mut *self.recorder)
     }
 
     /// Records the end of a list or map, as the type trace does not have its length.
@@ -257,7 +270,8 @@ impl SerializeSeq for Elements<'_> {
 
     /// Records the element if it is one of the first `MAX_COMPARED_ELEMENTS`.
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Stop> {
-        self.put(value, true)
+        self.count += 1;
+        self.record(value)
     }
 
     fn end(self) -> Result<(), Stop> {
@@ -271,12 +285,13 @@ impl SerializeMap for Elements<'_> {
 
     /// Records the key if the entry is one of the first `MAX_COMPARED_ELEMENTS`.
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Stop> {
-        self.put(key, true)
+        self.count += 1;
+        self.record(key)
     }
 
     /// Records the value if the entry is one of the first `MAX_COMPARED_ELEMENTS`.
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Stop> {
-        self.put(value, false)
+        self.record(value)
     }
 
     fn end(self) -> Result<(), Stop> {
@@ -284,10 +299,11 @@ impl SerializeMap for Elements<'_> {
     }
 }
 
-macro_rules! places {
+/// Implements serde's traits for fields without names.
+macro_rules! tuple_fields {
     ($($part:ident: $name:ident;)*) => {
         $(
-            impl $part for Places<'_> {
+            impl $part for TupleFields<'_> {
                 type Ok = ();
                 type Error = Stop;
 
@@ -305,36 +321,40 @@ macro_rules! places {
     };
 }
 
-places! {
+tuple_fields! {
     SerializeTuple: serialize_element;
     SerializeTupleStruct: serialize_field;
     SerializeTupleVariant: serialize_field;
 }
 
 impl Fields<'_> {
-    /// Inserts the names of the struct and its fields into the type trace, before the fields, as the receiver reads the
-    /// names first.
+    /// Ends the struct.
     fn finish(mut self) -> Result<(), Stop> {
         self.recorder.depth += 1;
-        self.insert_names();
+        self.insert_header();
         Ok(())
     }
 
-    /// Inserts the names of the struct and of its fields so far, before the fields. Also called if the type trace is
-    /// full within a field: otherwise the receiver would take the names of an inner struct for those of this one.
-    fn insert_names(&mut self) {
-        // Write the header even if there are no fields yet. Otherwise, the receiver would mistake the names of a struct
-        // in the first field for the names of this struct.
+    /// Inserts the header of the struct before its fields: its name, and the number and names of its fields so far.
+    ///
+    /// Every struct needs its header, even one without fields. Otherwise, the receiver would take the next header in
+    /// the type trace for that of this struct.
+    fn insert_header(&mut self) {
+        // The number of fields has one byte.
         self.fields.truncate(u8::MAX.into());
-        let count = self.fields.len() as u8;
-        let mut names = vec![Kind::Struct as u8];
-        put_name(&mut names, self.name);
-        names.push(count);
-        self.fields.drain(..).for_each(|field| put_name(&mut names, field));
-        self.recorder.trace.splice(self.start..self.start, names);
+
+        let mut header = vec![Kind::Struct as u8];
+        put_name(&mut header, self.name);
+        header.push(self.fields.len() as u8);
+        for field in self.fields.drain(..) {
+            put_name(&mut header, field);
+        }
+
+        self.recorder.trace.splice(self.start..self.start, header);
     }
 }
 
+/// Implements serde's traits for fields with names.
 macro_rules! fields {
     ($($part:ident)*) => {
         $(
@@ -342,14 +362,19 @@ macro_rules! fields {
                 type Ok = ();
                 type Error = Stop;
 
-                /// Records the value. The name is inserted before all fields when these are complete.
+                /// Records the value, and keeps the name for the header.
                 fn serialize_field<T: Serialize + ?Sized>(
                     &mut self,
                     name: &'static str,
                     value: &T,
                 ) -> Result<(), Stop> {
                     self.fields.push(name);
-                    value.serialize(&mut *self.recorder).inspect_err(|_full| self.insert_names())
+                    let recorded = value.serialize(&mut *self.recorder);
+                    if recorded.is_err() {
+                        // The recording ends within this field, so `end` will not be called.
+                        self.insert_header();
+                    }
+                    recorded
                 }
 
                 /// Ends the recording, as a value with a skipped field cannot be encoded.

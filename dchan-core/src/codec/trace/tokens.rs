@@ -16,6 +16,16 @@ pub(super) enum Token<'t> {
     Struct { name: &'t str, fields: Vec<&'t str> },
 }
 
+/// The outcome of [`Tokens::skip_bytes`].
+pub(super) enum SkippedList {
+    /// The list had only bytes, and was skipped to its end.
+    OnlyBytes,
+    /// The list has an element that is not a byte.
+    OtherElement,
+    /// The type trace ends within the list.
+    Truncated,
+}
+
 impl Token<'_> {
     /// The kind of the part, without any names.
     pub(super) fn kind(&self) -> Kind {
@@ -33,7 +43,7 @@ impl<'t> Tokens<'t> {
         Self(trace)
     }
 
-    /// Returns the next value or end, and skips the names of structs before it. `None` if the type trace was cut.
+    /// Returns the next token that is not the header of a struct. `None` if the type trace was truncated.
     pub(super) fn next_value(&mut self) -> Option<Token<'t>> {
         loop {
             match self.next()? {
@@ -53,25 +63,26 @@ impl<'t> Tokens<'t> {
         Some((name, fields))
     }
 
-    /// Skips the rest of the current list if it has only bytes, and returns `true`. Otherwise stops after the first
-    /// other element, and returns `false`. `None` if the type trace was cut.
-    pub(super) fn skip_bytes(&mut self) -> Option<bool> {
-        loop {
-            match self.next_value()?.kind() {
+    /// Skips the rest of the current list, but stops after the first element that is not a byte.
+    pub(super) fn skip_bytes(&mut self) -> SkippedList {
+        while let Some(token) = self.next_value() {
+            match token.kind() {
                 Kind::Byte => {}
-                kind => return Some(kind == Kind::End),
+                Kind::End => return SkippedList::OnlyBytes,
+                _ => return SkippedList::OtherElement,
             }
         }
+        SkippedList::Truncated
     }
 
-    /// Removes the next byte. `None` if the type trace was cut.
+    /// Removes the next byte. `None` if the type trace was truncated.
     fn byte(&mut self) -> Option<u8> {
         let (&byte, rest) = self.0.split_first()?;
         self.0 = rest;
         Some(byte)
     }
 
-    /// Removes the next name. `None` if the type trace was cut, or the name is not valid UTF-8.
+    /// Removes the next name. `None` if the type trace was truncated, or the name is not valid UTF-8.
     fn name(&mut self) -> Option<&'t str> {
         let len = self.byte()?.into();
         let (name, rest) = self.0.split_at_checked(len)?;
@@ -84,17 +95,19 @@ impl<'t> Iterator for Tokens<'t> {
     type Item = Token<'t>;
 
     fn next(&mut self) -> Option<Token<'t>> {
-        let kind = *Kind::ALL.get(usize::from(self.byte()?))?;
-        Some(match kind {
-            Kind::Variant => Token::Variant(self.name()?),
+        let tag = self.byte()?;
+        match *Kind::ALL.get(usize::from(tag))? {
+            Kind::Variant => Some(Token::Variant(self.name()?)),
             Kind::Struct => {
-                let (name, count) = (self.name()?, self.byte()?);
-                Token::Struct {
-                    name,
-                    fields: (0..count).map(|_| self.name()).collect::<Option<_>>()?,
+                let name = self.name()?;
+                let count = self.byte()?;
+                let mut fields = Vec::new();
+                for _ in 0..count {
+                    fields.push(self.name()?);
                 }
+                Some(Token::Struct { name, fields })
             }
-            kind => Token::Plain(kind),
-        })
+            kind => Some(Token::Plain(kind)),
+        }
     }
 }

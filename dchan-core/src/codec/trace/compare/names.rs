@@ -1,4 +1,8 @@
 //! Compares the names of fields and variants.
+//!
+//! The lists of names that serde gives for the receiver's type include aliases. All names of one field or variant are
+//! next to each other, in sorted order, and nothing shows where those of the next one begin. The position of a name in
+//! such a list may therefore be higher than the index of its field or variant.
 
 use std::fmt;
 
@@ -14,8 +18,11 @@ pub(super) enum Location {
     /// Outside any named part.
     #[default]
     Whole,
+    /// The name of a struct, and of its field.
     Field(&'static str, &'static str),
+    /// The name of a tuple struct, and the index of its field.
     Nth(&'static str, usize),
+    /// The name of an enum, and of its variant.
     Variant(&'static str, &'static str),
 }
 
@@ -30,23 +37,29 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Whole => f.write_str("the message, or a part of it,"),
-            Self::Field(of, field) => write!(f, "`{field}` of `{of}`"),
-            Self::Nth(of, field) => write!(f, "field {field} of `{of}`"),
-            Self::Variant(of, variant) => write!(f, "what is in `{variant}` of `{of}`"),
+            Self::Field(owner, field) => write!(f, "`{field}` of `{owner}`"),
+            Self::Nth(owner, field) => write!(f, "field {field} of `{owner}`"),
+            Self::Variant(owner, variant) => write!(f, "what is in `{variant}` of `{owner}`"),
         }
     }
 }
 
-/// Formats names for the log. A peer may have chosen them.
+/// Formats names for the log. They are shortened and escaped, because a peer may have chosen them.
 struct Names<'a>(&'a [&'a str]);
 
 impl fmt::Display for Names<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(")?;
         for (at, name) in self.0.iter().take(MAX_LISTED_NAMES).enumerate() {
-            write!(f, "{}{}", if at == 0 { "" } else { ", " }, compared_part(name).escape_debug())?;
+            if at > 0 {
+                f.write_str(", ")?;
+            }
+            write!(f, "{}", compared_part(name).escape_debug())?;
         }
-        f.write_str(if self.0.len() > MAX_LISTED_NAMES { ", …)" } else { ")" })
+        if self.0.len() > MAX_LISTED_NAMES {
+            f.write_str(", …")?;
+        }
+        f.write_str(")")
     }
 }
 
@@ -61,29 +74,35 @@ impl Reader<'_, '_> {
         if !self.is_compared() || self.is_in_text {
             return Ok(());
         }
-        let Some((other, sent)) = self.tokens.next_struct() else {
+        let Some((sent_name, sent_fields)) = self.tokens.next_struct() else {
             return Ok(());
         };
-        let here = |sent: &&str| fields.iter().position(|field| compared_part(field) == *sent);
-        let places: Vec<_> = sent.iter().map(here).collect();
-        let text = || {
-            let (here, there, other) =
-                (Names(fields), Names(&sent), compared_part(other).escape_debug());
-            format!("`{name}` has the fields {here} here, and `{other}` {there} there")
-        };
-        // If a field has aliases at the receiver, all of its names are listed next to each other.
-        let in_order = places.iter().flatten().is_sorted_by(|a, b| a < b);
-        let at_home = |(at, place): (usize, &Option<usize>)| place.is_none_or(|place| place == at);
-        let in_place = sent.len() != fields.len() || places.iter().enumerate().all(at_home);
-        if !in_order || !in_place {
-            let why = text();
+
+        // For each field of the sender, the position of its name at the receiver.
+        let positions: Vec<_> = sent_fields.iter().map(|sent| position_of(sent, fields)).collect();
+
+        // If the receiver lists more or fewer names than the sender, aliases may have shifted the positions, and only
+        // their order can be compared.
+        let has_same_count = sent_fields.len() == fields.len();
+        let keeps_order = positions.iter().flatten().is_sorted_by(|a, b| a < b);
+        let keeps_positions = positions
+            .iter()
+            .enumerate()
+            .all(|(sent_at, position)| position.is_none_or(|position| position == sent_at));
+        if !keeps_order || (has_same_count && !keeps_positions) {
+            let why = describe_fields(name, fields, sent_name, &sent_fields);
             return Err(self.fail(why));
         }
-        let is_certain = places.contains(&None) || other != compared_part(name);
-        if self.renamed.as_ref().is_none_or(|renamed| is_certain && !renamed.is_certain)
-            && (is_certain || sent.len() != fields.len())
-        {
-            self.renamed = Some(Renamed { why: text(), is_certain });
+
+        let is_certain = positions.contains(&None) || sent_name != compared_part(name);
+        if !is_certain && has_same_count {
+            return Ok(());
+        }
+
+        // The first difference is kept, except that a certain one replaces an uncertain one.
+        if self.renamed.as_ref().is_none_or(|earlier| is_certain && !earlier.is_certain) {
+            let why = describe_fields(name, fields, sent_name, &sent_fields);
+            self.renamed = Some(Renamed { why, is_certain });
         }
         Ok(())
     }
@@ -103,22 +122,41 @@ impl Reader<'_, '_> {
             // The sender may have a newer type. This variant cannot be decoded, and the others can.
             return Err(Stop);
         };
-        let place = variants.iter().position(|variant| compared_part(variant) == sent);
-        if place == Some(number) {
+        let position = position_of(sent, variants);
+        if position == Some(number) {
             return Ok(());
         }
-        let sent = sent.escape_debug();
-        let why = format!("variant {number} of `{name}` is `{here}` here, and `{sent}` there");
-        // Variants may also have aliases at the receiver. The names of each earlier variant are listed in sorted order.
-        let groups = |place: usize| {
-            1 + variants[..=place].windows(2).filter(|pair| pair[0] > pair[1]).count()
-        };
-        match place {
-            Some(place) if place < number || groups(place) > number + 1 => Err(self.fail(why)),
-            _ => {
-                self.renamed.get_or_insert(Renamed { why, is_certain: true });
-                Ok(())
-            }
+
+        let there = sent.escape_debug();
+        let why = format!("variant {number} of `{name}` is `{here}` here, and `{there}` there");
+
+        // At the receiver, the variant with this name has an index between `lowest_index` and the position of the name.
+        if let Some(position) = position
+            && (position < number || lowest_index(variants, position) > number)
+        {
+            return Err(self.fail(why));
         }
+
+        self.renamed.get_or_insert(Renamed { why, is_certain: true });
+        Ok(())
     }
+}
+
+/// Returns the position of a name from the type trace among the receiver's `names`.
+fn position_of(sent: &str, names: &[&str]) -> Option<usize> {
+    names.iter().position(|name| compared_part(name) == sent)
+}
+
+/// Returns the lowest index that the variant with the name at `position` can have. The names of one variant are sorted,
+/// so each name that sorts before its predecessor begins another variant.
+fn lowest_index(names: &[&str], position: usize) -> usize {
+    names[..=position].windows(2).filter(|pair| pair[0] > pair[1]).count()
+}
+
+/// Lists the fields of a struct at the receiver and at the sender.
+fn describe_fields(name: &str, fields: &[&str], sent_name: &str, sent_fields: &[&str]) -> String {
+    let here = Names(fields);
+    let there = Names(sent_fields);
+    let shown_name = compared_part(sent_name).escape_debug();
+    format!("`{name}` has the fields {here} here, and `{shown_name}` {there} there")
 }

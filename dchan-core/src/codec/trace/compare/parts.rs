@@ -14,14 +14,16 @@ use crate::codec::{MAX_PREALLOCATED_ELEMENTS, trace::MAX_COMPARED_ELEMENTS};
 pub(super) struct Elements<'a, 'de, 't> {
     reader: &'a mut Reader<'de, 't>,
     left: usize,
+    /// The number of elements or entries that have begun, including the current one.
     begun: usize,
 }
 
 /// Fields without names.
-pub(super) struct Places<'a, 'de, 't> {
+pub(super) struct TupleFields<'a, 'de, 't> {
     reader: &'a mut Reader<'de, 't>,
     name: Option<&'static str>,
     len: usize,
+    /// The index of the next field.
     at: usize,
 }
 
@@ -30,6 +32,7 @@ pub(super) struct Fields<'a, 'de, 't> {
     reader: &'a mut Reader<'de, 't>,
     name: &'static str,
     fields: &'static [&'static str],
+    /// The index of the next field.
     at: usize,
 }
 
@@ -38,8 +41,8 @@ pub(super) struct Variants<'a, 'de, 't> {
     pub(super) reader: &'a mut Reader<'de, 't>,
     pub(super) name: &'static str,
     pub(super) variants: &'static [&'static str],
-    /// The name of the variant at the sender.
-    pub(super) there: Option<&'t str>,
+    /// The name of the variant at the sender. `None` if the type trace does not cover it.
+    pub(super) sent_name: Option<&'t str>,
 }
 
 /// The content of a variant.
@@ -49,7 +52,7 @@ pub(super) struct Content<'a, 'de, 't> {
 }
 
 impl<'a, 'de, 't> Elements<'a, 'de, 't> {
-    /// `len`: how many elements or entries the message has.
+    /// Starts a list or map that has `len` elements or entries in the message.
     pub(super) fn new(reader: &'a mut Reader<'de, 't>, len: usize) -> Self {
         Self { reader, left: len, begun: 0 }
     }
@@ -57,10 +60,13 @@ impl<'a, 'de, 't> Elements<'a, 'de, 't> {
     /// Decodes an element, key or value. Only the first [`MAX_COMPARED_ELEMENTS`] elements are compared, because the
     /// type trace contains no more.
     fn read<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Stop> {
-        let uncompared = u32::from(self.begun > MAX_COMPARED_ELEMENTS);
-        self.reader.uncompared += uncompared;
+        if self.begun <= MAX_COMPARED_ELEMENTS {
+            return seed.deserialize(&mut *self.reader);
+        }
+
+        self.reader.uncompared_lists += 1;
         let value = seed.deserialize(&mut *self.reader)?;
-        self.reader.uncompared -= uncompared;
+        self.reader.uncompared_lists -= 1;
         Ok(value)
     }
 
@@ -69,7 +75,8 @@ impl<'a, 'de, 't> Elements<'a, 'de, 't> {
         let Some(left) = self.left.checked_sub(1) else {
             return Ok(None);
         };
-        (self.left, self.begun) = (left, self.begun + 1);
+        self.left = left;
+        self.begun += 1;
         self.read(seed).map(Some)
     }
 }
@@ -110,9 +117,9 @@ impl<'de> MapAccess<'de> for &mut Elements<'_, 'de, '_> {
     }
 }
 
-impl<'a, 'de, 't> Places<'a, 'de, 't> {
-    /// `name`: the struct or variant that the fields belong to, to describe a difference. `None` for a tuple, which has
-    /// no name.
+impl<'a, 'de, 't> TupleFields<'a, 'de, 't> {
+    /// Starts `len` fields. `name` is that of their struct or variant, and describes a difference. It is `None` for a
+    /// tuple.
     pub(super) fn new(
         reader: &'a mut Reader<'de, 't>,
         name: Option<&'static str>,
@@ -122,7 +129,7 @@ impl<'a, 'de, 't> Places<'a, 'de, 't> {
     }
 }
 
-impl<'de> SeqAccess<'de> for Places<'_, 'de, '_> {
+impl<'de> SeqAccess<'de> for TupleFields<'_, 'de, '_> {
     type Error = Stop;
 
     /// Decodes the next field, after recording its position for error messages.
@@ -133,8 +140,9 @@ impl<'de> SeqAccess<'de> for Places<'_, 'de, '_> {
         if self.at == self.len {
             return Ok(None);
         }
+
         if let Some(name) = self.name {
-            self.reader.place = Location::Nth(name, self.at);
+            self.reader.location = Location::Nth(name, self.at);
         }
         self.at += 1;
         seed.deserialize(&mut *self.reader).map(Some)
@@ -147,7 +155,7 @@ impl<'de> SeqAccess<'de> for Places<'_, 'de, '_> {
 
 impl<'a, 'de, 't> Fields<'a, 'de, 't> {
     /// Decodes the fields for `visitor`, after comparing their names with those at the sender. Fails if a field has
-    /// another position there. Other differences between names are only recorded.
+    /// another position at the sender. Other differences between names are only recorded.
     pub(super) fn read<V: Visitor<'de>>(
         reader: &'a mut Reader<'de, 't>,
         name: &'static str,
@@ -170,7 +178,8 @@ impl<'de> SeqAccess<'de> for Fields<'_, 'de, '_> {
         let Some(field) = self.fields.get(self.at) else {
             return Ok(None);
         };
-        self.reader.place = Location::Field(self.name, field);
+
+        self.reader.location = Location::Field(self.name, field);
         self.at += 1;
         seed.deserialize(&mut *self.reader).map(Some)
     }
@@ -189,13 +198,14 @@ impl<'a, 'de, 't> EnumAccess<'de> for Variants<'a, 'de, 't> {
         self,
         seed: S,
     ) -> Result<(S::Value, Self::Variant), Stop> {
-        let Self { reader, name, variants, there } = self;
+        let Self { reader, name, variants, sent_name } = self;
         let number = u32::deserialize(&mut reader.bytes)?;
-        if let Some(there) = there {
-            reader.compare_variant(name, variants, number as usize, there)?;
+        if let Some(sent_name) = sent_name {
+            reader.compare_variant(name, variants, number as usize, sent_name)?;
         }
+
         let variant = variants.get(number as usize).copied().unwrap_or_default();
-        reader.place = Location::Variant(name, variant);
+        reader.location = Location::Variant(name, variant);
         let value = seed.deserialize(IntoDeserializer::<Stop>::into_deserializer(number))?;
         Ok((value, Content { reader, variant }))
     }
@@ -213,7 +223,7 @@ impl<'de> VariantAccess<'de> for Content<'_, 'de, '_> {
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Stop> {
-        visitor.visit_seq(Places::new(self.reader, Some(self.variant), len))
+        visitor.visit_seq(TupleFields::new(self.reader, Some(self.variant), len))
     }
 
     fn struct_variant<V: Visitor<'de>>(
