@@ -12,14 +12,16 @@ const MAX_SCHEMA_MEMORY: usize = 1 << 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Schema {
     nodes: Vec<Node>,
+    /// The text form of each node, by the same index. Empty if no node has one.
     text_forms: Vec<Option<TextForm>>,
+    /// The approximate memory use, in bytes.
     memory: usize,
 }
 
 /// A peer announced a schema that is malformed or too large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its type was not announced properly")]
-pub(crate) struct Unsound;
+pub(crate) struct InvalidSchema;
 
 impl Schema {
     /// Returns the types in the schema. The first one is the message type.
@@ -39,47 +41,54 @@ impl Schema {
 
     /// Adds announced types. Merging never discards information, because earlier announcements are repeated after a
     /// reconnect. After an error, the schema must not be used.
-    pub(crate) fn merge(&mut self, mut announced: &[u8]) -> Result<(), Unsound> {
+    pub(crate) fn merge(&mut self, mut announced: &[u8]) -> Result<(), InvalidSchema> {
         if announced.len() > MAX_SCHEMA_BYTES {
-            return Err(Unsound);
+            return Err(InvalidSchema);
         }
+
         while !announced.is_empty() {
             let ((id, node), rest) =
-                postcard::take_from_bytes::<(Id, Node)>(announced).map_err(|_| Unsound)?;
+                postcard::take_from_bytes::<(Id, Node)>(announced).map_err(|_| InvalidSchema)?;
             self.put(id, node)?;
             announced = rest;
         }
-        // Do this once per call rather than per entry: an entry of only two bytes can refer to a type with thousands of
-        // parts.
+
+        // The steps below run once per call rather than per entry: an entry of only two bytes can refer to a type with
+        // thousands of parts.
         for node in &mut self.nodes {
             if let Node::Enum(variants) = node {
-                // The sort is stable, so the variant that was known first stays.
+                // The reader finds a variant by binary search. The sort is stable, so of two variants with the same
+                // number, the one that was known first stays.
                 variants.sort_by_key(|variant| variant.number);
                 variants.dedup_by_key(|variant| variant.number);
                 variants.shrink_to_fit();
             }
         }
+
         self.text_forms = TextForm::of_all(&self.nodes);
         self.memory = self.nodes.iter().map(memory_of).sum::<usize>() + self.text_forms.len();
         if self.memory > MAX_SCHEMA_MEMORY {
-            Err(Unsound)
-        } else {
-            Ok(())
+            return Err(InvalidSchema);
         }
+        Ok(())
     }
 
     /// Adds a type, or extends the type already known at index `id`. Leaves the variants of an enum unsorted.
-    fn put(&mut self, id: Id, node: Node) -> Result<(), Unsound> {
-        let at = id as usize;
-        if at > self.nodes.len() || at >= MAX_SCHEMA_NODES {
-            return Err(Unsound);
+    fn put(&mut self, id: Id, node: Node) -> Result<(), InvalidSchema> {
+        // A sender announces new types in the order of their indices, without gaps.
+        let index = id as usize;
+        if index > self.nodes.len() || index >= MAX_SCHEMA_NODES {
+            return Err(InvalidSchema);
         }
-        if at == self.nodes.len() {
+        if index == self.nodes.len() {
             self.nodes.push(Node::Unknown);
         }
-        match (&mut self.nodes[at], node) {
-            (Node::Enum(known), Node::Enum(news)) => known.extend(news),
-            (known, node) if is_shorter(&node, known) => {}
+
+        match (&mut self.nodes[index], node) {
+            // An entry for an enum lists only its new variants.
+            (Node::Enum(known), Node::Enum(new_variants)) => known.extend(new_variants),
+            // An earlier entry has been repeated.
+            (known, node) if tells_less(&node, known) => {}
             (known, node) => *known = node,
         }
         Ok(())
@@ -87,7 +96,7 @@ impl Schema {
 }
 
 /// Returns whether the announced `node` has less information than `known`.
-fn is_shorter(node: &Node, known: &Node) -> bool {
+fn tells_less(node: &Node, known: &Node) -> bool {
     match (node, known) {
         (Node::Unknown, _)
         | (Node::Option(None), Node::Option(Some(_)))
@@ -99,8 +108,9 @@ fn is_shorter(node: &Node, known: &Node) -> bool {
     }
 }
 
+/// Returns the approximate memory use of a node and of what it owns, in bytes.
 fn memory_of(node: &Node) -> usize {
-    let parts = match node {
+    let heap = match node {
         Node::Tuple(parts) => size_of_val(&parts[..]),
         Node::Struct(name, fields) => {
             let names = fields.iter().map(|(name, _)| name.len());
@@ -112,5 +122,5 @@ fn memory_of(node: &Node) -> usize {
         }
         _ => 0,
     };
-    size_of::<Node>() + parts
+    size_of::<Node>() + heap
 }

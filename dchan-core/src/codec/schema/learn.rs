@@ -1,4 +1,7 @@
 //! Learns the schema of a type from its values, using a serializer that produces no output.
+//!
+//! The serializer is a [`Site`], which stands at one node of the schema. If that node is still unknown, the serde call
+//! defines it. Otherwise the call must agree with the node, or learning fails with [`Varies`].
 
 mod parts;
 
@@ -7,7 +10,9 @@ use std::{any::type_name, collections::HashMap, fmt::Display};
 use serde::ser::{Serialize, Serializer};
 
 use self::parts::{Elements, Parts};
-use super::{Id, Leaf, MAX_SCHEMA_NODES, Node, Serializable, Variant, text_form::TextForm};
+use super::{
+    Id, Leaf, MAX_SCHEMA_NODES, MESSAGE_TYPE, Node, Serializable, Variant, text_form::TextForm,
+};
 use crate::codec::{
     MAX_DEPTH,
     shape::{self, Sequence, Shape},
@@ -33,13 +38,22 @@ impl serde::ser::Error for Varies {
 #[derive(Default)]
 pub(crate) struct Learner {
     nodes: Vec<Node>,
-    /// For each node, the declared number of fields (structs and tuples) or the number of variants already reported
-    /// (enums).
-    lens: Vec<usize>,
+    /// What the learner must remember of each node beyond the node itself, by the same index.
+    counts: Vec<Counts>,
     /// Identifies types by the addresses of their serialize functions, so that recursive types have a finite schema.
     by_code: HashMap<(usize, usize), Id>,
+    /// The nodes that were added or extended since the last report. A node may be listed several times.
     changed: Vec<Id>,
+    /// How many more levels may be nested.
     depth: u32,
+}
+
+#[derive(Default)]
+struct Counts {
+    /// The number of fields that the first value of a struct or tuple has declared.
+    declared_fields: usize,
+    /// The number of variants of an enum that [`Learner::learn`] has already returned.
+    reported_variants: usize,
 }
 
 /// The schema node that describes the next value.
@@ -55,75 +69,102 @@ impl Learner {
         value: &dyn Serializable,
     ) -> Result<(Vec<(Id, Node)>, Shape), Varies> {
         let shape = value.teach(self)?;
+
+        // A receiver accepts a new index only if it knows all lower ones, so the entries must be in order.
         let mut changed = std::mem::take(&mut self.changed);
         changed.sort_unstable();
         changed.dedup();
-        let report = |id: Id| match &self.nodes[id as usize] {
+
+        let mut entries = Vec::with_capacity(changed.len());
+        for id in changed {
+            entries.push((id, self.take_report(id)));
+        }
+        Ok((entries, shape))
+    }
+
+    /// Returns what receivers must be told of a changed node: of an enum only the new variants, and otherwise all of
+    /// it.
+    fn take_report(&mut self, id: Id) -> Node {
+        match &self.nodes[id as usize] {
             Node::Enum(variants) => {
-                let reported = std::mem::replace(&mut self.lens[id as usize], variants.len());
-                (id, Node::Enum(variants[reported..].to_vec()))
+                let counts = &mut self.counts[id as usize];
+                let new_variants = variants[counts.reported_variants..].to_vec();
+                counts.reported_variants = variants.len();
+                Node::Enum(new_variants)
             }
-            node => (id, node.clone()),
-        };
-        Ok((changed.into_iter().map(report).collect(), shape))
+            node => node.clone(),
+        }
     }
 
     /// Extends the schema from a whole message, and returns the message's shape.
     pub(super) fn visit<T: Serialize>(&mut self, value: &T) -> Result<Shape, Varies> {
         match self.begin_message(type_name::<T>()) {
-            Ok(()) => self.part(0, value),
+            Ok(()) => self.learn_part(MESSAGE_TYPE, value),
             Err(why) => Err(why),
         }
     }
 
+    /// The part of [`visit`](Self::visit) that is not compiled for each message type. The first message adds the node
+    /// for its type.
     fn begin_message(&mut self, type_name: &str) -> Result<(), Varies> {
         if self.nodes.is_empty() {
-            check_kind(type_name)?;
-            self.add()?;
+            reject_json(type_name)?;
+            self.add_unknown()?;
         }
         self.depth = MAX_DEPTH;
         Ok(())
     }
 
-    /// Learns from a value of the type `id`. The first one shows whether the type has a text form.
-    fn part<T: Serialize + ?Sized>(&mut self, id: Id, value: &T) -> Result<Shape, Varies> {
+    /// Learns from a value of the type `id`.
+    fn learn_part<T: Serialize + ?Sized>(&mut self, id: Id, value: &T) -> Result<Shape, Varies> {
         let is_new = matches!(self.node(id), Node::Unknown);
         let shape = value.serialize(Site { learner: self, id });
+
+        // The first value of a type shows whether the type has a text form.
         if is_new && shape.is_ok() && TextForm::may_fit(self.node(id)) {
-            self.add_note(TextForm::note_for(value, id))?;
+            let note = TextForm::note_for(value, id);
+            self.add_note(note)?;
         }
         shape
     }
 
+    /// Adds the note about a text form, if there is one, as a node of its own.
     fn add_note(&mut self, note: Option<Node>) -> Result<(), Varies> {
-        note.map_or(Ok(()), |note| self.add().map(|id| self.set(id, note)))
+        if let Some(note) = note {
+            let id = self.add_unknown()?;
+            self.set(id, note);
+        }
+        Ok(())
     }
 
     /// Adds an `Unknown` type.
-    fn add(&mut self) -> Result<Id, Varies> {
+    fn add_unknown(&mut self) -> Result<Id, Varies> {
         if self.nodes.len() == MAX_SCHEMA_NODES {
             return Err(Varies("it consists of too many types"));
         }
+
         let id = self.nodes.len() as Id;
         self.nodes.push(Node::Unknown);
-        self.lens.push(0);
+        self.counts.push(Counts::default());
         self.changed.push(id);
         Ok(id)
     }
 
     /// Returns the index of type `T`, and adds the type if it is new.
-    fn place_of<T: Serialize + ?Sized>(&mut self) -> Result<Id, Varies> {
-        let code: fn(&T, Site<'static>) -> Result<Shape, Varies> =
+    fn id_of<T: Serialize + ?Sized>(&mut self) -> Result<Id, Varies> {
+        // `T` need not be `'static`, so it has no `TypeId`. The address of its code stands in for one: the compiler may
+        // merge the code of several types, but then they make the same calls. `serialize` alone may be shared by
+        // `Ipv4Addr` and `[u8; 4]`, which differ only in their text forms, so the key has a second function.
+        let serialize: fn(&T, Site<'static>) -> Result<Shape, Varies> =
             <T as Serialize>::serialize::<Site<'static>>;
-        let note: fn(&T, Id) -> Option<Node> = TextForm::note_for::<T>;
-        // Types that share their code make the same calls. The first function alone may be shared by `Ipv4Addr` and
-        // `[u8; 4]`, which differ only in their text forms.
-        let code = (code as usize, note as usize);
+        let note_for: fn(&T, Id) -> Option<Node> = TextForm::note_for::<T>;
+        let code = (serialize as usize, note_for as usize);
         if let Some(id) = self.by_code.get(&code) {
             return Ok(*id);
         }
-        check_kind(type_name::<T>())?;
-        let id = self.add()?;
+
+        reject_json(type_name::<T>())?;
+        let id = self.add_unknown()?;
         self.by_code.insert(code, id);
         Ok(id)
     }
@@ -132,20 +173,22 @@ impl Learner {
         &mut self.nodes[id as usize]
     }
 
+    /// Replaces a node, and marks it as changed.
     fn set(&mut self, id: Id, node: Node) {
         self.nodes[id as usize] = node;
         self.changed.push(id);
     }
 
+    /// Starts a value that contains others. At the end of the value, the caller must add 1 to `depth` again.
     fn enter(&mut self) -> Result<(), Varies> {
         self.depth = self.depth.checked_sub(1).ok_or(TOO_DEEP)?;
         Ok(())
     }
 
     /// Learns from a value that is the only content of another one.
-    fn within<T: Serialize + ?Sized>(&mut self, id: Id, value: &T) -> Result<Shape, Varies> {
+    fn learn_nested<T: Serialize + ?Sized>(&mut self, id: Id, value: &T) -> Result<Shape, Varies> {
         self.enter()?;
-        let shape = self.part(id, value)?;
+        let shape = self.learn_part(id, value)?;
         self.depth += 1;
         Ok(shape)
     }
@@ -153,16 +196,15 @@ impl Learner {
 
 /// Rejects types that contain a JSON value, even if the first values are all of one kind. Receivers expect the
 /// human-readable forms of nested values only in the names encoding.
-fn check_kind(type_name: &str) -> Result<(), Varies> {
-    let has_json = type_name.contains("serde_json::value::Value");
-    if has_json {
-        Err(Varies("it has JSON in it"))
-    } else {
-        Ok(())
+fn reject_json(type_name: &str) -> Result<(), Varies> {
+    if type_name.contains("serde_json::value::Value") {
+        return Err(Varies("it has JSON in it"));
     }
+    Ok(())
 }
 
 impl<'a> Site<'a> {
+    /// Learns from a primitive value.
     fn leaf(self, leaf: Leaf) -> Result<Shape, Varies> {
         match self.learner.node(self.id) {
             Node::Leaf(known) if *known == leaf => {}
@@ -172,7 +214,7 @@ impl<'a> Site<'a> {
         Ok(Shape::leaf(leaf))
     }
 
-    /// Starts a tuple, or a struct with this name.
+    /// Starts a struct with this `name`, or a tuple if there is none. The value declares `len` fields.
     fn parts(
         self,
         len: usize,
@@ -180,54 +222,60 @@ impl<'a> Site<'a> {
         shape: shape::Parts,
     ) -> Result<Parts<'a>, Varies> {
         let Site { learner, id } = self;
-        let is_same = match (learner.node(id), name) {
+        let agrees_with_node = match (learner.node(id), name) {
             (Node::Unknown, _) => {
+                // The fields are added one by one, as they are serialized.
                 let node = match name {
                     Some(name) => Node::Struct(name.into(), Vec::new()),
                     None => Node::Tuple(Vec::new()),
                 };
                 learner.set(id, node);
-                learner.lens[id as usize] = len;
+                learner.counts[id as usize].declared_fields = len;
                 true
             }
-            (Node::Tuple(_), None) => learner.lens[id as usize] == len,
+            (Node::Tuple(_), None) => learner.counts[id as usize].declared_fields == len,
             (Node::Struct(known, _), Some(name)) => {
-                known == name && learner.lens[id as usize] == len
+                known == name && learner.counts[id as usize].declared_fields == len
             }
             _ => false,
         };
+
         learner.enter()?;
-        if is_same {
-            Ok(Parts::new(learner, id, len, shape))
-        } else {
-            Err(SEVERAL_KINDS)
+        if !agrees_with_node {
+            return Err(SEVERAL_KINDS);
         }
+        Ok(Parts::new(learner, id, len, shape))
     }
 
-    /// Starts a list or a map.
+    /// Starts a list or a map. `empty` is the node for it while nothing is known of its elements.
     fn elements(
         self,
         len: Option<usize>,
         empty: Node,
         shape: shape::Parts,
     ) -> Result<Elements<'a>, Varies> {
-        len.ok_or(NO_LENGTH)?;
+        // postcard writes the length before the elements.
+        if len.is_none() {
+            return Err(NO_LENGTH);
+        }
+
         let Site { learner, id } = self;
         match (learner.node(id), &empty) {
             (Node::List(_), Node::List(_)) | (Node::Map(_), Node::Map(_)) => {}
             (Node::Unknown, _) => learner.set(id, empty),
             _ => return Err(SEVERAL_KINDS),
         }
+
         learner.enter()?;
-        Ok(Elements { learner, id, shape, elements: Sequence::default(), key: 0 })
+        Ok(Elements { learner, id, shape, elements: Sequence::default(), key_shape: 0 })
     }
 
-    /// Returns the site for the content of a variant. If the variant is new, `place` provides the index.
+    /// Returns the site for the content of a variant. If the variant is new, `content_id` provides the node for it.
     fn variant(
         self,
         number: u32,
         name: &'static str,
-        place: impl FnOnce(&mut Learner) -> Result<Id, Varies>,
+        content_id: impl FnOnce(&mut Learner) -> Result<Id, Varies>,
     ) -> Result<Site<'a>, Varies> {
         let Site { learner, id } = self;
         if *learner.node(id) == Node::Unknown {
@@ -236,16 +284,17 @@ impl<'a> Site<'a> {
         let Node::Enum(variants) = learner.node(id) else {
             return Err(SEVERAL_KINDS);
         };
+
         if let Some(known) = variants.iter().find(|known| known.number == number) {
+            if known.name != name {
+                return Err(SEVERAL_KINDS);
+            }
             let content = known.content;
-            let is_same = known.name == name;
-            return if is_same {
-                Ok(Site { learner, id: content })
-            } else {
-                Err(SEVERAL_KINDS)
-            };
+            return Ok(Site { learner, id: content });
         }
-        let content = place(learner)?;
+
+        // `content_id` may add nodes, so the enum is looked up again afterwards.
+        let content = content_id(learner)?;
         if let Node::Enum(variants) = learner.node(id) {
             variants.push(Variant { number, name: name.into(), content });
         }
@@ -254,8 +303,9 @@ impl<'a> Site<'a> {
     }
 }
 
+/// Implements the methods for primitive values, each with the [`Leaf`] that it learns.
 macro_rules! leaves {
-    ($($name:ident($type:ty) $leaf:ident)*) => {
+    ($($name:ident($type:ty) => $leaf:ident;)*) => {
         $(
             fn $name(self, _: $type) -> Result<Shape, Varies> {
                 self.leaf(Leaf::$leaf)
@@ -276,12 +326,23 @@ impl<'a> Serializer for Site<'a> {
     type SerializeStructVariant = Parts<'a>;
 
     leaves! {
-        serialize_bool(bool) Bool serialize_i8(i8) I8 serialize_i16(i16) I16 serialize_i32(i32) I32
-        serialize_i64(i64) I64 serialize_i128(i128) I128 serialize_u8(u8) U8 serialize_u16(u16) U16
-        serialize_u32(u32) U32 serialize_u64(u64) U64 serialize_u128(u128) U128
-        serialize_f32(f32) F32 serialize_f64(f64) F64 serialize_char(char) Char
-        serialize_str(&str) Str serialize_bytes(&[u8]) Bytes
-        serialize_unit_struct(&'static str) Unit
+        serialize_bool(bool) => Bool;
+        serialize_i8(i8) => I8;
+        serialize_i16(i16) => I16;
+        serialize_i32(i32) => I32;
+        serialize_i64(i64) => I64;
+        serialize_i128(i128) => I128;
+        serialize_u8(u8) => U8;
+        serialize_u16(u16) => U16;
+        serialize_u32(u32) => U32;
+        serialize_u64(u64) => U64;
+        serialize_u128(u128) => U128;
+        serialize_f32(f32) => F32;
+        serialize_f64(f64) => F64;
+        serialize_char(char) => Char;
+        serialize_str(&str) => Str;
+        serialize_bytes(&[u8]) => Bytes;
+        serialize_unit_struct(&'static str) => Unit;
     }
 
     fn serialize_unit(self) -> Result<Shape, Varies> {
@@ -307,13 +368,15 @@ impl<'a> Serializer for Site<'a> {
         let content = match learner.node(id) {
             Node::Option(Some(content)) => *content,
             Node::Option(None) | Node::Unknown => {
-                let content = learner.place_of::<T>()?;
+                let content = learner.id_of::<T>()?;
                 learner.set(id, Node::Option(Some(content)));
                 content
             }
             _ => return Err(SEVERAL_KINDS),
         };
-        Ok(shape::Parts::SOME.with(learner.within(content, value)?).end())
+
+        let content_shape = learner.learn_nested(content, value)?;
+        Ok(shape::Parts::SOME.with(content_shape).end())
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -325,13 +388,15 @@ impl<'a> Serializer for Site<'a> {
         let content = match learner.node(id) {
             Node::Newtype(content) => *content,
             Node::Unknown => {
-                let content = learner.place_of::<T>()?;
+                let content = learner.id_of::<T>()?;
                 learner.set(id, Node::Newtype(content));
                 content
             }
             _ => return Err(SEVERAL_KINDS),
         };
-        Ok(shape::Parts::NEWTYPE.with(learner.within(content, value)?).end())
+
+        let content_shape = learner.learn_nested(content, value)?;
+        Ok(shape::Parts::NEWTYPE.with(content_shape).end())
     }
 
     fn serialize_unit_variant(
@@ -340,7 +405,8 @@ impl<'a> Serializer for Site<'a> {
         number: u32,
         name: &'static str,
     ) -> Result<Shape, Varies> {
-        self.variant(number, name, Learner::add)?.leaf(Leaf::Unit)?;
+        let content = self.variant(number, name, Learner::add_unknown)?;
+        content.leaf(Leaf::Unit)?;
         Ok(shape::Parts::of_variant(number, name).end())
     }
 
@@ -351,8 +417,9 @@ impl<'a> Serializer for Site<'a> {
         name: &'static str,
         value: &T,
     ) -> Result<Shape, Varies> {
-        let Site { learner, id } = self.variant(number, name, Learner::place_of::<T>)?;
-        Ok(shape::Parts::of_variant(number, name).with(learner.within(id, value)?).end())
+        let Site { learner, id } = self.variant(number, name, Learner::id_of::<T>)?;
+        let content_shape = learner.learn_nested(id, value)?;
+        Ok(shape::Parts::of_variant(number, name).with(content_shape).end())
     }
 
     fn serialize_tuple_variant(
@@ -362,11 +429,8 @@ impl<'a> Serializer for Site<'a> {
         name: &'static str,
         len: usize,
     ) -> Result<Parts<'a>, Varies> {
-        self.variant(number, name, Learner::add)?.parts(
-            len,
-            None,
-            shape::Parts::of_tuple_variant(number, name, len),
-        )
+        let content = self.variant(number, name, Learner::add_unknown)?;
+        content.parts(len, None, shape::Parts::of_tuple_variant(number, name, len))
     }
 
     fn serialize_struct_variant(
@@ -376,11 +440,8 @@ impl<'a> Serializer for Site<'a> {
         name: &'static str,
         len: usize,
     ) -> Result<Parts<'a>, Varies> {
-        self.variant(number, name, Learner::add)?.parts(
-            len,
-            Some(name),
-            shape::Parts::of_struct_variant(number, name, len),
-        )
+        let content = self.variant(number, name, Learner::add_unknown)?;
+        content.parts(len, Some(name), shape::Parts::of_struct_variant(number, name, len))
     }
 
     fn serialize_seq(self, len: Option<usize>) -> Result<Elements<'a>, Varies> {

@@ -1,7 +1,8 @@
 //! Trait objects for the types of messages.
 //!
-//! The user's crate compiles every generic function once for each message type. These two traits are all that the codec
-//! needs of a type, so that the code which calls them is not generic.
+//! The user's crate compiles every generic function once for each message type. [`Serializable`] and [`DecodeSlot`]
+//! are all that the codec needs of a type, so that the code which calls them is not generic. For the same reason, their
+//! implementations use `match` rather than the generic methods of `Result`.
 
 use postcard::ser_flavors::Flavor;
 use serde::{Serialize, de::DeserializeOwned};

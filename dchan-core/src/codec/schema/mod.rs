@@ -45,6 +45,9 @@ pub use self::{
 /// The index of a type in a schema.
 type Id = u32;
 
+/// The index of the type of the whole message.
+const MESSAGE_TYPE: Id = 0;
+
 /// The maximum number of types in a schema.
 const MAX_SCHEMA_NODES: usize = 4096;
 
@@ -72,6 +75,7 @@ pub(super) enum Leaf {
 }
 
 impl Leaf {
+    /// All kinds, indexed by their tag in the [names] encoding.
     const ALL: [Self; 17] = [
         Self::Unit,
         Self::Bool,
@@ -93,17 +97,23 @@ impl Leaf {
     ];
 }
 
-/// One type in a schema. A part that has not appeared in any value yet is `Unknown` or absent.
+/// One type in a schema, which is a graph of these nodes. A part that has not appeared in any value yet is `Unknown` or
+/// absent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Node {
     Unknown,
     Leaf(Leaf),
+    /// The type of the content, once a value was `Some`.
     Option(Option<Id>),
     Newtype(Id),
+    /// The type of the elements, once a list had any.
     List(Option<Id>),
+    /// The types of the keys and of the values, once a map had an entry.
     Map(Option<(Id, Id)>),
     Tuple(Vec<Id>),
+    /// The name of the struct, and the name and type of each field.
     Struct(String, Vec<(String, Id)>),
+    /// The variants that have occurred so far.
     Enum(Vec<Variant>),
     /// The value uses the self-describing [names] encoding.
     Named,
@@ -112,7 +122,9 @@ enum Node {
 /// A variant of an enum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Variant {
+    /// The index of the variant in the sender's enum, which is what postcard writes.
     number: u32,
     name: String,
+    /// The type of the content: a unit, a tuple, a struct, or the one value of a newtype variant.
     content: Id,
 }

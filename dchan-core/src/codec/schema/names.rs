@@ -18,6 +18,7 @@ use serde::ser::{
 use super::Leaf;
 use crate::codec::{EncodeError, MAX_DEPTH};
 
+// The tags of the values that are not primitive. They are above the tags of all `Leaf`s.
 pub(super) const NONE: u8 = 32;
 pub(super) const SOME: u8 = 33;
 pub(super) const LIST: u8 = 34;
@@ -27,9 +28,12 @@ pub(super) const TUPLE: u8 = 37;
 pub(super) const VARIANT: u8 = 38;
 pub(super) const END: u8 = 39;
 
-/// `NEW_NAME` precedes the first occurrence of a name. `NO_NAME` marks the end of a struct's fields.
+/// Precedes the first occurrence of a name.
 pub(super) const NEW_NAME: u32 = 0;
+/// Marks the end of a struct's fields.
 pub(super) const NO_NAME: u32 = 1;
+/// Stands for the first name of a message when that name occurs again. Further names have the following numbers.
+pub(super) const FIRST_NAME: u32 = 2;
 
 /// Writes a value into the output `into`.
 pub(crate) fn encode<T: Serialize + ?Sized, F: Flavor>(
@@ -47,26 +51,30 @@ impl serde::ser::Error for EncodeError {
     }
 }
 
+/// The serializer of the names encoding.
 struct Writer<'a, F: Flavor> {
     to: &'a mut Postcard<F>,
     /// The address and length of each name written so far. Comparing these is faster than comparing the strings.
     names: Vec<(usize, usize)>,
+    /// How many more levels may be nested.
     depth: u32,
 }
 
 impl<F: Flavor> Writer<'_, F> {
+    /// Writes a value with postcard, without a tag.
     fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), EncodeError> {
         Ok(value.serialize(&mut *self.to)?)
     }
 
-    fn tag(&mut self, tag: u8) -> Result<(), EncodeError> {
+    fn put_tag(&mut self, tag: u8) -> Result<(), EncodeError> {
         Ok(self.to.output.try_push(tag)?)
     }
 
-    fn name(&mut self, name: &'static str) -> Result<(), EncodeError> {
+    /// Writes a name in full if it is new in this message, and otherwise its number.
+    fn put_name(&mut self, name: &'static str) -> Result<(), EncodeError> {
         let key = (name.as_ptr().addr(), name.len());
         match self.names.iter().position(|known| *known == key) {
-            Some(at) => self.put(&(at as u32 + 2)),
+            Some(index) => self.put(&(FIRST_NAME + index as u32)),
             None => {
                 self.names.push(key);
                 self.put(&(NEW_NAME, name))
@@ -74,39 +82,49 @@ impl<F: Flavor> Writer<'_, F> {
         }
     }
 
-    fn leaf<T: Serialize + ?Sized>(&mut self, leaf: Leaf, value: &T) -> Result<(), EncodeError> {
-        self.tag(leaf as u8)?;
+    /// Writes a primitive value with its tag.
+    fn put_leaf<T: Serialize + ?Sized>(
+        &mut self,
+        leaf: Leaf,
+        value: &T,
+    ) -> Result<(), EncodeError> {
+        self.put_tag(leaf as u8)?;
         self.put(value)
     }
 
+    /// Starts a value that contains others. At the end of the value, the caller must add 1 to `depth` again.
     fn enter(&mut self) -> Result<(), EncodeError> {
         self.depth = self.depth.checked_sub(1).ok_or(EncodeError::TooDeep)?;
         Ok(())
     }
 
+    /// Starts a list, tuple, map or struct.
     fn begin(&mut self, tag: u8) -> Result<(), EncodeError> {
         self.enter()?;
-        self.tag(tag)
+        self.put_tag(tag)
     }
 
-    fn within<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), EncodeError> {
+    /// Writes a value that is the only content of another one.
+    fn put_nested<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), EncodeError> {
         self.enter()?;
         value.serialize(&mut *self)?;
         self.depth += 1;
         Ok(())
     }
 
-    fn variant(&mut self, name: &'static str) -> Result<(), EncodeError> {
-        self.tag(VARIANT)?;
-        self.name(name)
+    /// Starts a variant. Its content must be written next.
+    fn begin_variant(&mut self, name: &'static str) -> Result<(), EncodeError> {
+        self.put_tag(VARIANT)?;
+        self.put_name(name)
     }
 }
 
+/// Implements the methods for primitive values, each with the [`Leaf`] that is its tag.
 macro_rules! leaves {
-    ($($name:ident($type:ty) $leaf:ident)*) => {
+    ($($name:ident($type:ty) => $leaf:ident;)*) => {
         $(
             fn $name(self, value: $type) -> Result<(), EncodeError> {
-                self.leaf(Leaf::$leaf, &value)
+                self.put_leaf(Leaf::$leaf, &value)
             }
         )*
     };
@@ -124,20 +142,30 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
     type SerializeStructVariant = Self;
 
     leaves! {
-        serialize_bool(bool) Bool serialize_i8(i8) I8 serialize_i16(i16) I16 serialize_i32(i32) I32
-        serialize_i64(i64) I64 serialize_i128(i128) I128 serialize_u8(u8) U8 serialize_u16(u16) U16
-        serialize_u32(u32) U32 serialize_u64(u64) U64 serialize_u128(u128) U128
-        serialize_f32(f32) F32 serialize_f64(f64) F64 serialize_char(char) Char
-        serialize_str(&str) Str
+        serialize_bool(bool) => Bool;
+        serialize_i8(i8) => I8;
+        serialize_i16(i16) => I16;
+        serialize_i32(i32) => I32;
+        serialize_i64(i64) => I64;
+        serialize_i128(i128) => I128;
+        serialize_u8(u8) => U8;
+        serialize_u16(u16) => U16;
+        serialize_u32(u32) => U32;
+        serialize_u64(u64) => U64;
+        serialize_u128(u128) => U128;
+        serialize_f32(f32) => F32;
+        serialize_f64(f64) => F64;
+        serialize_char(char) => Char;
+        serialize_str(&str) => Str;
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), EncodeError> {
-        self.tag(Leaf::Bytes as u8)?;
+        self.put_tag(Leaf::Bytes as u8)?;
         Ok(self.to.serialize_bytes(value)?)
     }
 
     fn serialize_unit(self) -> Result<(), EncodeError> {
-        self.tag(Leaf::Unit as u8)
+        self.put_tag(Leaf::Unit as u8)
     }
 
     fn serialize_unit_struct(self, _: &'static str) -> Result<(), EncodeError> {
@@ -145,12 +173,12 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
     }
 
     fn serialize_none(self) -> Result<(), EncodeError> {
-        self.tag(NONE)
+        self.put_tag(NONE)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), EncodeError> {
-        self.tag(SOME)?;
-        self.within(value)
+        self.put_tag(SOME)?;
+        self.put_nested(value)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -158,7 +186,7 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
         _: &'static str,
         value: &T,
     ) -> Result<(), EncodeError> {
-        self.within(value)
+        self.put_nested(value)
     }
 
     fn serialize_unit_variant(
@@ -167,7 +195,7 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
         _: u32,
         name: &'static str,
     ) -> Result<(), EncodeError> {
-        self.variant(name)?;
+        self.begin_variant(name)?;
         self.serialize_unit()
     }
 
@@ -178,8 +206,8 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
         name: &'static str,
         value: &T,
     ) -> Result<(), EncodeError> {
-        self.variant(name)?;
-        self.within(value)
+        self.begin_variant(name)?;
+        self.put_nested(value)
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Self, EncodeError> {
@@ -203,7 +231,7 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
         name: &'static str,
         len: usize,
     ) -> Result<Self, EncodeError> {
-        self.variant(name)?;
+        self.begin_variant(name)?;
         self.serialize_tuple(len)
     }
 
@@ -214,7 +242,7 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
 
     fn serialize_struct(self, name: &'static str, _: usize) -> Result<Self, EncodeError> {
         self.begin(STRUCT)?;
-        self.name(name)?;
+        self.put_name(name)?;
         Ok(self)
     }
 
@@ -225,7 +253,7 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
         name: &'static str,
         len: usize,
     ) -> Result<Self, EncodeError> {
-        self.variant(name)?;
+        self.begin_variant(name)?;
         self.serialize_struct(name, len)
     }
 
@@ -235,6 +263,7 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
     }
 }
 
+/// Implements serde's traits for the values that end with [`END`].
 macro_rules! parts {
     ($($part:ident: $($name:ident)*;)*) => {
         $(
@@ -250,7 +279,7 @@ macro_rules! parts {
 
                 fn end(self) -> Result<(), EncodeError> {
                     self.depth += 1;
-                    self.tag(END)
+                    self.put_tag(END)
                 }
             }
         )*
@@ -265,6 +294,7 @@ parts! {
     SerializeMap: serialize_key serialize_value;
 }
 
+/// Implements serde's traits for fields with names, which end with [`NO_NAME`].
 macro_rules! fields {
     ($($part:ident)*) => {
         $(
@@ -277,7 +307,7 @@ macro_rules! fields {
                     name: &'static str,
                     value: &T,
                 ) -> Result<(), EncodeError> {
-                    self.name(name)?;
+                    self.put_name(name)?;
                     value.serialize(&mut **self)
                 }
 

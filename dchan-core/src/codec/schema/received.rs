@@ -3,8 +3,8 @@
 //! The receiver tries three ways to decode a message, in this order:
 //!
 //! 1. Plain postcard, if an earlier message with the same [path](crate::codec::path) proved that to be correct.
-//! 2. With the schema, matching fields by name. Variants are always matched by name. If that fails where a type such as
-//!    a uuid meets a string, it is repeated, and that type parses the string.
+//! 2. With the schema, matching fields by name. Variants are always matched by name. If that fails, and the sender has
+//!    a string where the receiver has a type such as a uuid, the message is read again, and the type parses the string.
 //! 3. With the schema, matching fields with unknown names by position. This replaces the second way if that way failed
 //!    or may have dropped a renamed field, provided that all parts have kept their positions and kinds and the
 //!    [`Matching`] allows it. The result lists the fields that were matched by position.
@@ -23,8 +23,8 @@ use serde::de::DeserializeOwned;
 
 use super::{
     Misfit, Node, Schema,
-    known::Unsound,
-    read::{Mode, Read, read},
+    known::InvalidSchema,
+    read::{Findings, Mode, read},
 };
 use crate::codec::{
     Matching,
@@ -38,22 +38,28 @@ const MAX_CACHED_PATHS: usize = 4096;
 const MAX_CACHED_RENAMED_PATHS: usize = 64;
 /// After this many consecutive messages for which plain postcard was unusable, it is no longer tried first.
 const MAX_FAST_PATH_MISSES: u8 = 8;
+/// This many upper bits of a path are its index in [`ReceivedType::recent_paths`].
+const RECENT_PATH_BITS: u32 = 3;
 
 /// A type that a sending node has announced, and the cached results of decoding it as the receiver's type. An instance
 /// is never shared between receivers.
+///
+/// Each cached path is XORed with the `receiver` of [`decode_as`](Self::decode_as), so that what was verified for one
+/// Rust type is not trusted for another.
 #[derive(Default)]
 pub(crate) struct ReceivedType {
     schema: Mutex<Arc<Schema>>,
     /// Plain postcard correctly decodes all messages that the schema describes.
     fits: AtomicBool,
-    /// A lock-free cache of `plain`. It is indexed by the upper bits of a path, and holds the latest path for each
-    /// index.
-    recent: [AtomicU64; 8],
+    /// A lock-free cache of `plain_paths`. It is indexed by the upper bits of a path, and holds the latest path for
+    /// each index.
+    recent_paths: [AtomicU64; 1 << RECENT_PATH_BITS],
     /// The paths for which plain postcard is known to be correct.
-    plain: Mutex<HashSet<u64>>,
+    plain_paths: Mutex<HashSet<u64>>,
     /// The paths on which plain postcard matches fields by position, with a description of those fields.
-    renamed: Mutex<HashMap<u64, String>>,
-    in_vain: AtomicU8,
+    renamed_paths: Mutex<HashMap<u64, String>>,
+    /// The number of messages that only the schema could decode since a path was last verified.
+    fast_path_misses: AtomicU8,
 }
 
 /// A decoded message.
@@ -69,21 +75,29 @@ impl ReceivedType {
     pub(crate) fn known(schema: Schema) -> Self {
         // Plain postcard cannot decode the names encoding, so do not try it.
         let is_named = schema.nodes().first() == Some(&Node::Named);
-        let in_vain = AtomicU8::new(if is_named { MAX_FAST_PATH_MISSES } else { 0 });
-        Self { schema: Mutex::new(Arc::new(schema)), in_vain, ..Self::default() }
+        let misses = if is_named { MAX_FAST_PATH_MISSES } else { 0 };
+        Self {
+            schema: Mutex::new(Arc::new(schema)),
+            fast_path_misses: AtomicU8::new(misses),
+            ..Self::default()
+        }
     }
 
     /// Merges an announcement from the sending node. Returns the growth of the schema's memory use, in bytes.
-    pub(crate) fn announce(&self, news: &[u8]) -> Result<usize, Unsound> {
+    pub(crate) fn announce(&self, entries: &[u8]) -> Result<usize, InvalidSchema> {
         let mut schema = self.schema.lock();
-        let before = schema.memory();
-        // Copied only if a message is being decoded.
-        let merged = Arc::make_mut(&mut schema).merge(news);
+        let memory_before = schema.memory();
+
+        // This copies the schema only if a message is being decoded with it.
+        let merged = Arc::make_mut(&mut schema).merge(entries);
         if merged.is_err() {
+            // A schema that is merged in part must not be used. With the empty one, every message is an error.
             *schema = Arc::default();
         }
         self.forget_paths();
-        merged.map(|()| schema.memory().saturating_sub(before))
+
+        merged?;
+        Ok(schema.memory().saturating_sub(memory_before))
     }
 
     /// Frees the schema. No message can be decoded afterwards.
@@ -95,10 +109,12 @@ impl ReceivedType {
     /// Clears the cached paths, which are valid only for the schema that they were checked against.
     fn forget_paths(&self) {
         self.fits.store(false, Relaxed);
-        self.recent.iter().for_each(|path| path.store(0, Relaxed));
-        self.plain.lock().clear();
-        self.renamed.lock().clear();
-        self.in_vain.store(0, Relaxed);
+        for path in &self.recent_paths {
+            path.store(0, Relaxed);
+        }
+        self.plain_paths.lock().clear();
+        self.renamed_paths.lock().clear();
+        self.fast_path_misses.store(0, Relaxed);
     }
 
     /// Returns whether plain postcard correctly decodes all messages of the type.
@@ -122,13 +138,15 @@ impl ReceivedType {
         receiver: u64,
         matching: Matching,
     ) -> Result<Readable<T>, Misfit> {
-        let is_tried = self.in_vain.load(Relaxed) < MAX_FAST_PATH_MISSES;
-        match if is_tried { decode_plain(bytes) } else { None } {
+        let tries_plain = self.fast_path_misses.load(Relaxed) < MAX_FAST_PATH_MISSES;
+        let plain = if tries_plain { decode_plain(bytes) } else { None };
+
+        match plain {
             Some((value, path)) if self.is_plain(path ^ receiver) => {
                 Ok(Readable { value, renamed: None })
             }
-            // Keep this value until its replacement exists, because it may hold the last sender of a channel.
-            plain => self.read(bytes, plain, receiver, matching),
+            // An unverified value is passed on rather than dropped, because it may hold the last sender of a channel.
+            unverified => self.read(bytes, unverified, receiver, matching),
         }
     }
 
@@ -141,21 +159,22 @@ impl ReceivedType {
     /// Returns whether plain postcard is known to be correct for this path.
     #[inline]
     fn is_plain(&self, path: u64) -> bool {
-        self.recent(path).load(Relaxed) == path || self.was_plain(path)
+        self.recent_slot(path).load(Relaxed) == path || self.look_up_plain(path)
     }
 
     #[inline]
-    fn recent(&self, path: u64) -> &AtomicU64 {
-        &self.recent[(path >> 61) as usize]
+    fn recent_slot(&self, path: u64) -> &AtomicU64 {
+        &self.recent_paths[(path >> (u64::BITS - RECENT_PATH_BITS)) as usize]
     }
 
+    /// Looks for a path among all that are known to be plain. If it is there, also puts it into the lock-free cache.
     #[inline(never)]
-    fn was_plain(&self, path: u64) -> bool {
-        let was_plain = self.plain.lock().contains(&path);
-        if was_plain {
-            self.recent(path).store(path, Relaxed);
+    fn look_up_plain(&self, path: u64) -> bool {
+        let is_known = self.plain_paths.lock().contains(&path);
+        if is_known {
+            self.recent_slot(path).store(path, Relaxed);
         }
-        was_plain
+        is_known
     }
 
     /// Decodes a message with its schema. `plain` is the value and path that plain postcard produced, if any.
@@ -169,6 +188,7 @@ impl ReceivedType {
     ) -> Result<Readable<T>, Misfit> {
         let mut values = Candidates { plain, by_name: Target::new(), by_position: Target::new() };
         let (way, renamed) = self.find_way(bytes, &mut values, receiver, matching)?;
+
         let value = match (way, values.plain) {
             (Way::Postcard, Some((value, _))) => value,
             (Way::ByPosition, _kept) => values.by_position.into_value()?,
@@ -186,59 +206,100 @@ impl ReceivedType {
         receiver: u64,
         matching: Matching,
     ) -> Result<(Way, Option<String>), Misfit> {
-        let plain = values.plain_path();
-        let known = plain.and_then(|path| self.renamed.lock().get(&(path ^ receiver)).cloned());
-        if known.is_some() {
-            return Ok((Way::Postcard, known));
+        // An earlier message may have shown that plain postcard matches fields by position on this path.
+        let plain_path = values.plain_path();
+        if let Some(path) = plain_path {
+            let renamed = self.renamed_paths.lock().get(&(path ^ receiver)).cloned();
+            if renamed.is_some() {
+                return Ok((Way::Postcard, renamed));
+            }
         }
+
         let schema = self.schema.lock().clone();
-        let met_text = Cell::new(false);
-        let mut by_name = read(&schema, bytes, Mode::ByName(&met_text), values.by_name());
-        // Only after a failure, because the binary form of a type may be a text, too.
-        if by_name.is_err() && met_text.get() {
-            by_name = read(&schema, bytes, Mode::ParsingTexts, values.by_name());
-        }
-        if let Ok(Read { is_plain: true, is_whole, path, .. }) = by_name {
-            if plain == Some(path) {
-                self.fits.fetch_or(is_whole && receiver == 0, Relaxed);
+        let by_name = read_by_name(&schema, bytes, values);
+
+        // Nothing had to be converted or reordered. If plain postcard has also taken the same path, it is verified.
+        if let Ok(Findings { is_plain: true, covers_schema, path, .. }) = by_name {
+            if plain_path == Some(path) {
+                // `fits` holds for all messages, so it cannot be set if they are decoded as several types.
+                self.fits.fetch_or(covers_schema && receiver == 0, Relaxed);
                 self.add_plain(path ^ receiver);
             }
             return Ok((Way::ByName, None));
         }
-        if matching == Matching::NameOrPosition
-            && by_name.as_ref().map_or(true, |read| read.may_be_renamed)
-            && let Some(plain) = plain.or_else(|| values.decode_plain(bytes))
-            && let Ok(Read { is_plain: true, path, renamed, .. }) =
-                read(&schema, bytes, Mode::ByPosition, values.by_position())
-            && path == plain
-        {
-            match &renamed {
-                Some(renamed) => self.add_renamed(path ^ receiver, renamed),
-                None => self.add_plain(path ^ receiver),
+
+        // A renamed field makes matching by name fail or, if the field has a default, lose its value.
+        let may_be_renamed = match &by_name {
+            Ok(findings) => findings.may_be_renamed,
+            Err(_) => true,
+        };
+        if matching == Matching::NameOrPosition && may_be_renamed {
+            let by_position = read_by_position(&schema, bytes, values);
+            if let Some(Findings { path, renamed, .. }) = by_position {
+                match &renamed {
+                    Some(description) => self.add_renamed(path ^ receiver, description),
+                    None => self.add_plain(path ^ receiver),
+                }
+                return Ok((Way::ByPosition, renamed));
             }
-            return Ok((Way::ByPosition, renamed));
         }
+
+        // Only matching by name is left. If it has failed, the message is undecodable, which does not count as a miss.
         by_name?;
-        let in_vain = self.in_vain.load(Relaxed).saturating_add(1);
-        self.in_vain.store(in_vain, Relaxed);
+        let misses = self.fast_path_misses.load(Relaxed).saturating_add(1);
+        self.fast_path_misses.store(misses, Relaxed);
         Ok((Way::ByName, None))
     }
 
-    fn add_renamed(&self, path: u64, fields: &str) {
-        let mut renamed = self.renamed.lock();
-        if renamed.len() < MAX_CACHED_RENAMED_PATHS {
-            renamed.insert(path, fields.into());
+    /// Remembers that plain postcard matches the described fields by position on this path.
+    fn add_renamed(&self, path: u64, description: &str) {
+        let mut paths = self.renamed_paths.lock();
+        if paths.len() < MAX_CACHED_RENAMED_PATHS {
+            paths.insert(path, description.into());
         }
-        self.in_vain.store(0, Relaxed);
+        self.fast_path_misses.store(0, Relaxed);
     }
 
+    /// Remembers that plain postcard is correct for this path.
     fn add_plain(&self, path: u64) {
-        let mut plain = self.plain.lock();
-        if plain.len() < MAX_CACHED_PATHS {
-            plain.insert(path);
+        let mut paths = self.plain_paths.lock();
+        if paths.len() < MAX_CACHED_PATHS {
+            paths.insert(path);
         }
-        self.in_vain.store(0, Relaxed);
+        self.fast_path_misses.store(0, Relaxed);
     }
+}
+
+/// Decodes a message with its schema, and matches fields by name.
+fn read_by_name(
+    schema: &Schema,
+    bytes: &[u8],
+    values: &mut dyn Attempts,
+) -> Result<Findings, Misfit> {
+    let met_text = Cell::new(false);
+    let findings = read(schema, bytes, Mode::ByName(&met_text), values.by_name());
+
+    // A string is parsed as a text form only after a failure, because the binary form of a type may be a string, too.
+    if findings.is_err() && met_text.get() {
+        return read(schema, bytes, Mode::ParsingTexts, values.by_name());
+    }
+    findings
+}
+
+/// Decodes a message with its schema, and matches fields by position. Returns `None` unless plain postcard decodes the
+/// message in the same way, which shows that all parts have kept their positions and kinds.
+fn read_by_position(schema: &Schema, bytes: &[u8], values: &mut dyn Attempts) -> Option<Findings> {
+    // After too many misses, plain postcard has not been tried yet.
+    let plain_path = match values.plain_path() {
+        Some(path) => path,
+        None => values.decode_plain(bytes)?,
+    };
+
+    let findings = read(schema, bytes, Mode::ByPosition, values.by_position()).ok()?;
+    if !findings.is_plain || findings.path != plain_path {
+        return None;
+    }
+    Some(findings)
 }
 
 /// A way to decode a message. See the top of this module.
@@ -257,20 +318,22 @@ struct Candidates<T> {
     by_position: Target<T>,
 }
 
-/// A type-erased view of [`Candidates`].
+/// A type-erased view of [`Candidates`], so that the choice among them is not compiled for each message type.
 trait Attempts {
     /// Returns the path of the plain postcard result, if there is one.
     fn plain_path(&self) -> Option<u64>;
     /// Decodes the message with plain postcard, and returns the path.
     fn decode_plain(&mut self, bytes: &[u8]) -> Option<u64>;
-    /// Returns a new seed each time.
+    /// Returns the seed for matching by name. Each call replaces the seed, and drops any value in it.
     fn by_name(&mut self) -> &mut dyn OwnedSeed;
+    /// Returns the seed for matching by position, which can be used once.
     fn by_position(&mut self) -> &mut dyn OwnedSeed;
 }
 
 impl<T: DeserializeOwned> Attempts for Candidates<T> {
     fn plain_path(&self) -> Option<u64> {
-        Some(self.plain.as_ref()?.1)
+        let (_, path) = self.plain.as_ref()?;
+        Some(*path)
     }
 
     fn decode_plain(&mut self, bytes: &[u8]) -> Option<u64> {
@@ -316,10 +379,10 @@ pub(crate) fn decode_start<T: DeserializeOwned>(
 ) -> Result<T, Misfit> {
     let schema = InlineSchema::new(schema)?.received.schema.into_inner();
     let mut target = Target::new();
-    let read = read(&schema, message, Mode::ByName(&Cell::new(false)), target.seed());
+    let findings = read(&schema, message, Mode::ByName(&Cell::new(false)), target.seed());
 
     // If the type has made its value, an error can only be about the rest of the message.
-    target.into_value().map_err(|no_value| read.err().unwrap_or(no_value))
+    target.into_value().map_err(|no_value| findings.err().unwrap_or(no_value))
 }
 
 /// Splits a message that begins with its schema into the schema and the value.
@@ -329,11 +392,13 @@ pub(crate) fn split_described(message: &[u8]) -> Result<(&[u8], &[u8]), Misfit> 
 
 /// A schema that arrived inline in a message. It can be reused for later messages that begin with the same schema.
 pub(crate) struct InlineSchema {
+    /// The encoded schema, by which later messages with the same schema are recognised.
     pub(crate) announced: Box<[u8]>,
     pub(crate) received: ReceivedType,
 }
 
 impl InlineSchema {
+    /// Decodes a schema. Fails if it is malformed or too large.
     pub(crate) fn new(announced: &[u8]) -> Result<Self, Misfit> {
         let mut schema = Schema::default();
         schema.merge(announced).map_err(|why| Misfit(why.to_string()))?;

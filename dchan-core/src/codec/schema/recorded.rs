@@ -12,8 +12,10 @@ use super::{Misfit, NotStorable, Readable, SentSchema, StoredMessage, decode_des
 /// The message is decoded by the same code that receivers use. If a receiver would match fields by position and log a
 /// warning, this function returns an error.
 pub fn received_as<R: DeserializeOwned>(message: &impl Serialize) -> Result<R, Misfit> {
-    let recorded = record(message);
-    replay(&recorded.map_err(|why| Misfit(format!("it cannot be encoded: {why}")))?)
+    match record(message) {
+        Ok(recorded) => replay(&recorded),
+        Err(why) => Err(Misfit(format!("it cannot be encoded: {why}"))),
+    }
 }
 
 /// Encodes a message as it would be sent, including its field names. Save the result in a file, so that tests of later

@@ -1,4 +1,7 @@
 //! The schemas that this process has learned for the types that it sends.
+//!
+//! A schema is kept as a *log*: its encoded entries, to which learning only appends. A receiver that has the first
+//! bytes of the log therefore needs only the rest. This log has nothing to do with that of Raft.
 
 use std::{
     any::TypeId,
@@ -12,8 +15,8 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    DecodeSlot, InlineSchema, MAX_SCHEMA_BYTES, Misfit, Node, Schema, Serializable, learn::Learner,
-    to_trace::trace_of,
+    DecodeSlot, InlineSchema, MAX_SCHEMA_BYTES, MESSAGE_TYPE, Misfit, Node, Schema, Serializable,
+    learn::Learner, to_trace::trace_of,
 };
 use crate::{
     base::environment,
@@ -36,6 +39,7 @@ pub(crate) struct SentSchema {
     is_named: AtomicBool,
 }
 
+/// What the values of one type have shown so far.
 #[derive(Default)]
 struct Learned {
     learner: Learner,
@@ -49,17 +53,18 @@ struct Learned {
 }
 
 impl SentSchema {
-    /// Returns the schema of the type `of`, and creates it if necessary.
-    pub(crate) fn of(of: TypeId) -> Arc<Self> {
-        if let Some(known) = Self::find(of) {
+    /// Returns the schema of a type, and creates it if necessary.
+    pub(crate) fn of(type_id: TypeId) -> Arc<Self> {
+        // Only the first call for a type needs the write lock.
+        if let Some(known) = Self::find(type_id) {
             return known;
         }
-        with_types(|types| types.write().entry(of).or_default().clone())
+        with_types(|types| types.write().entry(type_id).or_default().clone())
     }
 
-    /// The schema of the type `of`, if a value of it was sent before.
-    pub(crate) fn find(of: TypeId) -> Option<Arc<Self>> {
-        with_types(|types| types.read().get(&of).cloned())
+    /// Returns the schema of a type, if a value of it was sent before.
+    pub(crate) fn find(type_id: TypeId) -> Option<Arc<Self>> {
+        with_types(|types| types.read().get(&type_id).cloned())
     }
 
     /// Forgets the types that have a struct of this name, so that a test can give them other schemas.
@@ -81,14 +86,21 @@ impl SentSchema {
     /// shape is new. Fails if the type requires the names encoding.
     pub(crate) fn needs(&self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
         let mut learned = self.learned.lock();
-        if let Some(needs) = learned.shapes.get(&shape) {
-            return Ok(*needs);
+        if let Some(log_len) = learned.shapes.get(&shape) {
+            return Ok(*log_len);
         }
-        let needs = learned.learn(value, shape).inspect_err(|_| self.begin_names())?;
+
+        let log_len = match learned.learn(value, shape) {
+            Ok(log_len) => log_len,
+            Err(why) => {
+                self.begin_names();
+                return Err(why);
+            }
+        };
         if learned.shapes.len() < MAX_CACHED_SHAPES {
-            learned.shapes.insert(shape, needs);
+            learned.shapes.insert(shape, log_len);
         }
-        Ok(needs)
+        Ok(log_len)
     }
 
     /// Switches the type to the names encoding for all future messages.
@@ -101,15 +113,19 @@ impl SentSchema {
         self.learned.lock().log.get(from..).unwrap_or_default().to_vec()
     }
 
-    /// The schema, for a receiver in this process.
+    /// Returns the decoded schema, for a receiver in this process.
     pub(crate) fn schema(&self) -> Schema {
         let mut schema = Schema::default();
-        // A log written by this process is valid. If it were not, each of its messages would report a decoding error.
         let merged = schema.merge(&self.learned.lock().log);
-        merged.map_or_else(|_| Schema::default(), |()| schema)
+        match merged {
+            Ok(()) => schema,
+            // A log written by this process is valid. If it were not, the empty schema would make each of its messages
+            // report a decoding error.
+            Err(_) => Schema::default(),
+        }
     }
 
-    /// Adds the schema to a message of this type.
+    /// Returns an encoded message of this type together with the whole schema.
     pub(crate) fn describe(&self, message: Vec<u8>) -> Described {
         Described { schema: self.log_from(0), message }
     }
@@ -130,6 +146,8 @@ fn with_types<T>(access: impl FnOnce(&Types) -> T) -> T {
     let Some(environment) = environment::current() else {
         return access(&TYPES);
     };
+
+    // The environment is in a layer below the codec and cannot name `Types`, so it keeps them as an `Any`.
     let own = environment.schemas().get_or_init(|| Box::<Types>::default());
     access(own.downcast_ref().unwrap_or(&TYPES))
 }
@@ -138,20 +156,26 @@ impl Learned {
     /// Extends the log from a value of this shape. Returns the new length of the log.
     fn learn(&mut self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
         let learned = self.learner.learn(value);
-        let (news, learned) = learned.map_err(|why| EncodeError::Varies(why.0))?;
-        let known = self.log.len();
-        for entry in &news {
+        let (entries, learned_shape) = learned.map_err(|why| EncodeError::Varies(why.0))?;
+
+        let old_len = self.log.len();
+        for entry in &entries {
             self.log.extend(postcard::to_allocvec(entry)?);
         }
+
+        // The flag is never cleared: the learner reports each entry only once, and later entries may refer to those
+        // that are cut off here.
         self.is_too_large |= self.log.len() > MAX_SCHEMA_BYTES;
         if self.is_too_large {
             // The log may still be sent to another receiver with earlier messages, and receivers reject an oversized
             // log.
-            self.log.truncate(known);
+            self.log.truncate(old_len);
             return Err(EncodeError::Varies("its type is too large to be described"));
         }
-        // If the shapes differ, the learned schema does not describe the encoded message.
-        if learned.get() != shape {
+
+        // The value was serialized twice: to encode it, and to learn from it. If the two shapes differ, the learned
+        // schema does not describe the encoded message.
+        if learned_shape.get() != shape {
             return Err(EncodeError::Varies("its `Serialize` makes other calls each time"));
         }
         Ok(self.log.len())
@@ -169,25 +193,30 @@ pub(crate) struct Described {
 impl Described {
     /// Encodes a value of the type that `schema` belongs to. Fails if no format can encode it.
     pub(crate) fn new(value: &dyn Serializable, schema: &SentSchema) -> Result<Self, EncodeError> {
-        let plain = || {
-            let mut message = Vec::new();
-            let shape = value.write_plain(&mut message)?;
-            schema.needs(value, shape)?;
-            Ok(Self { schema: schema.log_from(0), message })
-        };
-        match if schema.is_named() { None } else { Some(plain()) } {
-            Some(Ok(described)) => return Ok(described),
-            Some(Err(why)) if !EncodeError::needs_names(&why) => return Err(why),
-            _ => schema.begin_names(),
+        if !schema.is_named() {
+            match Self::with_postcard(value, schema) {
+                Ok(described) => return Ok(described),
+                Err(why) if why.needs_names() => schema.begin_names(),
+                Err(why) => return Err(why),
+            }
         }
+
         let mut message = Vec::new();
         value.write_named(&mut message)?;
-        Ok(Self { schema: named(), message })
+        Ok(Self { schema: named_schema(), message })
+    }
+
+    /// Encodes a value with postcard, and extends the schema if it does not describe the value yet.
+    fn with_postcard(value: &dyn Serializable, schema: &SentSchema) -> Result<Self, EncodeError> {
+        let mut message = Vec::new();
+        let shape = value.write_plain(&mut message)?;
+        schema.needs(value, shape)?;
+        Ok(schema.describe(message))
     }
 
     /// Returns whether the message uses the names encoding, and so cannot be decoded without its schema.
     pub(crate) fn is_named(&self) -> bool {
-        self.schema == named()
+        self.schema == named_schema()
     }
 
     /// Decodes the message into `slot`, whose type may differ. See [`DecodeSlot::decode_as`].
@@ -208,7 +237,10 @@ impl Described {
     /// the names encoding.
     pub(crate) fn schema_len(message: &[u8]) -> Option<usize> {
         let (schema, rest) = postcard::take_from_bytes::<&[u8]>(message).ok()?;
-        (schema != named()).then_some(message.len() - rest.len())
+        if schema == named_schema() {
+            return None;
+        }
+        Some(message.len() - rest.len())
     }
 
     /// Splits a message that begins with its schema. `None` if it does not.
@@ -219,15 +251,16 @@ impl Described {
 }
 
 /// Returns the schema shared by all messages in the names encoding.
-fn named() -> Vec<u8> {
-    postcard::to_allocvec(&(0u32, Node::Named)).unwrap_or_default()
+fn named_schema() -> Vec<u8> {
+    postcard::to_allocvec(&(MESSAGE_TYPE, Node::Named)).unwrap_or_default()
 }
 
 /// Returns the inline schema prefix for a message in the names encoding.
 pub(crate) fn named_prefix() -> Vec<u8> {
-    with_length(&named())
+    with_length(&named_schema())
 }
 
+/// Returns an encoded schema, preceded by its length.
 fn with_length(schema: &[u8]) -> Vec<u8> {
     postcard::to_allocvec(schema).unwrap_or_default()
 }

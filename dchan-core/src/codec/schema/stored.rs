@@ -11,6 +11,9 @@ use super::{
 };
 use crate::codec::Matching;
 
+/// Enough bytes for the encoded length of any valid schema.
+const MAX_LENGTH_BYTES: usize = 4;
+
 /// An encoded message together with the schema of its type. It can be stored, and later decoded or sent even by a
 /// program whose version of the type has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,9 +66,9 @@ impl StoredMessage {
     /// Returns the message with its schema inline, for a receiver to which the type is not announced separately. The
     /// layout is the length of the schema, the schema, and the value.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let bytes = Vec::with_capacity(4 + self.schema.len() + self.value.len());
+        let buffer = Vec::with_capacity(MAX_LENGTH_BYTES + self.schema.len() + self.value.len());
         // Encoding into memory cannot fail.
-        let mut bytes = postcard::to_io(&self.schema, bytes).unwrap_or_default();
+        let mut bytes = postcard::to_io(&self.schema, buffer).unwrap_or_default();
         bytes.extend_from_slice(&self.value);
         bytes
     }

@@ -16,8 +16,11 @@ use crate::codec::{
 /// The fields of a struct or a tuple.
 pub(in crate::codec::schema) struct Parts<'a> {
     learner: &'a mut Learner,
+    /// The node of the struct or tuple.
     id: Id,
+    /// The index of the next field.
     at: usize,
+    /// The number of fields that the value has declared.
     len: usize,
     shape: shape::Parts,
 }
@@ -25,11 +28,12 @@ pub(in crate::codec::schema) struct Parts<'a> {
 /// The elements of a list or a map.
 pub(in crate::codec::schema) struct Elements<'a> {
     pub(super) learner: &'a mut Learner,
+    /// The node of the list or map.
     pub(super) id: Id,
     pub(super) shape: shape::Parts,
     pub(super) elements: Sequence,
     /// The shape of the last key.
-    pub(super) key: u64,
+    pub(super) key_shape: u64,
 }
 
 impl SerializeSeq for Elements<'_> {
@@ -37,16 +41,17 @@ impl SerializeSeq for Elements<'_> {
     type Error = Varies;
 
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Varies> {
-        let id = match self.learner.node(self.id) {
-            Node::List(Some(id)) => *id,
+        let element_id = match self.learner.node(self.id) {
+            Node::List(Some(element_id)) => *element_id,
             _ => {
-                let id = self.learner.place_of::<T>()?;
-                self.learner.set(self.id, Node::List(Some(id)));
-                id
+                let element_id = self.learner.id_of::<T>()?;
+                self.learner.set(self.id, Node::List(Some(element_id)));
+                element_id
             }
         };
-        let element = self.learner.part(id, value)?;
-        self.elements.add(element.get());
+
+        let element_shape = self.learner.learn_part(element_id, value)?;
+        self.elements.add(element_shape.get());
         Ok(())
     }
 
@@ -61,29 +66,34 @@ impl SerializeMap for Elements<'_> {
     type Error = Varies;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Varies> {
-        let id = match self.learner.node(self.id) {
-            Node::Map(Some((id, _))) => *id,
+        let key_id = match self.learner.node(self.id) {
+            Node::Map(Some((key_id, _))) => *key_id,
             _ => {
-                let id = self.learner.place_of::<T>()?;
-                let value = self.learner.add()?;
-                self.learner.set(self.id, Node::Map(Some((id, value))));
-                id
+                // Only `serialize_value` gets to see the type of the values. Until then, they have an unknown node.
+                let key_id = self.learner.id_of::<T>()?;
+                let placeholder = self.learner.add_unknown()?;
+                self.learner.set(self.id, Node::Map(Some((key_id, placeholder))));
+                key_id
             }
         };
-        self.key = self.learner.part(id, key)?.get();
+
+        self.key_shape = self.learner.learn_part(key_id, key)?.get();
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Varies> {
-        let Node::Map(Some((key, mut id))) = *self.learner.node(self.id) else {
+        let Node::Map(Some((key_id, mut value_id))) = *self.learner.node(self.id) else {
             return Err(SEVERAL_KINDS);
         };
-        if *self.learner.node(id) == Node::Unknown {
-            id = self.learner.place_of::<T>()?;
-            self.learner.set(self.id, Node::Map(Some((key, id))));
+
+        // The first value replaces the placeholder that `serialize_key` has added.
+        if *self.learner.node(value_id) == Node::Unknown {
+            value_id = self.learner.id_of::<T>()?;
+            self.learner.set(self.id, Node::Map(Some((key_id, value_id))));
         }
-        let value = self.learner.part(id, value)?;
-        self.elements.add_entry(self.key, value);
+
+        let value_shape = self.learner.learn_part(value_id, value)?;
+        self.elements.add_entry(self.key_shape, value_shape);
         Ok(())
     }
 
@@ -99,7 +109,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Learns from the next field. `name` is `None` for a tuple field.
-    fn part<T: Serialize + ?Sized>(
+    fn learn_field<T: Serialize + ?Sized>(
         &mut self,
         name: Option<&'static str>,
         value: &T,
@@ -109,7 +119,9 @@ impl<'a> Parts<'a> {
         if at >= self.len {
             return Err(SEVERAL_KINDS);
         }
-        let known = match (self.learner.node(self.id), name) {
+
+        // A field that an earlier value had at this index must have the same name.
+        let known_id = match (self.learner.node(self.id), name) {
             (Node::Tuple(parts), None) => parts.get(at).copied(),
             (Node::Struct(_, fields), Some(name)) => match fields.get(at) {
                 Some((known, id)) if known == name => Some(*id),
@@ -118,21 +130,25 @@ impl<'a> Parts<'a> {
             },
             _ => return Err(SEVERAL_KINDS),
         };
-        let id = match known {
+        let id = match known_id {
             Some(id) => id,
-            None => self.add_part::<T>(name)?,
+            None => self.add_field::<T>(name)?,
         };
-        let part = self.learner.part(id, value)?;
-        self.shape = name.map_or(self.shape, |name| self.shape.with_name(name)).with(part);
+
+        let field_shape = self.learner.learn_part(id, value)?;
+        if let Some(name) = name {
+            self.shape = self.shape.with_name(name);
+        }
+        self.shape = self.shape.with(field_shape);
         Ok(())
     }
 
     /// Adds a field that no earlier value had.
-    fn add_part<T: Serialize + ?Sized>(
+    fn add_field<T: Serialize + ?Sized>(
         &mut self,
         name: Option<&'static str>,
     ) -> Result<Id, Varies> {
-        let id = self.learner.place_of::<T>()?;
+        let id = self.learner.id_of::<T>()?;
         match (self.learner.node(self.id), name) {
             (Node::Tuple(parts), None) => parts.push(id),
             (Node::Struct(_, fields), Some(name)) => fields.push((name.into(), id)),
@@ -142,6 +158,7 @@ impl<'a> Parts<'a> {
         Ok(id)
     }
 
+    /// Ends the struct or tuple. Fails if it had fewer fields than it has declared.
     fn finish(self) -> Result<Shape, Varies> {
         self.learner.depth += 1;
         if self.at == self.len {
@@ -152,6 +169,7 @@ impl<'a> Parts<'a> {
     }
 }
 
+/// Implements serde's traits for fields without names.
 macro_rules! parts {
     ($($part:ident: $name:ident;)*) => {
         $(
@@ -160,7 +178,7 @@ macro_rules! parts {
                 type Error = Varies;
 
                 fn $name<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Varies> {
-                    self.part(None, value)
+                    self.learn_field(None, value)
                 }
 
                 fn end(self) -> Result<Shape, Varies> {
@@ -191,7 +209,7 @@ impl SerializeStruct for Parts<'_> {
         if type_name::<T>() == "str" {
             return Err(Varies("it has a tag among its fields"));
         }
-        self.part(Some(name), value)
+        self.learn_field(Some(name), value)
     }
 
     fn skip_field(&mut self, _: &'static str) -> Result<(), Varies> {
@@ -212,7 +230,7 @@ impl SerializeStructVariant for Parts<'_> {
         name: &'static str,
         value: &T,
     ) -> Result<(), Varies> {
-        self.part(Some(name), value)
+        self.learn_field(Some(name), value)
     }
 
     fn skip_field(&mut self, _: &'static str) -> Result<(), Varies> {

@@ -11,8 +11,10 @@ pub(super) struct Name<'a, 'de> {
     pub(super) is_plain: &'a mut bool,
 }
 
+/// Implements the methods that parse the name as a number or a bool. A name that does not parse is passed on as a
+/// string, so that the receiver's type can accept it or say what it has expected.
 macro_rules! parsed {
-    ($($name:ident $visit:ident($type:ty))*) => {
+    ($($name:ident => $visit:ident($type:ty);)*) => {
         $(
             fn $name<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
                 *self.is_plain = false;
@@ -29,13 +31,19 @@ impl<'de> Deserializer<'de> for Name<'_, 'de> {
     type Error = Misfit;
 
     parsed! {
-        deserialize_bool visit_bool(bool) deserialize_i8 visit_i8(i8)
-        deserialize_i16 visit_i16(i16) deserialize_i32 visit_i32(i32)
-        deserialize_i64 visit_i64(i64) deserialize_i128 visit_i128(i128)
-        deserialize_u8 visit_u8(u8) deserialize_u16 visit_u16(u16)
-        deserialize_u32 visit_u32(u32) deserialize_u64 visit_u64(u64)
-        deserialize_u128 visit_u128(u128) deserialize_f32 visit_f32(f32)
-        deserialize_f64 visit_f64(f64)
+        deserialize_bool => visit_bool(bool);
+        deserialize_i8 => visit_i8(i8);
+        deserialize_i16 => visit_i16(i16);
+        deserialize_i32 => visit_i32(i32);
+        deserialize_i64 => visit_i64(i64);
+        deserialize_i128 => visit_i128(i128);
+        deserialize_u8 => visit_u8(u8);
+        deserialize_u16 => visit_u16(u16);
+        deserialize_u32 => visit_u32(u32);
+        deserialize_u64 => visit_u64(u64);
+        deserialize_u128 => visit_u128(u128);
+        deserialize_f32 => visit_f32(f32);
+        deserialize_f64 => visit_f64(f64);
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {

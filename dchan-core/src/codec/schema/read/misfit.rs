@@ -1,3 +1,5 @@
+//! The error for a message that does not fit the receiver's type.
+
 use serde::de::{Expected, Unexpected};
 
 /// The error returned when a message cannot be decoded as the receiver's type. Its text gives the reason.
@@ -17,12 +19,15 @@ const MAX_REASON_BYTES: usize = 4096;
 pub(super) const MAX_SHOWN_NAME_CHARS: usize = 64;
 
 impl Misfit {
-    /// Prefixes the error with the name of the field in which it occurred.
+    /// Prefixes the error with the name of the field in which it occurred. `field` is empty if the value is not a
+    /// field.
     #[cold]
     pub(super) fn within(self, field: &str) -> Self {
-        if self.0.len() + field.len() > MAX_MISFIT_BYTES {
+        if field.is_empty() || self.0.len() + field.len() > MAX_MISFIT_BYTES {
             return self;
         }
+
+        // The names of nested fields are joined by dots, and a colon separates them from the reason.
         let separator = if self.0.starts_with('`') { "." } else { ": " };
         Self(format!("`{field}`{separator}{}", self.0))
     }
@@ -31,8 +36,11 @@ impl Misfit {
 impl serde::de::Error for Misfit {
     fn custom<T: std::fmt::Display>(why: T) -> Self {
         let mut why = why.to_string();
-        let end = (0..=MAX_REASON_BYTES).rev().find(|end| why.is_char_boundary(*end));
-        why.truncate(end.unwrap_or_default());
+        let mut end = why.len().min(MAX_REASON_BYTES);
+        while !why.is_char_boundary(end) {
+            end -= 1;
+        }
+        why.truncate(end);
         Self(why)
     }
 

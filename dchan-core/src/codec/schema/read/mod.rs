@@ -1,4 +1,12 @@
 //! Decodes a message into any compatible type, using the sender's schema.
+//!
+//! [`Input`] walks the bytes as the schema describes them. It reads each value in two steps: first its header, which
+//! gives a [`Part`], and then its content. [`Value`] presents a part to the receiver's type, as a self-describing
+//! format would.
+//!
+//! Two things are observed on the way, so that later messages may do without the schema. [`Tracked`] computes the path
+//! through the receiver's type. And whatever converts, skips or reorders a value clears `is_plain`, because plain
+//! postcard would have decoded that value differently.
 
 mod key;
 mod misfit;
@@ -7,7 +15,7 @@ mod parts;
 mod position;
 mod regroup;
 mod text;
-mod traced;
+mod tracked;
 mod value;
 mod variant;
 
@@ -20,23 +28,29 @@ use serde::{
 };
 
 pub use self::misfit::Misfit;
-use self::{misfit::misfit, position::ByPosition, traced::Traced, value::Value};
-use super::{Id, Leaf, Node, Schema, names, text_form::TextForm};
+use self::{misfit::misfit, position::ByPosition, tracked::Tracked, value::Value};
+use super::{Id, Leaf, MESSAGE_TYPE, Node, Schema, Variant, names, text_form::TextForm};
 use crate::codec::{
     MAX_DEPTH,
     erased::{self, OwnedSeed, Walk},
 };
+
+/// The budget of a message, in steps for each of its bytes. Each value costs one step.
+const STEPS_PER_BYTE: usize = 64;
+
+/// Every message gets the budget of this many further bytes, as even an empty message may have parts.
+const EXTRA_BUDGET_BYTES: usize = 1024;
 
 /// Each occurrence of a name costs one extra step per this many bytes. A message contains a name at most once, but the
 /// receiver's type may copy it at every occurrence.
 const NAME_BYTES_PER_STEP: usize = 32;
 
 /// The findings from decoding a message with its schema.
-pub(super) struct Read {
+pub(super) struct Findings {
     /// Plain postcard would have made the same steps, provided that it selects the same variants.
     pub(super) is_plain: bool,
     /// The message had no `None`, empty collection or enum, so other messages of the type cannot have additional parts.
-    pub(super) is_whole: bool,
+    pub(super) covers_schema: bool,
     /// A struct lacks one of the receiver's fields and has a field that the receiver does not know.
     pub(super) may_be_renamed: bool,
     /// The path through the receiver's type.
@@ -48,12 +62,13 @@ pub(super) struct Read {
 /// How a message is read.
 #[derive(Clone, Copy)]
 pub(super) enum Mode<'a> {
-    /// Fields are matched by their names. The flag is set if a type with two forms, such as a uuid, meets a text.
+    /// Fields are matched by their names. The reader sets the flag if the sender has a string where the receiver has a
+    /// type with a binary and a text form, such as a uuid.
     ByName(&'a Cell<bool>),
-    /// By name, and such a type takes a text for its text form.
+    /// Fields are matched by their names, and a type with two forms parses a string as its text form.
     ParsingTexts,
     /// Fields with unknown names are matched by their [position]. The result is valid only if it
-    /// [is plain](Read::is_plain) and has the same path as plain postcard.
+    /// [is plain](Findings::is_plain) and has the same path as plain postcard.
     ByPosition,
 }
 
@@ -63,101 +78,134 @@ pub(super) fn read(
     bytes: &[u8],
     mode: Mode<'_>,
     seed: &mut dyn OwnedSeed,
-) -> Result<Read, Misfit> {
-    let (walk, depth) = (Walk::default(), Cell::new(MAX_DEPTH));
-    let mut input = Input { mode: Some(mode), ..Input::new(schema, bytes, &walk) };
+) -> Result<Findings, Misfit> {
+    let walk = Walk::default();
+    let mut input = Input::new(schema, bytes, &walk);
+    input.mode = Some(mode);
     match mode {
         Mode::ByName(_) => {}
+        // Plain postcard always gives a type its binary form.
         Mode::ParsingTexts => input.is_plain = false,
         Mode::ByPosition => {
-            (input.by_position, input.text_forms) = (Some(ByPosition::default()), &[])
+            input.by_position = Some(ByPosition::default());
+            // The result must agree with plain postcard, which knows no text forms.
+            input.text_forms = &[];
         }
     }
-    erased::deserialize(seed, Traced::new(input.open(At::Id(0))?, &depth, &walk.path), &walk)?;
-    let Input { bytes, is_plain, is_whole, may_be_renamed, by_position, .. } = input;
-    if !bytes.finalize()?.is_empty() {
+
+    let depth = Cell::new(MAX_DEPTH);
+    let message = input.open(TypeRef::Id(MESSAGE_TYPE))?;
+    erased::deserialize(seed, Tracked::new(message, &depth, &walk.path), &walk)?;
+
+    let Input { bytes: unread, is_plain, covers_schema, may_be_renamed, by_position, .. } = input;
+    if !unread.finalize()?.is_empty() {
         return misfit("the message is longer than its type");
     }
+
+    let path = walk.path.get().get();
     let renamed = by_position.and_then(ByPosition::into_text);
-    Ok(Read { is_plain, is_whole, may_be_renamed, path: walk.path.get().get(), renamed })
+    Ok(Findings { is_plain, covers_schema, may_be_renamed, path, renamed })
 }
 
-/// The unread part of a message.
+/// The unread part of a message, and what was found in the part before it.
 pub(super) struct Input<'de> {
+    /// The types of the sender's schema.
     nodes: &'de [Node],
     pub(super) bytes: Postcard<'de, Slice<'de>>,
     /// The names read so far in the names encoding.
     names: Vec<&'de str>,
+    /// How many more levels may be nested.
     depth: u32,
-    /// The remaining budget of parts. A schema can describe an unbounded number of parts that occupy no bytes.
-    steps: usize,
+    /// The remaining budget. Without it, a schema could describe an unbounded number of parts that occupy no bytes.
+    steps_left: usize,
     /// The rest of the message uses the names encoding.
     is_named: bool,
     walk: &'de Walk,
+    /// See [`Findings::is_plain`].
     is_plain: bool,
-    is_whole: bool,
+    /// See [`Findings::covers_schema`].
+    covers_schema: bool,
+    /// See [`Findings::may_be_renamed`].
     may_be_renamed: bool,
-    /// `None` if fields are matched by name only.
+    /// The matches by position so far. `None` if fields are matched by name only.
     by_position: Option<ByPosition>,
     /// The receiver's type called `is_human_readable` for the current value, so it has both a text form and a binary
     /// form.
     has_two_forms: Cell<bool>,
-    /// `None` if no type reads the message.
+    /// `None` if the message is only walked to derive its type trace, and not decoded.
     mode: Option<Mode<'de>>,
+    /// The text form of each node. Empty if there are none, or none may be used.
     text_forms: &'de [Option<TextForm>],
     /// The text form of the current value, and the bytes from its start on.
     text_form: Option<(TextForm, &'de [u8])>,
-    /// A receiver that accepts any value gets text forms.
+    /// The receiver has asked to get uuids and addresses as strings wherever it accepts any value.
     prefers_texts: bool,
 }
 
-/// Where a value is described.
+/// Where the type of a value is described.
 #[derive(Clone, Copy)]
-pub(super) enum At {
+pub(super) enum TypeRef {
+    /// In this node of the schema.
     Id(Id),
-    /// In the message itself.
-    Message,
+    /// In the message itself, which uses the names encoding.
+    Inline,
 }
 
 /// A value whose header (its kind, length or variant) has been read.
 pub(super) enum Part<'de> {
     Leaf(Leaf),
     None,
-    Some(At),
+    Some(TypeRef),
     Items(Items<'de>),
     Entries(Entries<'de>),
-    Variant { name: &'de str, number: Option<u32>, content: At },
+    /// A variant of an enum. `number` is `None` in the names encoding.
+    Variant {
+        name: &'de str,
+        number: Option<u32>,
+        content: TypeRef,
+    },
 }
 
 /// The remaining elements of a list or tuple.
 #[derive(Clone, Copy)]
 pub(super) enum Items<'de> {
-    Same(Option<Id>, usize),
-    Each(&'de [Id]),
+    /// The type of a list's elements, if it was announced, and how many are left.
+    List(Option<Id>, usize),
+    /// The types of a tuple's fields.
+    Tuple(&'de [Id]),
     /// The fields of a struct, in their order.
     Fields(&'de [(String, Id)]),
-    /// The entries of a map, each as a pair.
+    /// The entries of a map, each as a pair: the types of key and value, and how many entries are left.
     Pairs(Option<(Id, Id)>, usize),
-    /// A key and its value.
+    /// The types of one key and its value.
     Pair(Id, Id),
+    /// Values in the names encoding, up to the end tag.
     Named,
+    /// The end tag of the names encoding has been read.
     Ended,
 }
 
 /// The remaining entries of a map or struct.
 #[derive(Clone, Copy)]
 pub(super) enum Entries<'de> {
-    Same(Option<(Id, Id)>, usize),
+    /// The types of a map's keys and values, if they were announced, and how many entries are left.
+    Map(Option<(Id, Id)>, usize),
+    /// The name of a struct, and its fields.
     Fields(&'de str, &'de [(String, Id)]),
+    /// A map in the names encoding.
     NamedMap,
+    /// A struct with this name, in the names encoding.
     NamedFields(&'de str),
+    /// The end of a map or struct in the names encoding has been read.
     Ended,
 }
 
-/// The key of an entry, and where its value is described.
+/// The key of an entry, and the type of its value.
 pub(super) enum Key<'de> {
-    Field(&'de str, At),
-    Value(Part<'de>, At),
+    /// The name of a struct's field.
+    Field(&'de str, TypeRef),
+    /// The key of a map. Only its header has been read.
+    Value(Part<'de>, TypeRef),
 }
 
 impl<'de> Input<'de> {
@@ -167,11 +215,11 @@ impl<'de> Input<'de> {
             bytes: Postcard::from_bytes(bytes),
             names: Vec::new(),
             depth: MAX_DEPTH,
-            steps: (bytes.len() + 1024).saturating_mul(64),
+            steps_left: (bytes.len() + EXTRA_BUDGET_BYTES).saturating_mul(STEPS_PER_BYTE),
             is_named: false,
             walk,
             is_plain: true,
-            is_whole: true,
+            covers_schema: true,
             may_be_renamed: false,
             by_position: None,
             has_two_forms: Cell::new(false),
@@ -182,96 +230,124 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Begins to read a value.
-    fn open<'a>(&'a mut self, at: At) -> Result<Value<'a, 'de>, Misfit> {
-        let part = self.part(at)?;
+    /// Reads the header of a value, and returns the deserializer for that value.
+    fn open<'a>(&'a mut self, type_ref: TypeRef) -> Result<Value<'a, 'de>, Misfit> {
+        let part = self.begin_part(type_ref)?;
         Ok(Value { input: self, part })
     }
 
-    /// Reads the header of a value.
-    pub(super) fn part(&mut self, at: At) -> Result<Part<'de>, Misfit> {
+    /// Reads the header of a value. Newtypes have no bytes, so the part of a newtype is that of its content.
+    pub(super) fn begin_part(&mut self, type_ref: TypeRef) -> Result<Part<'de>, Misfit> {
         self.count_steps(1)?;
+
+        // Forget what was noted about the previous value.
         self.has_two_forms.set(false);
         self.text_form = None;
-        let At::Id(mut id) = at else {
-            return self.named_part(None);
+
+        let TypeRef::Id(mut id) = type_ref else {
+            return self.begin_named_part(None);
         };
+
+        // Each round unwraps one newtype. The loop is bounded, as a damaged schema may have one that contains itself.
         let nodes = self.nodes;
-        // A damaged schema may have a newtype that contains itself.
         for _ in 0..MAX_DEPTH {
+            // A text form is made from all bytes of the value, including the header that is read below.
             if let Some(&Some(form)) = self.text_forms.get(id as usize) {
-                self.text_form = Some((form, self.rest()?));
+                self.text_form = Some((form, self.peek_rest()?));
             }
-            return Ok(match nodes.get(id as usize) {
-                Some(Node::Leaf(leaf)) => Part::Leaf(*leaf),
+
+            let part = match nodes.get(id as usize) {
                 Some(Node::Newtype(content)) => {
                     id = *content;
                     continue;
                 }
-                Some(Node::Option(content)) => match (u8::deserialize(&mut self.bytes)?, content) {
-                    (0, _) => {
-                        self.is_whole = false;
-                        Part::None
-                    }
-                    (1, Some(content)) => Part::Some(At::Id(*content)),
-                    _ => return misfit("its sender has not announced what this option has"),
-                },
-                Some(Node::List(of)) => Part::Items(Items::Same(*of, self.len()?)),
-                Some(Node::Map(of)) => Part::Entries(Entries::Same(*of, self.len()?)),
-                Some(Node::Tuple(parts)) => Part::Items(Items::Each(parts)),
+                Some(Node::Leaf(leaf)) => Part::Leaf(*leaf),
+                Some(Node::Option(content)) => self.begin_option(*content)?,
+                Some(Node::List(element)) => Part::Items(Items::List(*element, self.read_len()?)),
+                Some(Node::Map(entry)) => Part::Entries(Entries::Map(*entry, self.read_len()?)),
+                Some(Node::Tuple(fields)) => Part::Items(Items::Tuple(fields)),
                 Some(Node::Struct(name, fields)) => Part::Entries(Entries::Fields(name, fields)),
-                Some(Node::Enum(variants)) => {
-                    self.is_whole = false;
-                    let number = u32::deserialize(&mut self.bytes)?;
-                    let at = variants.binary_search_by_key(&number, |variant| variant.number);
-                    let Some(variant) = at.ok().and_then(|at| variants.get(at)) else {
-                        return misfit("its sender has not announced this variant");
-                    };
-                    let name = self.count_name(&variant.name)?;
-                    Part::Variant { name, number: Some(number), content: At::Id(variant.content) }
-                }
+                Some(Node::Enum(variants)) => self.begin_variant(variants)?,
                 Some(Node::Named) => {
-                    (self.is_named, self.is_plain) = (true, false);
-                    return self.named_part(None);
+                    self.is_named = true;
+                    self.is_plain = false;
+                    self.begin_named_part(None)?
                 }
                 None | Some(Node::Unknown) => {
                     return misfit("its sender has not announced what this part is");
                 }
-            });
+            };
+            return Ok(part);
         }
         misfit("it is nested too deeply")
     }
 
+    /// Reads the tag of an option. `content` is the type of its content, if that was announced.
+    fn begin_option(&mut self, content: Option<Id>) -> Result<Part<'de>, Misfit> {
+        let tag = u8::deserialize(&mut self.bytes)?;
+        match (tag, content) {
+            (0, _) => {
+                self.covers_schema = false;
+                Ok(Part::None)
+            }
+            (1, Some(content)) => Ok(Part::Some(TypeRef::Id(content))),
+            _ => misfit("its sender has not announced what this option has"),
+        }
+    }
+
+    /// Reads the number of a variant, and looks it up in the announced `variants`, which are sorted by number.
+    fn begin_variant(&mut self, variants: &'de [Variant]) -> Result<Part<'de>, Misfit> {
+        // Other messages may have other variants.
+        self.covers_schema = false;
+
+        let number = u32::deserialize(&mut self.bytes)?;
+        let Ok(index) = variants.binary_search_by_key(&number, |variant| variant.number) else {
+            return misfit("its sender has not announced this variant");
+        };
+
+        let variant = &variants[index];
+        self.count_name(&variant.name)?;
+        Ok(Part::Variant {
+            name: &variant.name,
+            number: Some(number),
+            content: TypeRef::Id(variant.content),
+        })
+    }
+
     /// Deducts `steps` from the budget, and fails if the budget is exhausted.
     fn count_steps(&mut self, steps: usize) -> Result<(), Misfit> {
-        let too_many = || Misfit("it has too many parts for its bytes".into());
-        self.steps = self.steps.checked_sub(steps).ok_or_else(too_many)?;
+        let Some(steps_left) = self.steps_left.checked_sub(steps) else {
+            return misfit("it has too many parts for its bytes");
+        };
+        self.steps_left = steps_left;
         Ok(())
     }
 
-    /// Charges the budget for a name that is referenced rather than spelled out in the message, and returns the name.
-    fn count_name(&mut self, name: &'de str) -> Result<&'de str, Misfit> {
-        self.count_steps(name.len() / NAME_BYTES_PER_STEP).map(|()| name)
+    /// Charges the budget for a name that is referenced rather than spelled out in the message.
+    fn count_name(&mut self, name: &str) -> Result<(), Misfit> {
+        self.count_steps(name.len() / NAME_BYTES_PER_STEP)
     }
 
     /// Reads the length of a list or map.
-    fn len(&mut self) -> Result<usize, Misfit> {
+    fn read_len(&mut self) -> Result<usize, Misfit> {
         let len = usize::deserialize(&mut self.bytes)?;
-        self.is_whole &= len > 0;
+        // An empty list or map shows nothing about the type of its elements.
+        self.covers_schema &= len > 0;
         Ok(len)
     }
 
     /// Returns the unread bytes, which stay unread.
-    fn rest(&mut self) -> Result<&'de [u8], Misfit> {
+    fn peek_rest(&mut self) -> Result<&'de [u8], Misfit> {
+        // postcard gives up its input only when the deserializer is consumed, so a new one takes its place.
         let rest = std::mem::replace(&mut self.bytes, Postcard::from_bytes(&[])).finalize()?;
         self.bytes = Postcard::from_bytes(rest);
         Ok(rest)
     }
 
     /// Reads `len` raw bytes.
-    fn take(&mut self, len: usize) -> Result<&'de [u8], Misfit> {
-        let taken = self.rest()?.split_at_checked(len);
-        let (taken, rest) = taken.ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+    fn read_raw(&mut self, len: usize) -> Result<&'de [u8], Misfit> {
+        let split = self.peek_rest()?.split_at_checked(len);
+        let (taken, rest) = split.ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
         self.bytes = Postcard::from_bytes(rest);
         Ok(taken)
     }
@@ -280,44 +356,49 @@ impl<'de> Input<'de> {
     /// [restore](Self::leave) that depth after each part.
     pub(super) fn enter(&mut self) -> Result<u32, Misfit> {
         let outer = self.depth;
-        let too_deep = || Misfit("it is nested too deeply".into());
-        self.depth = outer.checked_sub(1).ok_or_else(too_deep)?;
+        let Some(inner) = outer.checked_sub(1) else {
+            return misfit("it is nested too deeply");
+        };
+        self.depth = inner;
         Ok(outer)
     }
 
+    /// Returns to an earlier depth, and so leaves all values that were entered since.
     pub(super) fn leave(&mut self, outer: u32) {
         self.depth = outer;
     }
 
-    /// Begins to read the next element. `None` at the end.
+    /// Reads the header of the next element, and removes that element from `items`. `None` at the end.
     pub(super) fn next_item(
         &mut self,
         items: &mut Items<'de>,
     ) -> Result<Option<Part<'de>>, Misfit> {
         let id = match items {
-            Items::Same(_, 0) | Items::Pairs(_, 0) | Items::Ended => return Ok(None),
-            Items::Each([]) | Items::Fields([]) => return Ok(None),
-            Items::Same(Some(id), left) => {
+            Items::List(_, 0) | Items::Pairs(_, 0) | Items::Ended => return Ok(None),
+            Items::Tuple([]) | Items::Fields([]) => return Ok(None),
+            Items::List(Some(id), left) => {
                 *left -= 1;
                 *id
             }
             Items::Pairs(Some((key, value)), left) => {
                 *left -= 1;
-                let pair = Part::Items(Items::Pair(*key, *value));
+                // A pair has neither a node nor a header, so it does not go through `begin_part`.
                 self.text_form = None;
-                return self.count_steps(1).map(|()| Some(pair));
+                self.count_steps(1)?;
+                return Ok(Some(Part::Items(Items::Pair(*key, *value))));
             }
             Items::Pair(key, value) => {
+                // The key is next, and the value remains as a list of one element.
                 let key = *key;
-                *items = Items::Same(Some(*value), 1);
+                *items = Items::List(Some(*value), 1);
                 key
             }
-            Items::Same(None, _) | Items::Pairs(None, _) => {
+            Items::List(None, _) | Items::Pairs(None, _) => {
                 return misfit("its sender has not announced what this list has");
             }
-            Items::Each([next, rest @ ..]) => {
+            Items::Tuple([next, rest @ ..]) => {
                 let id = *next;
-                *items = Items::Each(rest);
+                *items = Items::Tuple(rest);
                 id
             }
             Items::Fields([(_, next), rest @ ..]) => {
@@ -331,56 +412,60 @@ impl<'de> Input<'de> {
                     *items = Items::Ended;
                     return Ok(None);
                 }
-                return self.named_part(Some(tag)).map(Some);
+                return self.begin_named_part(Some(tag)).map(Some);
             }
         };
-        self.part(At::Id(id)).map(Some)
+
+        self.begin_part(TypeRef::Id(id)).map(Some)
     }
 
-    /// Reads the next key. `None` at the end.
+    /// Begins the next entry, and removes it from `entries`. `None` at the end.
     pub(super) fn next_key(
         &mut self,
         entries: &mut Entries<'de>,
     ) -> Result<Option<Key<'de>>, Misfit> {
-        Ok(Some(match entries {
-            Entries::Same(_, 0) | Entries::Fields(_, []) | Entries::Ended => return Ok(None),
-            Entries::Same(Some((key, value)), left) => {
+        match entries {
+            Entries::Map(_, 0) | Entries::Fields(_, []) | Entries::Ended => Ok(None),
+            Entries::Map(Some((key_id, value_id)), left) => {
                 *left -= 1;
-                let (key, value) = (*key, *value);
-                Key::Value(self.part(At::Id(key))?, At::Id(value))
+                let key = self.begin_part(TypeRef::Id(*key_id))?;
+                Ok(Some(Key::Value(key, TypeRef::Id(*value_id))))
             }
-            Entries::Same(None, _) => {
-                return misfit("its sender has not announced what this map has");
+            Entries::Map(None, _) => misfit("its sender has not announced what this map has"),
+            Entries::Fields(struct_name, [(name, id), rest @ ..]) => {
+                self.count_name(name)?;
+                let key = Key::Field(name, TypeRef::Id(*id));
+                *entries = Entries::Fields(struct_name, rest);
+                Ok(Some(key))
             }
-            Entries::Fields(of, [(name, id), rest @ ..]) => {
-                let key = Key::Field(self.count_name(name)?, At::Id(*id));
-                *entries = Entries::Fields(of, rest);
-                key
-            }
-            Entries::NamedMap => match u8::deserialize(&mut self.bytes)? {
-                names::END => {
+            Entries::NamedMap => {
+                let tag = u8::deserialize(&mut self.bytes)?;
+                if tag == names::END {
                     *entries = Entries::Ended;
                     return Ok(None);
                 }
-                tag => Key::Value(self.named_part(Some(tag))?, At::Message),
-            },
-            Entries::NamedFields(_) => match self.name()? {
-                Some(name) => Key::Field(name, At::Message),
-                None => {
+                let key = self.begin_named_part(Some(tag))?;
+                Ok(Some(Key::Value(key, TypeRef::Inline)))
+            }
+            Entries::NamedFields(_) => {
+                let Some(name) = self.read_name()? else {
                     *entries = Entries::Ended;
                     return Ok(None);
-                }
-            },
-        }))
+                };
+                Ok(Some(Key::Field(name, TypeRef::Inline)))
+            }
+        }
     }
 
-    /// Skips a value.
+    /// Skips the rest of a value whose header has been read.
     pub(super) fn skip(&mut self, part: Part<'de>) -> Result<(), Misfit> {
         let outer = self.enter()?;
         match part {
             Part::None => {}
-            Part::Leaf(leaf) => self.leaf(leaf, IgnoredAny).map(|IgnoredAny| ())?,
-            Part::Some(at) | Part::Variant { content: at, .. } => self.skip_at(at)?,
+            Part::Leaf(leaf) => {
+                self.read_leaf(leaf, IgnoredAny)?;
+            }
+            Part::Some(content) | Part::Variant { content, .. } => self.skip_value(content)?,
             Part::Items(mut items) => {
                 while let Some(item) = self.next_item(&mut items)? {
                     self.skip(item)?;
@@ -389,10 +474,10 @@ impl<'de> Input<'de> {
             Part::Entries(mut entries) => {
                 while let Some(key) = self.next_key(&mut entries)? {
                     match key {
-                        Key::Field(_, value) => self.skip_at(value)?,
+                        Key::Field(_, value) => self.skip_value(value)?,
                         Key::Value(key, value) => {
                             self.skip(key)?;
-                            self.skip_at(value)?;
+                            self.skip_value(value)?;
                         }
                     }
                 }
@@ -402,13 +487,14 @@ impl<'de> Input<'de> {
         Ok(())
     }
 
-    pub(super) fn skip_at(&mut self, at: At) -> Result<(), Misfit> {
-        let part = self.part(at)?;
+    /// Skips a whole value, including its header.
+    pub(super) fn skip_value(&mut self, type_ref: TypeRef) -> Result<(), Misfit> {
+        let part = self.begin_part(type_ref)?;
         self.skip(part)
     }
 
     /// Reads a primitive value.
-    pub(super) fn leaf<V: Visitor<'de>>(
+    pub(super) fn read_leaf<V: Visitor<'de>>(
         &mut self,
         leaf: Leaf,
         visitor: V,
@@ -418,6 +504,7 @@ impl<'de> Input<'de> {
                 visitor.$visit(<$type>::deserialize(&mut self.bytes)?)
             };
         }
+
         match leaf {
             Leaf::Unit => visitor.visit_unit(),
             Leaf::Bool => read!(bool, visit_bool),

@@ -5,12 +5,12 @@ use serde::{
     de::{DeserializeSeed, MapAccess, SeqAccess, Visitor, value::U64Deserializer},
 };
 
-use super::{At, Entries, Input, Items, Key, Misfit, Part, key::Name, misfit, value::Value};
+use super::{Entries, Input, Items, Key, Misfit, Part, TypeRef, key::Name, misfit, value::Value};
 use crate::codec::{MAX_PREALLOCATED_ELEMENTS, schema::Leaf};
 
 impl<'de> Input<'de> {
     /// Reads a list or a tuple.
-    pub(super) fn items<V: Visitor<'de>>(
+    pub(super) fn read_items<V: Visitor<'de>>(
         &mut self,
         items: Items<'de>,
         visitor: V,
@@ -18,6 +18,7 @@ impl<'de> Input<'de> {
         self.enter()?;
         let mut list = List { input: self, items };
         let result = visitor.visit_seq(&mut list)?;
+
         // Elements have no names, so the receiver cannot tell which of them are new.
         if list.input.next_item(&mut list.items)?.is_some() {
             return misfit("it has more elements than the type here");
@@ -27,7 +28,7 @@ impl<'de> Input<'de> {
 
     /// Reads a map or struct. If `wanted` is not empty, a message with any fields must have at least one of these.
     /// Otherwise, a struct whose fields all have defaults would accept any other struct.
-    pub(super) fn entries<V: Visitor<'de>>(
+    pub(super) fn read_entries<V: Visitor<'de>>(
         &mut self,
         entries: Entries<'de>,
         wanted: &'static [&'static str],
@@ -37,7 +38,7 @@ impl<'de> Input<'de> {
     }
 
     /// Reads a struct. A field whose name is not in `known` is passed to the receiver by its index.
-    pub(super) fn indexed_fields<V: Visitor<'de>>(
+    pub(super) fn read_indexed_fields<V: Visitor<'de>>(
         &mut self,
         entries: Entries<'de>,
         known: &'static [&'static str],
@@ -46,6 +47,7 @@ impl<'de> Input<'de> {
         self.read_map(entries, &[], Some(Indices { known, next: 0 }), visitor)
     }
 
+    /// Presents `entries` to the visitor as a map, and checks that the visitor has read all of them.
     fn read_map<V: Visitor<'de>>(
         &mut self,
         entries: Entries<'de>,
@@ -54,21 +56,29 @@ impl<'de> Input<'de> {
         visitor: V,
     ) -> Result<V::Value, Misfit> {
         self.enter()?;
-        let has_wanted = wanted.is_empty();
-        let (value, field, has_any) = Default::default();
-        let mut map =
-            Map { input: self, entries, value, field, wanted, has_wanted, has_any, indices };
+        let mut map = Map {
+            input: self,
+            entries,
+            value_type: None,
+            field: "",
+            wanted,
+            has_wanted: wanted.is_empty(),
+            has_names: false,
+            indices,
+        };
         let result = visitor.visit_map(&mut map)?;
+
         if map.input.next_key(&mut map.entries)?.is_some() {
             return misfit("it has more entries than the type here");
         }
-        if map.has_any && !map.has_wanted {
+        if map.has_names && !map.has_wanted {
             return misfit("the two types have no field in common");
         }
         Ok(result)
     }
 }
 
+/// Presents the elements of a list or tuple, or the fields of a struct in their order, to the receiver's type.
 struct List<'a, 'de> {
     input: &'a mut Input<'de>,
     items: Items<'de>,
@@ -81,50 +91,56 @@ impl<'de> SeqAccess<'de> for &mut List<'_, 'de> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, Misfit> {
+        // An error names the field in which it occurred. `next_item` removes that name from `items`.
         let field = match &self.items {
-            Items::Fields([(name, _), ..]) => name,
+            Items::Fields([(name, _), ..]) => name.as_str(),
             _ => "",
         };
         let Some(part) = self.input.next_item(&mut self.items)? else {
             return Ok(None);
         };
+
         let depth = self.input.depth;
         let value = seed.deserialize(Value { input: self.input, part });
         self.input.leave(depth);
-        value
-            .map(Some)
-            .map_err(|why| if field.is_empty() { why } else { why.within(field) })
+        value.map(Some).map_err(|why| why.within(field))
     }
 
     fn size_hint(&self) -> Option<usize> {
         match self.items {
-            Items::Same(_, left) | Items::Pairs(_, left) => {
+            Items::List(_, left) | Items::Pairs(_, left) => {
                 Some(left.min(MAX_PREALLOCATED_ELEMENTS))
             }
             Items::Pair(..) => Some(2),
-            Items::Each(items) => Some(items.len()),
+            Items::Tuple(items) => Some(items.len()),
             Items::Fields(items) => Some(items.len()),
             Items::Named | Items::Ended => None,
         }
     }
 }
 
+/// Presents the entries of a map, or the fields of a struct by their names, to the receiver's type.
 struct Map<'a, 'de> {
     input: &'a mut Input<'de>,
     entries: Entries<'de>,
-    /// Where the value of the last key is described.
-    value: Option<At>,
-    /// The last key, if it was a name.
+    /// The type of the value that belongs to the last key, until that value is read.
+    value_type: Option<TypeRef>,
+    /// The last key that was a name, for errors.
     field: &'de str,
+    /// The names of which the message must have at least one. Empty if any names will do.
     wanted: &'static [&'static str],
+    /// One of `wanted` has occurred, or none is needed.
     has_wanted: bool,
-    has_any: bool,
+    /// A key was a name.
+    has_names: bool,
     indices: Option<Indices>,
 }
 
 /// Counts the fields of a struct whose unknown names are replaced by their indices.
 struct Indices {
+    /// The names that the receiver knows.
     known: &'static [&'static str],
+    /// The index of the next field at the sender.
     next: u64,
 }
 
@@ -135,55 +151,57 @@ impl<'de> MapAccess<'de> for &mut Map<'_, 'de> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, Misfit> {
+        // The names of fields and the string keys of maps are treated alike, so that structs and maps are compatible.
         let name = match self.input.next_key(&mut self.entries)? {
             None => return Ok(None),
-            Some(Key::Field(name, at)) => {
-                self.value = Some(at);
+            Some(Key::Field(name, value_type)) => {
+                self.value_type = Some(value_type);
                 name
             }
-            Some(Key::Value(Part::Leaf(Leaf::Str), at)) => {
-                self.value = Some(at);
+            Some(Key::Value(Part::Leaf(Leaf::Str), value_type)) => {
+                self.value_type = Some(value_type);
                 <&str>::deserialize(&mut self.input.bytes)?
             }
-            Some(Key::Value(part, at)) => {
-                self.value = Some(at);
+            Some(Key::Value(part, value_type)) => {
+                self.value_type = Some(value_type);
                 let depth = self.input.depth;
                 let key = seed.deserialize(Value { input: self.input, part });
                 self.input.leave(depth);
                 return key.map(Some);
             }
         };
+
         self.field = name;
-        self.has_any = true;
+        self.has_names = true;
         self.has_wanted = self.has_wanted || self.wanted.contains(&name);
-        if let Some(Indices { known, next }) = &mut self.indices {
-            *next += 1;
-            if !known.contains(&name) {
-                return seed.deserialize(U64Deserializer::new(*next - 1)).map(Some);
+
+        // A derived `Deserialize` identifies a field by its index as well as by its name.
+        if let Some(indices) = &mut self.indices {
+            let index = indices.next;
+            indices.next += 1;
+            if !indices.known.contains(&name) {
+                return seed.deserialize(U64Deserializer::new(index)).map(Some);
             }
         }
+
         seed.deserialize(Name { name, is_plain: &mut self.input.is_plain }).map(Some)
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, Misfit> {
-        let Some(at) = self.value.take() else {
+        let Some(value_type) = self.value_type.take() else {
             return misfit("a value was read before its key");
         };
+
         let depth = self.input.depth;
-        let value = seed.deserialize(self.input.open(at)?);
+        let value = self.input.open(value_type)?;
+        let decoded = seed.deserialize(value);
         self.input.leave(depth);
-        value.map_err(|why| {
-            if self.field.is_empty() {
-                why
-            } else {
-                why.within(self.field)
-            }
-        })
+        decoded.map_err(|why| why.within(self.field))
     }
 
     fn size_hint(&self) -> Option<usize> {
         match self.entries {
-            Entries::Same(_, left) => Some(left.min(MAX_PREALLOCATED_ELEMENTS)),
+            Entries::Map(_, left) => Some(left.min(MAX_PREALLOCATED_ELEMENTS)),
             Entries::Fields(_, fields) => Some(fields.len()),
             Entries::NamedMap | Entries::NamedFields(_) | Entries::Ended => None,
         }

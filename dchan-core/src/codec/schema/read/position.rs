@@ -23,74 +23,102 @@ type SentFields = [(String, Id)];
 /// The matches by position in one message.
 #[derive(Default)]
 pub(super) struct ByPosition {
-    /// Each description, keyed by the address of the schema part that it concerns. The key removes duplicates, as a
-    /// list can contain the same part many times.
-    described: Vec<(usize, String)>,
+    /// The description of each match. The key removes duplicates, as a list can contain the same part many times.
+    described: Vec<(MatchKey, String)>,
+}
+
+/// Identifies a match, so that it is described only once per message.
+#[derive(PartialEq, Eq)]
+enum MatchKey {
+    /// A struct of the sender, by the address of its fields in the schema.
+    Struct(usize),
+    MapAsList,
+    ListAsMap,
+    Regrouped,
+}
+
+impl MatchKey {
+    fn of_struct(sent_fields: &SentFields) -> Self {
+        Self::Struct(sent_fields.as_ptr().addr())
+    }
 }
 
 impl ByPosition {
     /// Describes all matches. `None` if there were none.
     pub(super) fn into_text(self) -> Option<String> {
+        if self.described.is_empty() {
+            return None;
+        }
         let texts: Vec<_> = self.described.into_iter().map(|(_, text)| text).collect();
-        (!texts.is_empty()).then(|| texts.join("; ").chars().take(MAX_DESCRIPTION_CHARS).collect())
+        Some(texts.join("; ").chars().take(MAX_DESCRIPTION_CHARS).collect())
     }
 }
 
 impl<'de> Input<'de> {
     /// Reads a struct whose field names differ between sender and receiver. Fails unless fields with equal names have
-    /// the same positions. `fields` also includes all aliases.
+    /// the same positions. `name` and `fields` are those of the receiver, and `fields` also includes all aliases.
     pub(super) fn fields_by_position<V: Visitor<'de>>(
         &mut self,
-        (name, fields): (&'static str, &'static [&'static str]),
-        (there, sent): (&'de str, &'de SentFields),
+        name: &'static str,
+        fields: &'static [&'static str],
+        sent_name: &'de str,
+        sent_fields: &'de SentFields,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
         // For a struct variant, `name` is empty because the variant name has already been compared.
-        let name = if name.is_empty() { there } else { name };
-        if sent.len() > fields.len() {
+        let name = if name.is_empty() { sent_name } else { name };
+        if sent_fields.len() > fields.len() {
             return misfit("it has more fields than the type here");
         }
-        let places = sent.iter().map(|(sent, _)| fields.iter().position(|field| field == sent));
-        let known = places.clone().flatten().count();
-        if known == 0 && name != there {
+
+        // For each field of the sender, the position of its name at the receiver.
+        let positions = sent_fields
+            .iter()
+            .map(|(sent, _)| fields.iter().position(|field| field == sent));
+        let common_names = positions.clone().flatten().count();
+        if common_names == 0 && name != sent_name {
             return misfit("the two types have no field in common");
         }
-        let has_aliases = fields.len() > sent.len();
-        let is_in_place = if has_aliases {
-            places.flatten().is_sorted_by(|a, b| a < b)
+
+        // Further names at the receiver are taken for aliases. These shift the positions, so only the order is
+        // compared.
+        let has_aliases = fields.len() > sent_fields.len();
+        let keeps_positions = if has_aliases {
+            positions.flatten().is_sorted_by(|a, b| a < b)
         } else {
-            places.enumerate().all(|(at, place)| place.is_none_or(|place| place == at))
+            positions
+                .enumerate()
+                .all(|(sent_at, position)| position.is_none_or(|position| position == sent_at))
         };
-        if !is_in_place {
+        if !keeps_positions {
             return misfit("its fields have other places here");
         }
-        if known < sent.len() {
-            self.on_position(sent.as_ptr().addr(), || describe((name, fields), (there, sent)));
+
+        if common_names < sent_fields.len() {
+            let key = MatchKey::of_struct(sent_fields);
+            self.on_position(key, || describe(name, fields, sent_name, sent_fields));
         }
+
         // Only the receiver's type knows the positions of the fields after an alias. It rejects duplicate fields.
         if has_aliases {
-            self.indexed_fields(Entries::Fields(there, sent), fields, visitor)
+            self.read_indexed_fields(Entries::Fields(sent_name, sent_fields), fields, visitor)
         } else {
-            self.items(Items::Fields(sent), visitor)
+            self.read_items(Items::Fields(sent_fields), visitor)
         }
     }
 
     /// Reads a struct for a receiver that wants a tuple.
     pub(super) fn struct_as_tuple<V: Visitor<'de>>(
         &mut self,
-        there: &str,
-        sent: &'de SentFields,
+        sent_name: &str,
+        sent_fields: &'de SentFields,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        self.on_position(sent.as_ptr().addr(), || {
-            let names: Vec<_> = sent.iter().map(|(name, _)| &name[..]).collect();
-            format!(
-                "`{}` has the fields {} there, and is a tuple here",
-                shown(there),
-                list(&names, &[])
-            )
+        self.on_position(MatchKey::of_struct(sent_fields), || {
+            let listed = list(&names_of(sent_fields), &[]);
+            format!("`{}` has the fields {listed} there, and is a tuple here", shown(sent_name))
         });
-        self.items(Items::Fields(sent), visitor)
+        self.read_items(Items::Fields(sent_fields), visitor)
     }
 
     /// Reads a map for a receiver that wants a list of pairs, if parts are matched by position.
@@ -99,36 +127,41 @@ impl<'de> Input<'de> {
         entries: Entries<'de>,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let (Entries::Same(of, len), Some(_)) = (entries, &self.by_position) else {
+        let (Entries::Map(entry, len), Some(_)) = (entries, &self.by_position) else {
             return misfit("it is a list here, and a map or struct there");
         };
-        self.on_position(0, || "a map there is a list of pairs here".into());
-        self.items(Items::Pairs(of, len), visitor)
+
+        self.on_position(MatchKey::MapAsList, || "a map there is a list of pairs here".into());
+        self.read_items(Items::Pairs(entry, len), visitor)
     }
 
     /// Reads a list of pairs for a receiver that wants a map.
     pub(super) fn list_as_map<V: Visitor<'de>>(
         &mut self,
-        of: Option<Id>,
+        element: Option<Id>,
         len: usize,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let entry = match of.and_then(|id| self.nodes.get(id as usize)) {
+        let entry = match element.and_then(|id| self.nodes.get(id as usize)) {
+            // The sender has only had empty lists so far.
             None => None,
             Some(Node::Tuple(pair)) if pair.len() == 2 => Some((pair[0], pair[1])),
             Some(_) => return misfit("it is a map here, and a list there"),
         };
-        self.on_position(1, || "a list of pairs there is a map here".into());
-        self.entries(Entries::Same(entry, len), &[], visitor)
+
+        self.on_position(MatchKey::ListAsMap, || "a list of pairs there is a map here".into());
+        self.read_entries(Entries::Map(entry, len), &[], visitor)
     }
 
     /// Records that sender and receiver [group](super::regroup) the parts differently.
     pub(super) fn on_regrouped(&mut self) {
-        self.on_position(2, || "its parts are in other tuples or structs here than there".into());
+        self.on_position(MatchKey::Regrouped, || {
+            "its parts are in other tuples or structs here than there".into()
+        });
     }
 
     /// Records a match by position, unless one with the same `key` was recorded before.
-    fn on_position(&mut self, key: usize, describe: impl FnOnce() -> String) {
+    fn on_position(&mut self, key: MatchKey, describe: impl FnOnce() -> String) {
         if let Some(ByPosition { described }) = &mut self.by_position
             && described.len() < MAX_DESCRIBED_MATCHES
             && described.iter().all(|(known, _)| *known != key)
@@ -138,18 +171,29 @@ impl<'de> Input<'de> {
     }
 }
 
-fn describe((name, fields): (&str, &[&str]), (there, sent): (&str, &SentFields)) -> String {
-    let sent: Vec<_> = sent.iter().map(|(name, _)| &name[..]).collect();
-    let (fields, sent) = (list(fields, &sent), list(&sent, fields));
-    format!("`{}` has the fields {fields} here, and `{}` {sent} there", shown(name), shown(there))
+/// Lists the fields of a struct at the receiver and at the sender.
+fn describe(name: &str, fields: &[&str], sent_name: &str, sent_fields: &SentFields) -> String {
+    let sent_names = names_of(sent_fields);
+    let here = list(fields, &sent_names);
+    let there = list(&sent_names, fields);
+    format!(
+        "`{}` has the fields {here} here, and `{}` {there} there",
+        shown(name),
+        shown(sent_name)
+    )
+}
+
+fn names_of(sent_fields: &SentFields) -> Vec<&str> {
+    sent_fields.iter().map(|(name, _)| name.as_str()).collect()
 }
 
 /// Formats a list of names. If the list is long, shows only the first few names that are not in `others`.
 fn list(names: &[&str], others: &[&str]) -> String {
     let is_long = names.len() > MAX_LISTED_FIELDS;
-    let listed = names.iter().filter(|name| !is_long || !others.contains(name));
-    let listed: Vec<_> = listed.take(MAX_LISTED_FIELDS).map(|name| shown(name)).collect();
-    format!("({}{})", listed.join(", "), if is_long { ", …" } else { "" })
+    let candidates = names.iter().filter(|name| !is_long || !others.contains(name));
+    let listed: Vec<_> = candidates.take(MAX_LISTED_FIELDS).map(|name| shown(name)).collect();
+    let ellipsis = if is_long { ", …" } else { "" };
+    format!("({}{ellipsis})", listed.join(", "))
 }
 
 /// Shortens and escapes a name, which a peer may have chosen.

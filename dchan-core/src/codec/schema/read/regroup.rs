@@ -1,7 +1,7 @@
 //! Matches parts by position when sender and receiver group them differently, such as `(a, (b, c))` and `(a, b, c)`.
 //!
 //! postcard encodes both identically, so the handwritten `Serialize` and `Deserialize` of a single type may also differ
-//! in this way.
+//! in this way. A *group* is a tuple or a struct: it has no bytes of its own.
 
 use serde::de::{DeserializeSeed, Deserializer, SeqAccess, Visitor};
 
@@ -15,6 +15,13 @@ struct Ungrouped<'a, 'de> {
     groups: Vec<Items<'de>>,
     /// A part whose header has been read. It comes before the items in `groups`.
     next: Option<Part<'de>>,
+}
+
+/// Whether [`Ungrouped::next_part`] opens a struct, or returns it as a part.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Structs {
+    Flatten,
+    Keep,
 }
 
 /// Presents the next `left` parts to the receiver as one tuple or struct.
@@ -31,9 +38,10 @@ impl<'a, 'de> Value<'a, 'de> {
         visitor: V,
     ) -> Result<V::Value, Misfit> {
         self.input.on_regrouped();
-        let mut parts = Ungrouped { input: self.input, groups: Vec::new(), next: Some(self.part) };
+        let mut parts = Ungrouped::new(self);
         let value = visitor.visit_seq(Group { parts: &mut parts, left: len })?;
-        match parts.next_part(false)? {
+
+        match parts.next_part(Structs::Flatten)? {
             None => Ok(value),
             Some(_) => misfit("it has more elements than the type here"),
         }
@@ -42,38 +50,48 @@ impl<'a, 'de> Value<'a, 'de> {
     /// Removes the groups around the only part of this value, if parts are matched by position.
     pub(super) fn ungrouped(self) -> Result<Self, Misfit> {
         let is_group =
-            matches!(self.part, Part::Items(Items::Each(_)) | Part::Entries(Entries::Fields(..)));
+            matches!(self.part, Part::Items(Items::Tuple(_)) | Part::Entries(Entries::Fields(..)));
         if !is_group || self.input.by_position.is_none() {
             return Ok(self);
         }
+
         self.input.on_regrouped();
-        let mut parts = Ungrouped { input: self.input, groups: Vec::new(), next: Some(self.part) };
-        let part = parts.next_part(false)?.unwrap_or(Part::Leaf(Leaf::Unit));
+        let mut parts = Ungrouped::new(self);
+        // Units are omitted, so a group that has nothing else counts as a unit.
+        let part = parts.next_part(Structs::Flatten)?.unwrap_or(Part::Leaf(Leaf::Unit));
+
         // The bytes of this part come first and are still unread, so the remaining parts must occupy no bytes.
-        match parts.next_part(false)? {
+        match parts.next_part(Structs::Flatten)? {
             None => Ok(Value { input: parts.input, part }),
             Some(_) => misfit("it has more elements than the type here"),
         }
     }
 }
 
-impl<'de> Ungrouped<'_, 'de> {
-    /// Begins the next part that is not a group. If `keeps_structs` is set, structs are returned instead of being
-    /// flattened. Returns `None` at the end.
-    fn next_part(&mut self, keeps_structs: bool) -> Result<Option<Part<'de>>, Misfit> {
+impl<'a, 'de> Ungrouped<'a, 'de> {
+    fn new(value: Value<'a, 'de>) -> Self {
+        Self { input: value.input, groups: Vec::new(), next: Some(value.part) }
+    }
+
+    /// Begins the next part that is neither a unit nor a group that is to be flattened. Returns `None` at the end.
+    fn next_part(&mut self, structs: Structs) -> Result<Option<Part<'de>>, Misfit> {
         while self.groups.len() <= MAX_DEPTH as usize {
             let part = match (self.next.take(), self.groups.last_mut()) {
-                (None, None) => return Ok(None),
+                (Some(part), _) => Some(part),
                 (None, Some(group)) => self.input.next_item(group)?,
-                (part, _) => part,
+                (None, None) => return Ok(None),
             };
+
             match part {
-                None => _ = self.groups.pop(),
-                Some(Part::Leaf(Leaf::Unit)) => {}
-                Some(Part::Items(group @ (Items::Each(_) | Items::Pair(..)))) => {
-                    self.groups.push(group)
+                // The innermost group has ended.
+                None => {
+                    self.groups.pop();
                 }
-                Some(Part::Entries(Entries::Fields(_, fields))) if !keeps_structs => {
+                Some(Part::Leaf(Leaf::Unit)) => {}
+                Some(Part::Items(group @ (Items::Tuple(_) | Items::Pair(..)))) => {
+                    self.groups.push(group);
+                }
+                Some(Part::Entries(Entries::Fields(_, fields))) if structs == Structs::Flatten => {
                     self.groups.push(Items::Fields(fields));
                 }
                 part => return Ok(part),
@@ -82,8 +100,9 @@ impl<'de> Ungrouped<'_, 'de> {
         misfit("it is nested too deeply")
     }
 
+    /// Returns the deserializer for the next part. Fails at the end.
     fn next_value(&mut self) -> Result<Value<'_, 'de>, Misfit> {
-        match self.next_part(false)? {
+        match self.next_part(Structs::Flatten)? {
             Some(part) => Ok(Value { input: self.input, part }),
             None => misfit("it has fewer elements than the type here"),
         }
@@ -101,6 +120,7 @@ impl<'de> SeqAccess<'de> for Group<'_, '_, 'de> {
             return Ok(None);
         };
         self.left = left;
+
         let depth = self.parts.input.depth;
         let value = seed.deserialize(&mut *self.parts);
         self.parts.input.leave(depth);
@@ -108,6 +128,7 @@ impl<'de> SeqAccess<'de> for Group<'_, '_, 'de> {
     }
 }
 
+/// Implements the methods that read exactly one part, by passing them on to its [`Value`].
 macro_rules! single_parts {
     ($($name:ident)*) => {
         $(
@@ -122,13 +143,33 @@ impl<'de> Deserializer<'de> for &mut Ungrouped<'_, 'de> {
     type Error = Misfit;
 
     single_parts! {
-        deserialize_any deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
-        deserialize_i128 deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
-        deserialize_f32 deserialize_f64 deserialize_char deserialize_str deserialize_string
-        deserialize_bytes deserialize_byte_buf deserialize_option deserialize_seq deserialize_map
-        deserialize_identifier deserialize_ignored_any
+        deserialize_any
+        deserialize_bool
+        deserialize_i8
+        deserialize_i16
+        deserialize_i32
+        deserialize_i64
+        deserialize_i128
+        deserialize_u8
+        deserialize_u16
+        deserialize_u32
+        deserialize_u64
+        deserialize_u128
+        deserialize_f32
+        deserialize_f64
+        deserialize_char
+        deserialize_str
+        deserialize_string
+        deserialize_bytes
+        deserialize_byte_buf
+        deserialize_option
+        deserialize_seq
+        deserialize_map
+        deserialize_identifier
+        deserialize_ignored_any
     }
 
+    /// Reads no part, as units are omitted.
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         visitor.visit_unit()
     }
@@ -173,11 +214,12 @@ impl<'de> Deserializer<'de> for &mut Ungrouped<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        match self.next_part(true)? {
+        match self.next_part(Structs::Keep)? {
             Some(part @ Part::Entries(Entries::Fields(..))) => {
                 Value { input: self.input, part }.deserialize_struct(name, fields, visitor)
             }
             part => {
+                // The sender has no struct here. Its part is put back, to become the first field.
                 self.next = part;
                 self.deserialize_tuple(fields.len(), visitor)
             }

@@ -8,34 +8,38 @@ use serde::{
 };
 
 use super::{
-    At, Input, Items, Misfit, Mode, Part, misfit,
+    Input, Items, Misfit, Mode, Part, TypeRef, misfit,
     value::{TEXT, Value},
 };
 use crate::codec::schema::{Id, Leaf, Node};
 
+/// The error for a string whose receiver expects a list of anything but `u8`.
 const NO_LIST: &str = "it is a list here, and a text there";
 
 impl<'de> Value<'_, 'de> {
     /// Reads a value for a receiver that expects a string.
-    pub(super) fn text<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.present()?;
+    pub(super) fn read_text<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        let Value { input, part } = self.unwrapped()?;
         if let Some(text) = input.read_text_form()? {
             return visitor.visit_str(&text);
         }
+
         match part {
-            Part::Items(Items::Same(of, len)) if input.is_bytes(of, len) => {
-                let Ok(text) = str::from_utf8(input.take(len)?) else {
+            Part::Items(Items::List(element, len)) if input.is_bytes(element, len) => {
+                let bytes = input.read_raw(len)?;
+                let Ok(text) = str::from_utf8(bytes) else {
                     return misfit("it is a text here, and bytes that are no UTF-8 there");
                 };
                 visitor.visit_borrowed_str(text)
             }
-            part => Value { input, part }.expect(TEXT, visitor),
+            part => Value { input, part }.read_primitive(TEXT, visitor),
         }
     }
 
     /// Reads a string, a byte array or a list of `u8` for a receiver that expects bytes. Other values are passed on
     /// unchanged, in case the receiver accepts them.
-    pub(super) fn bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+    pub(super) fn read_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        // The flag is read first, because unwrapping the value clears it.
         let has_two_forms = self.input.has_two_forms.get();
         let Value { input, part } = self.ungrouped()?;
         if input.prefers_texts
@@ -43,6 +47,7 @@ impl<'de> Value<'_, 'de> {
         {
             return visitor.visit_str(&text);
         }
+
         match part {
             // For example, the binary form of a UUID differs from the bytes of its string form.
             Part::Leaf(Leaf::Str | Leaf::Char) if has_two_forms => {
@@ -51,36 +56,46 @@ impl<'de> Value<'_, 'de> {
             Part::Leaf(leaf) if TEXT.contains(&leaf) => {
                 visitor.visit_borrowed_bytes(<&[u8]>::deserialize(&mut input.bytes)?)
             }
-            Part::Items(Items::Same(of, len)) if input.is_bytes(of, len) => {
-                visitor.visit_borrowed_bytes(input.take(len)?)
+            Part::Items(Items::List(element, len)) if input.is_bytes(element, len) => {
+                visitor.visit_borrowed_bytes(input.read_raw(len)?)
             }
-            Part::Some(at) => {
+            Part::Some(content) => {
                 input.is_plain = false;
                 input.enter()?;
-                let value = input.open(at)?;
+                let value = input.open(content)?;
                 value.input.has_two_forms.set(has_two_forms);
-                value.bytes(visitor)
+                value.read_bytes(visitor)
             }
             part => {
                 input.is_plain = false;
-                Value { input, part }.any(visitor)
+                Value { input, part }.visit_as_sent(visitor)
             }
         }
     }
 
-    /// Returns whether a type with two forms is to parse its text form here.
+    /// Decides whether a type with two forms gets this value as its text form, which requires that the value is a
+    /// string. [`Mode::ByName`] only notes that it has met such a string, so that the message can be read again if it
+    /// fails.
     pub(super) fn offers_text(&self) -> bool {
         let is_text = match self.part {
             Part::Leaf(leaf) => leaf == Leaf::Str,
-            Part::Some(At::Id(id)) => {
+            Part::Some(TypeRef::Id(id)) => {
                 self.input.nodes.get(id as usize) == Some(&Node::Leaf(Leaf::Str))
             }
             _ => false,
         };
-        if let (true, Some(Mode::ByName(met_text))) = (is_text, self.input.mode) {
-            met_text.set(true);
+        if !is_text {
+            return false;
         }
-        is_text && matches!(self.input.mode, Some(Mode::ParsingTexts))
+
+        match self.input.mode {
+            Some(Mode::ParsingTexts) => true,
+            Some(Mode::ByName(met_text)) => {
+                met_text.set(true);
+                false
+            }
+            Some(Mode::ByPosition) | None => false,
+        }
     }
 }
 
@@ -93,41 +108,50 @@ impl<'de> Input<'de> {
         let Some((text, rest)) = form.read(start) else {
             return misfit("it is not the uuid or address that its sender has announced");
         };
-        (self.bytes, self.is_plain) = (Postcard::from_bytes(rest), false);
+
+        self.bytes = Postcard::from_bytes(rest);
+        self.is_plain = false;
         Ok(Some(text))
     }
 
-    /// Reads bytes for a receiver that expects a list. The bytes of a string are compatible only with a list of `u8`.
+    /// Reads a string or a byte array, as `sent` says, for a receiver that expects a list. The bytes of a string are
+    /// compatible only with a list of `u8`.
     pub(super) fn list_of_bytes<V: Visitor<'de>>(
         &mut self,
-        is_text: bool,
+        sent: Leaf,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
         let bytes = <&[u8]>::deserialize(&mut self.bytes)?;
-        self.is_whole &= !bytes.is_empty();
+        self.covers_schema &= !bytes.is_empty();
+
+        let is_text = sent == Leaf::Str;
         let mut list =
             ByteList { bytes, is_text, must_probe: is_text && bytes.is_empty(), has_only_u8: true };
         let value = visitor.visit_seq(&mut list)?;
+
         self.is_plain &= list.has_only_u8;
-        if list.bytes.is_empty() {
-            Ok(value)
-        } else {
-            misfit("it has more elements than the type here")
+        if !list.bytes.is_empty() {
+            return misfit("it has more elements than the type here");
         }
+        Ok(value)
     }
 
-    /// Returns whether a list of `len` values of type `of` is encoded like a byte array.
-    fn is_bytes(&self, of: Option<Id>, len: usize) -> bool {
-        let of = of.and_then(|id| self.nodes.get(id as usize));
-        of.map_or(len == 0, |of| *of == Node::Leaf(Leaf::U8))
+    /// Returns whether a list of `len` values of the type `element` is encoded like a byte array.
+    fn is_bytes(&self, element: Option<Id>, len: usize) -> bool {
+        match element.and_then(|id| self.nodes.get(id as usize)) {
+            Some(node) => *node == Node::Leaf(Leaf::U8),
+            // The sender has only had empty lists so far, and an empty list looks like empty bytes.
+            None => len == 0,
+        }
     }
 }
 
 /// Presents the remaining bytes as the elements of a list.
 struct ByteList<'de> {
     bytes: &'de [u8],
+    /// The sender has a string rather than a byte array.
     is_text: bool,
-    /// Set for an empty string, which has no element that would reveal the receiver's element type.
+    /// Set for an empty string. It has no element that would reveal the receiver's element type, so a dummy is offered.
     must_probe: bool,
     /// The receiver has asked for nothing but `u8`.
     has_only_u8: bool,
@@ -143,7 +167,9 @@ impl<'de> SeqAccess<'de> for ByteList<'de> {
         if let Some(byte) = self.bytes.split_off_first() {
             return seed.deserialize(Byte { list: self, byte: *byte }).map(Some);
         }
-        if std::mem::take(&mut self.must_probe) {
+
+        if self.must_probe {
+            self.must_probe = false;
             // This is a dummy value and not part of the message, so the type may reject it.
             let _probed = seed.deserialize(Byte { list: self, byte: 0 });
             if !self.has_only_u8 {

@@ -1,4 +1,8 @@
 //! Passes a value to the receiver's type, and converts it if necessary.
+//!
+//! Each method of the `Deserializer` says what the receiver expects, and the [`Part`] says what the sender has. If the
+//! two differ, the method converts the value, or passes it on as it is and lets the receiver's visitor accept or reject
+//! it. Either way it clears `is_plain`, unless postcard encodes both alike.
 
 use serde::{
     Deserialize,
@@ -6,18 +10,21 @@ use serde::{
 };
 
 use super::{
-    At, Entries, Input, Items, Key, Misfit, Part, misfit,
+    Entries, Input, Items, Key, Misfit, Part, TypeRef, misfit,
     variant::{Chosen, NamedContent},
 };
-use crate::{base::WITH_TEXT_FORMS, codec::schema::Leaf};
+use crate::{
+    base::WITH_TEXT_FORMS,
+    codec::schema::{Id, Leaf},
+};
 
-/// A value whose header has been read.
+/// The deserializer for one value, whose header has been read.
 pub(super) struct Value<'a, 'de> {
     pub(super) input: &'a mut Input<'de>,
     pub(super) part: Part<'de>,
 }
 
-/// Each of these groups contains kinds that postcard encodes identically.
+// Each of these three lists contains kinds that postcard encodes identically.
 const UNSIGNED: &[Leaf] = &[Leaf::U16, Leaf::U32, Leaf::U64, Leaf::U128];
 const SIGNED: &[Leaf] = &[Leaf::I16, Leaf::I32, Leaf::I64, Leaf::I128];
 pub(super) const TEXT: &[Leaf] = &[Leaf::Str, Leaf::Bytes, Leaf::Char];
@@ -28,59 +35,61 @@ const RAW_JSON: &str = "$serde_json::private::RawValue";
 
 impl<'a, 'de> Value<'a, 'de> {
     /// Unwraps options and single-part groups, for a receiver that expects neither an option nor a tuple or struct.
-    pub(super) fn present(self) -> Result<Self, Misfit> {
+    pub(super) fn unwrapped(self) -> Result<Self, Misfit> {
         self.ungrouped()?.without_options()
     }
 
+    /// Unwraps any number of `Some`s, for a receiver whose value is not optional. Fails at a `None`.
     fn without_options(mut self) -> Result<Self, Misfit> {
         loop {
-            let at = match self.part {
-                Part::Some(at) => at,
+            let content = match self.part {
+                Part::Some(content) => content,
                 Part::None => return misfit("it has no value, and is not optional here"),
                 _ => return Ok(self),
             };
             self.input.is_plain = false;
             self.input.enter()?;
-            self.part = self.input.part(at)?;
+            self.part = self.input.begin_part(content)?;
         }
     }
 
     /// Passes the value to the visitor according to its own kind. As in JSON, `Some` is transparent, unless it directly
     /// contains another option.
-    pub(super) fn any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+    pub(super) fn visit_as_sent<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         let Value { input, part } = self;
         if input.prefers_texts
             && let Some(text) = input.read_text_form()?
         {
             return visitor.visit_str(&text);
         }
+
         match part {
-            Part::Leaf(leaf) => input.leaf(leaf, visitor),
+            Part::Leaf(leaf) => input.read_leaf(leaf, visitor),
             Part::None => visitor.visit_none(),
-            Part::Some(at) => {
+            Part::Some(content) => {
                 input.enter()?;
-                let value = input.open(at)?;
+                let value = input.open(content)?;
                 match value.part {
                     Part::None | Part::Some(_) => visitor.visit_some(value),
-                    _ => value.any(visitor),
+                    _ => value.visit_as_sent(visitor),
                 }
             }
-            Part::Items(items) => input.items(items, visitor),
-            Part::Entries(entries) => input.entries(entries, &[], visitor),
+            Part::Items(items) => input.read_items(items, visitor),
+            Part::Entries(entries) => input.read_entries(entries, &[], visitor),
             Part::Variant { name, content, .. } => input.variant_as_json(name, content, visitor),
         }
     }
 
     /// Reads a primitive value for a receiver that expects one of `leaves`.
-    pub(super) fn expect<V: Visitor<'de>>(
+    pub(super) fn read_primitive<V: Visitor<'de>>(
         self,
         leaves: &[Leaf],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let value = self.present()?;
+        let value = self.unwrapped()?;
         let is_expected = matches!(&value.part, Part::Leaf(leaf) if leaves.contains(leaf));
         value.input.is_plain &= is_expected;
-        value.any(visitor)
+        value.visit_as_sent(visitor)
     }
 
     /// Whether the sender has a `RawValue` here.
@@ -92,53 +101,60 @@ impl<'a, 'de> Value<'a, 'de> {
     }
 
     /// Unwraps options for a receiver that expects a map or struct. Rejects the wrapper struct of a `RawValue`.
-    fn present_entries(self) -> Result<Self, Misfit> {
+    fn unwrapped_entries(self) -> Result<Self, Misfit> {
         let value = self.without_options()?;
         if value.is_raw_json() {
-            misfit("it is a `RawValue` there, and none here")
-        } else {
-            Ok(value)
+            return misfit("it is a `RawValue` there, and none here");
         }
+        Ok(value)
     }
 
-    /// Reads a number for a receiver that expects an `f32` (`is_single`) or an `f64`. Fails if the conversion is
-    /// inexact, except in the names encoding: such a message may come from JSON, which rounds.
-    fn float<V: Visitor<'de>>(self, is_single: bool, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.present()?;
-        let inexact = || misfit("the type here has no such number");
-        match part {
+    /// Reads a number for a receiver that expects the float `wanted`. Fails if the conversion is inexact, except in the
+    /// names encoding: such a message may come from JSON, which rounds.
+    fn read_float<V: Visitor<'de>>(self, wanted: Leaf, visitor: V) -> Result<V::Value, Misfit> {
+        let wants_f32 = wanted == Leaf::F32;
+        let Value { input, part } = self.unwrapped()?;
+
+        let (float, is_exact) = match part {
+            // Both kinds of floats can represent every `f32`.
             Part::Leaf(Leaf::F32) => {
-                input.is_plain &= is_single;
-                visitor.visit_f32(f32::deserialize(&mut input.bytes)?)
+                input.is_plain &= wants_f32;
+                return visitor.visit_f32(f32::deserialize(&mut input.bytes)?);
             }
             Part::Leaf(Leaf::F64) => {
-                input.is_plain &= !is_single;
-                let value = f64::deserialize(&mut input.bytes)?;
-                let is_exact = !is_single || value.is_nan() || f64::from(value as f32) == value;
-                if is_exact || input.is_named {
-                    visitor.visit_f64(value)
-                } else {
-                    inexact()
-                }
+                input.is_plain &= !wants_f32;
+                let sent = f64::deserialize(&mut input.bytes)?;
+                let is_exact = !wants_f32 || sent.is_nan() || f64::from(sent as f32) == sent;
+                (sent, is_exact)
             }
             Part::Leaf(leaf) if is_whole_number(leaf) => {
                 input.is_plain = false;
-                let value = input.leaf(leaf, WholeNumber)?;
-                let nearest = if is_single {
-                    f64::from(value as f32)
-                } else {
-                    value as f64
-                };
-                let is_exact = nearest as i128 == value;
-                if is_exact || input.is_named {
-                    visitor.visit_f64(nearest)
-                } else {
-                    inexact()
-                }
+                let sent = input.read_leaf(leaf, WholeNumber)?;
+                let nearest = if wants_f32 { f64::from(sent as f32) } else { sent as f64 };
+                let is_exact = nearest as i128 == sent;
+                (nearest, is_exact)
             }
-            part => Value { input, part }.any(visitor),
+            part => return Value { input, part }.visit_as_sent(visitor),
+        };
+
+        if !is_exact && !input.is_named {
+            return misfit("the type here has no such number");
         }
+        visitor.visit_f64(float)
     }
+}
+
+/// Returns whether one of the sender's fields may have been renamed: the receiver does not know its name, and misses a
+/// field of its own.
+fn may_be_renamed(fields: &[&str], sent_fields: &[(String, Id)]) -> bool {
+    // If the sender has more fields, they cannot be matched by position.
+    if sent_fields.len() > fields.len() {
+        return false;
+    }
+
+    let has_unknown_field = sent_fields.iter().any(|(sent, _)| !fields.contains(&sent.as_str()));
+    has_unknown_field
+        && fields.iter().any(|field| sent_fields.iter().all(|(sent, _)| sent != field))
 }
 
 fn is_whole_number(leaf: Leaf) -> bool {
@@ -172,11 +188,12 @@ impl Visitor<'_> for WholeNumber {
     }
 }
 
+/// Implements the methods for primitive values, each with the kinds that plain postcard decodes correctly for it.
 macro_rules! leaves {
-    ($($name:ident $leaves:expr;)*) => {
+    ($($name:ident => $leaves:expr;)*) => {
         $(
             fn $name<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-                self.expect($leaves, visitor)
+                self.read_primitive($leaves, visitor)
             }
         )*
     };
@@ -186,49 +203,49 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     type Error = Misfit;
 
     leaves! {
-        deserialize_bool &[Leaf::Bool];
-        deserialize_i8 &[Leaf::I8];
-        deserialize_u8 &[Leaf::U8];
-        deserialize_i16 SIGNED;
-        deserialize_i32 SIGNED;
-        deserialize_i64 SIGNED;
-        deserialize_i128 SIGNED;
-        deserialize_u16 UNSIGNED;
-        deserialize_u32 UNSIGNED;
-        deserialize_u64 UNSIGNED;
-        deserialize_u128 UNSIGNED;
-        // Plain postcard would accept a longer string and return its first character.
-        deserialize_char &[Leaf::Char];
-        deserialize_unit &[Leaf::Unit];
+        deserialize_bool => &[Leaf::Bool];
+        deserialize_i8 => &[Leaf::I8];
+        deserialize_u8 => &[Leaf::U8];
+        deserialize_i16 => SIGNED;
+        deserialize_i32 => SIGNED;
+        deserialize_i64 => SIGNED;
+        deserialize_i128 => SIGNED;
+        deserialize_u16 => UNSIGNED;
+        deserialize_u32 => UNSIGNED;
+        deserialize_u64 => UNSIGNED;
+        deserialize_u128 => UNSIGNED;
+        // Not `TEXT`, because some versions of postcard accept a longer string and return its first character.
+        deserialize_char => &[Leaf::Char];
+        deserialize_unit => &[Leaf::Unit];
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        self.text(visitor)
+        self.read_text(visitor)
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        self.text(visitor)
+        self.read_text(visitor)
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        self.bytes(visitor)
+        self.read_bytes(visitor)
     }
 
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        self.bytes(visitor)
+        self.read_bytes(visitor)
     }
 
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        self.float(true, visitor)
+        self.read_float(Leaf::F32, visitor)
     }
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        self.float(false, visitor)
+        self.read_float(Leaf::F64, visitor)
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         self.input.is_plain = false;
-        self.any(visitor)
+        self.visit_as_sent(visitor)
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
@@ -246,10 +263,11 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         let value = self.ungrouped()?;
         match value.part {
             Part::None => visitor.visit_none(),
-            Part::Some(at) => {
+            Part::Some(content) => {
                 value.input.enter()?;
-                visitor.visit_some(value.input.open(at)?)
+                visitor.visit_some(value.input.open(content)?)
             }
+            // In JSON, a unit and `None` are both `null`.
             Part::Leaf(Leaf::Unit) => {
                 value.input.is_plain = false;
                 visitor.visit_none()
@@ -275,11 +293,14 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
+        // A newtype with this name is a signal: the receiver asks for text forms in the rest of the message.
         self.input.prefers_texts |= name == WITH_TEXT_FORMS;
         if name != RAW_JSON {
             return visitor.visit_newtype_struct(self);
         }
-        let value = self.present()?;
+
+        // The visitor of a `RawValue` expects the struct that the sender's `RawValue` has written.
+        let value = self.unwrapped()?;
         if !value.is_raw_json() {
             return misfit("it is a `RawValue` here, and none there");
         }
@@ -287,19 +308,22 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        // The flag is read first, because unwrapping the value clears it.
         let has_two_forms = self.input.has_two_forms.get();
-        let Value { input, part } = self.present()?;
+        let Value { input, part } = self.unwrapped()?;
+
         match part {
-            Part::Items(Items::Same(..)) => {}
-            Part::Leaf(Leaf::Bytes) => return input.list_of_bytes(false, visitor),
-            // In JSON, a string is not a list.
+            Part::Items(Items::List(..)) => {}
+            Part::Leaf(Leaf::Bytes) => return input.list_of_bytes(Leaf::Bytes, visitor),
+            // A string is read as a list of its bytes, with two exceptions. The names encoding follows JSON, in which a
+            // string is no list. And the binary form of a type with two forms differs from the bytes of its text.
             Part::Leaf(Leaf::Str) if !input.is_named && !has_two_forms => {
-                return input.list_of_bytes(true, visitor);
+                return input.list_of_bytes(Leaf::Str, visitor);
             }
             Part::Entries(entries) => return input.map_as_list(entries, visitor),
             _ => input.is_plain = false,
         }
-        Value { input, part }.any(visitor)
+        Value { input, part }.visit_as_sent(visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(
@@ -307,18 +331,23 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         len: usize,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
+        // When matching by position, an option is not unwrapped, because it may be the first field of the tuple.
         let is_by_position = self.input.by_position.is_some();
         let Value { input, part } = if is_by_position { self } else { self.without_options()? };
+
         match part {
-            Part::Items(Items::Each(parts)) if !is_by_position || parts.len() == len => {}
+            // When matching by name, the visitor deals with another length, as it may have defaults for missing fields.
+            Part::Items(Items::Tuple(fields)) if !is_by_position || fields.len() == len => {}
             Part::Items(Items::Pair(..)) if len == 2 => {}
-            Part::Entries(Entries::Fields(there, sent)) if is_by_position && sent.len() == len => {
-                return input.struct_as_tuple(there, sent, visitor);
+            Part::Entries(Entries::Fields(sent_name, sent_fields))
+                if is_by_position && sent_fields.len() == len =>
+            {
+                return input.struct_as_tuple(sent_name, sent_fields, visitor);
             }
             _ if is_by_position => return Value { input, part }.regroup(len, visitor),
             _ => input.is_plain = false,
         }
-        Value { input, part }.any(visitor)
+        Value { input, part }.visit_as_sent(visitor)
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -331,15 +360,15 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.ungrouped()?.present_entries()?;
+        let Value { input, part } = self.ungrouped()?.unwrapped_entries()?;
         match part {
-            Part::Entries(Entries::Same(..)) => {}
-            Part::Items(Items::Same(of, len)) if input.by_position.is_some() => {
-                return input.list_as_map(of, len, visitor);
+            Part::Entries(Entries::Map(..)) => {}
+            Part::Items(Items::List(element, len)) if input.by_position.is_some() => {
+                return input.list_as_map(element, len, visitor);
             }
             _ => input.is_plain = false,
         }
-        Value { input, part }.any(visitor)
+        Value { input, part }.visit_as_sent(visitor)
     }
 
     /// Reads the fields by name, or in order if sender and receiver have identical field lists.
@@ -349,39 +378,43 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
+        // By position, a struct is read like a tuple of its fields if the sender has no struct.
         let is_struct = matches!(self.part, Part::Entries(Entries::Fields(..)));
         if self.input.by_position.is_some() && !is_struct {
             return self.deserialize_tuple(fields.len(), visitor);
         }
-        let Value { input, part } = self.present_entries()?;
+
+        let Value { input, part } = self.unwrapped_entries()?;
         let entries = match part {
             Part::Entries(entries) => entries,
             // JSON may represent a struct as an array of its fields.
-            Part::Items(items @ Items::Named) => return input.items(items, visitor),
+            Part::Items(items @ Items::Named) => return input.read_items(items, visitor),
             _ => return misfit("it has fields here, and none there"),
         };
-        let there = match entries {
-            Entries::Fields(there, sent) => {
-                let names = sent.iter().map(|(name, _)| &name[..]);
-                if names.clone().eq(fields.iter().copied()) {
-                    return input.items(Items::Fields(sent), visitor);
+
+        let sent_name = match entries {
+            Entries::Fields(sent_name, sent_fields) => {
+                // Identical lists of fields are read in order, as plain postcard does, so the message stays plain.
+                let sent_names = sent_fields.iter().map(|(name, _)| name.as_str());
+                if sent_names.eq(fields.iter().copied()) {
+                    return input.read_items(Items::Fields(sent_fields), visitor);
                 }
                 if input.by_position.is_some() {
-                    return input.fields_by_position((name, fields), (there, sent), visitor);
+                    return input.fields_by_position(name, fields, sent_name, sent_fields, visitor);
                 }
-                let is_missing = |field: &&str| !names.clone().any(|name| name == *field);
-                input.may_be_renamed |= sent.len() <= fields.len()
-                    && names.clone().any(|name| !fields.contains(&name))
-                    && fields.iter().any(is_missing);
-                there
+                input.may_be_renamed |= may_be_renamed(fields, sent_fields);
+                sent_name
             }
-            Entries::NamedFields(there) => there,
+            Entries::NamedFields(sent_name) => sent_name,
+            // A map has no name.
             _ => "",
         };
+
+        // Structs with different names must have a field in common. For a struct variant, `name` is empty because the
+        // variant name has already been compared.
         input.is_plain = false;
-        // For a struct variant, `name` is empty because the variant name has already been compared.
-        let is_same = there == name || name.is_empty();
-        input.entries(entries, if is_same { &[] } else { fields }, visitor)
+        let has_same_name = sent_name == name || name.is_empty();
+        input.read_entries(entries, if has_same_name { &[] } else { fields }, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -390,25 +423,28 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.present()?;
+        let Value { input, part } = self.unwrapped()?;
         let (name, number, content) = match part {
             Part::Variant { name, number, content } => (name, number, Some(content)),
             // As in JSON, the name alone stands for a variant without content.
             Part::Leaf(Leaf::Str) => (<&str>::deserialize(&mut input.bytes)?, None, None),
-            Part::Entries(entries @ (Entries::Same(..) | Entries::NamedMap)) => {
+            Part::Entries(entries @ (Entries::Map(..) | Entries::NamedMap)) => {
                 return input.variant_of_map(entries, variants, visitor);
             }
             _ => return misfit("it is an enum here, and none there"),
         };
+
         input.enter()?;
-        // The path reveals whether the number selects the same variant at the receiver.
+        // Plain postcard needs a number. Whether that selects the right variant is checked by `Chosen`.
         input.is_plain &= number.is_some();
         visitor.visit_enum(Chosen { input, name, number, content, variants })
     }
 
-    /// Returns the same answer that the serializer gave when it encoded the value, unless that was a plain string.
+    /// Returns the answer that the serializer gave to the sender's type, so that both types use the same form. The
+    /// exception is a string that [is offered](Value::offers_text) as a text form.
     fn is_human_readable(&self) -> bool {
         let is_readable = self.input.is_named || self.offers_text();
+        // A type that asks has two forms. If it is about to read the binary one, it must not get the bytes of a string.
         self.input.has_two_forms.set(!is_readable);
         is_readable
     }
@@ -424,13 +460,14 @@ impl<'de> Input<'de> {
     ) -> Result<V::Value, Misfit> {
         self.enter()?;
         self.is_plain = false;
+
         let Some(Key::Value(Part::Leaf(Leaf::Str), content)) = self.next_key(&mut entries)? else {
             return misfit("it is an enum here, and none there");
         };
         let name = <&str>::deserialize(&mut self.bytes)?;
-        let content = Some(content);
-        let value =
-            visitor.visit_enum(Chosen { input: self, name, number: None, content, variants })?;
+        let chosen = Chosen { input: self, name, number: None, content: Some(content), variants };
+        let value = visitor.visit_enum(chosen)?;
+
         match self.next_key(&mut entries)? {
             None => Ok(value),
             Some(_) => misfit("it is an enum here, and a map with several entries there"),
@@ -442,11 +479,11 @@ impl<'de> Input<'de> {
     fn variant_as_json<V: Visitor<'de>>(
         &mut self,
         name: &'de str,
-        content: At,
+        content: TypeRef,
         visitor: V,
     ) -> Result<V::Value, Misfit> {
         self.enter()?;
-        let part = self.part(content)?;
+        let part = self.begin_part(content)?;
         if let Part::Leaf(Leaf::Unit) = part {
             return visitor.visit_borrowed_str(name);
         }

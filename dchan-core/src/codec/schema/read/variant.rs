@@ -5,16 +5,17 @@ use serde::de::{
     value::BorrowedStrDeserializer,
 };
 
-use super::{At, Input, Misfit, Part, misfit, value::Value};
+use super::{Input, Misfit, Part, TypeRef, misfit, value::Value};
 use crate::codec::schema::Leaf;
 
-/// A variant, for a receiver with an enum.
+/// The variant that the sender has chosen, for a receiver that expects an enum.
 pub(super) struct Chosen<'a, 'de> {
     pub(super) input: &'a mut Input<'de>,
     pub(super) name: &'de str,
+    /// The index of the variant at the sender. `None` if the message has only its name.
     pub(super) number: Option<u32>,
     /// `None` if the sender sent a string instead of an enum.
-    pub(super) content: Option<At>,
+    pub(super) content: Option<TypeRef>,
     /// The names of the receiver's variants.
     pub(super) variants: &'static [&'static str],
 }
@@ -26,6 +27,7 @@ struct Identifier<'de> {
     number: Option<u32>,
 }
 
+/// Implements the methods by which a handwritten `Deserialize` asks for the number of a variant.
 macro_rules! numbers {
     ($($name:ident)*) => {
         $(
@@ -73,18 +75,27 @@ impl<'de> EnumAccess<'de> for Chosen<'_, 'de> {
             path.add_number(number);
             self.input.walk.path.set(path);
         }
-        let is_same = |number: &u32| self.variants.get(*number as usize) == Some(&self.name);
-        let identifier = Identifier { name: self.name, number: self.number.filter(is_same) };
-        let is_in_path = self.input.walk.shows_variant.get();
-        self.input.is_plain &= is_in_path || identifier.number.is_some();
-        Ok((seed.deserialize(identifier)?, self))
+
+        // The sender's number is offered only if it stands for the same name at the receiver.
+        let number = self
+            .number
+            .filter(|&number| self.variants.get(number as usize) == Some(&self.name));
+
+        // Plain postcard selects the variant by its number. If the path shows the selected variant, a wrong selection
+        // makes the two paths differ. Otherwise, plain postcard can be trusted only if the number is right.
+        let path_shows_variant = self.input.walk.shows_variant.get();
+        self.input.is_plain &= path_shows_variant || number.is_some();
+
+        let chosen = seed.deserialize(Identifier { name: self.name, number })?;
+        Ok((chosen, self))
     }
 }
 
 impl<'a, 'de> Chosen<'a, 'de> {
+    /// Returns the deserializer for the content. A variant that was sent as a string has a unit as its content.
     fn open(self) -> Result<Value<'a, 'de>, Misfit> {
         match self.content {
-            Some(at) => self.input.open(at),
+            Some(content) => self.input.open(content),
             None => Ok(Value { input: self.input, part: Part::Leaf(Leaf::Unit) }),
         }
     }
@@ -120,11 +131,13 @@ impl<'de> VariantAccess<'de> for Chosen<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
+        // The empty name says that the names need no comparison, as the variant was already matched by its name.
         self.open()?.deserialize_struct("", fields, visitor)
     }
 }
 
-/// A variant as a map with one entry, for a receiver that takes any value.
+/// A variant as a map with one entry, for a receiver that takes any value. The name and the content are each
+/// taken when they are read.
 pub(super) struct NamedContent<'a, 'de> {
     input: &'a mut Input<'de>,
     name: Option<&'de str>,
@@ -144,9 +157,10 @@ impl<'de> MapAccess<'de> for NamedContent<'_, 'de> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, Misfit> {
-        let name = self.name.take();
-        name.map(|name| seed.deserialize(BorrowedStrDeserializer::new(name)))
-            .transpose()
+        let Some(name) = self.name.take() else {
+            return Ok(None);
+        };
+        seed.deserialize(BorrowedStrDeserializer::new(name)).map(Some)
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, Misfit> {
